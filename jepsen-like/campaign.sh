@@ -35,6 +35,7 @@ entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
 entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2
 entry cross-full "$short" --nemesis kill,partition,pause --workload cross-full
+entry full-order "$short" --nemesis kill,partition,pause --workload full-order
 entry cross-no-majority "$short" --nemesis kill,pause --workload cross --at-once 2
 entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
 entry auto-shards "$short" --nemesis kill,partition,pause --fault 2s --calm 6s --auto-shards \

@@ -79,7 +79,8 @@ struct RunArgs {
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
     /// that is started here. Nor are `workers` and `consumers` (level 3), or `follower`, which starts a second cluster. `cross` means
-    /// `cross-*` but `cross-full`, which goes alone. They need level 3 and `resp.cross_shard = "atomic"`. `all,cross` means both sets.
+    /// `cross-*` but `cross-full`, which goes alone, as `full-order` does. They need level 3 and `resp.cross_shard = "atomic"`.
+    /// `all,cross` means both sets.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where
@@ -354,7 +355,7 @@ impl RunArgs {
         }
         if workloads.is_empty() && !self.workload.0.is_empty() {
             return Err(
-                "--workload: list, queue, watch and cross go with neither --no-scripts nor an upgrade from level 1"
+                "--workload: list, queue, order, watch and cross go with neither --no-scripts nor an upgrade from level 1"
                     .to_owned(),
             );
         }

@@ -199,7 +199,7 @@ impl fmt::Display for Told<'_> {
         let Told(history, Judgement { workload, verdict, ok, rejected, unknown, scripts_ok }) =
             self;
         let (name, word) = (workload.to_string(), verdict.word());
-        write!(f, "{name:<10} {word:<8} {ok:>7} ok {rejected:>6} rejected {unknown:>6} unknown")?;
+        write!(f, "{name:<11} {word:<8} {ok:>7} ok {rejected:>6} rejected {unknown:>6} unknown")?;
         if workload.has_scripts() {
             write!(f, " {scripts_ok:>6} scripts ok")?;
         }

@@ -62,11 +62,22 @@ impl Open {
 
     /// Sends all, and reads as many answers. After an error of its own the connection is of no use.
     async fn exchange(&mut self, commands: &[Cmd]) -> Answered<Vec<Answered<Value>>> {
+        let mut answers = Vec::new();
+        self.exchange_into(commands, &mut answers).await?;
+        Ok(answers)
+    }
+
+    /// Adds each answer when it arrives, so that the caller keeps them after an error or a timeout.
+    async fn exchange_into(
+        &mut self,
+        commands: &[Cmd],
+        answers: &mut Vec<Answered<Value>>,
+    ) -> Answered<()> {
         let lost = |_| Failure::unknown("lost");
         let packed: Vec<u8> = commands.iter().flat_map(Cmd::get_packed_command).collect();
         self.0.write_all(&packed).await.map_err(lost)?;
         self.0.flush().await.map_err(lost)?;
-        let (mut decoder, mut answers) = (Default::default(), Vec::new());
+        let mut decoder = Default::default();
         for _ in commands {
             let value = parse_redis_value_async(&mut decoder, &mut self.0).await;
             // An error within a transaction's answers is another matter: its other steps were done.
@@ -77,7 +88,7 @@ impl Open {
                 value => Ok(value),
             });
         }
-        Ok(answers)
+        Ok(())
     }
 }
 
@@ -100,6 +111,19 @@ fn strings(value: Value) -> Vec<String> {
 
 fn is_error(value: &Value) -> bool {
     matches!(value, Value::ServerError(_))
+}
+
+/// The reply of one command, or of all from `MULTI` to `EXEC`.
+fn item_reply(answers: &[Answered<Value>]) -> Answered<Vec<String>> {
+    match answers {
+        [] => Err(Failure::unknown("no answer")),
+        // After a refused `MULTI`, its commands may have run alone.
+        [Err(failure), _, ..] => Err(Failure::unknown(failure.reason.clone())),
+        [.., Ok(Value::Array(steps))] if steps.iter().any(is_error) => {
+            Err(Failure::unknown("a step failed"))
+        }
+        [.., last] => last.clone().map(strings),
+    }
 }
 
 fn number(value: &Value) -> Answered<i64> {
@@ -278,6 +302,27 @@ impl Resp {
         let commands = commands.iter().map(|words| Cmd::new().arg(words).take()).collect();
         let failed = self.exchange(commands).await?.into_iter().find_map(Result::err);
         failed.map_or(Ok(()), |failure| Err(Failure::unknown(failure.reason)))
+    }
+
+    /// Sends items together, and returns a reply for each. An item is one command, or all from `MULTI` to `EXEC`. The client
+    /// closes the connection after `patience`, and the items without a reply are then unknown.
+    pub async fn pipeline_or_leave(
+        &mut self,
+        items: &[Vec<Vec<String>>],
+        patience: Option<Duration>,
+    ) -> Answered<Vec<Answered<Vec<String>>>> {
+        let commands =
+            Vec::from_iter(items.iter().flatten().map(|words| Cmd::new().arg(words).take()));
+        let deadline = now() + self.deadline;
+        let mut open = self.take_connection(deadline).await?;
+        let (ends, why) = patience.map_or((deadline, "timeout"), |wait| (now() + wait, "left"));
+        let mut answers = Vec::new();
+        let ended = timeout_at(ends, open.exchange_into(&commands, &mut answers)).await;
+        if let Err(failure) = ended.unwrap_or_else(|_| Err(Failure::unknown(why))) {
+            answers.resize(commands.len(), Err(Failure::unknown(failure.reason)));
+        }
+        self.connection = answers.iter().all(Result::is_ok).then_some(open);
+        Ok(items.iter().map(|item| item_reply(answers.drain(..item.len()).as_slice())).collect())
     }
 
     /// Nothing, if what was watched has changed.

@@ -1,31 +1,31 @@
-//! As `cross-list`, in shards that evict. Only ballast has a TTL, so the policy spares the lists. No operation is recorded
+//! A workload on lists, in shards that evict. Only ballast has a TTL, so the policy spares the lists. No operation is recorded
 //! until ballast was evicted, so a cluster that never fills is not `valid`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Caller, Kind, Values, Workload, append};
+use super::{Caller, Values, Workload};
 
 /// Lines of the section `cluster`.
 pub(super) const SETTINGS: &str = "shard_size_max = \"4MiB\"\neviction = \"volatile-ttl\"\n";
 const BALLAST_BYTES: usize = 32 * 1024;
 
 #[derive(Debug)]
-pub struct Clients {
+pub struct Clients<W> {
     name: String,
-    lists: append::Clients,
+    lists: W,
     numbers: Values,
     /// The first acknowledged key of ballast.
     oldest: OnceLock<String>,
     is_full: AtomicBool,
 }
 
-impl Clients {
+impl<W: Workload> Clients<W> {
     /// On keys that begin so.
-    pub fn new(name: &str) -> Clients {
+    pub fn new(name: &str, lists: W) -> Self {
         Clients {
             name: name.to_owned(),
-            lists: append::Clients::new(name, Kind::CrossList),
+            lists,
             numbers: Values::default(),
             oldest: OnceLock::new(),
             is_full: AtomicBool::new(false),
@@ -45,7 +45,7 @@ impl Clients {
     }
 }
 
-impl Workload for Clients {
+impl<W: Workload> Workload for Clients<W> {
     async fn step(&self, caller: &mut Caller) {
         if !self.is_full.load(Ordering::Relaxed) || caller.chance(10) {
             self.add_ballast(caller).await;

@@ -7,6 +7,7 @@ pub mod bank;
 pub mod bounded;
 pub mod caller;
 pub mod capacity;
+pub mod connection_order;
 pub mod consumers;
 pub mod counter;
 pub mod fill;
@@ -76,6 +77,8 @@ pub enum Kind {
     List,
     /// Job queues with blocking consumers.
     Queue,
+    /// Scripts, transactions and pops in one pipeline: in order, and each once.
+    Order,
     /// Job queues whose workers time out and leave. Needs level 3.
     Workers,
     /// Consumer groups whose consumers die. Needs level 3.
@@ -84,7 +87,7 @@ pub enum Kind {
     Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
-    /// As `append` and `list`, over several shards. Needs level 3, as the next four do.
+    /// As `append` and `list`, over several shards. Needs level 3, as the next six do.
     CrossList,
     /// As `bank`, over several shards, also with `WATCH` and `MGET`.
     CrossBank,
@@ -94,6 +97,10 @@ pub enum Kind {
     CrossPop,
     /// As `cross-list`, in full shards.
     CrossFull,
+    /// As `order`, over several shards.
+    CrossOrder,
+    /// As `cross-order`, in full shards.
+    FullOrder,
 }
 
 impl fmt::Display for Kind {
@@ -115,6 +122,7 @@ impl fmt::Display for Kind {
             Kind::Bounded => "bounded",
             Kind::List => "list",
             Kind::Queue => "queue",
+            Kind::Order => "order",
             Kind::Workers => "workers",
             Kind::Consumers => "consumers",
             Kind::Watch => "watch",
@@ -124,13 +132,15 @@ impl fmt::Display for Kind {
             Kind::CrossMove => "cross-move",
             Kind::CrossPop => "cross-pop",
             Kind::CrossFull => "cross-full",
+            Kind::CrossOrder => "cross-order",
+            Kind::FullOrder => "full-order",
         })
     }
 }
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 25] = [
+    pub const ALL: [Kind; 28] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -147,6 +157,7 @@ impl Kind {
         Kind::Bounded,
         Kind::List,
         Kind::Queue,
+        Kind::Order,
         Kind::Workers,
         Kind::Consumers,
         Kind::Watch,
@@ -156,6 +167,8 @@ impl Kind {
         Kind::CrossMove,
         Kind::CrossPop,
         Kind::CrossFull,
+        Kind::CrossOrder,
+        Kind::FullOrder,
     ];
 
     /// The workloads that `all`, `cross` or `all,cross` stands for.
@@ -178,7 +191,7 @@ impl Kind {
     /// Whether one operation has keys of several shards.
     pub fn spans_shards(self) -> bool {
         matches!(self, Kind::CrossList | Kind::CrossBank | Kind::CrossMove | Kind::CrossPop)
-            || self == Kind::CrossFull
+            || matches!(self, Kind::CrossFull | Kind::CrossOrder | Kind::FullOrder)
     }
 
     pub fn fills_cluster(self) -> bool {
@@ -189,7 +202,7 @@ impl Kind {
     pub fn limits(self, upgrades: bool) -> Option<String> {
         match self {
             Kind::Capacity => Some(capacity::settings(upgrades)),
-            Kind::CrossFull => Some(full_shards::SETTINGS.to_owned()),
+            Kind::CrossFull | Kind::FullOrder => Some(full_shards::SETTINGS.to_owned()),
             _ => None,
         }
     }
@@ -206,6 +219,7 @@ impl Kind {
     /// Whether it needs a cluster at level 2.
     pub fn needs_level_two(self) -> bool {
         matches!(self, Kind::List | Kind::Queue | Kind::Workers | Kind::Consumers | Kind::Watch)
+            || self == Kind::Order
             || self.spans_shards()
     }
 
@@ -227,6 +241,9 @@ impl Kind {
             }
             Kind::Queue | Kind::CrossMove => job_queue::check(history, self),
             Kind::CrossPop => pop_then_read::check(history),
+            Kind::Order | Kind::CrossOrder | Kind::FullOrder => {
+                connection_order::check(history, self)
+            }
             Kind::Workers => workers::check(history),
             Kind::Consumers => consumers::check(history),
             Kind::Watch => watchers::check(history),
@@ -267,7 +284,17 @@ impl Kind {
                 drive(job_queue::Clients::new(&name, self), callers, healed).await
             }
             Kind::CrossPop => drive(pop_then_read::Clients::new(&name), callers, healed).await,
-            Kind::CrossFull => drive(full_shards::Clients::new(&name), callers, healed).await,
+            Kind::CrossFull => {
+                let lists = append::Clients::new(&name, Kind::CrossList);
+                drive(full_shards::Clients::new(&name, lists), callers, healed).await
+            }
+            Kind::Order | Kind::CrossOrder => {
+                drive(connection_order::Clients::new(&name, self), callers, healed).await
+            }
+            Kind::FullOrder => {
+                let lists = connection_order::Clients::new(&name, self);
+                drive(full_shards::Clients::new(&name, lists), callers, healed).await
+            }
             Kind::Workers => drive(workers::Clients::new(&name), callers, healed).await,
             Kind::Consumers => drive(consumers::Clients::new(&name), callers, healed).await,
             Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,

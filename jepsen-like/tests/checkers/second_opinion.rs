@@ -37,7 +37,7 @@ impl Object {
             Kind::Bank | Kind::CrossBank => Some(Object::Bank([0; 4])),
             Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded | Kind::Queue => None,
             Kind::Watch | Kind::Pipeline | Kind::Workers | Kind::CrossMove | Kind::CrossPop => None,
-            Kind::Consumers => None,
+            Kind::Consumers | Kind::Order | Kind::CrossOrder | Kind::FullOrder => None,
             // Its search is that of `register`.
             Kind::Capacity | Kind::Follower => None,
         }

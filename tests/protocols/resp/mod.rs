@@ -13,6 +13,7 @@ mod maxmemory;
 pub mod nodes;
 mod routing;
 mod sentinel;
+mod sequences;
 mod session;
 mod tools;
 mod transactions;

@@ -105,22 +105,47 @@ impl Comparison {
 
     /// Returns our replies; none if both servers refused the whole batch.
     pub async fn run(&mut self, batch: &[Words], wrapping: Wrapping) -> Vec<Reply> {
-        self.history.push(batch.iter().map(typed).collect::<Vec<_>>().join("; "));
-        let replies = tokio::join!(
-            send(&mut self.ours, batch, wrapping, self.protocol),
-            send(&mut self.theirs, batch, wrapping, self.protocol)
+        self.run_together(&[(batch.to_vec(), wrapping)]).await
+    }
+
+    /// Sends all batches as one pipeline. Returns our replies, without those of refused batches.
+    pub async fn run_together(&mut self, batches: &[(Vec<Words>, Wrapping)]) -> Vec<Reply> {
+        let wrapped = Vec::from_iter(
+            batches.iter().map(|(batch, wrapping)| wrap(batch, *wrapping, self.protocol)),
         );
-        let (ours, theirs) = match replies {
-            (Ok(ours), Ok(theirs)) if ours.len() == theirs.len() => (ours, theirs),
-            (ours, theirs) => {
-                if ours != theirs {
-                    let batch = self.history.last().expect("this batch");
-                    let replies = format!("  ours:  {ours:?}\n  Redis: {theirs:?}");
-                    self.report("batch", &format!("{wrapping:?}: {batch}\n{replies}"));
+        let commands = wrapped.concat();
+        let (mut ours, mut theirs) = tokio::join!(
+            self.ours.ask_all(&commands, usize::MAX),
+            self.theirs.ask_all(&commands, usize::MAX)
+        );
+        let mut replies = Vec::new();
+        for ((batch, wrapping), sent) in batches.iter().zip(&wrapped) {
+            let both = [&mut ours, &mut theirs].map(|all| Vec::from_iter(all.drain(..sent.len())));
+            replies.extend(self.compare(batch, *wrapping, both).await);
+        }
+        replies
+    }
+
+    async fn compare(
+        &mut self,
+        batch: &[Words],
+        wrapping: Wrapping,
+        [ours, theirs]: [Vec<Reply>; 2],
+    ) -> Vec<Reply> {
+        let lines = Vec::from_iter(batch.iter().map(typed));
+        self.history.push(format!("{wrapping:?}: {}", lines.join("; ")));
+        let (ours, theirs) =
+            match (command_replies(ours, wrapping), command_replies(theirs, wrapping)) {
+                (Ok(ours), Ok(theirs)) if ours.len() == theirs.len() => (ours, theirs),
+                (ours, theirs) => {
+                    if ours != theirs {
+                        let batch = self.history.last().expect("this batch");
+                        let replies = format!("  ours:  {ours:?}\n  Redis: {theirs:?}");
+                        self.report("batch", &format!("{batch}\n{replies}"));
+                    }
+                    return Vec::new();
                 }
-                return Vec::new();
-            }
-        };
+            };
         for (command, (ours, theirs)) in batch.iter().zip(ours.iter().zip(&theirs)) {
             let [ours, theirs] =
                 &[ours, theirs].map(|reply| (self.normalize)(command, in_redis_wording(reply)));
@@ -232,28 +257,30 @@ impl Comparison {
     }
 }
 
-/// The reply of each command, or all that the server said if it refused the batch.
-async fn send(
-    client: &mut Client,
-    batch: &[Words],
-    wrapping: Wrapping,
-    protocol: &str,
-) -> Result<Vec<Reply>, Vec<Reply>> {
+fn wrap(batch: &[Words], wrapping: Wrapping, protocol: &str) -> Vec<Words> {
     match wrapping {
-        Wrapping::Pipeline => Ok(client.ask_all(batch, usize::MAX).await),
-        Wrapping::Transaction => {
-            let commands = [&[words("MULTI")], batch, &[words("EXEC")]].concat();
-            let replies = client.ask_all(&commands, usize::MAX).await;
-            replies.last().and_then(Reply::array).map(<[Reply]>::to_vec).ok_or(replies)
-        }
+        Wrapping::Pipeline => batch.to_vec(),
+        Wrapping::Transaction => [&[words("MULTI")], batch, &[words("EXEC")]].concat(),
         Wrapping::Script => {
             let mut eval: Words = ["EVAL", SCRIPT, "1", "f:a", protocol].map(Vec::from).into();
             for command in batch {
                 eval.push(command.len().to_string().into());
                 eval.extend(command.iter().cloned());
             }
-            let reply = client.ask(&eval).await;
-            let Some(tables) = reply.array() else { return Err(vec![reply]) };
+            vec![eval]
+        }
+    }
+}
+
+/// The reply of each command, or all that the server said if it refused the batch.
+fn command_replies(replies: Vec<Reply>, wrapping: Wrapping) -> Result<Vec<Reply>, Vec<Reply>> {
+    match wrapping {
+        Wrapping::Pipeline => Ok(replies),
+        Wrapping::Transaction => {
+            replies.last().and_then(Reply::array).map(<[Reply]>::to_vec).ok_or(replies)
+        }
+        Wrapping::Script => {
+            let Some(tables) = replies[0].array() else { return Err(replies) };
             let unwrapped = |table: &Reply| {
                 table.array().unwrap().first().cloned().unwrap_or(Reply::Bulk(None))
             };

@@ -10,6 +10,7 @@ mod field_ttls;
 mod geo;
 mod hyperloglog;
 mod lcs;
+mod mixed_pipelines;
 mod newer_options;
 mod payloads;
 mod sort;
@@ -177,7 +178,7 @@ async fn round(both: &mut Comparison, templates: &mut Templates, size: usize, wr
     );
 }
 
-/// One pass over the templates in each wrapping.
+/// One pass over the templates in each wrapping, and one in a mixture of them.
 async fn brief_round(both: &mut Comparison, templates: &mut Templates, size: usize) {
     let family = templates.family;
     for (wrapping, together) in [
@@ -194,6 +195,7 @@ async fn brief_round(both: &mut Comparison, templates: &mut Templates, size: usi
         }
         both.run(&family.dumps(), Wrapping::Pipeline).await;
     }
+    mixed_pipelines::round(both, templates, size, 1).await;
 }
 
 /// A brief round of each of the five collection types.
@@ -254,6 +256,7 @@ async fn differences_on_one_shard(templates: &mut Templates, theirs: u16) -> Str
             for wrapping in [Wrapping::Pipeline, Wrapping::Transaction, Wrapping::Script] {
                 round(&mut both, templates, size, wrapping).await;
             }
+            mixed_pipelines::round(&mut both, templates, size, 1).await;
         }
         differences += &both.finish();
     }

@@ -98,7 +98,7 @@ impl Templates {
         commands
     }
 
-    fn below(&mut self, bound: usize) -> usize {
+    pub fn below(&mut self, bound: usize) -> usize {
         (self.random.bits() % bound as u64) as usize
     }
 
