@@ -1,7 +1,9 @@
 //! A shard's group on this node: batcher, read barrier, touches, fill tokens and log time around a replica.
 
 mod cold_values;
+mod early_aborts;
 mod fills;
+mod immediate_reads;
 mod leaving;
 mod locked_reads;
 mod participant;
@@ -21,7 +23,6 @@ use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::shard::keyspace::hash_key;
 use raftcache_core::shard::machine::{Machine, MachineConfig, TTL_LAG_MS_MAX};
-use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
@@ -259,6 +260,10 @@ impl ShardGroup {
         self.inner.replica.check_disk_pressure(&writes)?;
         self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
+        if writes.iter().any(early_aborts::is_watched) {
+            // Boxed: every write would carry its size.
+            return Box::pin(self.write_watched(writes, deadline)).await;
+        }
         let count = writes.len();
         let replies = match writes.iter().any(script_writes::is_for_leader) {
             false => self.inner.queue.write(writes, deadline).await?,
@@ -325,7 +330,7 @@ impl ShardGroup {
         })
     }
 
-    /// Reads keys at a consistency. `Linearizable`, `Quorum` and `Lease` only on the leader.
+    /// Reads keys at a consistency. Only `Bounded` and `Stale` are served by a follower.
     pub async fn read(
         &self,
         queries: impl AsRef<[Query]>,
@@ -375,10 +380,16 @@ impl ShardGroup {
                 late.skips_touches = consistency == Consistency::NoTouch;
                 self.read_at_leader(queries, carried, late, deadline).await?
             }
-            Consistency::Lease => match self.read_leased(queries, late) {
-                Some(found) => found,
-                None => self.read_at_leader(queries, carried, late, deadline).await?,
-            },
+            Consistency::Lease | Consistency::Unconfirmed => {
+                let immediate = match consistency {
+                    Consistency::Lease => self.read_leased(queries, late),
+                    _ => self.read_unconfirmed(queries, late),
+                };
+                match immediate {
+                    Some(found) => found,
+                    None => self.read_at_leader(queries, carried, late, deadline).await?,
+                }
+            }
             Consistency::Stale => {
                 inner.replica.check_running()?;
                 if !inner.replica.votes() {
@@ -421,28 +432,6 @@ impl ShardGroup {
         self.check_leader()?;
         self.inner.barrier.pass(deadline).await?;
         Ok(self.inner.replica.snapshot_chunks())
-    }
-
-    /// Reads by the lease, in the caller's task; `None` if there is none, or something must be waited for.
-    fn read_leased(
-        &self,
-        queries: &[Query],
-        late: &mut LateAnswers,
-    ) -> Option<(Vec<Answer>, Freshness)> {
-        let replica = &self.inner.replica;
-        let term = replica.leader_term()?;
-        let began_ms = replica.clock().now_ms(term)?;
-        let announced = replica.announced_commit();
-        let (answers, freshness) = self.read_machine(queries, late, began_ms).ok()?;
-        if freshness.index < announced && replica.with_machine(Machine::is_recording) {
-            return None;
-        }
-        // The lease is checked after the read: the machine may have been paused before or since.
-        let leased = replica.leased_term() == Some(term) && freshness.term == term;
-        (leased || is_disabled(Safeguard::LeaseAfterRead)).then(|| {
-            reached(Probe::LeaseRead);
-            (answers, freshness)
-        })
     }
 
     async fn read_at_leader(
@@ -584,6 +573,7 @@ fn elsewhere(error: Error, consistency: Consistency) -> Error {
         Consistency::Linearizable
         | Consistency::Quorum
         | Consistency::Lease
+        | Consistency::Unconfirmed
         | Consistency::NoTouch => return error,
     };
     Reason::TooStale { age_ms: u64::MAX, staleness_ms_max }.into()

@@ -19,3 +19,4 @@ pub(crate) mod spilled_logs;
 pub(crate) mod spilling;
 pub(crate) mod storage_suite;
 pub(crate) mod traps;
+mod watched_writes;

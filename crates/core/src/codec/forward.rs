@@ -486,6 +486,7 @@ fn put_consistency(out: &mut BytesMut, consistency: Consistency) {
         }
         Consistency::Stale => out.put_u8(4),
         Consistency::NoTouch => out.put_u8(6),
+        Consistency::Unconfirmed => out.put_u8(7),
     }
 }
 
@@ -498,6 +499,7 @@ fn get_consistency(input: &mut Bytes) -> Result<Consistency, Error> {
         3 => Consistency::Bounded { staleness_ms_max: wire::get_varint(input, WHAT)? },
         4 => Consistency::Stale,
         6 => Consistency::NoTouch,
+        7 => Consistency::Unconfirmed,
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }

@@ -47,17 +47,19 @@ causes! {
 pub(super) const ROWS: &[Row] = &[
     Row::write("lpush", -3, 200, Level::TWO, |db, keys, args| push(db, &keys[0], args, Left))
         .flags(&["write", "denyoom", "fast"]).key(&[INSERT]).about("list", "Add elements at the head of a list")
+        .bounded(Level::FOUR)
         .effect(Adds).cause(Cause::LPUSH).proof(ChangeProof::Integer),
     Row::write("rpush", -3, 201, Level::TWO, |db, keys, args| push(db, &keys[0], args, Right))
         .flags(&["write", "denyoom", "fast"]).key(&[INSERT]).about("list", "Add elements at the tail of a list")
+        .bounded(Level::FOUR)
         .effect(Adds).cause(Cause::RPUSH).proof(ChangeProof::Integer),
     Row::write("lpushx", -3, 202, Level::TWO, |db, keys, args| pushx(db, &keys[0], args, Left))
         .flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("list", "Add elements at the head of an existing list")
+        .about("list", "Add elements at the head of an existing list").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::LPUSH),
     Row::write("rpushx", -3, 203, Level::TWO, |db, keys, args| pushx(db, &keys[0], args, Right))
         .flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("list", "Add elements at the tail of an existing list")
+        .about("list", "Add elements at the tail of an existing list").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::RPUSH),
     Row::write("lpop", -2, 204, Level::TWO, |db, keys, args| pop(db, &keys[0], args, Left)).flags(&["write", "fast"])
         .key(&[POP]).about("list", "Pop elements from the head of a list")
@@ -119,7 +121,7 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Removes).cause(Cause::LTRIM)
         .note("If it removes nothing, it does not abort a `WATCH`."),
     Row::read("llen", 2, 218, Level::TWO, llen).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("list", "Count the elements of a list"),
+        .about("list", "Count the elements of a list").bounded(Level::FOUR),
     Row::read("lindex", 3, 219, Level::TWO, lindex).flags(&["readonly"]).key(&[READ])
         .about("list", "Get the element at an index"),
     Row::read("lrange", 4, 220, Level::TWO, lrange).flags(&["readonly"]).key(&[READ])

@@ -245,6 +245,14 @@ impl Row {
         Row { run: Run::Call(CallRow { cause: Some(cause), ..self.call() }), ..self }
     }
 
+    /// For a call on one collection that charges no work, memory or reply, and does not ask for the wall time. It returns
+    /// a number, a status or a short error, and adds at most one element and one number for each argument.
+    ///
+    /// From `level` on, its transactions may skip their trial. That is a rule of apply, so pass the open level.
+    pub(super) const fn bounded(self, level: Level) -> Self {
+        Row { run: Run::Call(CallRow { bounded_from: Some(level), ..self.call() }), ..self }
+    }
+
     pub(super) const fn time_use(self, time_use: TimeUse) -> Self {
         Row { run: Run::Call(CallRow { time_use, ..self.call() }), ..self }
     }

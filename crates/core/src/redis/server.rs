@@ -183,7 +183,9 @@ pub(super) const ROWS: &[Row] = &[
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
         .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
             deleted again. `EXEC` can return nil although a key stayed absent: after a flush, or a deletion of \
-            that key or of another in the same of 16,384 hash buckets. If `WATCH` fails with a rate limit, \
+            that key or of another in the same of 16,384 hash buckets. \
+            From level 4 on, it can also return nil if a deposed leader answered the `WATCH`. \
+            If `WATCH` fails with a rate limit, \
             overload or time-out, the next `EXEC` answers `EXECABORT`. `UNWATCH`, `DISCARD` or a successful \
             `WATCH` of the same keys clears this state."),
 ];

@@ -33,10 +33,10 @@ causes! {
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("sadd", -3, 300, Level::TWO, sadd).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("set", "Add members to a set")
+        .about("set", "Add members to a set").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::SADD).proof(ChangeProof::Positive),
     Row::write("srem", -3, 301, Level::TWO, srem).flags(&["write", "fast"]).key(&[DELETE])
-        .about("set", "Remove members from a set")
+        .about("set", "Remove members from a set").bounded(Level::FOUR)
         .effect(Removes).cause(Cause::SREM).proof(ChangeProof::Positive),
     Row::write("smove", 4, 302, Level::TWO, smove).flags(&["write", "fast"]).keys(1, 2, 1, &[POP, INSERT])
         .about("set", "Move a member between sets")
@@ -45,9 +45,9 @@ pub(super) const ROWS: &[Row] = &[
         .about("set", "Pop random members from a set")
         .effect(Pops).cause(Cause::SPOP).if_abandoned(PutBack(PopSource::Set)).note("Picks as `SRANDMEMBER` does."),
     Row::read("scard", 2, 304, Level::TWO, scard).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("set", "Count the members of a set"),
+        .about("set", "Count the members of a set").bounded(Level::FOUR),
     Row::read("sismember", 3, 305, Level::TWO, sismember).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("set", "Test whether a set has a member"),
+        .about("set", "Test whether a set has a member").bounded(Level::FOUR),
     Row::read("smismember", -3, 306, Level::TWO, smismember).flags(&["readonly", "fast"]).key(&[READ])
         .about("set", "Test several members of a set"),
     Row::read("smembers", 2, 307, Level::TWO, smembers).flags(&["readonly"]).key(&[READ])

@@ -215,6 +215,10 @@ rules! {
     CONFIRMED_TRIMS, has_confirmed_trims;
     /// One request can carry a sequence of scripts, transactions and other commands.
     SEQUENCES, has_sequences;
+    /// A leader reads the versions for a `WATCH` without a barrier.
+    UNCONFIRMED_READS, has_unconfirmed_reads;
+    /// A watch can state that a node has read its version, so that the leader may abort without a log entry.
+    EARLY_ABORTS, has_early_aborts;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -304,6 +308,8 @@ mod tests {
         (4, Level::has_keyed_randomness),
         (4, Level::has_confirmed_trims),
         (4, Level::has_sequences),
+        (4, Level::has_unconfirmed_reads),
+        (4, Level::has_early_aborts),
     ];
 
     #[test]

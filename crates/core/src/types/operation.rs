@@ -163,6 +163,9 @@ pub enum Consistency {
     Stale,
     /// Reads as `Quorum` does, but the eviction policy does not learn of the read (`CLIENT NO-TOUCH`). Needs level 3.
     NoTouch,
+    /// The leader's applied state, without a barrier, so a deposed leader may answer. For `WATCH`, whose `EXEC` checks
+    /// the versions in the log. Below level 4 the service reads as `Linearizable` does.
+    Unconfirmed,
 }
 
 impl Consistency {

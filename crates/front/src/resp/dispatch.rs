@@ -122,6 +122,25 @@ pub(super) fn call(
     }
 }
 
+/// Calls a command from `EXEC`, with the plan of steps that `queue` has kept for it, if any.
+pub(super) fn call_queued(
+    resp: &Resp,
+    session: &mut Session,
+    (command, args): (&'static Row, &[Bytes]),
+    kept: Option<Plan>,
+) -> Action {
+    let fits_level =
+        |plan: &Plan| plan.level() == Level::ONE || plan.level() <= resp.front.service.level();
+    let Some(plan) = kept.filter(fits_level) else {
+        return call(resp, session, command, args);
+    };
+    record_call(resp, session, command, args);
+    if let Some(tracking) = &mut session.tracking {
+        tracking.on_command(command, args, resp.front.limits.commands.key_max);
+    }
+    Action::Plan(plan, Consistency::Linearizable)
+}
+
 /// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
 /// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current. Nor is a tracked read: the
 /// invalidation of a stale value may have passed already.
@@ -242,7 +261,9 @@ pub(super) fn may_become_step(resp: &Resp, session: &Session, command: &Row) -> 
 /// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
 fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Bytes]) -> Action {
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
-    let plan = command.plan(args, &context(resp, session, command.writes));
+    // The plan is kept too, so it must not share the read buffer either.
+    let detached = Vec::from_iter(args.iter().cloned().map(detach));
+    let plan = command.plan(&detached, &context(resp, session, command.writes));
     let runs_alone = matches!(plan, Ok(Plan::Operation { .. } | Plan::Procedure(_)))
         && !may_become_step(resp, session, command);
     let limits = &session.limits;
@@ -287,7 +308,10 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
     }
     queue.bytes += bytes;
     queue.writes |= may_write(command);
-    queue.requests.push((command, args.iter().cloned().map(detach).collect()));
+    if let Ok(plan) = plan {
+        queue.plans.keep(queue.requests.len(), args, plan);
+    }
+    queue.requests.push((command, detached));
     session.publish_queued();
     Action::Reply(RespValue::Simple("QUEUED"))
 }

@@ -7,8 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::scripts::functions::QueuedFunctions;
 use raftcache_core::redis::server::ServerCommand;
@@ -102,6 +104,46 @@ pub(super) struct MultiState {
     pub(super) writes: bool,
     /// The node had no spare memory, and has dropped the commands.
     pub(super) is_abandoned: bool,
+    pub(super) plans: QueuedPlans,
+}
+
+impl MultiState {
+    /// The rows of the queued commands, in order.
+    pub(super) fn rows(&self) -> impl Iterator<Item = &'static Row> {
+        self.requests.iter().map(|(row, _)| *row)
+    }
+}
+
+/// Memory of a plan for each argument of its command, besides a copy of that argument.
+const PLAN_ARGUMENT_BYTES: usize = 128;
+/// Memory for the plans of one transaction. `EXEC` plans the commands beyond it again.
+const PLANS_BYTES_MAX: usize = 32 * 1024;
+
+/// The plans that were made to check the queued commands, so that `EXEC` need not make them again.
+#[derive(Debug, Default)]
+pub(super) struct QueuedPlans {
+    /// Each with its command's place in the queue, ascending. Never locked: a session must be `Sync`, and a plan is not.
+    plans: Mutex<Vec<(usize, Plan)>>,
+    bytes: usize,
+}
+
+impl QueuedPlans {
+    /// Keeps a plan of steps. Those depend only on the arguments, the database and the limits.
+    pub(super) fn keep(&mut self, place: usize, args: &[Bytes], plan: Plan) {
+        let bytes: usize = args.iter().map(|argument| PLAN_ARGUMENT_BYTES + argument.len()).sum();
+        if matches!(plan, Plan::Step { .. } | Plan::Steps { .. })
+            && self.bytes + bytes <= PLANS_BYTES_MAX
+        {
+            self.bytes += bytes;
+            self.plans.get_mut().push((place, plan));
+        }
+    }
+
+    /// For each place of the queue, the plan that was kept. It never ends.
+    pub(super) fn by_place(self) -> impl Iterator<Item = Option<Plan>> + Send {
+        let mut plans = self.plans.into_inner().into_iter().peekable();
+        (0_usize..).map(move |place| plans.next_if(|(at, _)| *at == place).map(|(_, plan)| plan))
+    }
 }
 
 /// Arguments below this are copied when they are kept, bytes.
@@ -126,7 +168,7 @@ pub(super) enum ReplyMode {
 impl Session {
     /// Bytes of what is queued and watched.
     pub(super) fn held_bytes(&self) -> usize {
-        let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
+        let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes + queue.plans.bytes);
         queued + self.watches.bytes()
     }
 
@@ -137,6 +179,9 @@ impl Session {
         let has_changed = cluster != self.cluster_limits;
         if has_changed {
             (self.limits, self.cluster_limits) = (front.limits.commands.within(cluster), cluster);
+            if let Some(queue) = &mut self.queue {
+                queue.plans = QueuedPlans::default();
+            }
         }
         has_changed
     }

@@ -4,6 +4,8 @@
 //! every watched key still has its version. Versions only grow, so a key that was changed and changed back counts
 //! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
 //! the versions of later removals. A cluster client's keys must belong to one shard.
+//!
+//! From level 4 on, the leader answers `WATCH` without a barrier, and a doomed `EXEC` without a log entry.
 
 use bytes::Bytes;
 use raftcache_base::auth::User;
@@ -52,7 +54,7 @@ pub(super) fn watch(
     };
     let inspect = |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
     let steps = new.iter().map(inspect).collect();
-    let multi = Multi { steps, consistency: Consistency::Linearizable, ..Multi::default() };
+    let multi = Multi { steps, consistency: Consistency::Unconfirmed, ..Multi::default() };
     Ok((new, Operation::Multi(multi)))
 }
 
@@ -128,8 +130,11 @@ impl Exec {
         let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         let mut node_time = None;
         let reads_shard_clock = reads_shard_clock(resp, session, &queue.requests);
-        for (row, args) in queue.requests {
-            let action = match dispatch::call(resp, session, row, &args) {
+        let database = session.database;
+        for ((row, args), kept) in queue.requests.into_iter().zip(queue.plans.by_place()) {
+            // A queued `SELECT` runs only now.
+            let kept = kept.filter(|_| session.database == database);
+            let action = match dispatch::call_queued(resp, session, (row, &args), kept) {
                 Action::Plan(plan, consistency) => {
                     // The transaction must not run without one of its commands.
                     let plan = joinable(resp, session, (row, &args), plan, deadline).await;
@@ -161,16 +166,8 @@ impl Exec {
         }
         // Not before: `CLIENT INFO` among them tells of the transaction.
         session.publish_queued();
-        let asks = !steps.is_empty() || !watches.is_empty();
-        let consistency = Consistency::Linearizable;
-        let multi = Multi { steps, atomic: true, watches, consistency, ..Multi::default() };
-        Ok(Exec {
-            operation: asks.then_some(Operation::Multi(multi)),
-            commands,
-            messages,
-            publishers,
-            node_time,
-        })
+        let operation = atomic_request(resp, steps, watches);
+        Ok(Exec { operation, commands, messages, publishers, node_time })
     }
 
     /// Renders the reply of `EXEC`, and counts the commands that failed. Publishes the messages of a transaction that
@@ -236,6 +233,22 @@ impl Exec {
         }
         RespValue::Array(values)
     }
+}
+
+/// The request of an `EXEC`; `None` if no key is asked for or watched.
+fn atomic_request(
+    resp: &Resp,
+    steps: Vec<TransactionStep>,
+    mut watches: Vec<Watch>,
+) -> Option<Operation> {
+    if steps.is_empty() && watches.is_empty() {
+        return None;
+    }
+    if !watches.is_empty() && resp.front.table().level.has_early_aborts() {
+        watches.iter_mut().for_each(|watch| watch.is_observed = true);
+    }
+    let consistency = Consistency::Linearizable;
+    Some(Operation::Multi(Multi { steps, atomic: true, watches, consistency, ..Multi::default() }))
 }
 
 fn is_time(row: &Row) -> bool {
@@ -328,5 +341,45 @@ fn pending(
         | Action::PubSub(_)
         | Action::Info(_)
         | Action::Sleep(_) => refused(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::database::client_key;
+    use raftcache_core::types::{Database, Level};
+    use raftcache_service::{Multi, Operation};
+
+    use crate::FrontLimits;
+    use crate::resp::tests::{ask, front, session};
+
+    /// The request of the `EXEC` after a `WATCH` and these commands.
+    async fn exec_at(level: Level, lines: &[&str]) -> Multi {
+        let (resp, service) = front(FrontLimits::default());
+        service.table.lock().level = level;
+        let mut session = session(&resp);
+        ask(&resp, &mut session, &["WATCH k", "MULTI"]).await;
+        for &line in lines {
+            assert_eq!(ask(&resp, &mut session, &[line]).await, "+QUEUED\r\n");
+        }
+        ask(&resp, &mut session, &["EXEC"]).await;
+        let request = service.seen.lock().pop().unwrap();
+        let Operation::Multi(multi) = request.operation else { panic!("no transaction") };
+        multi
+    }
+
+    #[tokio::test]
+    async fn watches_are_marked_from_level_4() {
+        assert!(!exec_at(Level::THREE, &[]).await.watches[0].is_observed);
+        assert!(exec_at(Level::FOUR, &[]).await.watches[0].is_observed);
+    }
+
+    #[tokio::test]
+    async fn kept_plans_follow_their_commands_and_a_queued_select() {
+        let lines = ["PING", "GET a", "SELECT 1", "GET b", "SELECT 0", "GET c"].repeat(60);
+        let steps = exec_at(Level::FOUR, &lines).await.steps;
+        let keys = steps.iter().map(|step| step.key().unwrap());
+        let found = keys.map(|key| (client_key(key)[0], Database::of(key) == Database::ZERO));
+        assert_eq!(Vec::from_iter(found), [(b'a', true), (b'b', false), (b'c', true)].repeat(60));
     }
 }

@@ -23,6 +23,11 @@ impl WatchedKeys {
         self.bytes
     }
 
+    /// Whether no `WATCH` affects the next `EXEC`. One that has failed does.
+    pub(super) fn is_empty(&self) -> bool {
+        self.watches.is_empty() && self.failed.is_empty() && !self.has_overflowed
+    }
+
     /// Returns the keys that have no version yet. They count as failed until `add`. `None` if they are too many.
     pub(super) fn begin(&mut self, keys: Vec<Bytes>, keys_max: usize) -> Option<Vec<Bytes>> {
         let (mut new, mut seen) = (Vec::new(), BTreeSet::new());

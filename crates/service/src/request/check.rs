@@ -94,8 +94,9 @@ pub(crate) fn compress(
 }
 
 /// Turns linearizable reads into lease reads if the cluster was formed with them. Otherwise they use the read index.
-pub(crate) fn choose_read_mode(reads: LinearizableReads, operation: &mut Operation) {
-    if reads == LinearizableReads::Quorum {
+/// Unconfirmed reads are linearizable ones until the routing table's `level` has them.
+pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation: &mut Operation) {
+    if reads == LinearizableReads::Quorum && level.has_unconfirmed_reads() {
         return;
     }
     let consistency = match operation {
@@ -107,7 +108,10 @@ pub(crate) fn choose_read_mode(reads: LinearizableReads, operation: &mut Operati
         | Operation::Flush { .. }
         | Operation::KillScripts => return,
     };
-    if *consistency == Consistency::Linearizable {
+    if *consistency == Consistency::Unconfirmed && !level.has_unconfirmed_reads() {
+        *consistency = Consistency::Linearizable;
+    }
+    if *consistency == Consistency::Linearizable && reads != LinearizableReads::Quorum {
         *consistency = Consistency::Lease;
     }
 }
@@ -170,6 +174,21 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn unconfirmed_reads_begin_at_level_4() {
+        for (reads, level, expected) in [
+            (LinearizableReads::Quorum, Level::THREE, Consistency::Linearizable),
+            (LinearizableReads::Lease, Level::THREE, Consistency::Lease),
+            (LinearizableReads::Quorum, Level::FOUR, Consistency::Unconfirmed),
+            (LinearizableReads::Lease, Level::FOUR, Consistency::Unconfirmed),
+        ] {
+            let consistency = Consistency::Unconfirmed;
+            let mut operation = Operation::Multi(Multi { consistency, ..Multi::default() });
+            choose_read_mode(reads, level, &mut operation);
+            assert!(matches!(operation, Operation::Multi(multi) if multi.consistency == expected));
+        }
+    }
 
     #[test]
     fn compression_begins_at_level_2() {

@@ -289,6 +289,7 @@ fn consistency() -> impl Strategy<Value = Consistency> {
         Just(Consistency::Linearizable),
         Just(Consistency::Lease),
         Just(Consistency::Quorum),
+        Just(Consistency::Unconfirmed),
         Just(Consistency::Stale),
         any::<u64>().prop_map(|staleness_ms_max| Consistency::Bounded { staleness_ms_max }),
     ]

@@ -404,6 +404,9 @@ fn golden_bytes_of_watches() {
     ];
     let transaction = Command::Transaction(Transaction::new(watches, Vec::new()));
     check_golden(&[(transaction, "0d04016b02ac02016b0300016b0302016b0304017600")]);
+    let observed = Watch { is_observed: true, ..watch(Condition::IfVersion(Version(300))) };
+    let transaction = Command::Transaction(Transaction::new(vec![observed], Vec::new()));
+    check_golden(&[(transaction, "0d01016b0401ac0200")]);
     // What has a tag of its own has no second encoding.
     for again in [&[3, 1][..], &[3, 3, 9]] {
         let mut out = BytesMut::from(&[WRITES_FORMAT, 1, 0, 13, 1, 1, b'k'][..]);

@@ -260,6 +260,8 @@ pub struct CallRow {
     /// See `Row::cause`.
     pub cause: Option<Cause>,
     pub time_use: TimeUse,
+    /// See `Row::bounded`.
+    pub bounded_from: Option<Level>,
     pub(super) if_abandoned: IfAbandoned,
     pub(super) blocking: Option<BlockingFn>,
     /// See `Row::key_calls`.
@@ -281,6 +283,7 @@ impl CallRow {
             effect: CallEffect::Reads,
             cause: None,
             time_use: TimeUse::AllFields,
+            bounded_from: None,
             if_abandoned: IfAbandoned::Finish,
             blocking: None,
             key_calls: None,

@@ -34,19 +34,19 @@ causes! {
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("hset", -4, 100, Level::TWO, hset).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about("hash", "Set fields of a hash")
+        .about("hash", "Set fields of a hash").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::HSET).proof(ChangeProof::Integer),
     Row::write("hmset", -4, 101, Level::TWO, hmset).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about("hash", "Set fields of a hash and reply OK")
+        .about("hash", "Set fields of a hash and reply OK").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::HSET).proof(ChangeProof::Status),
     Row::write("hsetnx", 4, 102, Level::TWO, hsetnx).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("hash", "Set a field of a hash if it is absent")
+        .about("hash", "Set a field of a hash if it is absent").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::HSET).proof(ChangeProof::Positive),
     Row::write("hdel", -3, 103, Level::TWO, hdel).flags(&["write", "fast"]).key(&[DELETE])
-        .about("hash", "Remove fields from a hash")
+        .about("hash", "Remove fields from a hash").bounded(Level::FOUR)
         .effect(Removes).cause(Cause::HDEL).proof(ChangeProof::Positive),
     Row::write("hincrby", 4, 104, Level::TWO, hincrby).flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
-        .about("hash", "Add an integer to a field of a hash")
+        .about("hash", "Add an integer to a field of a hash").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::HINCRBY).proof(ChangeProof::Integer),
     Row::write("hincrbyfloat", 4, 105, Level::TWO, hincrbyfloat).flags(&["write", "denyoom", "fast"])
         .key(&[READ_UPDATE]).about("hash", "Add a decimal number to a field of a hash")
@@ -57,11 +57,11 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("hmget", -3, 107, Level::TWO, hmget).flags(&["readonly", "fast"]).key(&[READ])
         .about("hash", "Get several fields of a hash").time_use(TimeUse::NamedFields),
     Row::read("hexists", 3, 108, Level::TWO, hexists).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("hash", "Test whether a hash has a field").time_use(TimeUse::NamedFields),
+        .about("hash", "Test whether a hash has a field").bounded(Level::FOUR).time_use(TimeUse::NamedFields),
     Row::read("hstrlen", 3, 109, Level::TWO, hstrlen).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("hash", "Get the length of a field's value").time_use(TimeUse::NamedFields),
+        .about("hash", "Get the length of a field's value").bounded(Level::FOUR).time_use(TimeUse::NamedFields),
     Row::read("hlen", 2, 110, Level::TWO, hlen).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("hash", "Count the fields of a hash"),
+        .about("hash", "Count the fields of a hash").bounded(Level::FOUR),
     Row::read("hgetall", 2, 111, Level::TWO, hgetall).flags(&["readonly"]).key(&[READ])
         .about("hash", "Get a whole hash")
         .note("The fields of a large hash come in another order, as do the keys of a map that a script returns. A \

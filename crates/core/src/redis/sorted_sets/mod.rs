@@ -68,12 +68,12 @@ pub(super) const ROWS: &[Row] = &[
         .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("zadd", -4, 403, Level::TWO, |db, keys, args| add(db, keys, args, false))
         .flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about(GROUP, "Add members, or change their scores")
+        .about(GROUP, "Add members, or change their scores").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::ZADD).proof(ChangeProof::Positive)
         .note("A score of -0 is stored as 0. Redis does so only in a small sorted set."),
     Row::read("zcard", 2, 404, Level::TWO, cardinality)
         .flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about(GROUP, "Count the members"),
+        .about(GROUP, "Count the members").bounded(Level::FOUR),
     Row::read("zcount", 4, 405, Level::TWO, |view, keys, args| ranges::count(view, keys, args, RangeBy::Score))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Count the members in a range of scores"),
@@ -88,7 +88,7 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Stores).cause(Cause::ZDIFFSTORE),
     Row::write("zincrby", 4, 408, Level::TWO, |db, keys, args| add(db, keys, args, true))
         .flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
-        .about(GROUP, "Add to the score of a member")
+        .about(GROUP, "Add to the score of a member").bounded(Level::FOUR)
         .effect(Adds).note("As `ZADD`."),
     Row::read("zinter", -3, 409, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Intersection))
         .flags(&["readonly", "movablekeys"])
@@ -148,7 +148,7 @@ pub(super) const ROWS: &[Row] = &[
         .level_of_options(rank_level).note("`WITHSCORE` needs level 3."),
     Row::write("zrem", -3, 423, Level::TWO, remove)
         .flags(&["write", "fast"]).key(&[DELETE])
-        .about(GROUP, "Remove members")
+        .about(GROUP, "Remove members").bounded(Level::FOUR)
         .effect(Removes).cause(Cause::ZREM).proof(ChangeProof::Positive),
     Row::write("zremrangebylex", 4, 424, Level::TWO, |db, keys, args| ranges::remove(db, keys, args, RangeBy::Lex))
         .flags(&["write"]).key(&[DELETE])
@@ -185,7 +185,7 @@ pub(super) const ROWS: &[Row] = &[
             other thresholds."),
     Row::read("zscore", 3, 432, Level::TWO, score)
         .flags(&["readonly", "fast"]).key(&[READ])
-        .about(GROUP, "Get the score of a member"),
+        .about(GROUP, "Get the score of a member").bounded(Level::FOUR),
     Row::read("zunion", -3, 433, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Union))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)

@@ -1,5 +1,5 @@
-//! Reads that carry their confirmation. Each scenario writes "new" over "old", and returns whether a later read shows
-//! "old".
+//! Reads that carry their confirmation, or need none. Each scenario writes "new" over "old", and returns whether a later
+//! read shows "old".
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -124,6 +124,24 @@ impl Scene {
         })
     }
 
+    async fn watches_old(&self, at: NodeId) -> bool {
+        let read = get(&self.cluster.groups[&at], "k", Consistency::Unconfirmed).await;
+        read.is_ok_and(|value| value.unwrap() == "old")
+    }
+
+    /// `old` acknowledges "new". All logs have it, but no follower learns of its commit.
+    async fn write_unannounced(&self) {
+        self.tap_appends(self.old, |request, _| {
+            request.leader_commit = None;
+            true
+        });
+        put(&self.cluster.groups[&self.old], "k", "new").await.unwrap();
+        let last = |node| self.replica(node).progress().last_index;
+        self.cluster
+            .until("all logs have it", |_| last(self.next).min(last(self.third)) == last(self.old))
+            .await;
+    }
+
     async fn forward(&self, from: NodeId, to: NodeId) -> bool {
         self.shows_old(to, self.replica(from).confirmation()).await
     }
@@ -218,13 +236,7 @@ async fn without_its_own_vote_a_leader_that_elected_its_successor_reads() {
 async fn without_an_entry_of_its_term_a_new_leader_misses_a_write() {
     is_stale_only_without(Safeguard::CarriedOwnTerm, async |scene| {
         let Scene { cluster, old, next, third, .. } = &scene;
-        scene.tap_appends(*old, |request, _| {
-            request.leader_commit = None;
-            true
-        });
-        put(&cluster.groups[old], "k", "new").await.unwrap();
-        let last = |node| scene.replica(node).progress().last_index;
-        cluster.until("all logs have it", |_| last(*next).min(last(*third)) == last(*old)).await;
+        scene.write_unannounced().await;
         cluster.isolate(*old);
         scene.tap_appends(*next, |request, _| request.entries.is_empty());
         scene.elect(*third).await;
@@ -255,6 +267,30 @@ async fn without_the_announced_commit_a_read_misses_what_a_follower_showed() {
             "new"
         );
         scene.forward(*third, *old).await
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_leader_a_watch_misses_a_write() {
+    is_stale_only_without(Safeguard::WatchAtLeader, async |scene| {
+        scene.write_unannounced().await;
+        scene.watches_old(scene.third).await
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_an_entry_of_the_leaders_term_a_watch_misses_a_write() {
+    is_stale_only_without(Safeguard::WatchOwnTerm, async |scene| {
+        scene.write_unannounced().await;
+        scene.cluster.isolate(scene.old);
+        scene.tap_appends(scene.next, |request, _| request.entries.is_empty());
+        scene.elect(scene.third).await;
+        let next = scene.replica(scene.next);
+        let term = next.leader_term().unwrap();
+        scene.cluster.until("it knows the time", |_| next.clock().now_ms(term).is_some()).await;
+        scene.watches_old(scene.next).await
     })
     .await;
 }

@@ -3,20 +3,28 @@
 
 use bytes::Bytes;
 
+use crate::collection::CollectionRef;
+use crate::redis::command_table::call_row;
 use crate::shard::keyspace::LARGE_BYTES;
 use crate::shard::machine::Machine;
 use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::overlay::Overlay;
 use crate::types::limits::{
-    FLOAT_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    FLOAT_BYTES_MAX, KEY_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, TRANSACTION_REPLY_BYTES_MAX,
     TRANSACTION_WORK_BYTES_MAX,
 };
-use crate::types::{CallEffect, Command, Refusal, TransactionStep};
+use crate::types::{Call, CallEffect, Command, Query, Refusal, TransactionStep};
 
 /// Neither a change of form nor the work of one step makes more than this of a stored byte.
 const MARGIN: u64 = 256;
 /// So many values that are not large take at most half of a reply.
 const FEW_STEPS: usize = TRANSACTION_REPLY_BYTES_MAX / LARGE_BYTES / 2;
+/// Longest reply of a bounded call, including its errors.
+const BOUNDED_REPLY_BYTES: usize = 256;
+/// In no form does an element with a number count more than this, besides twice its bytes.
+const ELEMENT_OVERHEAD_BYTES: u64 = 160;
+/// In no form does the entry of an empty collection count more than this, besides its key.
+const COLLECTION_OVERHEAD_BYTES: u64 = 1024;
 
 /// Whether a request fits beside the keys that the policy protects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,17 +65,18 @@ impl Machine {
                 || (step.returned_key().is_none() && !step.is_edit())
         };
         steps.iter().all(is_plain)
-            || (self.replies_surely_fit(steps) && self.allocations_surely_fit(steps))
+            || (self.replies_surely_fit(steps, 0) && self.allocations_surely_fit(steps))
     }
 
-    fn replies_surely_fit(&self, steps: &[TransactionStep]) -> bool {
+    /// Whether the strings that the steps return fit beside `call_bytes` of other replies.
+    fn replies_surely_fit(&self, steps: &[TransactionStep], call_bytes: usize) -> bool {
         if steps.iter().all(|step| step.returned_key().is_none()) {
-            return true;
+            return call_bytes <= self.budget_limits().reply_bytes;
         }
         let skips_lookups = steps.len() <= FEW_STEPS && self.keyspace.large() == 0;
         let held = |key: &Bytes| if skips_lookups { LARGE_BYTES } else { self.string_bytes(key) };
         // Any key may hold the longest value that was stored so far, with everything that was appended.
-        let (mut longest, mut appended, mut total) = (FLOAT_BYTES_MAX, 0, 0);
+        let (mut longest, mut appended, mut total) = (FLOAT_BYTES_MAX, 0, call_bytes);
         for step in steps {
             total += step.returned_key().map_or(0, |key| held(key).max(longest) + appended);
             match step.write() {
@@ -91,8 +100,65 @@ impl Machine {
         total <= self.budget_limits().reply_bytes
     }
 
+    /// Whether steps with calls meet no limit.
+    pub(in crate::shard::machine) fn calls_surely_fit(&self, steps: &[TransactionStep]) -> bool {
+        self.bounded_steps_fit(steps) || self.is_far_from_limits(steps)
+    }
+
+    /// Whether all steps are bounded, and fit. A step stops its transaction only for one of these reasons:
+    ///
+    /// - Work, memory or an unknown wall time of a call: `Row::bounded` excludes them.
+    /// - The memory of a typed step: those accepted here are never charged.
+    /// - A key that is too long, or the size of the replies: both are checked here.
+    /// - The size of a collection: the largest must have room for what all calls add. No step moves data between keys
+    ///   or takes a lock, and eviction comes last, so that room does not shrink.
+    fn bounded_steps_fit(&self, steps: &[TransactionStep]) -> bool {
+        if steps.len() > ORDINARY_ENTRY_STEPS_MAX {
+            return false;
+        }
+        let mut largest = 0;
+        let mut added = 0;
+        for step in steps {
+            match step {
+                TransactionStep::Write(Command::Call(call)) if self.is_bounded(call) => {
+                    largest = largest.max(self.collection_bytes_in_any_form(&call.keys[0]));
+                    let bytes: usize = call.args.iter().map(Bytes::len).sum();
+                    added += elements_bytes_max(call.args.len(), bytes);
+                }
+                TransactionStep::Read(Query::Call(call)) if self.is_bounded(call) => {}
+                TransactionStep::Read(Query::Get(_) | Query::Inspect(_))
+                | TransactionStep::Write(
+                    Command::Set(_)
+                    | Command::Delete(_)
+                    | Command::Expire(_)
+                    | Command::Increment(_),
+                ) => {}
+                _ => return false,
+            }
+        }
+        largest + added <= self.collection_bytes_max()
+            && self.replies_surely_fit(steps, steps.len() * BOUNDED_REPLY_BYTES)
+    }
+
+    fn is_bounded(&self, call: &Call) -> bool {
+        call_row(call.id).and_then(|row| row.bounded_from).is_some_and(|from| from <= self.level)
+            && matches!(&call.keys[..], [key] if key.len() <= KEY_BYTES_MAX)
+    }
+
+    /// Upper bound of the logical bytes of the key's collection, or of an empty one, also after it becomes a tree.
+    fn collection_bytes_in_any_form(&self, key: &[u8]) -> u64 {
+        let held = match self.live_entry(key).and_then(|entry| entry.collection()) {
+            Some(small @ CollectionRef::Small(packed)) => {
+                elements_bytes_max(small.len(), packed.len())
+            }
+            Some(large) => large.logical_bytes(),
+            None => 0,
+        };
+        COLLECTION_OVERHEAD_BYTES + key.len() as u64 + held
+    }
+
     /// Whether steps with calls return no stored data and use little, as `HSET` with `EXPIRE` on a small hash does.
-    pub(in crate::shard::machine) fn is_far_from_limits(&self, steps: &[TransactionStep]) -> bool {
+    fn is_far_from_limits(&self, steps: &[TransactionStep]) -> bool {
         let bytes_of = |step: &TransactionStep| {
             let stores = step
                 .call()
@@ -113,4 +179,9 @@ impl Machine {
                 .sum::<Option<u64>>()
                 .is_some_and(|bytes| bytes <= bytes_max / MARGIN)
     }
+}
+
+/// Upper bound of the logical size of so many elements with `bytes` together, in a collection of any type and form.
+fn elements_bytes_max(elements: usize, bytes: usize) -> u64 {
+    elements as u64 * ELEMENT_OVERHEAD_BYTES + 2 * bytes as u64
 }

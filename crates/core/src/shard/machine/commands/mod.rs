@@ -4,6 +4,7 @@
 mod batch_record;
 mod call_runner;
 mod counters;
+mod early_abort;
 mod expiry;
 mod fills;
 mod group;

@@ -57,7 +57,7 @@ impl Machine {
             |machine: &mut Machine| machine.apply_steps(steps, version, at_limit, checks_edits);
         let needs_trial = match at_limit {
             _ if fit == Fit::Uncertain || (checks_edits && steps.len() > 1) => true,
-            AtLimit::Refuse => steps.len() > 1 && !self.is_far_from_limits(steps),
+            AtLimit::Refuse => steps.len() > 1 && !self.calls_surely_fit(steps),
             AtLimit::RefuseFirst(count) => !self.steps_surely_fit(&steps[..count]),
             AtLimit::Pause => false,
         };

@@ -138,7 +138,7 @@ fn a_comparison_with_another_length_does_not_read_the_value() {
     run(&mut machine, compressed_put("k", &long, Codec::Lz4));
     machine.take_new_values()[0].upgrade().unwrap().spill_to_memory();
     let condition = Condition::IfNotValue("x".into());
-    let watches = vec![Watch { key: "k".into(), condition, since: None }];
+    let watches = vec![Watch::new("k".into(), condition)];
     let steps = vec![TransactionStep::Write(put("other", "v"))];
     run(&mut machine, Command::Transaction(Transaction::new(watches, steps)));
     assert!(get(&machine, "other").is_some());

@@ -1,5 +1,6 @@
 //! Tests of collections: the rules and limits that all types share, and the commands of each type.
 
+mod bounded_rows;
 pub(super) mod collection_keys;
 pub(super) mod collection_limits;
 mod consumer_groups;
