@@ -51,6 +51,7 @@ mod run;
 mod scans;
 mod scenarios;
 mod scripts;
+mod sequences;
 mod shrink;
 mod slots;
 mod slots_model;

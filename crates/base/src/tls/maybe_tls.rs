@@ -18,6 +18,9 @@ pub const TLS_PREFIX: [u8; 2] = [0x16, 3];
 pub enum MaybeTls {
     Plain(TcpStream),
     Tls(Box<TlsStream<BufReader<TcpStream>>>),
+    /// A client of the simulation.
+    #[cfg(feature = "testing")]
+    Memory(tokio::io::DuplexStream),
 }
 
 impl From<TcpStream> for MaybeTls {
@@ -27,10 +30,13 @@ impl From<TcpStream> for MaybeTls {
 }
 
 impl MaybeTls {
-    pub fn tcp(&self) -> &TcpStream {
+    /// `None` only in the simulation.
+    pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
-            MaybeTls::Plain(socket) => socket,
-            MaybeTls::Tls(stream) => stream.get_ref().0.get_ref(),
+            MaybeTls::Plain(socket) => Some(socket),
+            MaybeTls::Tls(stream) => Some(stream.get_ref().0.get_ref()),
+            #[cfg(feature = "testing")]
+            MaybeTls::Memory(_) => None,
         }
     }
 
@@ -80,6 +86,8 @@ impl AsyncRead for MaybeTls {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
                 read => read,
             }),
+            #[cfg(feature = "testing")]
+            MaybeTls::Memory(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
 }
@@ -89,6 +97,8 @@ macro_rules! delegate {
         match $stream.get_mut() {
             MaybeTls::Plain(socket) => Pin::new(socket).$method($($argument),*),
             MaybeTls::Tls(stream) => Pin::new(stream).$method($($argument),*),
+            #[cfg(feature = "testing")]
+            MaybeTls::Memory(stream) => Pin::new(stream).$method($($argument),*),
         }
     };
 }

@@ -180,7 +180,8 @@ impl PeerService {
         }
         if theirs != 0 && ours != 0 && theirs != ours && self.foreign.allows(from) {
             let reason = other_cluster(&from.to_string(), theirs, ours);
-            tracing::warn!(address = ?stream.tcp().peer_addr(), reason, "peer refused");
+            let address = stream.tcp().and_then(|socket| socket.peer_addr().ok());
+            tracing::warn!(?address, reason, "peer refused");
         }
         Ok((from, theirs))
     }

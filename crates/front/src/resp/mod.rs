@@ -10,6 +10,8 @@ mod change_relay;
 mod clients;
 mod connection;
 mod dispatch;
+#[cfg(feature = "testing")]
+pub mod in_memory;
 mod invalidations;
 mod login;
 mod monitors;

@@ -76,12 +76,12 @@ impl Connection {
 
     /// The address that the client connected to, if the connection is still there.
     pub fn local_address(&self) -> Option<SocketAddr> {
-        self.socket.as_ref().tcp().local_addr().ok()
+        self.socket.as_ref().tcp()?.local_addr().ok()
     }
 
     /// The connection's file descriptor.
     pub fn descriptor(&self) -> i32 {
-        self.socket.as_ref().tcp().as_raw_fd()
+        self.socket.as_ref().tcp().map_or(-1, AsRawFd::as_raw_fd)
     }
 
     /// The next reply leaves without waiting for others.

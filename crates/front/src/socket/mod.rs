@@ -4,6 +4,8 @@ pub mod activity;
 mod client_handshake;
 pub mod client_identity;
 pub(crate) mod connection;
+#[cfg(feature = "testing")]
+pub(crate) mod in_memory;
 mod limiter;
 pub mod listen;
 pub mod timeout;

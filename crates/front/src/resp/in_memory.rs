@@ -1,0 +1,46 @@
+//! Serves one Redis client without a socket, so that the simulation runs this front end in virtual time.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::SystemClock;
+use raftcache_core::types::NodeId;
+use raftcache_service::Execute;
+use tokio::io::DuplexStream;
+use tokio_util::sync::CancellationToken;
+
+use super::budget::BufferBudgets;
+use super::change_relay::ChangeRelay;
+use super::connection::RespConnection;
+use super::shared::Resp;
+use crate::FrontLimits;
+use crate::front_end::FrontEnd;
+use crate::socket::in_memory::accept;
+
+/// Serves `stream` until its client leaves. The connection has its own budgets and metrics, and gets no notifications.
+pub fn serve(
+    stream: DuplexStream,
+    service: Arc<dyn Execute>,
+    limits: FrontLimits,
+    node: NodeId,
+) -> BoxFuture<'static, ()> {
+    let metrics = Metrics::new();
+    let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let socket = accept(stream, peer.ip(), &limits.clients, &metrics);
+    let resp = Resp {
+        front: FrontEnd::new("resp", service, limits, &metrics),
+        node,
+        clients: Arc::default(),
+        budget: BufferBudgets::new(limits.resp.buffers_size_max, &metrics),
+        relay: ChangeRelay::new(limits.resp.pubsub_size_max, &metrics),
+        sentinel: Arc::default(),
+        metrics,
+        clock: Arc::new(SystemClock),
+        port: 0,
+        is_cluster_port: false,
+        cancel: CancellationToken::new(),
+    };
+    Box::pin(RespConnection::new(Arc::new(resp), socket, peer).serve())
+}
