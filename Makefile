@@ -68,7 +68,7 @@ PARTITION_ON ?=
 PARTITION_PORT ?= 18080
 # More flags for `cargo package`, such as `--allow-dirty`.
 PACKAGE_FLAGS ?=
-# More flags for bench-valkey, bench-commands, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
+# More flags for bench-valkey, bench-shapes, bench-commands, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -258,7 +258,7 @@ $(DEMOS):
 	exec python3 -B benches/demos.py $(@:-demo=) "$$binary"
 
 ##@ Measure
-.PHONY: bench bench-load bench-table bench-valkey bench-commands bench-scaling bench-compare bench-long bench-instructions profile
+.PHONY: bench bench-load bench-table bench-valkey bench-shapes bench-commands bench-scaling bench-compare bench-long bench-instructions profile
 
 bench: ## Put load on a running cluster (make run) and measure it
 	@$(if $(BINARY),"$(BINARY)",$(CARGO) run --release --locked --) bench
@@ -272,6 +272,10 @@ bench-table: ## Measure gRPC with 1 to 1,000 callers (three processes, memory an
 bench-valkey: ## Measure beside Valkey; writes the tables of README.md and docs/operate/performance.md
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows valkey --seconds 1 $(BENCH_FLAGS)
+
+bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey; writes docs/operate/performance.md
+	@$(SERVER)
+	exec tests/libraries/python.sh -m benches.compare.shapes --binary "$$binary" $(BENCH_FLAGS)
 
 bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey; writes docs/operate/performance.md
 	@$(SERVER)

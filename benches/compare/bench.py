@@ -32,17 +32,17 @@ class Bench(ExitStack):
             traceback.print_exc()
             self.failures.append(f"{work}: {error}".partition("\n")[0])
 
-    def _start(self, cluster):
+    def start(self, cluster):
         self.systems.add(cluster.describe())
         return self.enter_context(cluster)
 
     def raftcache(self, **settings):
-        return self._start(Raftcache(self.options.data_dir, self.server, **settings))
+        return self.start(Raftcache(self.options.data_dir, self.server, **settings))
 
     def _peer(self, ours, make, kind=None):
         key = ours if self.options.against else kind
         if key not in self.peers:
-            self.peers[key] = self._start(ours.with_binary(self.options.against) if key is ours else make())
+            self.peers[key] = self.start(ours.with_binary(self.options.against) if key is ours else make())
             self.callback(self.peers.pop, key)
         return self.peers[key]
 

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from . import machine
@@ -20,6 +21,11 @@ WORKER_THREADS = (machine.CORES + 2) // 3
 
 def addresses(ports):
     return ",".join(f"127.0.0.1:{port}" for port in ports)
+
+
+def direct(port: int) -> int:
+    """The default `link` of a cluster. A link maps the port of a node to the port that other nodes dial."""
+    return port
 
 
 def version(program):
@@ -91,7 +97,9 @@ class Cluster:
 
 
 class Raftcache(Cluster):
-    def __init__(self, parent, binary, reads="quorum", durability="memory", shards=6, settings=(), size=3, is_column=False):
+    def __init__(
+        self, parent, binary, reads="quorum", durability="memory", shards=6, settings=(), size=3, is_column=False, link=direct,
+    ):
         super().__init__(parent)
         self.name = "raftcache"
         # The table names its shards.
@@ -99,6 +107,7 @@ class Raftcache(Cluster):
         self.binary, self.reads, self.durability = binary, reads, durability
         self.shards, self.settings, self.size = shards, settings, size
         self.ports = {listener: machine.free_ports(size) for listener in ("grpc", "http", "peer", "resp")}
+        self.dialled = list(map(link, self.ports["peer"]))
 
     def with_binary(self, binary):
         other = Raftcache(self.parent, binary, self.reads, self.durability, self.shards, self.settings, self.size)
@@ -109,7 +118,8 @@ class Raftcache(Cluster):
         return [
             self.binary, "serve", "--node-id", node + 1, "--zone", f"zone{node}",
             "--durability", self.durability, "--data-dir", self.directory / f"data{node}",
-            "--expected-nodes", self.size, "--seeds", addresses(self.ports["peer"]),
+            "--expected-nodes", self.size, "--seeds", addresses(self.dialled),
+            f"--set=advertise.peer=127.0.0.1:{self.dialled[node]}",
             *(f"--{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
             f"--set=runtime.worker_threads={WORKER_THREADS}",
             f"--set=cluster.shards={self.shards}",
@@ -133,6 +143,16 @@ class Raftcache(Cluster):
     def balanced(self):
         led = self.led()
         return (sum(led) > 0 if self.shards == "auto" else sum(led) == self.shards) and max(led) - min(led) <= 1
+
+    def gather_leaders(self) -> None:
+        """Makes the entry node lead every shard. The cluster does not move leaders that an operator chose."""
+        address = addresses([self.ports["grpc"][self.entry]])
+        for shard in range(self.shards):
+            machine.output(self.binary, "leader", "transfer", shard, "--to", self.entry + 1, "--addr", address)
+        self.wait(self.has_gathered_leaders)
+
+    def has_gathered_leaders(self) -> bool:
+        return sum(self.metric(self.entry, "raftcache_shard_leader").values()) == self.shards
 
     def metric(self, node, name):
         """Values by the text of their labels."""
@@ -249,10 +269,11 @@ class RedisCluster(Cluster):
 class Primary(Cluster):
     """Node 0 is the primary of the two others."""
 
-    def __init__(self, parent: Path, is_durable: bool) -> None:
+    def __init__(self, parent: Path, is_durable: bool, link: Callable[[int], int] = direct) -> None:
         super().__init__(parent)
         self.server, self.ports = machine.peer_program("server"), machine.free_ports(self.size)
         self.name, self.is_durable = self.server.removesuffix("-server").title(), is_durable
+        self.dialled = link(self.ports[0])
 
     def command(self, node: int) -> list[object]:
         (self.directory / f"data{node}").mkdir(exist_ok=True)
@@ -260,11 +281,18 @@ class Primary(Cluster):
             self.server, "--bind", "127.0.0.1", "--port", self.ports[node], "--dir", f"data{node}",
             "--save", "", "--repl-diskless-sync-delay", 0,
             *(["--appendonly", "yes", "--appendfsync", "always"] if self.is_durable else []),
-            *(["--replicaof", "127.0.0.1", self.ports[0]] if node else []),
+            *(["--replicaof", "127.0.0.1", self.dialled] if node else []),
+            # With the default limit, large values can make the primary drop a replica.
+            "--client-output-buffer-limit", "replica", "2gb", 0, 0,
         ]
 
     def ready(self) -> bool:
         return resp(self.ports[0], "INFO replication").count("state=online") == self.size - 1
+
+    def has_replicated(self) -> bool:
+        """Whether both replicas have applied all that the primary had when asked."""
+        first, *others = (int(re.search(r"master_repl_offset:(\d+)", resp(port, "INFO replication"))[1]) for port in self.ports)
+        return min(others) >= first
 
     def resp_ports(self) -> list[int]:
         return self.ports[:1]

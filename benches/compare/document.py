@@ -36,7 +36,7 @@ def _around(path: Path, suite: str) -> tuple[str, str]:
     return before + opening, closing + after
 
 
-def _replace(path: Path, suite: str, section: str) -> None:
+def replace(path: Path, suite: str, section: str) -> None:
     before, after = _around(path, suite)
     path.write_text(f"{before}\n\n{section}\n\n{after}")
 
@@ -44,7 +44,7 @@ def _replace(path: Path, suite: str, section: str) -> None:
 def check_markers() -> None:
     """Fails before anything is measured."""
     _around(README, "valkey")
-    for suite in TABLES:
+    for suite in (*TABLES, "shapes"):
         _around(DOCUMENT, suite)
 
 
@@ -57,10 +57,10 @@ def update(row, result):
 
     for suite, rows in TABLES.items():
         if shown := {number: results[number] for number in rows if number in results}:
-            _replace(DOCUMENT, suite, _section(suite, shown, result["build"]))
+            replace(DOCUMENT, suite, _section(suite, shown, result["build"]))
     if NAMES[row] != "plain":
         return
     if section := wide_tables.readme(result):
-        _replace(README, "valkey", section)
+        replace(README, "valkey", section)
     else:
         print("README.md keeps its old table: a line of the new one is missing, or its operations failed", file=sys.stderr)

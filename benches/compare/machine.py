@@ -44,7 +44,7 @@ def require(program):
 
 def peer_program(kind: str) -> str:
     """The server, cli or benchmark of Valkey where that is installed, else of Redis."""
-    if all(shutil.which(f"valkey-{each}") for each in ("server", "cli", "benchmark")):
+    if shutil.which("valkey-server") and shutil.which(f"valkey-{kind}"):
         return f"valkey-{kind}"
     require(f"redis-{kind}")
     return f"redis-{kind}"

@@ -1,0 +1,60 @@
+"""Enqueues JOBS empty jobs at REDIS_URL one by one, runs them in a worker with default settings, and prints the seconds.
+
+Usage: jobs.py bullmq | rq
+"""
+
+import asyncio
+import os
+import sys
+import time
+
+# Each run imports only its own library: rq forks for each job.
+from importlib import import_module
+
+
+async def run_bullmq(url: str, jobs: int) -> tuple[float, int]:
+    bullmq = import_module("bullmq")
+    queue = bullmq.Queue("jobs", {"connection": url})
+    ended = asyncio.Semaphore(0)
+
+    async def process(*_: object) -> None:
+        pass
+
+    began = time.perf_counter()
+    for number in range(jobs):
+        await queue.add("job", {"number": number})
+    worker = bullmq.Worker("jobs", process, {"connection": url})
+    for event in ("completed", "failed", "error"):
+        worker.on(event, lambda *_: ended.release())
+    for _ in range(jobs):
+        await ended.acquire()
+    seconds = time.perf_counter() - began
+    completed = await queue.getJobCountByTypes("completed")
+    await worker.close(force=True)
+    await queue.close()
+    return seconds, completed
+
+
+def run_rq(url: str, jobs: int) -> tuple[float, int]:
+    rq = import_module("rq")
+    queue = rq.Queue(connection=import_module("redis").Redis.from_url(url))
+    worker = rq.Worker([queue], connection=queue.connection)
+    began = time.time()
+    enqueued = [queue.enqueue("math.sqrt", number) for number in range(jobs)]
+    worker.work(burst=True)
+    # The worker's shutdown does not count.
+    enqueued[-1].refresh()
+    return enqueued[-1].ended_at.timestamp() - began, queue.finished_job_registry.count
+
+
+def main() -> None:
+    url = os.environ["REDIS_URL"]
+    jobs = int(os.environ["JOBS"])
+    seconds, completed = run_rq(url, jobs) if sys.argv[1] == "rq" else asyncio.run(run_bullmq(url, jobs))
+    if completed != jobs:
+        sys.exit(f"{completed} of {jobs} jobs completed")
+    print(seconds)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,45 @@
+"""The turns of each workload as a row of a Markdown table."""
+
+from statistics import median
+
+from ..report import number
+from .workloads import Side, Turn
+
+
+def _row(cells: list[str]) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def head(ours: list[Side], peer: Side, waiting: Side) -> str:
+    cells = ["shape (clients)", *(side.name for side in (*ours, peer, waiting)), "ratio to that", "entries/op", "CPU us/op"]
+    return f"{_row(cells)}\n{_row(['---'] * len(cells))}"
+
+
+def _rate(turns: list[Turn]) -> str:
+    rates = [turn.per_second for turn in turns]
+    return f"{number(median(rates))} ({number(min(rates))}-{number(max(rates))})"
+
+
+def _ratio(ours: list[Turn], peer: list[Turn]) -> str:
+    return f"{median(own.per_second / other.per_second for own, other in zip(ours, peer, strict=True)):.2f}x"
+
+
+def _cpu(sides: list[list[Turn]]) -> str:
+    """That of each side's servers, then the generator's beside the last side."""
+    used = [[turn.cpu_us_per_operation for turn in turns if turn.cpu_us_per_operation] for turns in sides]
+    if not all(used):
+        return "-"
+    servers = " / ".join(number(median(us for us, _ in turns)) for turns in used)
+    return f"{servers} ({number(median(us for _, us in used[-1]))})"
+
+
+def row(title: str, ours: list[list[Turn]], peer: list[Turn], waiting: list[Turn] | None) -> str:
+    return _row([
+        title,
+        *(f"**{_ratio(turns, peer)}** {_rate(turns)}" for turns in ours),
+        _rate(peer),
+        _rate(waiting) if waiting else "-",
+        " / ".join(_ratio(turns, waiting) for turns in ours) if waiting else "-",
+        " / ".join(f"{median(turn.entries_per_operation for turn in turns):.2f}" for turns in ours),
+        _cpu([*ours, peer]),
+    ])

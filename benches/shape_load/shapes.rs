@@ -1,0 +1,196 @@
+//! The shapes: their requests, the replies that those must get, and their data. No key has a hash tag.
+
+use crate::Result;
+use crate::connection::{Connection, Request, strings};
+
+/// The string keys that exist at the start of a turn.
+pub const KEYS: usize = 200;
+const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+const VALUE_REPLY: &str = "$64\r\n0123456789abcdef";
+
+const COUNT: &str = "
+    local count = redis.call('INCR', KEYS[1])
+    redis.call('PEXPIRE', KEYS[1], 60000)
+    return count";
+// As in BullMQ, the scripts compute the key of a job, and do not declare it.
+const QUEUE_KEYS: &str = "5 jobs:id jobs:wait jobs:active jobs:completed jobs:events";
+const ADD: &str = "
+    local id = redis.call('INCR', KEYS[1])
+    redis.call('HSET', 'jobs:' .. id, 'name', 'job', 'data', ARGV[1])
+    redis.call('LPUSH', KEYS[2], id)
+    redis.call('XADD', KEYS[5], 'MAXLEN', '~', 1000, '*', 'event', 'waiting', 'job', id)
+    return id";
+const TAKE: &str = "
+    local id = redis.call('RPOPLPUSH', KEYS[2], KEYS[3])
+    redis.call('SET', 'jobs:' .. id .. ':lock', 'worker', 'PX', 30000)
+    redis.call('HINCRBY', 'jobs:' .. id, 'attempts', 1)
+    redis.call('XADD', KEYS[5], 'MAXLEN', '~', 1000, '*', 'event', 'active', 'job', id)
+    return redis.call('HGET', 'jobs:' .. id, 'data')";
+const FINISH: &str = "
+    local id = redis.call('RPOP', KEYS[3])
+    redis.call('ZADD', KEYS[4], id, id)
+    redis.call('HSET', 'jobs:' .. id, 'result', 'done')
+    redis.call('XADD', KEYS[5], 'MAXLEN', '~', 1000, '*', 'event', 'completed', 'job', id)
+    return redis.call('DEL', 'jobs:' .. id .. ':lock')";
+
+pub struct Shape {
+    pub name: &'static str,
+    pub title: &'static str,
+    pub clients: usize,
+    pub work: Work,
+}
+
+/// Makes the requests of one operation, which are sent in turn. The number selects the keys.
+pub type Encode = fn(&Scripts, usize) -> Vec<Request>;
+
+#[derive(Clone, Copy)]
+pub enum Work {
+    /// No request depends on a reply, so all are encoded before the turn.
+    Fixed(Encode),
+    Watch,
+    Pops,
+    Scan,
+}
+
+pub const ALL: [Shape; 14] = [
+    fixed("scripts", "50 one-key scripts in a pipeline", 1, scripts),
+    fixed("queue-scripts", "50 queue scripts in a pipeline", 1, queue_scripts),
+    fixed("scripts-gets", "10 scripts among 90 `GET`s", 1, scripts_among_gets),
+    fixed("multis", "25 `MULTI`s in a pipeline", 1, multis),
+    fixed("large-sets", "100 `SET`s of 10 KB in a pipeline", 1, large_sets),
+    fixed("hset-expire", "50 `HSET`s with `EXPIRE` in a pipeline", 8, hset_expire),
+    fixed("gets-hincrby", "nine `GET`s and a `HINCRBY`", 8, gets_hincrby),
+    fixed("multi", "`MULTI` of four writes", 50, multi),
+    shape("watch", "`WATCH`, `GET`, `MULTI` on one key", 8, Work::Watch),
+    fixed("job", "a job of three scripts", 16, job),
+    shape("brpop", "a push to 50 `BRPOP`s on four keys", 8, Work::Pops),
+    shape("scan", "`SCAN` without `COUNT`, 200 keys", 1, Work::Scan),
+    fixed("set", "one `SET`", 8, |_, number| pipeline(number, 1, set)),
+    fixed("get", "one `GET`", 8, |_, number| pipeline(number, 1, get)),
+];
+
+const fn shape(name: &'static str, title: &'static str, clients: usize, work: Work) -> Shape {
+    Shape { name, title, clients, work }
+}
+
+const fn fixed(name: &'static str, title: &'static str, clients: usize, encode: Encode) -> Shape {
+    shape(name, title, clients, Work::Fixed(encode))
+}
+
+impl Shape {
+    pub fn writes(&self) -> bool {
+        match self.work {
+            Work::Fixed(encode) => encode(&Scripts::default(), 0).iter().any(|it| it.writes),
+            Work::Watch | Work::Pops => true,
+            Work::Scan => false,
+        }
+    }
+}
+
+/// The start of each script's `EVALSHA` command.
+#[derive(Default)]
+pub struct Scripts {
+    count: String,
+    add: String,
+    take: String,
+    finish: String,
+}
+
+/// Writes the keys, and loads the scripts.
+pub fn prepare(connection: &mut Connection) -> Result<Scripts> {
+    connection.send(&(0..KEYS).fold(Request::default(), set))?;
+    let mut load = |source: &str, keys: &str| -> Result<String> {
+        let request = Request::default().command(&["SCRIPT", "LOAD", source], "$40");
+        let digest = strings(connection.send(&request)?).next().ok_or("no digest")?;
+        Ok(format!("EVALSHA {digest} {keys}"))
+    };
+    Ok(Scripts {
+        count: load(COUNT, "1")?,
+        add: load(ADD, QUEUE_KEYS)?,
+        take: load(TAKE, QUEUE_KEYS)?,
+        finish: load(FINISH, QUEUE_KEYS)?,
+    })
+}
+
+/// One request of `length` items. Each gets another key number.
+fn pipeline(number: usize, length: usize, add: impl Fn(Request, usize) -> Request) -> Vec<Request> {
+    vec![(number * length..(number + 1) * length).fold(Request::default(), add)]
+}
+
+fn set(request: Request, key: usize) -> Request {
+    request.write(&format!("SET key:{} {VALUE}", key % KEYS), "+OK")
+}
+
+fn get(request: Request, key: usize) -> Request {
+    request.read(&format!("GET key:{}", key % KEYS), VALUE_REPLY)
+}
+
+fn count(scripts: &Scripts, request: Request, key: usize) -> Request {
+    request.write(&format!("{} counter:{key}", scripts.count), ":")
+}
+
+fn add_job(scripts: &Scripts, request: Request) -> Request {
+    request.write(&format!("{} {VALUE}", scripts.add), ":")
+}
+
+fn scripts(scripts: &Scripts, number: usize) -> Vec<Request> {
+    pipeline(number, 50, |request, key| count(scripts, request, key))
+}
+
+fn queue_scripts(scripts: &Scripts, number: usize) -> Vec<Request> {
+    pipeline(number, 50, |request, _| add_job(scripts, request))
+}
+
+fn scripts_among_gets(scripts: &Scripts, number: usize) -> Vec<Request> {
+    pipeline(number, 100, |request, key| match key % 10 {
+        5 => count(scripts, request, key),
+        _ => get(request, key),
+    })
+}
+
+fn multis(_: &Scripts, number: usize) -> Vec<Request> {
+    pipeline(number, 25, |request, key| {
+        request.multi(&[format!("INCR counter:{key}"), format!("EXPIRE counter:{key} 60")], "*2")
+    })
+}
+
+fn large_sets(_: &Scripts, number: usize) -> Vec<Request> {
+    let value = "x".repeat(10_000);
+    pipeline(number, 100, |request, key| {
+        request.write(&format!("SET large:{} {value}", key % KEYS), "+OK")
+    })
+}
+
+fn hset_expire(_: &Scripts, number: usize) -> Vec<Request> {
+    pipeline(number, 50, |request, key| {
+        request
+            .write(&format!("HSET session:{key} data {VALUE}"), ":")
+            .write(&format!("EXPIRE session:{key} 60"), ":1")
+    })
+}
+
+fn gets_hincrby(_: &Scripts, number: usize) -> Vec<Request> {
+    pipeline(number, 10, |request, key| match key % 10 {
+        9 => request.write(&format!("HINCRBY stats:{number} views 1"), ":"),
+        _ => get(request, key),
+    })
+}
+
+fn multi(_: &Scripts, number: usize) -> Vec<Request> {
+    let writes = [
+        format!("HSET job:{number} data {VALUE}"),
+        format!("EXPIRE job:{number} 60"),
+        format!("ZADD scheduled {number} {number}"),
+        format!("LPUSH queue {number}"),
+    ];
+    vec![Request::default().multi(&writes, "*4")]
+}
+
+/// Each client adds a job before it takes one, so no list is empty when a script pops it.
+fn job(scripts: &Scripts, _: usize) -> Vec<Request> {
+    vec![
+        add_job(scripts, Request::default()),
+        Request::default().write(&scripts.take, VALUE_REPLY),
+        Request::default().write(&scripts.finish, ":1"),
+    ]
+}
