@@ -225,11 +225,11 @@ impl ShardGroup {
 
     /// Adds `key` to `changed` whenever this replica applies a change of it.
     pub fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> KeyWatch {
-        let hash = hash_key(
-            key,
-            self.inner.replica.figure(Machine::hash_seed, |summary| summary.hash_seed),
-        );
-        self.inner.key_watches.watch(hash, key, changed)
+        self.inner.key_watches.watch(self.key_hash(key), key, changed)
+    }
+
+    fn key_hash(&self, key: &[u8]) -> u32 {
+        hash_key(key, self.inner.replica.figure(Machine::hash_seed, |summary| summary.hash_seed))
     }
 
     /// Gives the batcher the shard's quota, and reports the shard's demand.
@@ -260,6 +260,7 @@ impl ShardGroup {
         self.inner.replica.check_disk_pressure(&writes)?;
         self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
+        self.inner.key_watches.on_queued(&writes, |key| self.key_hash(key));
         if writes.iter().any(early_aborts::is_watched) {
             // Boxed: every write would carry its size.
             return Box::pin(self.write_watched(writes, deadline)).await;

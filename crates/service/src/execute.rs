@@ -170,7 +170,8 @@ impl<G: LocalGroup> Service<G> {
                 tracer,
                 options,
                 status: parts.status,
-                long_scan: tokio::sync::Mutex::default(),
+                scans: Default::default(),
+                owned_slots: Default::default(),
             }),
             users: parts.control.users(),
             control: parts.control,
@@ -481,7 +482,7 @@ impl<G: LocalGroup> Inner<G> {
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let dispatcher = &self.dispatcher;
         let (reads, level) = dispatcher.router.reads_and_level();
-        choose_read_mode(reads, &mut request.operation);
+        choose_read_mode(reads, level, &mut request.operation);
         if !level.has_large_requests() && self.may_need_large_limits(&request.operation) {
             Box::pin(self.wait_for_level(Level::LARGE_REQUESTS, request.deadline)).await?;
         }

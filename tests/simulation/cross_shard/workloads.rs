@@ -269,6 +269,7 @@ impl Workloads {
                     condition: found(answers[at].as_ref().unwrap())
                         .map_or(Condition::IfAbsent, |found| Condition::IfVersion(found.version)),
                     since: None,
+                    is_observed: false,
                 };
                 let balances = values(&read).concat();
                 let (less, more) = (balances[from] - amount, balances[to] + amount);

@@ -98,16 +98,22 @@ pub fn delivers_elements(operation: &Operation) -> bool {
         Operation::Shard(ShardOp::Write(write)) => {
             as_pop(&write.command).is_some() || is_writing_script(&write.command)
         }
-        Operation::Multi(multi) => {
-            let mut writes = multi.steps.iter().filter_map(TransactionStep::write);
-            if multi.atomic {
-                writes.any(may_remove)
-            } else {
-                writes.any(|write| as_pop(write).is_some())
-            }
-        }
+        Operation::Multi(multi) => steps_deliver(&multi.steps, multi.atomic),
         _ => false,
     }
+}
+
+/// Whether the steps of a pipeline, or of an atomic transaction, may take elements out of a collection for their client.
+#[inline]
+pub fn steps_deliver(steps: &[TransactionStep], is_atomic: bool) -> bool {
+    let mut writes = steps.iter().filter_map(TransactionStep::write);
+    if is_atomic { writes.any(may_remove) } else { writes.any(|write| as_pop(write).is_some()) }
+}
+
+/// Whether the steps, as a request of their own, may have pops that can be taken back (`is_revocable`).
+pub fn may_be_revocable(steps: &[TransactionStep], is_atomic: bool) -> bool {
+    let mut writes = steps.iter().filter_map(TransactionStep::write);
+    steps_deliver(steps, false) && (!is_atomic || writes.all(|write| as_pop(write).is_some()))
 }
 
 /// Whether no attempt of the command may start once its client has left. The other writes of a pipeline still run.

@@ -208,8 +208,6 @@ pub enum Safeguard {
     BarrierServesEarlierReads,
     /// No newer entry starts while a script or a hold waits for those in flight.
     WaitingScriptStopsEntries,
-    /// Only a waiter's own node pops for it.
-    WaiterPopsItself,
     /// A waiter under a caller's request id is woken only after the push is applied.
     CallerIdWakesLate,
     /// Only a leader answers a `WATCH` without a barrier.

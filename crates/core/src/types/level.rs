@@ -213,6 +213,8 @@ rules! {
     KEYED_RANDOMNESS, has_keyed_randomness;
     /// A shard is trimmed only by usage that two polls confirm.
     CONFIRMED_TRIMS, has_confirmed_trims;
+    /// The check of a blocked client can skip its barrier, and ask for a wake when a push is queued.
+    CHECK_MODES, has_check_modes;
     /// One request can carry a sequence of scripts, transactions and other commands.
     SEQUENCES, has_sequences;
     /// A leader reads the versions for a `WATCH` without a barrier.

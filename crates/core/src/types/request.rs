@@ -64,6 +64,9 @@ pub struct Multi {
     /// The steps of each command that has several, such as `MSET`, ascending. A request that exceeds a limit is halved
     /// between commands.
     pub command_ranges: Vec<Range<usize>>,
+    /// Makes an atomic request a sequence: see `Transaction::item_lengths`. Its results are those of a prefix of the
+    /// steps, and then a `PrefixEnd`.
+    pub item_lengths: Vec<usize>,
 }
 
 /// One page of a scan over the keys of a database. See docs/adr/0008-scan.md.
@@ -107,8 +110,10 @@ impl Operation {
     pub fn kind(&self) -> OperationKind {
         match self {
             Operation::Shard(operation) => operation.kind(),
-            Operation::Multi(Multi { atomic: false, .. }) => OperationKind::Multi,
-            Operation::Multi(Multi { atomic: true, .. }) => OperationKind::Transaction,
+            Operation::Multi(multi) if multi.atomic && multi.item_lengths.is_empty() => {
+                OperationKind::Transaction
+            }
+            Operation::Multi(_) => OperationKind::Multi,
             Operation::Scan(_) => OperationKind::Scan,
             Operation::Size { .. } => OperationKind::Size,
             Operation::Flush { .. } => OperationKind::Flush,
@@ -148,6 +153,7 @@ impl Operation {
         match self {
             Operation::Shard(ShardOp::Write(write)) => write.command.level(),
             Operation::Shard(ShardOp::Read { query, .. }) => query.level(),
+            Operation::Multi(multi) if !multi.item_lengths.is_empty() => Level::SEQUENCES,
             Operation::Multi(multi) => level_of(&multi.watches, &multi.steps),
             Operation::Shard(ShardOp::GetOrFill(ask)) => Database::of(&ask.key).level(),
             Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. } => {

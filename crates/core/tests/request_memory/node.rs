@@ -84,7 +84,7 @@ pub fn transaction(lines: &[Line], mode: TransactionMode) -> Command {
         let calls = steps.iter_mut().filter_map(TransactionStep::call_mut);
         calls.for_each(|call| call.origin = CallOrigin::Pipeline);
     }
-    Command::Transaction(Transaction { watches: Vec::new(), steps, mode })
+    Command::Transaction(Transaction { steps, mode, ..Transaction::default() })
 }
 
 /// A script of the first shard. It calls `Node::script`.

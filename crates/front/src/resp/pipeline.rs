@@ -1,12 +1,14 @@
 //! Executes the commands that arrived together as one batch.
 //!
 //! The steps of consecutive commands become one request, which the service splits by shard. The steps of one shard
-//! run in order, and in one Raft entry if any of them writes. A command that is its own operation, or must see the
-//! earlier effects (`EXEC`, `WATCH`), waits for the commands before it. Replies keep the order of the commands.
+//! run in order, and in one Raft entry if any of them writes. Scripts and transactions divide the batch into items,
+//! which travel together too (`sequence`). A command that is its own operation, or must see the earlier effects
+//! (`WATCH`), waits for the commands before it. Replies keep the order of the commands.
 //! `crate::cross_shard` decides which requests also keep their order over shards.
 
 mod block;
 mod channels;
+mod exec;
 mod feed_commands;
 mod flush;
 mod parts;
@@ -15,9 +17,9 @@ mod procedure;
 pub(super) mod reply_sink;
 mod request;
 mod scripts;
+mod sequence;
 
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,16 +33,15 @@ use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::plan::lowering::{Lowered, PendingReply};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
-use raftcache_core::types::limits::HEAVY_BYTES_MIN;
 use raftcache_core::types::{Consistency, TransactionStep};
 use raftcache_service::ShardSpan;
 
 use self::reply_sink::ReplySink;
+use self::sequence::Item;
 use super::action::{Action, SessionChange};
 use super::session::Session;
 use super::shared::Resp;
-use super::transaction::{self, Exec};
-use super::{dispatch, server};
+use super::{dispatch, server, transaction};
 use crate::access::Authorization;
 use crate::admin::order_wording::Summarize as _;
 use crate::cross_shard::has_several_slots;
@@ -62,6 +63,10 @@ pub(super) struct Pipeline<'a, O> {
     reads: Option<Consistency>,
     /// Commands whose replies are not encoded yet.
     queue: VecDeque<QueuedReply>,
+    /// Divides `steps` and `queue`, up to the last script or transaction.
+    items: VecDeque<Item>,
+    /// The client has left while a request that may pop was waiting.
+    has_left: bool,
     /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
     held: Option<HeldReplyBytes>,
     /// The next request is a later part of an admitted command.
@@ -101,6 +106,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             steps,
             reads,
             queue,
+            items: VecDeque::new(),
+            has_left: false,
             held: None,
             continues: false,
             has_split_command: false,
@@ -179,9 +186,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 }
                 PendingReply::Ready(value)
             }
-            Action::Plan(Plan::Script(script), _) if self.joins_next(&script, requests) => {
-                return Box::pin(self.joined_scripts(script, requests)).await;
-            }
             Action::Plan(plan, consistency) => self.plan(plan, consistency).await,
             Action::Block(command, row, args) => {
                 heavy_polls::leave();
@@ -202,7 +206,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 self.flush().await;
                 PendingReply::Ready(Box::pin(self.watch(keys)).await)
             }
-            Action::Exec => PendingReply::Ready(Box::pin(self.exec()).await),
+            Action::Exec => Box::pin(self.exec(requests.is_empty())).await,
             Action::PubSub(action) => return Box::pin(self.pubsub(action, requests)).await,
             Action::Info(args) => {
                 self.flush().await;
@@ -293,47 +297,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         }
     }
 
-    async fn exec(&mut self) -> RespValue {
-        if let Some(refused) = self.wait_for_earlier().await {
-            self.session.discard();
-            return refused;
-        }
-        if self.session.held_bytes() > HEAVY_BYTES_MIN {
-            heavy_polls::enter().await;
-        }
-        let database = self.session.database;
-        let reply = self.exec_queued().await;
-        let reply = transaction::with_outcome(self.session, reply);
-        // Planning has run any `SELECT` of the transaction. It stays only if the transaction was applied.
-        if !matches!(reply, RespValue::Array(_)) {
-            self.session.select(database);
-        }
-        reply
-    }
-
-    async fn exec_queued(&mut self) -> RespValue {
-        let deadline = self.call().deadline;
-        let planned = {
-            let plan = pin!(Exec::of(self.resp, self.session, deadline));
-            self.sink.write_during(plan).await
-        };
-        let mut exec = match planned {
-            Ok(exec) => exec,
-            Err(refused) => return refused,
-        };
-        if !exec.messages.is_empty()
-            && let Err(refused) = self.admit_pubsub(&exec.messages).await
-        {
-            return refused;
-        }
-        let answered = match exec.operation.take() {
-            Some(operation) => Some(self.execute(operation).await),
-            None => None,
-        };
-        let finish = pin!(exec.finish(&self.resp.front, answered, self.session));
-        self.sink.write_during(finish).await
-    }
-
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
     async fn plan(&mut self, plan: Plan, consistency: Consistency) -> PendingReply {
         // A request has one read consistency, so the batch is flushed before a read with another.
@@ -343,7 +306,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.has_split_command |= has_several_slots(plan.steps());
         match plan.lower(&mut self.steps) {
             Lowered::Joined(reply) => reply,
-            Lowered::Script(script) => PendingReply::Ready(Box::pin(self.script(script)).await),
+            Lowered::Script(script) => Box::pin(self.script(script)).await,
             Lowered::Operation(operation, render) => {
                 self.flush().await;
                 PendingReply::Ready(render(self.execute(operation).await))

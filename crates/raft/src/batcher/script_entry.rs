@@ -166,9 +166,9 @@ impl Batcher {
         stamp: &Stamp,
         writes: Vec<Write>,
     ) -> Result<(Vec<Write>, ScriptOrder, bool), Error> {
-        let is_script = writes.iter().map(|write| write.command.has_script()).collect();
+        let is_script = writes.iter().map(|write| write.command.needs_overlay()).collect();
         let (scripts, others): (Vec<Write>, Vec<Write>) =
-            writes.into_iter().partition(|write| write.command.has_script());
+            writes.into_iter().partition(|write| write.command.needs_overlay());
         let after_index = self.replica.with_applied(|_, _, index| index);
         let batch = Batch {
             stamp_ms: stamp.at_ms,

@@ -14,7 +14,7 @@ use crate::batcher::EntryForm;
 
 /// Whether the write needs `write_with_scripts`.
 pub(super) fn is_for_leader(write: &Write) -> bool {
-    write.command.has_script() || matches!(write.command, Command::KillScript)
+    write.command.needs_overlay() || matches!(write.command, Command::KillScript)
 }
 
 /// Tells the batcher how much a script adds, so that it asks for quota first.
@@ -62,7 +62,7 @@ impl ShardGroup {
         let kills: Vec<(usize, bool)> =
             kills.map(|(at, _)| (at, self.inner.script_control.kill_switch.kill())).collect();
         writes.retain(|write| !is_kill(write));
-        let is_script = |(_, write): &(usize, &Write)| write.command.has_script();
+        let is_script = |(_, write): &(usize, &Write)| write.command.needs_overlay();
         let scripts = writes.iter().enumerate().filter(is_script);
         let scripts: Vec<(usize, Write)> = scripts.map(|(at, write)| (at, write.clone())).collect();
         let mut replies = self

@@ -12,6 +12,7 @@ use raftcache_base::spare_memory::LargeRequestMemory;
 use raftcache_base::trace::{self, Stage, Tracer};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -23,6 +24,8 @@ use crate::cross_shard::Coordinator;
 use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use crate::dispatch::acknowledger::Acknowledger;
 use crate::dispatch::baseline_reads::ReadBaselines;
+use crate::dispatch::fan_out::OwnedSlots;
+use crate::dispatch::fan_out::scan::Scans;
 use crate::dispatch::measure::Measures;
 use crate::dispatch::spanning_scripts::SpanningScripts;
 use crate::forward::Forwarder;
@@ -59,8 +62,8 @@ pub(crate) struct Dispatcher<G> {
     pub(crate) spare: LargeRequestMemory,
     pub(crate) options: Options,
     pub(crate) status: Arc<dyn StatusSource>,
-    /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.
-    pub(crate) long_scan: tokio::sync::Mutex<()>,
+    pub(crate) scans: Scans,
+    pub(crate) owned_slots: OwnedSlots,
 }
 
 /// One operation on one shard, with its route.
@@ -481,6 +484,11 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
     fn on_failure(&mut self, error: &Error) {
         if let Some((pop, client)) = &mut self.pop {
             pop.on_failure(client, error, &self.attempts);
+        }
+        if is_disabled(Safeguard::SequenceKeepsId)
+            && matches!(&self.request.operation, ShardOp::Write(write) if write.command.as_sequence().is_some())
+        {
+            self.issued = None;
         }
     }
 

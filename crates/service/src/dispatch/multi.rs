@@ -1,5 +1,7 @@
 //! Several operations as one request: split by shard, or one transaction.
 
+mod atomic;
+
 use std::iter::repeat;
 use std::mem::discriminant;
 use std::ops::Range;
@@ -12,13 +14,12 @@ use raftcache_core::types::limits::{FIELD_WORK, ORDINARY_ENTRY_STEPS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
-    ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
+    ShardOp, Slot, Transaction, TransactionStep, Write,
 };
 
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::dispatch::hot_reads::HotRead;
 use crate::dispatch::indexed::Indexed;
-use crate::dispatch::script_routing::route_keyless;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::mitigator::is_shared;
 use crate::request::{Caller, Multi, Response, ShardSpan, StepResult};
@@ -33,12 +34,13 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller: Caller,
         hot: Option<&HotSet>,
     ) -> Result<Response, Error> {
-        let Multi { steps, atomic, watches, consistency, command_ranges } = multi;
+        let Multi { steps, atomic, watches, consistency, command_ranges, item_lengths } = multi;
         let table = self.placed(caller.deadline).await?;
         if atomic {
             self.limit_steps(hot, &steps)?;
+            let transaction = Transaction { item_lengths, ..Transaction::new(watches, steps) };
             // Boxed: every pipeline would carry its size.
-            return Box::pin(self.atomic(steps, watches, caller)).await;
+            return Box::pin(self.atomic(transaction, caller)).await;
         }
         let reads_bytes_max =
             self.options.limits.within(table.request_limits()).reads_reply_size_max;
@@ -74,33 +76,6 @@ impl<G: LocalGroup> Dispatcher<G> {
             results.push(refused);
         }
         Ok(Response::Multi(Indexed::merge(results)))
-    }
-
-    async fn atomic(
-        &self,
-        mut steps: Vec<TransactionStep>,
-        watches: Vec<Watch>,
-        caller: Caller,
-    ) -> Result<Response, Error> {
-        route_keyless(&mut steps, &watches);
-        steps.iter().try_for_each(|step| slot_of_step(step).map(drop))?;
-        let first = steps
-            .first()
-            .and_then(TransactionStep::key)
-            .or(watches.first().map(|watch| &watch.key));
-        let Some(slot) = first.map(|key| slot_of(key)) else {
-            return Ok(Response::Multi(Vec::new()));
-        };
-        let count = steps.len();
-        let command = Command::Transaction(Transaction::new(watches, steps));
-        let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
-        match self.run_spanning(&request).await.inspect_err(|error| self.count_work(error))? {
-            ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
-                Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
-            }
-            aborted @ ShardAnswer::Written(Reply::Aborted { .. }) => Ok(Response::Shard(aborted)),
-            other => Err(id_reuse_error(&other)),
-        }
     }
 
     /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
@@ -334,7 +309,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             true => TransactionMode::Pipeline,
             false => TransactionMode::Batch,
         };
-        let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
+        let command = Command::Transaction(Transaction { steps, mode, ..Transaction::default() });
         let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
         let answer = if spans {
             Box::pin(self.run_spanning(&request)).await

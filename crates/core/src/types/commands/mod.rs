@@ -20,6 +20,7 @@ mod operation_kind;
 mod restore_piece;
 mod scan;
 mod scripts;
+mod sequence;
 mod strings;
 mod transaction;
 
@@ -49,6 +50,7 @@ pub use operation_kind::OperationKind;
 pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
+pub use sequence::PrefixEnd;
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionMode, TransactionStep, Watch, level_of};
 
@@ -339,6 +341,7 @@ impl Command {
             Command::Copy(copy) | Command::Rename(copy) => {
                 copy.condition.level().max(key_level(&copy.key)).max(key_level(&copy.to))
             }
+            Command::Transaction(transaction) if transaction.is_sequence() => Level::SEQUENCES,
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
             Command::Call(call) => call_level(call),
             Command::Script(script) if script.is_command() || script.is_function => Level::THREE,
@@ -450,7 +453,6 @@ impl Command {
         own.into_iter().chain(steps.iter().filter_map(TransactionStep::call))
     }
 
-    /// Whether the leader must run the command before it can be logged.
     pub fn has_script(&self) -> bool {
         self.scripts().next().is_some()
     }

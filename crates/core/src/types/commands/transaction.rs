@@ -8,6 +8,7 @@ use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
 use super::internal::batch_record::BATCH_TAG;
 use super::scripts::{RESULT_TAG, TIMED_RESULT_TAG};
+use super::sequence::{get_item_lengths, put_item_lengths};
 use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;
 use crate::types::database::client_key;
@@ -30,6 +31,9 @@ pub struct Transaction {
     pub steps: Vec<TransactionStep>,
     /// Invariant: only an `Atomic` one has watches.
     pub mode: TransactionMode,
+    /// For a sequence, the number of steps of each item; otherwise empty. Level 4.
+    /// Invariant: none is 0, and they cover `steps`. A sequence is `Atomic`, and has no watches.
+    pub item_lengths: Vec<usize>,
 }
 
 /// What the client asked for. It decides whether a step that exceeds a limit fails alone. Levels 1 and 2 log only `Atomic`.
@@ -47,6 +51,11 @@ pub enum TransactionMode {
 /// These modes are encoded in place of the number of watches.
 const PIPELINE_MARK: usize = STEPS_CEILING + 1;
 const BATCH_MARK: usize = STEPS_CEILING + 2;
+/// The lengths of the items follow the steps.
+const SEQUENCE_MARK: usize = STEPS_CEILING + 3;
+
+/// Precedes the condition of a watch that `is_observed`.
+const OBSERVED_TAG: u8 = 4;
 
 /// A precondition of a transaction on one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +67,9 @@ pub struct Watch {
     /// With `IfAbsent`: the key must have been absent ever since the state with this version (`Freshness::version`).
     /// With `None` it must only be absent now.
     pub since: Option<Version>,
+    /// The node has read the version itself, for a Redis `WATCH`, and tells its client only whether the transaction was
+    /// aborted. The leader may then abort it without a log entry. Apply ignores this. Needs level 4.
+    pub is_observed: bool,
 }
 
 /// One operation of a transaction. It has no consistency level of its own, and is never given a fill token.
@@ -71,15 +83,14 @@ pub enum TransactionStep {
 
 /// The lowest level that has all these watches and steps.
 pub fn level_of(watches: &[Watch], steps: &[TransactionStep]) -> Level {
-    let watched =
-        watches.iter().map(|watch| watch.condition.level().max(Database::of(&watch.key).level()));
+    let watched = watches.iter().map(Watch::level);
     watched.chain(steps.iter().map(TransactionStep::level)).max().unwrap_or(Level::ONE)
 }
 
 impl Transaction {
     /// An atomic one.
     pub fn new(watches: Vec<Watch>, steps: Vec<TransactionStep>) -> Self {
-        Transaction { watches, steps, mode: TransactionMode::Atomic }
+        Transaction { watches, steps, ..Transaction::default() }
     }
 
     /// The keys of its watches and steps.
@@ -91,7 +102,7 @@ impl Transaction {
 
 impl Watch {
     pub fn new(key: Bytes, condition: Condition) -> Self {
-        Watch { key, condition, since: None }
+        Watch { key, condition, since: None, is_observed: false }
     }
 
     /// The key must have this version or, with `None`, be absent now.
@@ -101,7 +112,12 @@ impl Watch {
 
     /// The key must have been absent ever since the state with this version.
     pub fn absent_since(key: Bytes, since: Version) -> Self {
-        Watch { key, condition: Condition::IfAbsent, since: Some(since) }
+        Watch { since: Some(since), ..Watch::new(key, Condition::IfAbsent) }
+    }
+
+    fn level(&self) -> Level {
+        let least = if self.is_observed { Level::EARLY_ABORTS } else { Level::ONE };
+        least.max(self.condition.level()).max(Database::of(&self.key).level())
     }
 
     /// Bytes of the key and of the condition's value.
@@ -120,6 +136,9 @@ impl Watch {
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         put_key(out, &self.key);
+        if self.is_observed {
+            out.put_u8(OBSERVED_TAG);
+        }
         match (&self.condition, self.since) {
             (Condition::IfAbsent, None) => out.put_u8(0),
             (Condition::IfVersion(version), _) => {
@@ -139,7 +158,11 @@ impl Watch {
 
     pub(crate) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let key = get_key(input)?;
-        Ok(match get_u8(input, "watch")? {
+        let (is_observed, tag) = match get_u8(input, "watch")? {
+            OBSERVED_TAG => (true, get_u8(input, "watch")?),
+            tag => (false, tag),
+        };
+        let watch = match tag {
             0 => Watch::of(key, None),
             1 => Watch::of(key, Some(Version(get_varint(input, "version")?))),
             2 => Watch::absent_since(key, Version(get_varint(input, "version")?)),
@@ -151,7 +174,8 @@ impl Watch {
                 condition => Watch::new(key, condition),
             },
             tag => return Err(wire::Error::Tag { what: "watch", tag: u64::from(tag) }),
-        })
+        };
+        Ok(Watch { is_observed, ..watch })
     }
 }
 
@@ -298,17 +322,21 @@ impl CommandBody for Transaction {
     }
 
     fn encoded_bytes(&self) -> usize {
-        let watches = self.watches.iter().map(|watch| watch.payload_bytes() + 5 + 11);
+        let of_watch =
+            |watch: &Watch| watch.payload_bytes() + 5 + 11 + usize::from(watch.is_observed);
+        let watches = self.watches.iter().map(of_watch);
         let steps = self.steps.iter().map(TransactionStep::encoded_bytes);
-        OVERHEAD_BYTES + 10 + watches.chain(steps).sum::<usize>()
+        OVERHEAD_BYTES + 10 + 2 * self.item_lengths.len() + watches.chain(steps).sum::<usize>()
     }
 
     fn encode(&self, out: &mut BytesMut) {
-        let Transaction { watches, steps, mode } = self;
+        let Transaction { watches, steps, mode, item_lengths } = self;
         let bounded = watches.len().max(steps.len()) <= STEPS_CEILING;
         assert!(bounded, "operations of a transaction are bounded");
         assert!(*mode == TransactionMode::Atomic || watches.is_empty(), "watches are atomic");
+        assert!(item_lengths.is_empty() || watches.is_empty(), "a sequence has no watches");
         let head = match mode {
+            _ if self.is_sequence() => SEQUENCE_MARK,
             TransactionMode::Atomic => watches.len(),
             TransactionMode::Pipeline => PIPELINE_MARK,
             TransactionMode::Batch => BATCH_MARK,
@@ -317,10 +345,13 @@ impl CommandBody for Transaction {
         watches.iter().for_each(|watch| watch.encode(out));
         put_varint(out, steps.len() as u64);
         steps.iter().for_each(|step| step.encode(out));
+        put_item_lengths(out, item_lengths);
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let (mode, watches) = match get_count(input, "watches", BATCH_MARK)? {
+        let head = get_count(input, "watches", SEQUENCE_MARK)?;
+        let (mode, watches) = match head {
+            SEQUENCE_MARK => (TransactionMode::Atomic, 0),
             PIPELINE_MARK => (TransactionMode::Pipeline, 0),
             BATCH_MARK => (TransactionMode::Batch, 0),
             watches => (TransactionMode::Atomic, watches),
@@ -337,6 +368,9 @@ impl CommandBody for Transaction {
         let weight: usize = transaction.steps.iter().map(TransactionStep::weight).sum();
         if weight > STEPS_CEILING {
             return Err(wire::Error::Malformed { what: "steps" });
+        }
+        if head == SEQUENCE_MARK {
+            transaction.item_lengths = get_item_lengths(input, count)?;
         }
         Ok(transaction)
     }

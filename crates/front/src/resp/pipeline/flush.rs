@@ -16,9 +16,18 @@ use crate::resp::pipeline::parts::{Part, StepBatch};
 use crate::resp::pipeline::reply_sink::ReplySink;
 
 impl<O: ReplySink> Pipeline<'_, O> {
-    /// Executes the batched steps and encodes the replies.
+    /// Executes the batch and encodes the replies.
     pub(super) async fn flush(&mut self) {
         self.session.end_burst();
+        if self.items.is_empty() {
+            self.flush_commands().await;
+        } else {
+            Box::pin(self.flush_items()).await;
+        }
+    }
+
+    /// Executes a batch without scripts and transactions.
+    pub(super) async fn flush_commands(&mut self) {
         if self.queue.len() == 1 && self.steps.len() == 1 && self.sink.len() == 0 {
             // One step cannot be split, and no earlier reply can make room for a retry.
             let budget = self.reply_budget(self.session.limits.reads_reply_size_max);
@@ -128,7 +137,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     /// Encodes the reply at the front of the queue, from the results of its steps.
     #[inline]
-    fn encode_first(&mut self, results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>) {
+    pub(super) fn encode_first(
+        &mut self,
+        results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>,
+    ) {
         let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front() else {
             return;
         };

@@ -36,7 +36,7 @@ pub(in crate::resp) struct Part {
 }
 
 /// Whether commands may share a request. Joining them never makes a large request: only one command alone does.
-fn fits_request(limits: &Limits, weight: usize, bytes: usize) -> bool {
+pub(super) fn fits_request(limits: &Limits, weight: usize, bytes: usize) -> bool {
     weight <= limits.transaction_operations_max.min(RequestLimits::SMALL.steps)
         && bytes <= limits.transaction_size_max.min(RequestLimits::SMALL.request_bytes)
 }

@@ -25,11 +25,13 @@ pub(super) fn is_blocking(operation: &Operation) -> bool {
 }
 
 /// Awaits `request`. `None` if the client of a blocking command has left: as in Redis, a half-close counts as that.
+/// Sets `has_left` if another client has given up.
 pub(super) async fn deliver<F: Future<Output: Send> + Send>(
     sink: &mut impl ReplySink,
     mut request: Pin<&mut F>,
     delivery: Delivery,
     is_blocking: bool,
+    has_left: &mut bool,
 ) -> Option<F::Output> {
     let grace_ends = now() + HALF_CLOSE_GRACE;
     tokio::select! {
@@ -45,6 +47,7 @@ pub(super) async fn deliver<F: Future<Output: Send> + Send>(
     }
     if now() >= grace_ends {
         delivery.stop_attempts();
+        *has_left = true;
     }
     let result = sink.write_during(request).await;
     if delivery.has_pops() {

@@ -100,7 +100,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             let run =
                 std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
             match delivery {
-                Some(delivery) => deliver(self.sink, run, delivery, is_blocking).await,
+                Some(delivery) => {
+                    deliver(self.sink, run, delivery, is_blocking, &mut self.has_left).await
+                }
                 None => Some(self.sink.write_during(run).await),
             }
         };

@@ -2,6 +2,8 @@
 //!
 //! Every reply waits for the commit, even a refusal: only the commit proves that the overlays showed the current state.
 
+mod sequence_turn;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -18,6 +20,7 @@ use crate::shard::machine::scripts::batch::expected_growth;
 use crate::shard::machine::scripts::granted_memory::{granted_settings, waits_for_memory};
 use crate::shard::machine::scripts::host::{ScriptOutcome, ScriptRun, interruption};
 use crate::shard::machine::scripts::keys::{ScriptKeys, ShardRules};
+use crate::shard::machine::scripts::prefix::DOES_NOT_FIT;
 use crate::shard::replies::session::Slots;
 use crate::shard::script_clock::ScriptClock;
 use crate::testing::mutant::{Safeguard, is_disabled};
@@ -43,7 +46,7 @@ pub fn needs_all_shards(command: &Command) -> bool {
     matches!(command, Command::Flush(_)) || command.scripts().any(Script::uses_all_keys)
 }
 
-/// A transaction, a script, a command with keys, or a flush of all slots.
+/// A transaction, a script, a sequence, a command with keys, or a flush of all slots.
 #[derive(Clone, Debug)]
 pub struct CrossRequest {
     pub write: Write,
@@ -128,23 +131,15 @@ impl CrossBatch {
                 run.outcomes.push(CrossOutcome::NotRun);
                 continue;
             }
-            let stop = match earlier.and_then(|earlier| earlier.outcomes.get(at)) {
-                Some(CrossOutcome::Replied(reply)) => interruption(reply),
+            let earlier = match earlier.and_then(|earlier| earlier.outcomes.get(at)) {
+                Some(CrossOutcome::Replied(reply)) => Some(reply),
                 _ => None,
             };
-            let script = granted_settings(&request.write.command, interpreter);
-            let checks_edits = script.is_some()
-                || matches!(&request.write.command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
-            links.current =
-                RequestUse { script, checks_edits, seed: env.now_us(), ..RequestUse::default() };
-            let mut turn = RequestTurn {
-                links: &mut links,
-                shards: &mut run.shards,
-                request,
-                anchors: BTreeMap::new(),
-                level: Level::CROSS_SHARD_COMMITS,
+            let mut turn = RequestTurn::new(&mut links, &mut run.shards, request);
+            let result = match request.write.command.as_sequence() {
+                Some(sequence) => turn.run_sequence(sequence, earlier, began_us, interpreter),
+                None => turn.run(earlier.and_then(interruption), interpreter),
             };
-            let result = turn.run(stop, interpreter);
             links.end_request(result.is_ok());
             // INV-8: no entry counts the reply of a read or a retry.
             reply_bytes += result.as_ref().map_or(0, Reply::payload_bytes);
@@ -164,7 +159,7 @@ impl CrossBatch {
 fn postponed(links: &OverlayLinks<'_>, refusal: &Refusal) -> Option<CrossOutcome> {
     match (links.current.silent, refusal) {
         (Some(shard), _) => Some(CrossOutcome::Silent(shard)),
-        _ if links.current.waits_for_memory => Some(CrossOutcome::NotRun),
+        _ if links.current.must_wait => Some(CrossOutcome::NotRun),
         (_, Refusal::RunAgain { growth: growth @ 1.. }) => Some(CrossOutcome::NeedsQuota(*growth)),
         (_, Refusal::NotOwner { .. } | Refusal::ForeignKey { .. } | Refusal::RunAgain { .. }) => {
             Some(CrossOutcome::NotOwner)
@@ -182,18 +177,41 @@ struct RequestTurn<'a, 'b> {
     anchors: BTreeMap<ShardId, AnchoredReply>,
     /// That of the first anchor, once it is opened. All nodes understand its messages.
     level: Level,
+    /// Logical bytes that the holds have made room for.
+    expected_growth: u64,
+    /// Only the item of a sequence has such a limit.
+    reply_bytes_max: usize,
 }
 
-impl RequestTurn<'_, '_> {
+impl<'a, 'b> RequestTurn<'a, 'b> {
+    fn new(
+        links: &'a mut OverlayLinks<'b>,
+        shards: &'a mut BTreeMap<ShardId, ShardEffects>,
+        request: &'a CrossRequest,
+    ) -> Self {
+        links.current = RequestUse { seed: links.env.now_us(), ..RequestUse::default() };
+        RequestTurn {
+            links,
+            shards,
+            request,
+            anchors: BTreeMap::new(),
+            level: Level::CROSS_SHARD_COMMITS,
+            expected_growth: if request.growth > 0 { u64::MAX } else { request.expected_growth() },
+            reply_bytes_max: usize::MAX,
+        }
+    }
+
     fn run(
         &mut self,
         stop: Option<&Refusal>,
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Refusal> {
+        let command = &self.request.write.command;
+        self.links.current.script = granted_settings(command, interpreter);
+        self.links.current.checks_edits = self.links.current.script.is_some()
+            || matches!(command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
         let (rules, remembered) = self.open()?;
-        self.level = rules.level;
-        let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
-        if let Some(reply) = remembered.or(lost) {
+        if let Some(reply) = remembered {
             return self.repeat(reply);
         }
         let result = match (stop, self.links.current.script.is_some()) {
@@ -254,7 +272,10 @@ impl RequestTurn<'_, '_> {
         }
         // A shard that has forgotten the reply may have put its elements back.
         let reply = known.into_iter().max_by_key(|reply| matches!(reply, Reply::Refused(_)));
-        Ok((first_rules.ok_or(BROKEN)?, reply))
+        let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
+        let rules = first_rules.ok_or(BROKEN)?;
+        self.level = rules.level;
+        Ok((rules, reply.or(lost)))
     }
 
     /// INV-9: a commit with the shards of the first run proves that they have all finished it.
@@ -342,7 +363,7 @@ impl RequestTurn<'_, '_> {
             self.links.current.copied_bytes = 0;
         };
         if waits_for_memory(&result, &self.request.write.command, interpreter) {
-            self.links.current.waits_for_memory = true;
+            self.links.current.must_wait = true;
             result = Err(Refusal::RunAgain { growth: 0 });
         }
         let result = result.and_then(|reply| {
@@ -394,13 +415,13 @@ impl RequestTurn<'_, '_> {
         &self,
         shard: ShardId,
         reply: Option<&Reply>,
-        expected_growth: u64,
         credit: Option<RoomCredit>,
     ) -> (ShardId, OverlayTask) {
         let is_pop = self.links.current.has_popped;
         let reply = self.anchors.get(&shard).zip(reply).map(|(anchor, reply)| {
             Box::new(AnchoredReply { is_pop, reply: reply.clone(), ..anchor.clone() })
         });
+        let expected_growth = self.expected_growth;
         (shard, OverlayTask::Admit { reply, expected_growth, drains: is_pop, credit })
     }
 
@@ -408,12 +429,13 @@ impl RequestTurn<'_, '_> {
     fn admit(&mut self, reply: Option<&Reply>) -> Result<(), Refusal> {
         let reply =
             reply.filter(|reply| !matches!(reply, Reply::Refused(why) if why.is_transient()));
-        let expected_growth =
-            if self.request.growth > 0 { u64::MAX } else { self.request.expected_growth() };
+        if reply.is_some_and(|reply| reply.payload_bytes() > self.reply_bytes_max) {
+            return Err(DOES_NOT_FIT);
+        }
         let shards = self.links.current.slots.keys();
         let credit =
             (!self.level.has_room_credit() || shards.len() < 2).then_some(RoomCredit::NONE);
-        let task = |shard: &ShardId| self.admit_task(*shard, reply, expected_growth, credit);
+        let task = |shard: &ShardId| self.admit_task(*shard, reply, credit);
         let tasks = shards.map(task).collect();
         let mut results = self.links.ask(tasks)?;
         let short = Vec::from_iter(
@@ -422,7 +444,7 @@ impl RequestTurn<'_, '_> {
         if !short.is_empty() {
             let credits = self.credits()?;
             let task = |(shard, _): &(ShardId, TaskResult)| {
-                self.admit_task(*shard, reply, expected_growth, Some(credits[shard]))
+                self.admit_task(*shard, reply, Some(credits[shard]))
             };
             let tasks = short.iter().map(task).collect();
             results.extend(self.links.ask(tasks)?);
@@ -433,14 +455,9 @@ impl RequestTurn<'_, '_> {
             self.links.is_full |= is_full;
             admitted.push((shard, *effects));
         }
-        for (shard, ShardEffects { mut body, touches }) in admitted {
-            let all = self.shards.entry(shard).or_default();
-            all.touches.extend(touches);
-            all.body.requests.append(&mut body.requests);
-            all.body.slots.insert_all(&self.links.current.slots[&shard]);
-            std::mem::swap(&mut body.requests, &mut all.body.requests);
-            std::mem::swap(&mut body.slots, &mut all.body.slots);
-            all.body = body;
+        for (shard, mut effects) in admitted {
+            effects.body.slots = self.links.current.slots[&shard].clone();
+            self.shards.entry(shard).or_default().append(effects);
         }
         Ok(())
     }

@@ -77,8 +77,8 @@ pub(super) struct RequestUse {
     pub(super) slots: BTreeMap<ShardId, SlotSet>,
     pub(super) has_all_slots: bool,
     pub(super) has_popped: bool,
-    /// Other scripts hold the memory that its scripts need.
-    pub(super) waits_for_memory: bool,
+    /// Other scripts hold the memory that its scripts need, or its anchor has no room for its reply.
+    pub(super) must_wait: bool,
     /// Bytes of the operands that were copied for the request's spanning steps.
     pub(super) copied_bytes: usize,
     pub(super) silent: Option<ShardId>,

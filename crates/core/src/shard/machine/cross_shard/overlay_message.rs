@@ -136,6 +136,18 @@ pub struct ShardEffects {
     pub touches: Vec<u32>,
 }
 
+impl ShardEffects {
+    /// Adds the effects of later requests, whose totals replace these.
+    pub(super) fn append(&mut self, ShardEffects { mut body, touches }: ShardEffects) {
+        self.touches.extend(touches);
+        self.body.requests.append(&mut body.requests);
+        self.body.slots.insert_all(&body.slots);
+        std::mem::swap(&mut body.requests, &mut self.body.requests);
+        std::mem::swap(&mut body.slots, &mut self.body.slots);
+        self.body = body;
+    }
+}
+
 /// The refusal of an overlay that cannot go on in this batch.
 pub(super) const BROKEN: Refusal = Refusal::RunAgain { growth: 0 };
 

@@ -125,7 +125,7 @@ fn one_trial_decides_on_memory_and_replies() {
 /// Applies `lines` as a transaction in `mode`, through the log's encoding. All request limits but work are the lowest.
 fn in_mode(machine: &mut Machine, lines: &[&str], mode: TransactionMode) -> Reply {
     let steps = lines.iter().map(|line| step(line)).collect();
-    let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
+    let command = Command::Transaction(Transaction { steps, mode, ..Transaction::default() });
     let batch = decode_batch(encode_batch(&at(0, vec![write(command)]))).unwrap();
     let limits = RequestLimits { work_bytes: 1 << 30, ..RequestLimits::SMALL };
     machine.with_limits(limits, |machine| apply(machine, &batch).remove(0))

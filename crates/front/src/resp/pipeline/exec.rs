@@ -1,0 +1,106 @@
+//! The `EXEC` of a pipeline: an item of a sequence, or a request that waits for the earlier commands.
+
+use std::pin::pin;
+
+use raftcache_core::redis::plan::lowering::PendingReply;
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::limits::HEAVY_BYTES_MIN;
+use raftcache_core::types::{Error, RespValue};
+use raftcache_service::{Operation, Response};
+
+use super::Pipeline;
+use super::reply_sink::ReplySink;
+use super::sequence::{ItemKind, runs_on_overlay};
+use crate::heavy_polls;
+use crate::resp::transaction::{self, Exec};
+
+/// Whether planning a queued command neither changes nor shows the connection, the node or the stored code.
+fn plans_without_effect(row: &Row) -> bool {
+    use ServerCommand::{Echo, Ping, Publish};
+    match row.run {
+        Run::Server(command) => matches!(command, Echo | Ping | Publish(_)),
+        _ => !row.name.starts_with("script") && !row.name.starts_with("function"),
+    }
+}
+
+impl<O: ReplySink> Pipeline<'_, O> {
+    /// `is_last`: no further command has arrived.
+    pub(super) async fn exec(&mut self, is_last: bool) -> PendingReply {
+        if is_last && self.steps.is_empty() || !self.may_defer_exec() {
+            return PendingReply::Ready(self.exec_now().await);
+        }
+        let mut exec = match self.plan_exec().await {
+            Ok(exec) => exec,
+            Err(refused) => return PendingReply::Ready(refused),
+        };
+        let steps = match &mut exec.operation {
+            Some(Operation::Multi(multi)) => std::mem::take(&mut multi.steps),
+            _ => Vec::new(),
+        };
+        self.add_item(steps, ItemKind::Exec(Box::new(exec)))
+    }
+
+    /// Whether the transaction may be planned before the earlier commands have run, and the later ones before it has.
+    fn may_defer_exec(&self) -> bool {
+        let Some(queue) = &self.session.queue else { return false };
+        let keeps_session = self.session.watches.is_empty()
+            && queue.rows().all(|row| plans_without_effect(row) && runs_on_overlay(row.name));
+        (keeps_session || is_disabled(Safeguard::SessionChangesRunAlone))
+            && self.session.held_bytes() <= HEAVY_BYTES_MIN
+            // `NOLOOP` pairs writes with their replies, and a transaction that fails has none.
+            && self.session.tracking.as_ref().is_none_or(|tracking| !tracking.options.no_loop)
+    }
+
+    async fn exec_now(&mut self) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            self.session.discard();
+            return refused;
+        }
+        if self.session.held_bytes() > HEAVY_BYTES_MIN {
+            heavy_polls::enter().await;
+        }
+        let database = self.session.database;
+        let reply = match self.plan_exec().await {
+            Ok(exec) => self.run_exec(exec).await,
+            Err(refused) => refused,
+        };
+        let reply = transaction::with_outcome(self.session, reply);
+        // Planning has run any `SELECT` of the transaction. It stays only if the transaction was applied.
+        if !matches!(reply, RespValue::Array(_)) {
+            self.session.select(database);
+        }
+        reply
+    }
+
+    async fn plan_exec(&mut self) -> Result<Exec, RespValue> {
+        let deadline = self.call().deadline;
+        let exec = {
+            let plan = pin!(Exec::of(self.resp, self.session, deadline));
+            self.sink.write_during(plan).await?
+        };
+        if !exec.messages.is_empty() {
+            drop(self.admit_pubsub(&exec.messages).await?);
+        }
+        Ok(exec)
+    }
+
+    /// Runs a planned transaction as a request of its own.
+    pub(super) async fn run_exec(&mut self, mut exec: Exec) -> RespValue {
+        let answered = match exec.operation.take() {
+            Some(operation) => Some(self.execute(operation).await),
+            None => None,
+        };
+        self.finish_exec(exec, answered).await
+    }
+
+    pub(super) async fn finish_exec(
+        &mut self,
+        exec: Exec,
+        answered: Option<Result<Response, Error>>,
+    ) -> RespValue {
+        let finish = pin!(exec.finish(&self.resp.front, answered, self.session));
+        self.sink.write_during(finish).await
+    }
+}

@@ -1,0 +1,248 @@
+//! The items of a batch that have not run yet, and which of them form the next request.
+//!
+//! A *run* is adjacent items of one shard, and costs one round. The coordinator takes any items in two rounds, so it gets
+//! them if their runs would take more.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::plan::RenderOne;
+use raftcache_core::redis::pops::{may_be_revocable, steps_deliver};
+use raftcache_core::redis::pubsub::ChannelMessage;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::limits::BATCH_BYTES_MAX;
+use raftcache_core::types::script::ScriptSha;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Command, Consistency, Script, ShardId, TransactionStep};
+use raftcache_service::{Multi, Operation, ShardSpan};
+
+use crate::resp::pipeline::QueuedReply;
+use crate::resp::pipeline::parts::fits_request;
+use crate::resp::redirect::may_span_shards;
+use crate::resp::resp_options::CrossShardMode;
+use crate::resp::session::Session;
+use crate::resp::shared::Resp;
+use crate::resp::transaction::Exec;
+
+const COORDINATOR_ROUNDS: usize = 2;
+/// A prefix ends when its log entry is full, so more bytes would only be sent twice.
+const SEQUENCE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
+/// More adjacent commands than this are worth a round of their own: the leader would run them twice.
+const COMMAND_STEPS_MAX: usize = 128;
+/// After a short prefix, the next sequence has so many times its items, and at least `ITEMS_MIN`. Otherwise a long
+/// pipeline of slow scripts would travel once for each of them.
+const ITEMS_GROWTH: usize = 4;
+const ITEMS_MIN: usize = 16;
+
+pub(in crate::resp::pipeline) struct Item {
+    pub(super) kind: ItemKind,
+    /// Its place among the steps of the batch.
+    pub(super) steps: Range<usize>,
+    /// Its place among the replies. A script or a transaction has the last one, and those before it need no step.
+    pub(super) replies: Range<usize>,
+}
+
+pub(in crate::resp::pipeline) enum ItemKind {
+    /// With the `Pipeline`'s fields of these names.
+    Commands {
+        reads: Option<Consistency>,
+        has_split_command: bool,
+    },
+    Script(RenderOne),
+    /// Its operation lacks the steps.
+    Exec(Box<Exec>),
+}
+
+/// Where an item runs alone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    Shard(Option<ShardId>),
+    /// At several shards in parallel.
+    Split,
+    Coordinator,
+}
+
+/// Whether a command gives the same reply on an overlay, which has no eviction order.
+pub(in crate::resp::pipeline) fn runs_on_overlay(command: &str) -> bool {
+    !matches!(command, "object|freq" | "object|idletime")
+}
+
+fn as_script(step: &TransactionStep) -> Option<&Script> {
+    if let Some(Command::Script(script)) = step.write() { Some(script) } else { None }
+}
+
+/// The bytes that a step adds to a request, which carries each of its `texts` once.
+fn added_bytes(step: &TransactionStep, texts: &mut BTreeSet<ScriptSha>) -> usize {
+    let repeated = as_script(step).filter(|script| !texts.insert(script.source.sha));
+    step.payload_bytes() - repeated.map_or(0, |script| script.source.text.len())
+}
+
+impl Item {
+    fn is_atomic(&self) -> bool {
+        !matches!(self.kind, ItemKind::Commands { .. })
+    }
+
+    /// `None` if any shard can run it.
+    fn destination(
+        &self,
+        steps: &[TransactionStep],
+        resp: &Resp,
+        table: &RoutingTable,
+    ) -> Option<Destination> {
+        let named =
+            steps.iter().filter(|step| !as_script(step).is_some_and(|script| script.is_keyless));
+        let mut owners = named.flat_map(TransactionStep::keys).map(|key| table.owner(slot_of(key)));
+        let first = owners.next()?;
+        Some(match self.kind {
+            _ if owners.all(|owner| owner == first) => Destination::Shard(first),
+            ItemKind::Commands { has_split_command, .. }
+                if steps.iter().all(|step| step.write().is_none())
+                    || resp.front.pipeline_span(steps, has_split_command) == ShardSpan::Needed =>
+            {
+                Destination::Split
+            }
+            _ => Destination::Coordinator,
+        })
+    }
+}
+
+pub(super) struct Backlog {
+    items: VecDeque<Item>,
+    /// Invariant: `steps` and `replies` are those of `items`.
+    steps: std::vec::IntoIter<TransactionStep>,
+    replies: VecDeque<QueuedReply>,
+    /// So many first items run alone.
+    separated: usize,
+    items_max: usize,
+    /// The messages of committed scripts that are not published yet.
+    pub(super) messages: Vec<ChannelMessage>,
+}
+
+impl Backlog {
+    pub(super) fn new(
+        items: VecDeque<Item>,
+        steps: Vec<TransactionStep>,
+        replies: VecDeque<QueuedReply>,
+    ) -> Self {
+        let steps = steps.into_iter();
+        Backlog { items, steps, replies, separated: 0, items_max: usize::MAX, messages: Vec::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Removes the first item. Its replies go to `queue`, and its steps to `take_step`.
+    pub(super) fn pop(
+        &mut self,
+        queue: &mut VecDeque<QueuedReply>,
+        take_step: impl FnMut(TransactionStep),
+    ) -> Option<Item> {
+        let item = self.items.pop_front()?;
+        self.steps.by_ref().take(item.steps.len()).for_each(take_step);
+        queue.extend(self.replies.drain(..item.replies.len()));
+        self.separated = self.separated.saturating_sub(1);
+        Some(item)
+    }
+
+    /// Makes each of the first `count` items run alone.
+    pub(super) fn separate(&mut self, count: usize) {
+        self.separated = count;
+    }
+
+    /// A shard has run `done` of the `count` items of a sequence.
+    pub(super) fn on_prefix(&mut self, done: usize, count: usize) {
+        let least = if done < count { ITEMS_MIN } else { self.items_max };
+        self.items_max = least.max(ITEMS_GROWTH * done);
+    }
+
+    /// The request for the first `count` items.
+    pub(super) fn sequence(&self, count: usize) -> Operation {
+        let item_lengths = Vec::from_iter(self.items.range(..count).map(|item| item.steps.len()));
+        let steps = self.steps.as_slice()[..item_lengths.iter().sum()].to_vec();
+        Operation::Multi(Multi { steps, atomic: true, item_lengths, ..Multi::default() })
+    }
+
+    /// How many items the next request takes. 0 if the client has left, and the first may pop.
+    pub(super) fn next_count(&self, resp: &Resp, session: &Session, has_left: bool) -> usize {
+        let first = &self.items[0];
+        if has_left {
+            return usize::from(!steps_deliver(self.steps_of(first), first.is_atomic()));
+        }
+        if self.separated > 0 || self.items.len() == 1 {
+            return 1;
+        }
+        let table = resp.front.table();
+        if !table.level.has_sequences() {
+            return 1;
+        }
+        if table.shards.len() == 1 {
+            return self.joinable(session).count().max(1);
+        }
+        let may_coordinate = may_span_shards(resp, session)
+            && resp.front.limits.resp.cross_shard != CrossShardMode::PerShard;
+        let mut items = self.joinable(session).enumerate();
+        let (mut runs, mut rounds, mut first_run) = (0, 0, 1);
+        let mut last = None;
+        while let Some((at, item)) = items.next() {
+            let destination = item.destination(self.steps_of(item), resp, &table);
+            // No shard runs anything together with commands that are split.
+            let is_apart = at > 0 && [last, destination].contains(&Some(Destination::Split));
+            if at == 0 || is_apart || last.zip(destination).is_some_and(|(a, b)| a != b) {
+                runs += 1;
+                rounds += if destination == Some(Destination::Coordinator) {
+                    COORDINATOR_ROUNDS
+                } else {
+                    1
+                };
+                last = None;
+            }
+            last = destination.or(last);
+            match runs {
+                1 => first_run = at + 1,
+                _ if !may_coordinate => break,
+                _ if rounds > COORDINATOR_ROUNDS => return at + 1 + items.count(),
+                _ => {}
+            }
+        }
+        first_run
+    }
+
+    /// The first items, as far as one sequence can have them.
+    fn joinable(&self, session: &Session) -> impl Iterator<Item = &Item> {
+        let mut texts = BTreeSet::new();
+        let (mut weight, mut bytes) = (0, 0);
+        self.items.iter().take(self.items_max).take_while(move |item| {
+            for step in self.steps_of(item) {
+                weight += step.weight();
+                bytes += added_bytes(step, &mut texts);
+            }
+            bytes <= SEQUENCE_BYTES_MAX
+                && fits_request(&session.limits, weight, bytes)
+                && self.may_join(item, session)
+        })
+    }
+
+    fn may_join(&self, item: &Item, session: &Session) -> bool {
+        let steps = self.steps_of(item);
+        if let ItemKind::Commands { reads, .. } = item.kind
+            && (steps.len() > COMMAND_STEPS_MAX
+                || reads.is_some_and(|reads| reads != Consistency::Linearizable))
+        {
+            return false;
+        }
+        let first = item.replies.start - self.items[0].replies.start;
+        let mut replies = self.replies.range(first..first + item.replies.len());
+        !steps.is_empty()
+            && replies.all(|reply| reply.silent == session.is_silent() && runs_on_overlay(reply.command))
+            && !steps.iter().filter_map(as_script).any(Script::uses_all_keys)
+            // Nothing of a sequence's result is put back, so a client that leaves would lose its job.
+            && (!may_be_revocable(steps, item.is_atomic()) || is_disabled(Safeguard::PopsRunAlone))
+    }
+
+    fn steps_of(&self, item: &Item) -> &[TransactionStep] {
+        let first = item.steps.start - self.items[0].steps.start;
+        &self.steps.as_slice()[first..first + item.steps.len()]
+    }
+}
