@@ -260,11 +260,11 @@ impl ShardGroup {
         self.inner.replica.check_disk_pressure(&writes)?;
         self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
-        self.inner.key_watches.on_queued(&writes, |key| self.key_hash(key));
         if writes.iter().any(early_aborts::is_watched) {
             // Boxed: every write would carry its size.
             return Box::pin(self.write_watched(writes, deadline)).await;
         }
+        self.inner.key_watches.on_queued(&writes, |key| self.key_hash(key));
         let count = writes.len();
         let replies = match writes.iter().any(script_writes::is_for_leader) {
             false => self.inner.queue.write(writes, deadline).await?,

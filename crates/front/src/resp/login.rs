@@ -78,13 +78,26 @@ impl Login {
         }
     }
 
+    fn credentials(&self, activity: Option<&Activity>) -> Credentials {
+        let of_connection = || activity.map(|activity| activity.client.credentials());
+        self.credentials.clone().or_else(of_connection).unwrap_or_default()
+    }
+
+    /// Whether the commands that passed `check` would surely pass it under the current users.
+    pub(super) async fn has_kept_rights(
+        &self,
+        auth: &Authenticator,
+        activity: Option<&Activity>,
+    ) -> bool {
+        auth.verify(&self.credentials(activity)).await.is_ok_and(|current| {
+            current.rights().allows_everything()
+                || self.user().is_some_and(|checked| checked.rights() == current.rights())
+        })
+    }
+
     async fn verify(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
         let version = auth.version();
-        let of_connection = || activity.map(|activity| activity.client.credentials());
-        match auth
-            .verify(&self.credentials.clone().or_else(of_connection).unwrap_or_default())
-            .await
-        {
+        match auth.verify(&self.credentials(activity)).await {
             Ok(user) => self.set(version, Ok(user)),
             Err(error) if error.retryable() => self.set(STALE, Err(error)),
             Err(_) => self.set(version, Err(Reason::Unauthenticated.into())),

@@ -33,7 +33,7 @@ use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::plan::lowering::{Lowered, PendingReply};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
-use raftcache_core::types::{Consistency, TransactionStep};
+use raftcache_core::types::{Consistency, Error, Reason, TransactionStep};
 use raftcache_service::ShardSpan;
 
 use self::reply_sink::ReplySink;
@@ -67,6 +67,8 @@ pub(super) struct Pipeline<'a, O> {
     items: VecDeque<Item>,
     /// The client has left while a request that may pop was waiting.
     has_left: bool,
+    /// Items were dropped for that reason, so no further request may start.
+    is_cut_off: bool,
     /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
     held: Option<HeldReplyBytes>,
     /// The next request is a later part of an admitted command.
@@ -108,6 +110,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             queue,
             items: VecDeque::new(),
             has_left: false,
+            is_cut_off: false,
             held: None,
             continues: false,
             has_split_command: false,
@@ -123,6 +126,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.steps.reserve_exact(requests.len());
         self.queue.reserve_exact(requests.len());
         while let Some(request) = requests.front() {
+            if !self.items.is_empty() && self.acts_at_dispatch(request) {
+                self.flush().await;
+            }
             if !self.session.login.is_current(auth) {
                 Box::pin(self.renew_login()).await;
             }
@@ -238,11 +244,16 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     /// Finishes the earlier commands. Returns the error reply if that has outdated the check of the current one.
     async fn wait_for_earlier(&mut self) -> Option<RespValue> {
         self.flush().await;
-        self.session
-            .login
-            .check_not_outdated(&*self.resp.front.service)
-            .err()
-            .map(|error| error_reply(&error))
+        self.check_may_start().err().map(|error| error_reply(&error))
+    }
+
+    /// Refuses a request if its commands were checked against outdated users, or would run without earlier ones.
+    #[inline]
+    fn check_may_start(&self) -> Result<(), Error> {
+        if self.is_cut_off {
+            return Err(Reason::DeadlineBeforePropose.into());
+        }
+        self.session.login.check_not_outdated(&*self.resp.front.service)
     }
 
     async fn log_in(&mut self, credentials: Credentials, then: SessionChange) -> RespValue {

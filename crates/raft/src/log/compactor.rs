@@ -6,6 +6,7 @@
 //! A log in memory alone needs no snapshot file. So it is also trimmed to a small reserve once every member has applied it.
 //! Before it would spill, it is trimmed past the members that are down.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -194,7 +195,7 @@ pub async fn run<M: StateMachine>(
     let mut purger = Purger::new(&raft, &context);
     // Log size of the next check, while followers need the whole log.
     let mut next_check = 0;
-    let mut trim_points = std::pin::pin!(trim_points(&raft, &context, reserve(log_bytes)));
+    let mut trim_points = pin!(trim_points(&raft, &context, reserve(log_bytes)));
     loop {
         let live = machine.read().machine.live_bytes();
         let due = budget(log.base_budget(log_bytes), log.budgeted_bytes(live));
@@ -241,8 +242,8 @@ pub async fn run<M: StateMachine>(
         }
         // Any newer snapshot frees some of the log, also one that a backup has begun earlier.
         let wanted = applied.min(Some(last_snapshot(&raft).map_or(0, |index| index + 1)));
-        let snapshot = snapshot_past(&raft, wanted, &builds, build_allowance(live)).await;
-        let Ok(snapshot) = snapshot else { return };
+        let snapshot = pin!(snapshot_past(&raft, wanted, &builds, build_allowance(live)));
+        let Ok(snapshot) = purger.release_during(snapshot).await else { return };
         if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
             && purger.purge(candidate.min(snapshot)).await.is_err()
         {

@@ -47,6 +47,18 @@ impl<'a, M: StateMachine> Purger<'a, M> {
         }
     }
 
+    /// Awaits `work`, and runs `release` meanwhile.
+    pub(super) async fn release_during<T>(
+        &self,
+        work: impl Future<Output = Result<T, Fatal<TypeConfig>>>,
+    ) -> Result<T, Fatal<TypeConfig>> {
+        tokio::select! {
+            biased;
+            result = work => result,
+            stopped = self.release() => Err(stopped),
+        }
+    }
+
     /// Releases an urgent purge from silent followers. Returns only if openraft has stopped.
     pub(super) async fn release(&self) -> Fatal<TypeConfig> {
         while self.is_urgent && self.context.log.purged_index() < self.requested {

@@ -32,6 +32,7 @@ impl ShardGroup {
         }
         // Checked after the read: a stopped replica may hold uncommitted entries.
         replica.check_running()?;
+        self.inner.key_watches.on_queued(&others, |key| self.key_hash(key));
         let mut replies = match others.iter().any(is_for_leader) {
             false if others.is_empty() => Vec::new(),
             false => self.inner.queue.write(others, deadline).await?,

@@ -135,11 +135,24 @@ impl Shedder {
             Operation::Shard(ShardOp::Write(write)) => is_by_holder(&write.command),
             _ => false,
         };
-        self.admit_weighed(
-            WeighedDemand { weight: operation.weight(), user, address, continues },
-            is_holder,
-            at,
-        )
+        // The other items of a sequence may not run, so `charge_later_items` counts them.
+        let weight = match operation {
+            Operation::Multi(multi) if !multi.item_lengths.is_empty() => multi.item_lengths[0],
+            _ => operation.weight(),
+        };
+        self.admit_weighed(WeighedDemand { weight, user, address, continues }, is_holder, at)
+    }
+
+    /// Charges the steps of a sequence that ran after its first item.
+    pub fn charge_later_items(
+        &self,
+        weight: usize,
+        user: Option<&User>,
+        address: Option<IpAddr>,
+        at: Instant,
+    ) {
+        let demand = WeighedDemand { weight, user, address, continues: true };
+        self.admit_weighed(demand, false, at).expect("a request that continues is not refused");
     }
 
     /// Admits `weight` commands that go to no shard. Call it only before the first attempt (INV-5).

@@ -269,12 +269,10 @@ impl<W> WaitList<W> {
         for name in waiter.queues {
             self.reserved.shrink(place_bytes(&name));
             let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
-            let place = queue.places.remove(&(waiter.since_us, id));
+            queue.places.remove(&(waiter.since_us, id));
             if queue.places.is_empty() {
                 self.queues.remove(&name);
-            } else if name.awaited != Awaited::Stream
-                && place.is_some_and(|place| !place.is_passed_over)
-            {
+            } else if name.awaited != Awaited::Stream {
                 keys.push(name.key);
             }
         }

@@ -19,7 +19,7 @@ use raftcache_base::transport::{FrameKind, PeerRefusal, SharedTransport};
 use raftcache_core::codec::wait_frames::{self, CheckAnswer};
 use raftcache_core::redis::blocking_command::{readiness_query, seen_query};
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
-use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice};
+use raftcache_core::types::waiting::{Awaited, CheckBarrier, KeyReadiness, WaitCheck, WaitNotice};
 use raftcache_core::types::{Consistency, Error, GroupId, NodeId, Reason, Resource, ShardId};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use tokio::sync::{Notify, Semaphore};
@@ -316,7 +316,12 @@ impl Waiters {
             state.list.enter((from, group), &check, watches, self.now_us())?;
         }
         let read = |consistency| self.shards.read_available(group, &queries, consistency, deadline);
-        let mut available = if pops { read(Consistency::Stale).await? } else { Vec::new() };
+        // INV-9: without a later barrier, the first read must wait for a batch that has locked a key.
+        let first = match check.mode.barrier {
+            CheckBarrier::Never => Consistency::Unconfirmed,
+            CheckBarrier::IfFirstIsEmpty | CheckBarrier::IfAllAreEmpty => Consistency::Stale,
+        };
+        let mut available = if pops { read(first).await? } else { Vec::new() };
         // INV-1: a `$` becomes part of the reply.
         if !pops || check.mode.barrier.is_needed(&available) {
             available = read(Consistency::Linearizable).await?;

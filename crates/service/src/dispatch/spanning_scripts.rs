@@ -21,6 +21,9 @@ impl SpanningScripts {
         let (mut known, at) = (self.0.write(), now());
         known.retain(|_, until| at < *until);
         let free = SCRIPTS_MAX - known.len();
+        // Only the first item of a sequence has run.
+        let first = command.as_sequence().and_then(|sequence| sequence.items().next());
+        let command = first.as_ref().unwrap_or(command);
         // Built-in commands share one hash.
         let scripts = command.scripts().filter(|script| !script.is_command());
         known.extend(scripts.take(free).map(|script| (script.source.sha, at + TTL)));

@@ -52,7 +52,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         messages: &[ChannelMessage],
     ) -> Result<(&'a Arc<Broker>, Permit<'a>), RespValue> {
         let (service, login) = (&*self.resp.front.service, &self.session.login);
-        login.check_not_outdated(service).map_err(|error| error_reply(&error))?;
+        self.check_may_start().map_err(|error| error_reply(&error))?;
         let admit = publishing::admit(service, messages, login.user(), self.call());
         self.waited = Duration::ZERO;
         self.sink.write_during(admit).await.map_err(|error| error_reply(&error))

@@ -84,7 +84,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         let continues = std::mem::take(&mut self.continues);
-        self.session.login.check_not_outdated(&*self.resp.front.service)?;
+        self.check_may_start()?;
         let kind = operation.kind();
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);

@@ -9,8 +9,13 @@ mod backlog;
 use std::iter::{empty, once, repeat};
 use std::mem::take;
 
+use raftcache_base::runtime::clock::now;
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::lowering::{PendingReply, missing_result};
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
+use raftcache_core::redis::row::Run;
+use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::PrefixEnd;
 use raftcache_core::types::{Error, Outcome, Reason, RespValue, ShardAnswer, TransactionStep};
@@ -59,15 +64,13 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let mut backlog =
             Backlog::new(take(&mut self.items), take(&mut self.steps), take(&mut self.queue));
         let command = std::mem::replace(&mut self.session.command, "pipeline");
-        let output_bytes_max = self.resp.front.limits.resp.output_size_max;
         while !backlog.is_empty() {
-            if self.sink.len() > output_bytes_max {
-                // Even if draining fails, dispatched commands are answered.
-                self.drain(output_bytes_max).await;
-            }
             let has_left = self.has_left && !is_disabled(Safeguard::NoPopAfterLeaving);
             match backlog.next_count(self.resp, self.session, has_left) {
                 0 => {
+                    // No later command may run without these.
+                    self.is_cut_off = true;
+                    self.session.close_after_reply = true;
                     self.fail(&mut backlog, usize::MAX, &Reason::DeadlineBeforePropose.into()).await
                 }
                 1 => self.run_alone(&mut backlog).await,
@@ -75,8 +78,41 @@ impl<O: ReplySink> Pipeline<'_, O> {
             }
             self.sink.charge();
             self.publish_messages(&mut backlog.messages).await;
+            if !backlog.is_empty() {
+                self.before_next_request(&mut backlog).await;
+            }
         }
         self.session.command = command;
+    }
+
+    /// Waits for a slow client, and refuses the remaining items if their user may have lost rights.
+    async fn before_next_request(&mut self, backlog: &mut Backlog) {
+        let output_bytes_max = self.resp.front.limits.resp.output_size_max;
+        if self.sink.len() > output_bytes_max && !self.drain(output_bytes_max).await {
+            self.has_left = true;
+        }
+        let (login, auth) = (&self.session.login, self.resp.front.service.auth());
+        if !login.is_current(auth) && !Box::pin(login.has_kept_rights(auth, self.activity)).await {
+            self.fail(backlog, usize::MAX, &Reason::ScriptNotRun.into()).await;
+        }
+    }
+
+    /// Whether a command must wait for the items before it, because its dispatch already changes or shows the connection
+    /// or the node.
+    pub(super) fn acts_at_dispatch(&self, request: &Parsed) -> bool {
+        use ServerCommand::{Echo, Multi, Ping, Select};
+        let (Parsed::Arguments(args), None) = (request, &self.session.queue) else { return false };
+        let Some(Ok(row)) = command_table::resolve(args) else { return false };
+        let Run::Server(command) = row.run else { return false };
+        !matches!(command, Echo | Multi | Ping | Select) && row.name != "client|caching"
+    }
+
+    /// Counts `steps` against the rate limits, which have seen only the first item of a sequence.
+    fn charge_later_items(&self, steps: usize) {
+        if let Some(shedder) = self.resp.front.service.shedder().filter(|_| steps > 0) {
+            let address = self.activity.and_then(|of| Some(of.client.address.get()?.ip()));
+            shedder.charge_later_items(steps, self.session.login.user(), address, now());
+        }
     }
 
     async fn run_sequence(&mut self, backlog: &mut Backlog, count: usize) {
@@ -108,6 +144,9 @@ impl<O: ReplySink> Pipeline<'_, O> {
             && let Some(item) = backlog.pop(&mut self.queue, drop)
         {
             self.finish(item, Ok(&mut results), &mut backlog.messages).await;
+            if done == 0 {
+                self.charge_later_items(results.len());
+            }
             done += 1;
         }
         backlog.on_prefix(done, count);

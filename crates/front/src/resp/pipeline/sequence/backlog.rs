@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use raftcache_core::cluster::follow_config::FollowPhase;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::plan::RenderOne;
 use raftcache_core::redis::pops::{may_be_revocable, steps_deliver};
@@ -20,7 +21,6 @@ use raftcache_service::{Multi, Operation, ShardSpan};
 use crate::resp::pipeline::QueuedReply;
 use crate::resp::pipeline::parts::fits_request;
 use crate::resp::redirect::may_span_shards;
-use crate::resp::resp_options::CrossShardMode;
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 use crate::resp::transaction::Exec;
@@ -174,14 +174,15 @@ impl Backlog {
             return 1;
         }
         let table = resp.front.table();
-        if !table.level.has_sequences() {
+        // A follower cluster refuses even the writes that would have no effect, which an overlay does not.
+        if !table.level.has_sequences() || table.follow.phase != FollowPhase::None {
             return 1;
         }
         if table.shards.len() == 1 {
             return self.joinable(session).count().max(1);
         }
-        let may_coordinate = may_span_shards(resp, session)
-            && resp.front.limits.resp.cross_shard != CrossShardMode::PerShard;
+        let may_coordinate =
+            may_span_shards(resp, session) && resp.front.command_span() == ShardSpan::Whole;
         let mut items = self.joinable(session).enumerate();
         let (mut runs, mut rounds, mut first_run) = (0, 0, 1);
         let mut last = None;
