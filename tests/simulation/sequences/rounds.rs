@@ -49,7 +49,7 @@ const TARGETS: [(Shape, [u128; 2], [u64; 2]); 12] = [
     (Shape::Transactions, [1, 2], [1, 12]),
     (Shape::LargeSets, [1, 1], [4, 6]),
     (Shape::HashesWithExpiry, [1, 2], [1, 12]),
-    (Shape::GetsAndHashWrite, [1, 2], [1, 12]),
+    (Shape::GetsAndHashWrite, [1, 2], [1, 1]),
     (Shape::FourWrites, [1, 2], [1, 10]),
     (Shape::WatchedTransaction, [2, 3], [1, 6]),
     (Shape::Job, [3, 6], [3, 24]),

@@ -1,6 +1,7 @@
 //! Several operations as one request: split by shard, or one transaction.
 
 mod atomic;
+mod runs;
 
 use std::iter::repeat;
 use std::mem::discriminant;
@@ -49,9 +50,13 @@ impl<G: LocalGroup> Dispatcher<G> {
         if needs_one_order(&table, &steps, &caller) && self.may_span(&caller) {
             self.limit_steps(hot, &steps)?;
             let caller = Caller { span: ShardSpan::Whole, ..caller };
+            let mut first = Indexed::whole(steps);
+            // INV-6: a caller's retry must take the same way after a migration.
+            let border = (caller.request_id.is_none() && !consistency.any_replica())
+                .then(|| runs::border(&table, &first, &command_ranges));
+            let later = Vec::from_iter(border.flatten().map(|at| first.split_off(at)));
             let results =
-                Box::pin(self.writes(Indexed::whole(steps), &command_ranges, consistency, &caller))
-                    .await;
+                Box::pin(self.writes(first, later, &command_ranges, consistency, &caller)).await;
             return Ok(Response::Multi(Indexed::merge(vec![results])));
         }
         let mut refused = Indexed::with_capacity(0);
@@ -94,7 +99,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         if part.items.iter().any(|step| step.write().is_some()) {
             // Boxed: reads would carry its size.
-            return Box::pin(self.writes(part, commands, consistency, caller)).await;
+            return Box::pin(self.writes(part, Vec::new(), commands, consistency, caller)).await;
         }
         let mut queries = Vec::with_capacity(part.items.len());
         queries.extend(part.items.into_iter().map(|step| match step {
@@ -145,16 +150,17 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
     /// order, except under a caller's request id, which allows a shard one write. After a step that is over budget,
-    /// no later step runs.
+    /// no later step runs. The parts in `left` follow, the last one first.
     async fn writes(
         &self,
         part: Indexed<TransactionStep>,
+        mut left: Vec<Indexed<TransactionStep>>,
         commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
     ) -> Indexed<StepResult> {
         let mut results = Indexed::with_capacity(part.indices.len());
-        let (mut whole, mut left) = (Some(part), Vec::new());
+        let mut whole = Some(part);
         while let Some(Indexed { indices, mut items }) = whole.take().or_else(|| left.pop()) {
             let caller = Caller { part: ordinal(indices[0], &items[0]), ..caller.clone() };
             let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
@@ -168,7 +174,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 && self.may_span(&caller)
             {
                 let reads = Indexed { indices, items };
-                Box::pin(self.later_reads(reads, commands, &caller, &mut results)).await
+                Box::pin(self.separate_reads(reads, commands, &caller, &mut results)).await
             } else {
                 let start_of = |at| command_start(&indices, commands, at);
                 let is_divisible = span == ShardSpan::Whole && start_of(indices.len() - 1) > 0;
@@ -215,9 +221,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         results
     }
 
-    /// Runs reads that did not fit the transaction of their pipeline. Returns the error of the first that is over
+    /// Runs reads outside the transaction of their pipeline. Returns the error of the first that is over
     /// budget. Its whole command gets that error, so that the retry sees one point in time too.
-    async fn later_reads(
+    async fn separate_reads(
         &self,
         reads: Indexed<TransactionStep>,
         commands: &[Range<usize>],
