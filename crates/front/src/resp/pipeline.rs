@@ -143,7 +143,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 requests.clear();
             }
             // A reply that waits for no step is encoded at once, so that its bytes are counted.
-            if self.steps.is_empty() {
+            if self.steps.is_empty() && !self.awaits_exec() {
                 self.flush().await;
                 self.settle_tracking();
             }
@@ -212,7 +212,10 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 self.flush().await;
                 PendingReply::Ready(Box::pin(self.watch(keys)).await)
             }
-            Action::Exec => Box::pin(self.exec(requests.is_empty())).await,
+            Action::Exec => match self.may_defer_exec(requests.is_empty()) {
+                true => Box::pin(self.defer_exec()).await,
+                false => PendingReply::Ready(Box::pin(self.exec_now()).await),
+            },
             Action::PubSub(action) => return Box::pin(self.pubsub(action, requests)).await,
             Action::Info(args) => {
                 self.flush().await;

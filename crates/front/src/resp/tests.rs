@@ -67,7 +67,8 @@ impl FakeService for Noting {
         Ok(match operation {
             Operation::Shard(ShardOp::Read { query, .. }) => Response::Shard(read(&query)),
             Operation::Multi(multi) => {
-                Response::Multi(multi.steps.iter().map(|one| Ok(step(one))).collect())
+                let end = multi.item_lengths.first().map(|_| ShardAnswer::Written(Reply::Done));
+                Response::Multi(multi.steps.iter().map(step).chain(end).map(Ok).collect())
             }
             Operation::Scan(_) => {
                 let (cursor, keys) = self.scans.lock().pop_front().unwrap_or_default();

@@ -283,12 +283,16 @@ impl ReplySink for Wire {
     {
         let mut work = pin!(work);
         poll_fn(|cx| {
+            // Work that needs no wait costs no system call.
+            if let done @ Poll::Ready(_) = work.as_mut().poll(cx) {
+                return done;
+            }
             let has_output = !self.output.is_empty() || self.dirty;
             if (has_output || self.client.invalidations.has_any()) && self.failed.is_none() {
                 // A pending write does not matter here: only `work` is awaited.
                 self.failed = self.poll_write_invalidations(cx).err();
             }
-            work.as_mut().poll(cx)
+            Poll::Pending
         })
         .await
     }

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::lowering::PendingReply;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
@@ -26,11 +27,19 @@ fn plans_without_effect(row: &Row) -> bool {
 }
 
 impl<O: ReplySink> Pipeline<'_, O> {
-    /// `is_last`: no further command has arrived.
-    pub(super) async fn exec(&mut self, is_last: bool) -> PendingReply {
-        if is_last && self.steps.is_empty() || !self.may_defer_exec() {
-            return PendingReply::Ready(self.exec_now().await);
-        }
+    /// Whether the queue has only the acknowledgements of an open transaction. They wait for the reply of its `EXEC`, so
+    /// that one system call writes them all.
+    #[inline]
+    pub(super) fn awaits_exec(&self) -> bool {
+        self.session.queue.is_some()
+            && self
+                .queue
+                .back()
+                .is_some_and(|last| matches!(last.reply, PendingReply::Ready(RespValue::Simple(_))))
+    }
+
+    /// Adds the transaction to the batch, as an item.
+    pub(super) async fn defer_exec(&mut self) -> PendingReply {
         let mut exec = match self.plan_exec().await {
             Ok(exec) => exec,
             Err(refused) => return PendingReply::Ready(refused),
@@ -43,7 +52,11 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     /// Whether the transaction may be planned before the earlier commands have run, and the later ones before it has.
-    fn may_defer_exec(&self) -> bool {
+    /// `is_last`: no further command has arrived.
+    pub(super) fn may_defer_exec(&self, is_last: bool) -> bool {
+        if is_last && self.steps.is_empty() {
+            return false;
+        }
         let Some(queue) = &self.session.queue else { return false };
         let keeps_session = self.session.watches.is_empty()
             && queue.rows().all(|row| plans_without_effect(row) && runs_on_overlay(row.name));
@@ -53,10 +66,15 @@ impl<O: ReplySink> Pipeline<'_, O> {
             && self.session.tracking.as_ref().is_none_or(|tracking| !tracking.options.no_loop)
     }
 
-    async fn exec_now(&mut self) -> RespValue {
-        if let Some(refused) = self.wait_for_earlier().await {
+    /// Runs the transaction after the earlier commands, and before any later one is dispatched.
+    pub(super) async fn exec_now(&mut self) -> RespValue {
+        if !self.steps.is_empty() {
+            Box::pin(self.flush()).await;
+        }
+        self.session.end_burst();
+        if let Err(error) = self.check_may_start() {
             self.session.discard();
-            return refused;
+            return error_reply(&error);
         }
         if self.session.held_bytes() > HEAVY_BYTES_MIN {
             heavy_polls::enter().await;
@@ -81,17 +99,22 @@ impl<O: ReplySink> Pipeline<'_, O> {
             self.sink.write_during(plan).await?
         };
         if !exec.messages.is_empty() {
-            drop(self.admit_pubsub(&exec.messages).await?);
+            drop(Box::pin(self.admit_pubsub(&exec.messages)).await?);
         }
         Ok(exec)
     }
 
     /// Runs a planned transaction as a request of its own.
     pub(super) async fn run_exec(&mut self, mut exec: Exec) -> RespValue {
+        // The queued replies need no request, and must not name this one.
+        let queue = std::mem::take(&mut self.queue);
+        let command = std::mem::replace(&mut self.session.command, "exec");
         let answered = match exec.operation.take() {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
+        self.queue = queue;
+        self.session.command = command;
         self.finish_exec(exec, answered).await
     }
 

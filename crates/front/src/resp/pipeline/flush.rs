@@ -19,10 +19,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batch and encodes the replies.
     pub(super) async fn flush(&mut self) {
         self.session.end_burst();
-        if self.items.is_empty() {
-            self.flush_commands().await;
-        } else {
+        if !self.items.is_empty() {
             Box::pin(self.flush_items()).await;
+        } else if !self.queue.is_empty() || self.reads.is_some() {
+            self.flush_commands().await;
         }
     }
 

@@ -186,7 +186,6 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 self.finish(item, Ok(&mut once(result)), &mut backlog.messages).await;
             }
             ItemKind::Exec(mut exec) => {
-                self.encode_earlier();
                 if let Some(Operation::Multi(multi)) = &mut exec.operation {
                     multi.steps = take(&mut self.steps);
                 }
