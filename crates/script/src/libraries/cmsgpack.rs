@@ -13,6 +13,8 @@ use crate::heap_limit::{VALUE_BYTES_MAX, build_within};
 
 /// A table inside this many tables is packed as `nil`, which also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
+/// An unpacked map starts with room for up to so many fields. An array starts empty: its capacity would change `#`.
+const RESERVED_FIELDS_MAX: usize = 8;
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
@@ -144,7 +146,7 @@ fn unpack(call: &Call, limit: i64, offset: i64) -> Result<MultiValue> {
     Ok(values)
 }
 
-/// Allocates nothing for the length that a header announces: tables grow as values arrive.
+/// Allocates little for the length that a header announces: tables grow as values arrive.
 struct Unpacker<'a> {
     call: &'a Call<'a>,
     rest: &'a [u8],
@@ -191,18 +193,18 @@ impl<'a> Unpacker<'a> {
         self.call.lua.create_string(self.take(length)?).map(Value::String)
     }
 
-    fn new_table(&self, depth: usize) -> Result<Table> {
+    fn new_table(&self, depth: usize, fields: usize) -> Result<Table> {
         if depth > DEPTH_MAX {
             return Err(Error::runtime(format!(
                 "stack overflow (more than {DEPTH_MAX} nested tables)"
             )));
         }
         self.call.spend(1)?;
-        self.call.lua.create_table()
+        self.call.lua.create_table_with_capacity(0, fields)
     }
 
     fn array(&mut self, length: usize, depth: usize) -> Result<Value> {
-        let table = self.new_table(depth)?;
+        let table = self.new_table(depth, 0)?;
         for index in 1..=length {
             table.raw_seti(index, self.value(depth)?)?;
         }
@@ -210,7 +212,7 @@ impl<'a> Unpacker<'a> {
     }
 
     fn map(&mut self, length: usize, depth: usize) -> Result<Value> {
-        let table = self.new_table(depth)?;
+        let table = self.new_table(depth, length.min(RESERVED_FIELDS_MAX))?;
         for _ in 0..length {
             match (self.value(depth)?, self.value(depth)?) {
                 (Value::Nil, _) => return Err(Error::runtime("table index is nil")),

@@ -11,9 +11,9 @@ pub(crate) fn format_g(number: f64, precision: usize) -> String {
     }
     let precision = precision.max(1);
     let whole = number as i64;
-    if whole != 0
-        && whole as f64 == number
-        && whole.unsigned_abs().ilog10() < precision.min(18) as u32
+    // The bits tell 0 from -0.
+    if (whole as f64).to_bits() == number.to_bits()
+        && whole.unsigned_abs().max(1).ilog10() < precision.min(18) as u32
     {
         return whole.to_string();
     }
