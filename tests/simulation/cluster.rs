@@ -322,6 +322,9 @@ impl Cluster {
         config.tracing.endpoint = "simulated".to_owned();
         config.tracing.sample_ratio = raftcache_base::trace::Ratio::percent(5);
         config.memory.verify_every = Duration::from_secs(10);
+        if let Some(writes_max) = self.plan.script_writes_max {
+            config.limits.script_writes_max = writes_max;
+        }
         if self.plan.maxmemory > 0 {
             pressure::configure(&mut config, &self.plan);
         }

@@ -87,13 +87,16 @@ async fn under_faults(seed: u64) -> Vec<String> {
     let plan = Plan::of_collections(seed);
     let plan = Plan { nodes: plan.nodes.max(3), snapshot_log_size: 1 << 20, ..plan };
     let (cluster, book) = (started(plan).await.unwrap(), Book::new());
+    // With tiny sizes, this value takes hundreds of parts, which lost and reordered frames delay past its deadline.
+    cluster.network.set_drop_probability(0.0);
+    cluster.network.set_reordering(false);
+    put(&cluster, 1, LONG, &"v".repeat(LONG_BYTES)).await.unwrap();
+    cluster.network.set_drop_probability(cluster.plan.drop_probability);
+    cluster.network.set_reordering(cluster.plan.reorder);
     let work = async |stop: &CancellationToken| {
-        let (mut seen, mut is_set) = (Vec::new(), false);
+        let mut seen = Vec::new();
         while !stop.is_cancelled() {
             let at_work = book.rest.read().await;
-            is_set = is_set
-                || cluster.life(1).is_some()
-                    && put(&cluster, 1, LONG, &"v".repeat(LONG_BYTES)).await.is_ok();
             seen.extend(Box::pin(round(&cluster)).await);
             drop(at_work);
             sleep(Duration::from_secs(1)).await;

@@ -42,6 +42,8 @@ pub struct Plan {
     pub flush: Duration,
     pub snapshot_log_size: u64,
     pub feed_ring_size: usize,
+    /// `None` for the default.
+    pub script_writes_max: Option<usize>,
     /// Nodes have compression and a tiny disk tier, and most values need both.
     pub tier: bool,
     /// Wall clocks differ by up to this many milliseconds from the true time, each way.
@@ -110,6 +112,7 @@ impl Plan {
             }),
             snapshot_log_size: if compacts { 2 * 1024 } else { 8 << 20 },
             feed_ring_size: RaftSettings::default().feed_ring_size,
+            script_writes_max: None,
             tier: false,
             clocks_differ_ms: if far_apart && leaps { 3_600_000 } else { 10_000 },
             reshards: bug == Bug::OwnedSlots || bug == Bug::None && seed % 3 == 1,

@@ -271,3 +271,40 @@ async fn a_full_shard_refuses_only_the_item_that_needs_room() {
         nodes.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rate_limit_counts_each_item_once() {
+    let nodes = Nodes::start(1, |config| {
+        config.admission.address_rate = 1;
+        config.admission.address_burst = 30;
+    })
+    .await;
+    let mut client = nodes.client(0).await;
+    // Each of these ends its prefix, so the later ones are sent again.
+    check(&mut client, &format!("EVAL `{SLOW}` 1 a => nil;").repeat(12)).await;
+    check(&mut client, &"EVAL `return 1` 1 a => 1;".repeat(60)).await;
+    check(&mut client, "GET a => -the address's rate;").await;
+    drop(client);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pipeline_stops_when_its_user_loses_rights() {
+    const SCRIPTS: usize = 300;
+    let nodes = Nodes::start(1, |_| {}).await;
+    let (mut admin, mut client) = (nodes.client(0).await, nodes.client(0).await);
+    assert_eq!(admin.ask("ACL SETUSER app on >secret ~* +@all").await, ok());
+    assert_eq!(client.ask("AUTH app secret").await, ok());
+    let sha = admin.call(&["SCRIPT", "LOAD", &format!("{SLOW} {COUNT} return n")]).await;
+    client.send(&encode(&format!("EVALSHA {} 1 a", sha.text())).repeat(SCRIPTS)).await;
+    assert_eq!(client.reply().await, Reply::Integer(1));
+    assert_eq!(admin.ask("ACL SETUSER app resetkeys").await, ok());
+    let counted: usize = admin.ask("GET a").await.text().parse().unwrap();
+    let mut ran = 1;
+    for _ in 1..SCRIPTS {
+        ran += usize::from(matches!(client.reply().await, Reply::Integer(_)));
+    }
+    assert!(ran <= counted + 1, "{ran} scripts ran, {counted} of them before the change");
+    drop((admin, client));
+    nodes.stop().await;
+}

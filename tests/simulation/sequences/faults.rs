@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::checker::{Excused, Verdict, verdict, violations};
-use super::items::{Item, JOBS, LISTS, STRING, Transcript, connect};
+use super::items::{Item, JOBS, LISTS, STRING, Transcript};
 use super::ms;
 use super::redis_client::{RedisClient, Values, is_error, multi};
 use crate::book::Book;
@@ -54,7 +54,7 @@ fn pipeline(random: &mut Random) -> Vec<Item> {
 
 /// Reads all journals at one instant, through a connection of its own. `None` if that fails.
 async fn snapshot(cluster: &Cluster, node: u64, reads: &[String]) -> Option<Values> {
-    let lengths = connect(cluster, node)?.ask(reads).await?.pop()?;
+    let lengths = RedisClient::connect(cluster, node)?.ask(reads).await?.pop()?;
     lengths.iter().all(|value| !is_error(value)).then_some(lengths)
 }
 
@@ -65,7 +65,8 @@ async fn work(cluster: &Cluster, node: u64, transcript: &mut Transcript, stop: &
     let mut pops = 0;
     while !stop.is_cancelled() && pops + ITEMS_MAX <= JOBS {
         sleep(ms(random.bits() % 400)).await;
-        let Some(mut client) = connection.take().or_else(|| connect(cluster, node)) else {
+        let Some(mut client) = connection.take().or_else(|| RedisClient::connect(cluster, node))
+        else {
             continue;
         };
         let items = pipeline(&mut random);
@@ -148,7 +149,7 @@ async fn bring_faults(cluster: &Cluster, stop: &CancellationToken) {
 }
 
 async fn under_faults(seed: u64) -> Vec<String> {
-    let plan = Plan::steady(seed, [1, 3][seed as usize % 2]);
+    let plan = super::steady(seed, [1, 3][seed as usize % 2]);
     let policies = [None, Some(EvictionPolicy::VolatileLru), Some(EvictionPolicy::NoEviction)];
     let when_full = policies[seed as usize % 3];
     let plan = Plan { eviction: when_full.unwrap_or_default(), shard_bytes: 1 << 20, ..plan };
@@ -194,11 +195,11 @@ fn a_connection_keeps_its_order_under_faults() {
 #[test]
 fn a_healthy_cluster_refuses_no_item() {
     for shards in [1, 3] {
-        let found = simulate(Plan::steady(2, shards), async |cluster| {
+        let found = simulate(super::steady(2, shards), async |cluster| {
             let mut random = Random::new(u64::from(shards));
             let mut transcript = Transcript::new(&cluster, 1).await;
             for node in cluster.ids() {
-                let mut client = connect(&cluster, node).unwrap();
+                let mut client = RedisClient::connect(&cluster, node).unwrap();
                 for _ in 0..20 {
                     transcript.run(&mut client, &pipeline(&mut random)).await.unwrap();
                 }

@@ -5,7 +5,6 @@
 
 use raftcache_core::types::ShardId;
 use raftcache_core::types::slot::slot_of;
-use raftcache_front::FrontLimits;
 
 use super::redis_client::{RedisClient, Values, eval, multi};
 use crate::cluster::Cluster;
@@ -20,7 +19,7 @@ pub const JOBS: usize = 500;
 
 /// Every script begins so.
 const PUSH: &str = "local length = redis.call('RPUSH', KEYS[1], ARGV[1])";
-const WRITES_MAX: usize = 64;
+pub const WRITES_MAX: usize = 64;
 
 /// The fields are journals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,13 +67,6 @@ impl Item {
     pub fn pops(self) -> bool {
         matches!(self, Item::Pop | Item::PopScript(_))
     }
-}
-
-/// Connects with the limit that stops `Item::Stopped`. `None` if the node is down.
-pub fn connect(cluster: &Cluster, node: u64) -> Option<RedisClient> {
-    let mut limits = FrontLimits::default();
-    limits.commands.script_writes_max = WRITES_MAX;
-    RedisClient::connect(cluster, node, limits)
 }
 
 /// All that one client has sent and heard, over one connection at a time.

@@ -31,6 +31,11 @@ const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
+/// With the limit that stops `Item::Stopped`.
+fn steady(seed: u64, shards: u16) -> Plan {
+    Plan { script_writes_max: Some(items::WRITES_MAX), ..Plan::steady(seed, shards) }
+}
+
 /// Only links take time, and a read needs a round.
 fn fixed_delay(shards: u16) -> Plan {
     Plan {
@@ -38,7 +43,7 @@ fn fixed_delay(shards: u16) -> Plan {
         reorder: false,
         durable: false,
         reads: LinearizableReads::Quorum,
-        ..Plan::steady(2, shards)
+        ..steady(2, shards)
     }
 }
 

@@ -31,11 +31,11 @@ pub struct RedisClient(BufReader<DuplexStream>);
 
 impl RedisClient {
     /// `None` if the node is down.
-    pub fn connect(cluster: &Cluster, node: u64, limits: FrontLimits) -> Option<Self> {
+    pub fn connect(cluster: &Cluster, node: u64) -> Option<Self> {
         let life = cluster.life(node)?;
         let (client, server) = duplex(SOCKET_BYTES);
         let service = life.service.clone();
-        let serve = in_memory::serve(server, service, limits, NodeId(node));
+        let serve = in_memory::serve(server, service, FrontLimits::default(), NodeId(node));
         let serve = life.process.task("resp connection", serve);
         let dead = life.dead.clone();
         drop(task::spawn("resp connection", async move {
@@ -48,9 +48,9 @@ impl RedisClient {
         Some(RedisClient(BufReader::new(client)))
     }
 
-    /// Connects to a running node, with the default limits.
+    /// Connects to a running node.
     pub fn to(cluster: &Cluster, node: u64) -> Self {
-        Self::connect(cluster, node, FrontLimits::default()).expect("the node runs")
+        Self::connect(cluster, node).expect("the node runs")
     }
 
     /// Sends the commands in one write. Spaces separate their arguments. `None` if the node is gone.

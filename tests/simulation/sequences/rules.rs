@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::checker::{Excused, violations};
 use super::items::Item::{self, Doomed, Pop, PopScript, Script, Stopped, Undeclared};
-use super::items::{Transcript, connect};
+use super::items::Transcript;
 use super::redis_client::RedisClient;
 use super::{FOLLOWER, LEADER, ROUND, fixed_delay, gather_leaders, ms};
 use crate::cluster::Cluster;
@@ -94,7 +94,7 @@ impl Scenario {
         simulate(fixed_delay(shards), async |cluster| {
             gather_leaders(&cluster).await;
             let mut transcript = Transcript::new(&cluster, 1).await;
-            let mut client = connect(&cluster, FOLLOWER).unwrap();
+            let mut client = RedisClient::connect(&cluster, FOLLOWER).unwrap();
             self.prepare(&cluster, &mut transcript, &mut client).await;
             transcript.send(&mut client, items).await.unwrap();
             let excused = self.finish(&cluster, &mut transcript, client).await;

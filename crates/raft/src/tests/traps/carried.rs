@@ -285,7 +285,11 @@ async fn without_an_entry_of_the_leaders_term_a_watch_misses_a_write() {
     is_stale_only_without(Safeguard::WatchOwnTerm, async |scene| {
         scene.write_unannounced().await;
         scene.cluster.isolate(scene.old);
-        scene.tap_appends(scene.next, |request, _| request.entries.is_empty());
+        // The voter reports a conflict each time. Its answers give the leader the time, but commit nothing.
+        scene.tap_appends(scene.next, |request, _| {
+            request.entries.clear();
+            request.prev_log_id.as_mut().map(|prev| prev.index += 1_000).is_some()
+        });
         scene.elect(scene.third).await;
         let next = scene.replica(scene.next);
         let term = next.leader_term().unwrap();
