@@ -201,7 +201,8 @@ impl LocalGroup for MachineGroup {
             tokio::task::yield_now().await;
         }
         let mut state = self.state.lock();
-        state.barriers += usize::from(consistency != Consistency::Stale);
+        state.barriers +=
+            usize::from(!matches!(consistency, Consistency::Stale | Consistency::Unconfirmed));
         let answers = state.read(queries);
         let version = state.machine.version();
         Ok((answers, Freshness { term: 1, index: state.index, age_ms: 0, version }))

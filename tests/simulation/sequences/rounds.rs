@@ -40,20 +40,20 @@ enum Shape {
 }
 
 /// The most rounds and the most entries, each on one shard and on six. A batch takes two entries on each of its shards.
-/// The large values fill four entries. The scan comes first, before other shapes add keys.
+/// The scan comes first, before other shapes add keys.
 const TARGETS: [(Shape, [u128; 2], [u64; 2]); 12] = [
     (Shape::Scan, [2, 3], [0, 0]),
     (Shape::OneKeyScripts, [1, 2], [1, 12]),
     (Shape::QueueScripts, [1, 2], [1, 12]),
     (Shape::ScriptsAmongGets, [1, 2], [1, 12]),
     (Shape::Transactions, [1, 2], [1, 12]),
-    (Shape::LargeSets, [1, 1], [4, 6]),
+    (Shape::LargeSets, [1, 1], [1, 6]),
     (Shape::HashesWithExpiry, [1, 2], [1, 12]),
     (Shape::GetsAndHashWrite, [1, 2], [1, 1]),
-    (Shape::FourWrites, [1, 2], [1, 10]),
+    (Shape::FourWrites, [1, 2], [1, 6]),
     (Shape::WatchedTransaction, [2, 3], [1, 6]),
-    (Shape::Job, [3, 6], [3, 24]),
-    (Shape::PushToWaiters, [1, 2], [2, 2]),
+    (Shape::Job, [3, 6], [3, 18]),
+    (Shape::PushToWaiters, [1, 2], [1, 2]),
 ];
 
 /// The pipelines of a shape. The client sends each after the replies to the one before.

@@ -21,7 +21,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         self.session.end_burst();
         if !self.items.is_empty() {
             Box::pin(self.flush_items()).await;
-        } else if !self.queue.is_empty() || self.reads.is_some() {
+        } else if !self.queue.is_empty() {
             self.flush_commands().await;
         }
     }

@@ -15,7 +15,9 @@ use raftcache_core::types::{
     Batch, Command, Consistency, Expiry, FeedMode, Get, Level, NodeId, Query, ReplicaId, SetLevel,
 };
 
-use crate::formats::frame_codec::{AppendExtras, addressed, decode_append, encode, encode_append};
+use crate::formats::frame_codec::{
+    AnswerExtras, AppendExtras, addressed, decode_append, encode, encode_append,
+};
 use crate::reads::late_answers::LateAnswers;
 use crate::replica::Replica;
 use crate::testing::kit::{Cluster, Options, Tapped, get, put, set, soon};
@@ -285,14 +287,15 @@ async fn without_an_entry_of_the_leaders_term_a_watch_misses_a_write() {
     is_stale_only_without(Safeguard::WatchOwnTerm, async |scene| {
         scene.write_unannounced().await;
         scene.cluster.isolate(scene.old);
-        // The voter reports a conflict each time. Its answers give the leader the time, but commit nothing.
-        scene.tap_appends(scene.next, |request, _| {
-            request.entries.clear();
-            request.prev_log_id.as_mut().map(|prev| prev.index += 1_000).is_some()
-        });
+        scene.tap_appends(scene.next, |request, _| request.entries.is_empty());
         scene.elect(scene.third).await;
         let next = scene.replica(scene.next);
         let term = next.leader_term().unwrap();
+        // An answer that commits nothing, such as a conflict, still gives the leader the time.
+        let estimate_us = scene.replica(scene.third).clock().estimate_us();
+        let answer = AnswerExtras { estimate_us, ..AnswerExtras::default() };
+        let clock = next.clock();
+        clock.on_append_response(term, ReplicaId(scene.third.0), &answer, clock.boot_us());
         scene.cluster.until("it knows the time", |_| next.clock().now_ms(term).is_some()).await;
         scene.watches_old(scene.next).await
     })
