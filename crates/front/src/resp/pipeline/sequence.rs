@@ -152,7 +152,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         backlog.on_prefix(done, count);
         match end {
             PrefixEnd::Continue => {}
-            PrefixEnd::RunAlone => backlog.separate(1),
+            PrefixEnd::RunAlone => backlog.on_run_alone(),
             PrefixEnd::Stopped(error) => {
                 let stopped = if is_disabled(Safeguard::OwnItemLimits) { count - done } else { 1 };
                 self.fail(backlog, stopped, &error).await;

@@ -1,7 +1,7 @@
 //! The items of a batch that have not run yet, and which of them form the next request.
 //!
-//! A *run* is adjacent items of one shard, and costs one round. The coordinator takes any items in two rounds, so it gets
-//! them if their runs would take more.
+//! A *run* is adjacent items of one shard, and costs one round. The coordinator takes any items in two rounds, but with two
+//! log entries on every shard. So it gets them only if they have many runs, or if one of them needs it anyway.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -25,7 +25,8 @@ use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 use crate::resp::transaction::Exec;
 
-const COORDINATOR_ROUNDS: usize = 2;
+/// Most runs that go in turn, where the coordinator could take them.
+const RUNS_MAX: usize = 4;
 /// A prefix ends when its log entry is full, so more bytes would only be sent twice.
 const SEQUENCE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 /// More adjacent commands than this are worth a round of their own: the leader would run them twice.
@@ -115,6 +116,8 @@ pub(super) struct Backlog {
     /// So many first items run alone.
     separated: usize,
     items_max: usize,
+    /// So many items run alone after the next `PrefixEnd::RunAlone`.
+    next_separated: usize,
     /// The messages of committed scripts that are not published yet.
     pub(super) messages: Vec<ChannelMessage>,
 }
@@ -126,7 +129,15 @@ impl Backlog {
         replies: VecDeque<QueuedReply>,
     ) -> Self {
         let steps = steps.into_iter();
-        Backlog { items, steps, replies, separated: 0, items_max: usize::MAX, messages: Vec::new() }
+        Backlog {
+            items,
+            steps,
+            replies,
+            separated: 0,
+            items_max: usize::MAX,
+            next_separated: 1,
+            messages: Vec::new(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -151,10 +162,19 @@ impl Backlog {
         self.separated = count;
     }
 
+    /// The first item must run alone. If that recurs, ever more items do, so that few of them pay for a sequence in vain.
+    pub(super) fn on_run_alone(&mut self) {
+        self.separated = self.next_separated;
+        self.next_separated = self.next_separated.saturating_mul(ITEMS_GROWTH);
+    }
+
     /// A shard has run `done` of the `count` items of a sequence.
     pub(super) fn on_prefix(&mut self, done: usize, count: usize) {
         let least = if done < count { ITEMS_MIN } else { self.items_max };
         self.items_max = least.max(ITEMS_GROWTH * done);
+        if done > RUNS_MAX {
+            self.next_separated = 1;
+        }
     }
 
     /// The request for the first `count` items.
@@ -184,7 +204,8 @@ impl Backlog {
         let may_coordinate =
             may_span_shards(resp, session) && resp.front.command_span() == ShardSpan::Whole;
         let mut items = self.joinable(session).enumerate();
-        let (mut runs, mut rounds, mut first_run) = (0, 0, 1);
+        let (mut runs, mut first_run) = (0, 1);
+        let mut needs_coordinator = false;
         let mut last = None;
         while let Some((at, item)) = items.next() {
             let destination = item.destination(self.steps_of(item), resp, &table);
@@ -192,18 +213,14 @@ impl Backlog {
             let is_apart = at > 0 && [last, destination].contains(&Some(Destination::Split));
             if at == 0 || is_apart || last.zip(destination).is_some_and(|(a, b)| a != b) {
                 runs += 1;
-                rounds += if destination == Some(Destination::Coordinator) {
-                    COORDINATOR_ROUNDS
-                } else {
-                    1
-                };
                 last = None;
             }
             last = destination.or(last);
+            needs_coordinator |= destination == Some(Destination::Coordinator);
             match runs {
                 1 => first_run = at + 1,
                 _ if !may_coordinate => break,
-                _ if rounds > COORDINATOR_ROUNDS => return at + 1 + items.count(),
+                _ if runs > RUNS_MAX || needs_coordinator => return at + 1 + items.count(),
                 _ => {}
             }
         }
