@@ -148,8 +148,11 @@ impl LogClock {
     fn take_reading(&self, term: u64) -> Option<LastReading> {
         let (applied, wall_us) = ((self.applied)(), self.cluster.wall_us());
         let halves = self.with_voters(<[_]>::to_vec);
-        // Reads need log time, so this check also hides the mutant.
-        if applied.term != term && !is_disabled(Safeguard::CarriedOwnTerm) {
+        // Reads need log time, so this check also hides these mutants.
+        if applied.term != term
+            && !is_disabled(Safeguard::CarriedOwnTerm)
+            && !is_disabled(Safeguard::WatchOwnTerm)
+        {
             // The log may hold later times than what is applied.
             return None;
         }

@@ -296,7 +296,6 @@ async fn without_an_entry_of_the_leaders_term_a_watch_misses_a_write() {
         let answer = AnswerExtras { estimate_us, ..AnswerExtras::default() };
         let clock = next.clock();
         clock.on_append_response(term, ReplicaId(scene.third.0), &answer, clock.boot_us());
-        scene.cluster.until("it knows the time", |_| next.clock().now_ms(term).is_some()).await;
         scene.watches_old(scene.next).await
     })
     .await;
