@@ -28,6 +28,8 @@ use crate::plan::{Bug, Plan};
 
 /// Virtual time in which a healthy cluster must form, or serve again.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The clients of a run go on after its faults until so many of their operations have succeeded.
+const ANSWERED_MIN: u64 = 80;
 
 /// Virtual time in which a healthy majority must serve without the rest: a few elections.
 const FAILOVER: Duration = Duration::from_secs(10);
@@ -244,6 +246,11 @@ async fn under_faults(cluster: &Arc<Cluster>, book: &Arc<Book>) -> Happened {
     } else {
         Nemesis::new(Arc::clone(cluster), Arc::clone(book)).run().await
     };
+    // Faults can follow each other so closely that the cluster hardly serves, and the checkers would see little.
+    let until = now() + TIMEOUT;
+    while cluster.plan.bug == Bug::None && book.counts.lock().ok < ANSWERED_MIN && now() < until {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     clients.finish().await;
     happened
 }
