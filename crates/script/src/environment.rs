@@ -1,6 +1,6 @@
 //! The globals of a script. `prelude.lua` builds them from Luau's libraries and the Rust functions here.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 
@@ -36,12 +36,33 @@ pub(crate) struct Context {
     copies: Cell<CopyLimit>,
     /// Goes on from run to run, as in Redis.
     random: Rand48,
+    pass: RefCell<Option<PassEffects>>,
+}
+
+/// The effects of a run that may be discarded.
+struct PassEffects {
+    /// The generator's state before the run.
+    random: u64,
+    /// The lines of `redis.log`, each with its level.
+    lines: Vec<(u8, Vec<u8>)>,
 }
 
 impl Context {
     /// Sets all 48 bits of the generator, of which `math.randomseed` reaches 32.
     pub(crate) fn start_random_at(&self, seed: u64) {
         self.random.0.set(seed);
+    }
+
+    pub(crate) fn begin_pass(&self) {
+        self.pass.replace(Some(PassEffects { random: self.random.0.get(), lines: Vec::new() }));
+    }
+
+    pub(crate) fn end_pass(&self, is_kept: bool) {
+        let Some(pass) = self.pass.take() else { return };
+        match is_kept {
+            true => pass.lines.iter().for_each(|(level, line)| write_log(*level, line)),
+            false => self.start_random_at(pass.random),
+        }
     }
 
     pub(crate) fn begin_run(&self, copies: CopyLimit) {
@@ -93,11 +114,18 @@ impl Context {
                 break;
             }
         }
-        if level < LOG_NOTICE {
-            tracing::debug!(text = %line.escape_ascii(), "a script logged a line");
-        } else {
-            tracing::info!(text = %line.escape_ascii(), "a script logged a line");
+        match self.pass.borrow_mut().as_mut() {
+            Some(pass) => pass.lines.push((level, line)),
+            None => write_log(level, &line),
         }
+    }
+}
+
+fn write_log(level: u8, line: &[u8]) {
+    if level < LOG_NOTICE {
+        tracing::debug!(text = %line.escape_ascii(), "a script logged a line");
+    } else {
+        tracing::info!(text = %line.escape_ascii(), "a script logged a line");
     }
 }
 

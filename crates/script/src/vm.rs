@@ -194,6 +194,14 @@ impl Interpreter for LuaVm {
     ) -> Result<RespValue, Abort> {
         self.run_within(invocation, usize::MAX, host)
     }
+
+    fn begin_pass(&mut self) {
+        self.context.begin_pass();
+    }
+
+    fn end_pass(&mut self, is_kept: bool) {
+        self.context.end_pass(is_kept);
+    }
 }
 
 fn not_registered(why: &str) -> RespValue {

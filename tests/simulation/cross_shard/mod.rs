@@ -1,6 +1,7 @@
 //! Transactions and scripts over several shards are strictly serializable (INV-9), under the faults of the seeds. After
 //! the faults, no slot stays locked.
 
+mod bulk_steps;
 mod instants;
 mod requests;
 mod rules;

@@ -149,6 +149,12 @@ pub trait Interpreter {
         bytes_max
     }
 
+    /// Begins a run that may be discarded (docs/adr/0054-bulk-steps.md).
+    fn begin_pass(&mut self) {}
+
+    /// Ends that run. Unless it is kept, it has logged nothing, and used neither random numbers nor the request's memory.
+    fn end_pass(&mut self, _is_kept: bool) {}
+
     /// The current request has needed more than its grant. Returns whether a retry can get more.
     fn postpone(&mut self, _command: &Command) -> bool {
         false

@@ -126,3 +126,16 @@ fn random_numbers_are_those_of_redis_and_go_on_between_runs() {
 fn the_concatenation_operator_writes_all_digits() {
     expect("return {1e15 ..'',0.1+0.2 ..''} => ['1000000000000000' '0.30000000000000004']");
 }
+
+#[test]
+fn a_discarded_pass_draws_no_random_number() {
+    let mut vm = crate::LuaVm::new();
+    let [discarded, kept, next] = [false, true, true].map(|is_kept| {
+        super::Interpreter::begin_pass(&mut vm);
+        let drawn = super::run(&mut vm, "return math.random(1000000)").unwrap();
+        super::Interpreter::end_pass(&mut vm, is_kept);
+        drawn
+    });
+    assert_eq!(discarded, kept);
+    assert_ne!(kept, next);
+}

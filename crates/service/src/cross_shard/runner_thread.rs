@@ -217,6 +217,16 @@ impl HeldShards for BatchEnvironment {
         matches!(self.overlays.borrow().get(&shard), Some(Some(_)))
     }
 
+    fn lacks_replicas(&self) -> bool {
+        let is_missing =
+            |shard: ShardId| !self.is_local(shard) && self.leaders.replica(shard).is_none();
+        self.table.shards.keys().copied().any(is_missing)
+    }
+
+    fn is_held(&self, shard: ShardId) -> bool {
+        self.overlays.borrow().contains_key(&shard)
+    }
+
     fn ask(&self, requests: Vec<(ShardId, OverlayRequest)>) -> Vec<Option<OverlayAnswer>> {
         let mut overlays = self.overlays.borrow_mut();
         let unheld = requests.iter().filter(|(shard, _)| !overlays.contains_key(shard));

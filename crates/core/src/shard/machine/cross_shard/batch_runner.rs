@@ -2,11 +2,13 @@
 //!
 //! Every reply waits for the commit, even a refusal: only the commit proves that the overlays showed the current state.
 
+mod script_passes;
 mod sequence_turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use self::script_passes::PassResult;
 use super::held_keys::HeldKeys;
 use super::overlay_links::{HeldShards, OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
@@ -18,7 +20,7 @@ use crate::shard::machine::budgets::call_budget::limit_error;
 use crate::shard::machine::capacity::protected_keys::declared_keys;
 use crate::shard::machine::scripts::batch::expected_growth;
 use crate::shard::machine::scripts::granted_memory::{granted_settings, waits_for_memory};
-use crate::shard::machine::scripts::host::{ScriptOutcome, ScriptRun, interruption};
+use crate::shard::machine::scripts::host::{ScriptOutcome, interruption};
 use crate::shard::machine::scripts::keys::{ScriptKeys, ShardRules};
 use crate::shard::machine::scripts::prefix::DOES_NOT_FIT;
 use crate::shard::replies::session::Slots;
@@ -341,15 +343,12 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         mut rules: ShardRules,
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Refusal> {
-        let (env, settings) = (self.links.env, self.links.current.script.unwrap_or_default());
+        let env = self.links.env;
         let mut reruns = 0;
         let (mut result, began_us, (failed, has_attached)) = loop {
             let began_us = env.now_us().saturating_sub(self.links.waited_us);
-            let mut keys = HeldKeys { links: self.links, budget: rules.budget };
-            let mut run = ScriptRun::new(&mut keys, env, rules, settings, began_us);
-            let result = run.command(&self.request.write.command, interpreter);
-            let times_us = run.times_us().filter(|_| result.is_ok());
-            let flags = run.into_flags();
+            let PassResult { result, times_us, flags } =
+                self.run_passes(rules, began_us, interpreter);
             match times_us.map_or(Ok(None), |times_us| self.advance_clocks(times_us)) {
                 // A flush or a swap has filled the batch, and cannot be rolled back.
                 Ok(Some(later)) if reruns < CLOCK_RERUNS_MAX && !self.links.is_full => {

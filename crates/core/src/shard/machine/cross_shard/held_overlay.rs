@@ -232,7 +232,10 @@ impl OverlayState {
             return Ok(replied(reply));
         }
         let (mut replies, written) = (Vec::with_capacity(steps.len()), self.request.writes.len());
+        let mut read_work = 0;
         for step in steps {
+            self.request.check_unpolled_work(read_work)?;
+            let is_call = step.call().is_some();
             if let Some(Command::Lock(lock)) = step.write()
                 && let Some(limit) = self.count_lock(source, lock)?
             {
@@ -240,6 +243,7 @@ impl OverlayState {
                 continue;
             }
             replies.push(self.request.step(&mut self.overlay, source, step, &mut reply_bytes)?);
+            read_work += if is_call { self.request.read_work } else { 0 };
         }
         let has_popped = self.request.writes[written..].iter().any(|write| is_pop(&write.command));
         Ok(TaskResult::Replied { reply: Reply::Transaction(replies), has_popped })

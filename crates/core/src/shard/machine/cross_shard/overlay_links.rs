@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
 };
+use super::step_journal::StepJournal;
 use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::host::ScriptEnvironment;
 use crate::types::commands::ScriptSettings;
@@ -31,6 +32,16 @@ pub trait HeldShards: ScriptEnvironment {
     /// Whether the overlay of a held shard is on this node.
     fn is_local(&self, shard: ShardId) -> bool;
 
+    /// Whether some shard has no replica on this node. Only then do scripts speculate.
+    fn lacks_replicas(&self) -> bool {
+        false
+    }
+
+    /// Whether the batch is known to have asked this shard for its hold.
+    fn is_held(&self, _shard: ShardId) -> bool {
+        false
+    }
+
     /// Asks distinct shards in parallel, and blocks for one answer of each. Holds a shard at its first use. `None` if the
     /// shard is silent or its hold has lapsed.
     fn ask(&self, requests: Vec<(ShardId, OverlayRequest)>) -> Vec<Option<OverlayAnswer>>;
@@ -55,6 +66,15 @@ struct OverlayLink {
     wall_ms: Option<u64>,
 }
 
+impl OverlayLink {
+    fn end_request(&mut self, keeps: bool) {
+        if self.has_started {
+            (self.has_started, self.keeps_previous) = (false, keeps);
+            (self.written_bytes, self.allocated) = (0, 0);
+        }
+    }
+}
+
 pub(super) struct OverlayLinks<'a> {
     pub(super) env: &'a dyn HeldShards,
     run: u64,
@@ -65,6 +85,10 @@ pub(super) struct OverlayLinks<'a> {
     /// No further request may run.
     pub(super) is_full: bool,
     pub(super) current: RequestUse,
+    /// See `HeldShards::lacks_replicas`.
+    pub(super) lacks_replicas: bool,
+    /// Set while the current script speculates.
+    pub(super) journal: Option<Box<StepJournal>>,
 }
 
 /// What the current request has used so far.
@@ -83,6 +107,8 @@ pub(super) struct RequestUse {
     pub(super) copied_bytes: usize,
     pub(super) silent: Option<ShardId>,
     pub(super) sharing: Sharing,
+    /// See `ScriptKeys::excused_us`.
+    pub(super) excused_us: u64,
 }
 
 /// How the shards that run steps of one request divide its limits on memory and replies.
@@ -100,7 +126,17 @@ pub(super) enum Sharing {
 impl<'a> OverlayLinks<'a> {
     pub(super) fn new(env: &'a dyn HeldShards, run: u64, closed_us: u64) -> Self {
         let (links, current) = Default::default();
-        OverlayLinks { env, run, closed_us, links, waited_us: 0, is_full: false, current }
+        OverlayLinks {
+            env,
+            run,
+            closed_us,
+            links,
+            waited_us: 0,
+            is_full: false,
+            current,
+            lacks_replicas: env.lacks_replicas(),
+            journal: None,
+        }
     }
 
     /// Makes the slot one to lock, and returns its shard.
@@ -110,7 +146,7 @@ impl<'a> OverlayLinks<'a> {
         Ok(shard)
     }
 
-    fn is_held(&self, shard: ShardId) -> bool {
+    pub(super) fn is_held(&self, shard: ShardId) -> bool {
         self.links.get(&shard).is_some_and(|link| link.sequence > 0)
     }
 
@@ -141,10 +177,12 @@ impl<'a> OverlayLinks<'a> {
 
     /// Keeps the current request's writes on all overlays, or rolls them back.
     pub(super) fn end_request(&mut self, keeps: bool) {
-        for link in self.links.values_mut().filter(|link| link.has_started) {
-            (link.has_started, link.keeps_previous, link.written_bytes) = (false, keeps, 0);
-            link.allocated = 0;
-        }
+        self.links.values_mut().for_each(|link| link.end_request(keeps));
+    }
+
+    /// Rolls the current request back on one overlay.
+    pub(super) fn roll_back(&mut self, shard: ShardId) {
+        self.links.entry(shard).or_default().end_request(false);
     }
 
     /// Gives distinct shards a task each, in one round trip.
@@ -152,6 +190,7 @@ impl<'a> OverlayLinks<'a> {
         &mut self,
         tasks: Vec<(ShardId, OverlayTask)>,
     ) -> Result<Vec<(ShardId, TaskResult)>, Refusal> {
+        self.before_tasks(&tasks)?;
         let shards: Vec<ShardId> = tasks.iter().map(|(shard, _)| *shard).collect();
         let is_broken = |shard: &ShardId| self.links.get(shard).is_some_and(|link| link.is_broken);
         if let Some(shard) = shards.iter().copied().find(is_broken) {
@@ -165,10 +204,13 @@ impl<'a> OverlayLinks<'a> {
         let parallel_shards = self.parallel_shards(shards.len());
         let message = |(shard, task)| (shard, self.message(shard, task, parallel_shards));
         let requests = tasks.into_iter().map(message).collect();
-        let asked_us = if holds { self.env.now_us() } else { 0 };
+        let waits =
+            holds || (self.lacks_replicas && shards.iter().any(|shard| !self.env.is_local(*shard)));
+        let asked_us = if waits { self.env.now_us() } else { 0 };
         let mut answers = self.env.ask(requests).into_iter();
-        let answered_us = if holds { self.env.now_us() } else { 0 };
-        self.waited_us += answered_us.saturating_sub(asked_us);
+        let answered_us = if waits { self.env.now_us() } else { 0 };
+        let total_us = if holds { &mut self.waited_us } else { &mut self.current.excused_us };
+        *total_us += answered_us.saturating_sub(asked_us);
         let (mut results, mut refused) = (Vec::with_capacity(shards.len()), None);
         for shard in shards {
             let link = self.links.entry(shard).or_default();

@@ -216,6 +216,17 @@ impl RequestSteps {
         }
     }
 
+    /// Time bounds the reads of a script, but no clock is read between the calls of one message.
+    pub(in crate::shard::machine) fn check_unpolled_work(
+        &self,
+        bytes: usize,
+    ) -> Result<(), Refusal> {
+        match self.script.is_some() && bytes > self.budget.work_bytes {
+            true => Err(stopped(StopCause::Work, self.budget.work_bytes)),
+            false => Ok(()),
+        }
+    }
+
     fn check_writes(&self) -> Result<(), Refusal> {
         let (count, bytes_max) = (self.writes.len(), self.budget.request_bytes);
         match self.script.as_ref().map(|settings| settings.limits.script_writes_max) {

@@ -39,6 +39,9 @@ use crate::types::{
 
 /// The clock is read after so many commands, besides the interpreter's polls.
 const CALLS_PER_POLL: u32 = 8;
+/// At most so much of `ScriptKeys::excused_us` extends a script's time. It bounds the holds, and lets the script's error
+/// arrive before the request's default deadline.
+pub(in crate::shard::machine) const EXCUSED_US_MAX: u64 = 3_000_000;
 
 /// What running scripts needs from outside the core.
 pub trait ScriptEnvironment {
@@ -370,6 +373,7 @@ impl<'a> ScriptRun<'a> {
         if let Some((name, rights)) = &self.user
             && let Err(denial) = rights.check(row, args)
         {
+            self.keys.end_speculation()?;
             let name = String::from_utf8_lossy(name);
             self.env.on_denied(&name, &denial);
             return Ok(RespValue::error(format!(
@@ -430,7 +434,9 @@ impl<'a> ScriptRun<'a> {
         if self.message_bytes > self.budget.reply_bytes {
             return Err(stopped(StopCause::ReplySize, self.budget.reply_bytes));
         }
-        let receivers = i64::try_from(self.env.receivers(&message)).unwrap_or(i64::MAX);
+        // The node would ask its peers about a guessed channel.
+        let receivers = if self.keys.is_exact() { self.env.receivers(&message) } else { 0 };
+        let receivers = i64::try_from(receivers).unwrap_or(i64::MAX);
         self.messages.push(message);
         Ok(RespValue::Integer(receivers))
     }
@@ -471,10 +477,12 @@ impl<'a> ScriptRun<'a> {
             self.env.now_us().saturating_sub(self.began_us + self.keys.waited_us()) / 1_000;
         self.ran_ms = ran_ms;
         let limit = millis(self.settings.limits.script_time_max);
-        match ran_ms >= limit {
+        match ran_ms >= limit
+            && ran_ms - limit >= self.keys.excused_us().min(EXCUSED_US_MAX) / 1_000
+        {
             true => Err(Refusal::ScriptStopped { cause: StopCause::Time, limit }),
             false if self.env.is_killed(ran_ms) => Err(stopped(StopCause::Killed, 0)),
-            false => Ok(()),
+            false => self.keys.poll_speculation(),
         }
     }
 
@@ -492,8 +500,13 @@ impl ScriptHost for ScriptRun<'_> {
         if self.halt.is_some() || self.calls.is_multiple_of(CALLS_PER_POLL) {
             self.poll()?;
         }
-        let result =
-            self.dispatch(args, read_only).and_then(|reply| self.unless_too_long(args, reply));
+        let result = match self.dispatch(args, read_only) {
+            Ok(reply) => self.unless_too_long(args, reply),
+            Err(refusal) => {
+                let row = args.first().and_then(|name| command_table::find(name));
+                row.and_then(|row| self.keys.guess(row.name)).ok_or(refusal)
+            }
+        };
         self.halting(result)
     }
 

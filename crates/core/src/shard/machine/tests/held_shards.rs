@@ -1,5 +1,6 @@
 //! Requests over three machines, compared with the same requests on one (INV-9).
 
+mod bulk_steps;
 mod clocks;
 mod net_growth;
 mod swaps;
