@@ -30,6 +30,9 @@ async def run_bullmq(url: str, jobs: int) -> tuple[float, int]:
         await ended.acquire()
     seconds = time.perf_counter() - began
     completed = await queue.getJobCountByTypes("completed")
+    # `close` cancels only a wait that has begun. A later one would fail on the closed connection, with a traceback.
+    while not worker.waiting or worker.waiting.done():
+        await asyncio.sleep(0)
     await worker.close(force=True)
     await queue.close()
     return seconds, completed
