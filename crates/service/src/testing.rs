@@ -82,6 +82,8 @@ pub struct MachineGroupState {
     pub index: u64,
     /// Calls of `LocalGroup::read` that were not stale.
     pub barriers: usize,
+    /// Calls of `LocalGroup::read` that would wait for a locked key, but not for a barrier.
+    pub unconfirmed_reads: usize,
     /// Writes that came through `LocalGroup::write` and were applied, if the group records them.
     pub writes: Vec<Write>,
     /// The next writes fail with these reasons, the last first.
@@ -119,6 +121,7 @@ impl MachineGroup {
             machine,
             index: 0,
             barriers: 0,
+            unconfirmed_reads: 0,
             writes: Vec::new(),
             failures: Vec::new(),
             fill_requests: Vec::new(),
@@ -203,6 +206,7 @@ impl LocalGroup for MachineGroup {
         let mut state = self.state.lock();
         state.barriers +=
             usize::from(!matches!(consistency, Consistency::Stale | Consistency::Unconfirmed));
+        state.unconfirmed_reads += usize::from(consistency == Consistency::Unconfirmed);
         let answers = state.read(queries);
         let version = state.machine.version();
         Ok((answers, Freshness { term: 1, index: state.index, age_ms: 0, version }))

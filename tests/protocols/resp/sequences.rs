@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raftcache_core::types::slot::slot_of;
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_test_support::harness::FORMS;
 use raftcache_test_support::process::until;
 
@@ -270,6 +271,40 @@ async fn a_full_shard_refuses_only_the_item_that_needs_room() {
         drop(client);
         nodes.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_slow_log_names_the_command_of_a_sequence() {
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    check(&mut client, "CONFIG SET slowlog-log-slower-than 0 => OK;").await;
+    let multi = "MULTI => OK; SET a 1 => QUEUED; EXEC => [OK];";
+    for (item, name) in [("EVAL `return 1` 1 a => 1;", "eval"), (multi, "exec")] {
+        check(&mut client, &item.repeat(3)).await;
+        let log = client.ask("SLOWLOG GET 1").await;
+        assert_eq!(log.items()[0].items()[3].items()[0].text().to_lowercase(), name);
+    }
+    drop(client);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_first_large_reply_of_a_script_is_computed_twice() {
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    for _ in 0..3 {
+        client.send(&encode("EVAL `return string.rep('x', 1200000)` 1 a").repeat(2)).await;
+        for _ in 0..2 {
+            assert_eq!(client.reply().await.text().len(), 1_200_000);
+        }
+    }
+    let runs = &nodes.served[0].node().metrics().of::<RaftMetrics>().scripts;
+    assert_eq!(
+        ["replied", "refused"].map(|outcome| runs.with_label_values(&[outcome]).get()),
+        [6, 1]
+    );
+    drop(client);
+    nodes.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeSet;
 
+use raftcache_core::redis::call::call_errors::stop_in_message;
+
 use super::items::{DIGITS, Item, JOBS, LISTS, STRING, Transcript};
 use super::redis_client::{RedisClient, is_error};
 
@@ -36,10 +38,10 @@ pub fn verdict(item: Item, reply: Option<&[String]>) -> Verdict {
     let only_if = |is_own: bool, verdict| if is_own { verdict } else { Verdict::Wrong };
     match values.iter().find(|value| is_error(value)) {
         Some(error) if error.starts_with("-UNKNOWN") => Verdict::Unknown,
-        Some(error) if error.contains("deliberate") => {
+        Some(error) if error.starts_with("-DELIBERATE ") => {
             only_if(matches!(item, Item::Failing(_)), Verdict::Acknowledged)
         }
-        Some(error) if error.contains("the script had no effect") => {
+        Some(error) if stop_in_message(error).is_some() => {
             only_if(matches!(item, Item::Stopped(_)), Verdict::Aborted)
         }
         Some(_) => only_if(values.iter().all(|value| is_error(value)), Verdict::Refused),

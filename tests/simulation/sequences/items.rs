@@ -123,7 +123,7 @@ impl Transcript {
             Item::Script(one) => push(one),
             Item::TwoKeys(one, other) => reading(&[&journals[one], &journals[other]], other),
             Item::Undeclared(one, other) => reading(&[&journals[one]], other),
-            Item::Failing(one) => script(&[&journals[one]], "error('deliberate')"),
+            Item::Failing(one) => script(&[&journals[one]], "error({err = 'DELIBERATE failure'})"),
             Item::Stopped(one) => {
                 script(&[&journals[one]], &format!("for _ = 0, {WRITES_MAX} do {PUSH} end"))
             }

@@ -100,6 +100,9 @@ pub struct Row {
     /// It may stand between `MULTI` and `EXEC`. Commands with long replies may not: a thousand of them would take too
     /// much memory.
     pub in_multi: bool,
+    /// It may join a sequence. Commands that need the eviction order, which an overlay lacks, may not. Nor may those whose
+    /// planning changes or shows the stored code.
+    pub in_sequence: bool,
     /// In the order of their names.
     pub subcommands: &'static [Row],
     pub run: Run,
@@ -126,6 +129,7 @@ impl Row {
             level: if let Run::Call(call) = run { call.level } else { Level::ONE },
             categories: None,
             in_multi: true,
+            in_sequence: true,
             subcommands: &[],
             run,
         }
@@ -303,6 +307,10 @@ impl Row {
 
     pub(super) const fn not_in_multi(self) -> Self {
         Row { in_multi: false, ..self }
+    }
+
+    pub(super) const fn not_in_sequence(self) -> Self {
+        Row { in_sequence: false, ..self }
     }
 
     pub(super) const fn subcommands(self, subcommands: &'static [Row]) -> Self {

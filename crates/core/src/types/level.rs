@@ -203,7 +203,7 @@ rules! {
     EXTENDED_PREPARES, has_extended_prepares;
     /// A request over several shards can use on one shard the room that it frees on another.
     ROOM_CREDIT, has_room_credit;
-    /// An atomic transaction evicts only after its last step.
+    /// An atomic transaction evicts only after its last step. It spares the last key that it stores, as do scripts and batches.
     EVICTION_AFTER_TRANSACTIONS, has_eviction_after_transactions;
     /// A shard reaps expired hash fields before it evicts its excess.
     FIELD_REAPING_BEFORE_EVICTION, has_field_reaping_before_eviction;

@@ -69,6 +69,13 @@ pub struct Multi {
     pub item_lengths: Vec<usize>,
 }
 
+impl Multi {
+    fn is_sequence_of_scripts(&self) -> bool {
+        let mut writes = self.steps.iter().filter_map(TransactionStep::write);
+        !self.item_lengths.is_empty() && writes.any(Command::has_script)
+    }
+}
+
 /// One page of a scan over the keys of a database. See docs/adr/0008-scan.md.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {
@@ -110,9 +117,8 @@ impl Operation {
     pub fn kind(&self) -> OperationKind {
         match self {
             Operation::Shard(operation) => operation.kind(),
-            Operation::Multi(multi) if multi.atomic && multi.item_lengths.is_empty() => {
-                OperationKind::Transaction
-            }
+            Operation::Multi(multi) if multi.is_sequence_of_scripts() => OperationKind::Script,
+            Operation::Multi(multi) if multi.atomic => OperationKind::Transaction,
             Operation::Multi(_) => OperationKind::Multi,
             Operation::Scan(_) => OperationKind::Scan,
             Operation::Size { .. } => OperationKind::Size,

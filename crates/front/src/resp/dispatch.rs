@@ -63,6 +63,7 @@ pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> 
         return refuse(session, error);
     }
     session.command = command.name;
+    session.in_sequence = command.in_sequence;
     if session.queue.is_some() && !is_immediate(command) {
         return queue(resp, session, command, args);
     }

@@ -88,6 +88,7 @@ struct QueuedReply {
     silent: bool,
     /// Empty if the command was refused.
     command: &'static str,
+    in_sequence: bool,
 }
 
 impl<'a, O: ReplySink> Pipeline<'a, O> {
@@ -236,7 +237,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     fn enqueue(&mut self, reply: PendingReply) {
         let (protocol, silent) = (self.session.protocol, self.session.is_silent());
         let command = self.session.command;
-        self.queue.push_back(QueuedReply { reply, protocol, silent, command });
+        let in_sequence = self.session.in_sequence || matches!(reply, PendingReply::Ready(_));
+        self.queue.push_back(QueuedReply { reply, protocol, silent, command, in_sequence });
     }
 
     async fn renew_login(&mut self) {

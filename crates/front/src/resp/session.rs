@@ -16,6 +16,7 @@ use raftcache_core::redis::scripts::functions::QueuedFunctions;
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Database, RequestLimits, ShardId};
 
 use super::clients::Registration;
@@ -62,6 +63,10 @@ pub(super) struct Session {
     pub(super) close_after_reply: bool,
     /// The output may hold the reply of a pop, and so the only copy of an element.
     pub(super) has_unsent_pop: bool,
+    /// `Row::in_sequence` of `command`.
+    pub(super) in_sequence: bool,
+    /// The last script whose reply was too large for a sequence.
+    pub(super) large_reply_script: Option<ScriptSha>,
     /// Most value-returning commands in one request. It doubles while their replies fit the budget.
     pub(super) value_replies_max: usize,
     /// Ends the batch after this command, because a pause may block the next.
@@ -210,6 +215,8 @@ impl Session {
             replies: ReplyMode::All,
             close_after_reply: false,
             has_unsent_pop: false,
+            in_sequence: true,
+            large_reply_script: None,
             value_replies_max: VALUE_REPLIES_INITIAL,
             yields: false,
             command: "",

@@ -344,6 +344,16 @@ async fn a_woken_waiter_and_a_shard_with_elements_need_no_barrier() {
     }
 }
 
+/// INV-9. A stale read could see half of a batch that pushes to both keys.
+#[tokio::test(start_paused = true)]
+async fn a_woken_waiter_on_two_shards_waits_for_locked_keys() {
+    let pair = pair();
+    let waiter = block(&pair, 0, "BLPOP b a 0").await;
+    write(&pair, 1, "RPUSH a x");
+    assert_eq!(reply(waiter).await, "a x");
+    assert!(pair.groups.iter().all(|group| group.state.lock().unconfirmed_reads == 1));
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_unchecked_pop_hides_its_errors_from_a_blocked_client() {
     let pair = pair();

@@ -376,6 +376,8 @@ mod tests {
         assert!(list.wake(&b, 1).is_empty());
         list.expire(0);
         assert_eq!(list.wake(&b, 1), [(NODE, 1)]);
+        // It may have popped from a key that it did not claim.
+        assert_eq!(list.leave((NODE, 1)), ["a", "b"]);
     }
 
     /// INV-8.

@@ -95,12 +95,12 @@ const OBJECT: &[Row] = &[
             form at other sizes. It is one packed string up to 512 elements and 8 KiB (hash, set), 128 and 4 KiB \
             (sorted set), or 128 and 1 KiB (list). Past either threshold it becomes a tree, and stays one. A \
             stream is always a tree."),
-    Row::typed("object|freq", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+    Row::typed("object|freq", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]]).not_in_sequence()
         .about("generic", "Get the logarithmic access frequency counter of a Redis object")
         .note("Under an [LFU policy](../guide/eviction.md), a counter from 0 to 31. A new key has 0."),
     Row::typed("object|help", 2, object).flags(&["loading", "stale"])
         .about("generic", "Show helpful text about the different subcommands"),
-    Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+    Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]]).not_in_sequence()
         .about("generic", "Get the time since a Redis object was last accessed")
         .note("Returns an error if the key exists, because the LRU order has no timestamps."),
     Row::typed("object|refcount", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])

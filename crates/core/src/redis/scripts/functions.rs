@@ -30,26 +30,26 @@ pub(in crate::redis) const ROWS: &[Row] = &[
 
 #[rustfmt::skip]
 const FUNCTION: &[Row] = &[
-    Row::typed("function|delete", 3, delete).flags(&["write", "noscript"])
+    Row::typed("function|delete", 3, delete).flags(&["write", "noscript"]).not_in_sequence()
         .about("scripting", "Remove one library").needs(Level::THREE).note("Covers the whole cluster."),
-    Row::typed("function|dump", 2, |_, _, _| planned(FunctionPlan::Dump)).flags(&["noscript"])
+    Row::typed("function|dump", 2, |_, _, _| planned(FunctionPlan::Dump)).flags(&["noscript"]).not_in_sequence()
         .about("scripting", "Get all libraries as one payload").needs(Level::THREE),
-    Row::typed("function|flush", -2, flush).flags(&["write", "noscript"])
+    Row::typed("function|flush", -2, flush).flags(&["write", "noscript"]).not_in_sequence()
         .about("scripting", "Remove every library").needs(Level::THREE).note("Covers the whole cluster."),
     Row::typed("function|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "List the subcommands of FUNCTION"),
     Row::typed("function|kill", 2, scripts::kill).flags(&["noscript", "allow_busy"])
         .about("scripting", "End the functions and scripts that are busy").not_in_multi().needs(Level::TWO)
         .note("The same as `SCRIPT KILL`."),
-    Row::typed("function|list", -2, list).flags(&["noscript"])
+    Row::typed("function|list", -2, list).flags(&["noscript"]).not_in_sequence()
         .about("scripting", "Describe the libraries and their functions").needs(Level::THREE),
-    Row::typed("function|load", -3, load).flags(&["write", "denyoom", "noscript"])
+    Row::typed("function|load", -3, load).flags(&["write", "denyoom", "noscript"]).not_in_sequence()
         .about("scripting", "Store a library for FCALL at every node").needs(Level::THREE)
         .note("Covers the whole cluster."),
-    Row::typed("function|restore", -3, restore).flags(&["write", "denyoom", "noscript"])
+    Row::typed("function|restore", -3, restore).flags(&["write", "denyoom", "noscript"]).not_in_sequence()
         .about("scripting", "Store the libraries of a FUNCTION DUMP").needs(Level::THREE)
         .note("Covers the whole cluster."),
-    Row::typed("function|stats", 2, |_, _, _| planned(FunctionPlan::Stats)).flags(&["noscript", "allow_busy"])
+    Row::typed("function|stats", 2, |_, _, _| planned(FunctionPlan::Stats)).flags(&["noscript", "allow_busy"]).not_in_sequence()
         .about("scripting", "Show a busy function, and count the libraries").needs(Level::THREE)
         .note("Covers the whole cluster. Shows a function once it has run for 50 ms."),
 ];

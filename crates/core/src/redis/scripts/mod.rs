@@ -45,16 +45,16 @@ pub(super) const ROWS: &[Row] = &[
 const SCRIPT: &[Row] = &[
     Row::typed("script|debug", 3, debug).flags(&["noscript"])
         .about("scripting", "Confirm that scripts run without a debugger").note("`YES` and `SYNC` are refused."),
-    Row::typed("script|exists", -3, exists).flags(&["noscript"])
+    Row::typed("script|exists", -3, exists).flags(&["noscript"]).not_in_sequence()
         .about("scripting", "Tell which of these scripts are loaded").needs(Level::TWO),
-    Row::typed("script|flush", -2, flush).flags(&["noscript"])
+    Row::typed("script|flush", -2, flush).flags(&["noscript"]).not_in_sequence()
         .about("scripting", "Forget all loaded scripts").needs(Level::TWO).note("Covers the whole cluster."),
     Row::typed("script|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "Show helpful text about the different subcommands"),
     Row::typed("script|kill", 2, kill).flags(&["noscript", "allow_busy"])
         .about("scripting", "End the scripts that are busy").not_in_multi().needs(Level::TWO)
         .note("Covers the whole cluster. Also stops a script that has written."),
-    Row::typed("script|load", 3, load).flags(&["noscript", "stale"])
+    Row::typed("script|load", 3, load).flags(&["noscript", "stale"]).not_in_sequence()
         .about("scripting", "Load a script for EVALSHA at every node").needs(Level::TWO)
         .note("Covers the whole cluster."),
     Row::typed("script|show", 3, show).flags(&["noscript"])

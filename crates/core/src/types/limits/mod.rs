@@ -95,6 +95,8 @@ pub const ORDINARY_ENTRY_STEPS_MAX: usize = 1024;
 pub const TRANSACTION_BYTES_MAX: usize = 1536 * 1024;
 /// Bytes of values in the replies of one transaction.
 pub const TRANSACTION_REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The replies of a sequence stay well below the size of a large reply.
+pub const SEQUENCE_REPLY_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX / 2;
 /// Longest text of a decimal increment, and of the value that it is added to, bytes.
 pub const FLOAT_BYTES_MAX: usize = 512;
 /// Keys one call of a scan looks at.

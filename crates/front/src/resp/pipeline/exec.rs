@@ -13,16 +13,16 @@ use raftcache_service::{Operation, Response};
 
 use super::Pipeline;
 use super::reply_sink::ReplySink;
-use super::sequence::{ItemKind, runs_on_overlay};
+use super::sequence::ItemKind;
 use crate::heavy_polls;
 use crate::resp::transaction::{self, Exec};
 
-/// Whether planning a queued command neither changes nor shows the connection, the node or the stored code.
-fn plans_without_effect(row: &Row) -> bool {
+/// Whether a queued command may join a sequence, and its planning neither changes nor shows the connection or the node.
+fn may_be_deferred(row: &Row) -> bool {
     use ServerCommand::{Echo, Ping, Publish};
     match row.run {
         Run::Server(command) => matches!(command, Echo | Ping | Publish(_)),
-        _ => !row.name.starts_with("script") && !row.name.starts_with("function"),
+        _ => row.in_sequence,
     }
 }
 
@@ -58,8 +58,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
             return false;
         }
         let Some(queue) = &self.session.queue else { return false };
-        let keeps_session = self.session.watches.is_empty()
-            && queue.rows().all(|row| plans_without_effect(row) && runs_on_overlay(row.name));
+        let keeps_session = self.session.watches.is_empty() && queue.rows().all(may_be_deferred);
         (keeps_session || is_disabled(Safeguard::SessionChangesRunAlone))
             && self.session.held_bytes() <= HEAVY_BYTES_MIN
             // `NOLOOP` pairs writes with their replies, and a transaction that fails has none.

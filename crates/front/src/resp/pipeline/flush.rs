@@ -141,7 +141,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
         &mut self,
         results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>,
     ) {
-        let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front() else {
+        let Some(QueuedReply { reply, protocol, silent, command, .. }) = self.queue.pop_front()
+        else {
             return;
         };
         let value = reply.render(results);

@@ -18,11 +18,13 @@ use raftcache_core::redis::row::Run;
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::PrefixEnd;
+use raftcache_core::types::limits::{BATCH_BYTES_MAX, SEQUENCE_REPLY_BYTES_MAX};
+use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Error, Outcome, Reason, RespValue, ShardAnswer, TransactionStep};
 use raftcache_service::{Operation, Response};
 
-use self::backlog::Backlog;
-pub(super) use self::backlog::{Item, ItemKind, runs_on_overlay};
+use self::backlog::{Backlog, as_script};
+pub(super) use self::backlog::{Item, ItemKind};
 use super::Pipeline;
 use super::reply_sink::ReplySink;
 
@@ -63,7 +65,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         }
         let mut backlog =
             Backlog::new(take(&mut self.items), take(&mut self.steps), take(&mut self.queue));
-        let command = std::mem::replace(&mut self.session.command, "pipeline");
+        let command = self.session.command;
         while !backlog.is_empty() {
             let has_left = self.has_left && !is_disabled(Safeguard::NoPopAfterLeaving);
             match backlog.next_count(self.resp, self.session, has_left) {
@@ -117,6 +119,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     async fn run_sequence(&mut self, backlog: &mut Backlog, count: usize) {
         let budget = self.reply_budget(self.resp.front.limits.resp.output_size_max);
+        self.session.command = backlog.command(count);
         let error = match self.execute_until(backlog.sequence(count), &mut None, &budget).await {
             Ok(Response::Multi(results)) => {
                 return self.finish_prefix(backlog, count, results).await;
@@ -181,8 +184,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
             ItemKind::Script(_) => {
                 self.encode_earlier();
                 let steps = take(&mut self.steps);
+                let sha = steps.first().and_then(as_script).map(|script| script.source.sha);
                 let result =
                     self.execute(self.join_steps(steps)).await.and_then(Response::into_shard);
+                self.note_reply_size(sha, &result);
                 self.finish(item, Ok(&mut once(result)), &mut backlog.messages).await;
             }
             ItemKind::Exec(mut exec) => {
@@ -192,6 +197,16 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 let reply = self.run_exec(*exec).await;
                 self.encode_item(reply);
             }
+        }
+    }
+
+    /// Keeps a script out of sequences while its replies are too large for one. There it would run in vain.
+    fn note_reply_size(&mut self, script: Option<ScriptSha>, result: &StepResult) {
+        let Ok(ShardAnswer::Written(reply)) = result else { return };
+        if reply.payload_bytes() > SEQUENCE_REPLY_BYTES_MAX - BATCH_BYTES_MAX {
+            self.session.large_reply_script = script;
+        } else if self.session.large_reply_script == script {
+            self.session.large_reply_script = None;
         }
     }
 

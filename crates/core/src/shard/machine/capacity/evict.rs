@@ -3,13 +3,15 @@
 //! Protected keys or a lowered limit can leave a shard far above them. So a write must free only as much as it adds,
 //! and the excess goes in bounded steps.
 
+use bytes::Bytes;
+
 use crate::redis::cause::Cause;
 use crate::shard::eviction::EvictionStep;
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::shard::machine::Machine;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::RoomCredit;
-use crate::types::{Reply, SetEviction, SizeLimits};
+use crate::types::{Command, Reply, SetEviction, SizeLimits};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -251,6 +253,22 @@ impl Machine {
         change: impl FnOnce(&mut Self) -> T,
     ) -> T {
         self.evicting_others_after(None, change)
+    }
+
+    /// The key that survives the eviction after an atomic request: the last one that it stores.
+    #[inline]
+    pub(in crate::shard::machine) fn spared_key<'a>(
+        &self,
+        writes: impl DoubleEndedIterator<Item = &'a Command>,
+    ) -> Option<&'a Bytes> {
+        if !self.level.has_eviction_after_transactions() {
+            return None;
+        }
+        writes.rev().find_map(|write| match write {
+            Command::Copy(copy) | Command::Rename(copy) => Some(&copy.to),
+            Command::Call(call) if call.target().is_some() => call.target(),
+            other => other.key().filter(|_| other.may_increase_size()),
+        })
     }
 
     /// Runs `change`, then evicts. Keeps `spared` if it fits the shard.

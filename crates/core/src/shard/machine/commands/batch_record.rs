@@ -128,7 +128,9 @@ impl Machine {
             && let Some(mut prepared) = self.batches.prepared.take()
             && (decision != CommitDecision::Abort || prepared.progress.is_some())
         {
-            let finished = self.evicting_after(|machine| {
+            let writes = prepared.prepare.body.writes().map(|write| &write.command);
+            let stored = self.spared_key(writes).cloned();
+            let finished = self.evicting_others_after(stored.as_deref(), |machine| {
                 prepared.progress =
                     machine.with_limits(UNLIMITED, |machine| machine.run_prepared(&prepared));
                 if prepared.progress.is_none() {

@@ -104,11 +104,7 @@ impl Machine {
         {
             return if evicts_after { self.evicting_after(run) } else { run(self) };
         }
-        let stored = transaction.steps.iter().rev().find_map(|step| match step.write()? {
-            Command::Copy(copy) | Command::Rename(copy) => Some(&copy.to),
-            Command::Call(call) if call.target().is_some() => call.target(),
-            other => other.key().filter(|_| other.may_increase_size()),
-        });
+        let stored = self.spared_key(transaction.steps.iter().filter_map(TransactionStep::write));
         self.evicting_others_after(stored.map(|key| &key[..]), run)
     }
 

@@ -3,11 +3,9 @@
 use super::host::interruption;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::PrefixEnd;
-use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
+use crate::types::limits::{SCRIPT_BUSY_MS, SEQUENCE_REPLY_BYTES_MAX};
 use crate::types::{Command, Refusal, Reply, Transaction};
 
-/// The replies of a prefix stay well below the size of a large reply.
-const REPLIES_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX / 2;
 /// The log carries the replies of a sequence. An item without a script returns more than this faster alone.
 const PLAIN_REPLY_BYTES_MAX: usize = 64 * 1024;
 
@@ -41,7 +39,7 @@ pub(in crate::shard::machine) fn run_prefix(
 ) -> Result<Reply, Refusal> {
     let interrupted = earlier.and_then(interrupted_item);
     let mut replies = Vec::with_capacity(sequence.steps.len() + 1);
-    let mut left_bytes = REPLIES_BYTES_MAX;
+    let mut left_bytes = SEQUENCE_REPLY_BYTES_MAX;
     let mut end = PrefixEnd::Continue;
     for (item, length) in sequence.items().zip(&sequence.item_lengths) {
         if let Some((_, refusal)) = interrupted.filter(|(at, _)| *at == replies.len()) {

@@ -57,12 +57,15 @@ impl Machine {
                     || write.request_id.as_ref().is_none_or(is_new)
                     || is_disabled(Safeguard::ScriptIdsNew))
         });
-        self.evicting_after(|machine| {
+        let count = results().count();
+        let ran = writes[..count].iter().filter_map(result_of);
+        let stored = self.spared_key(ran.flat_map(|(_, result)| &result.writes));
+        self.evicting_others_after(stored.map(|key| &key[..]), |machine| {
             replies.extend(
                 results().map(|(write, result)| machine.apply_result(write, result, is_valid)),
             );
         });
-        results().count()
+        count
     }
 
     fn apply_result(&mut self, write: &Write, result: &ScriptResult, is_valid: bool) -> Reply {

@@ -265,6 +265,29 @@ fn eviction_follows_the_last_script() {
 }
 
 #[test]
+fn eviction_spares_the_key_that_a_script_or_a_batch_has_stored_last() {
+    use super::prepared_batches::{batch_of, commit, prepare};
+    for (level, is_kept) in [(Level::THREE, false), (Level::FOUR, true)] {
+        for is_batch in [false, true] {
+            let mut machine = machine();
+            run(&mut machine, Command::SetLevel(SetLevel { level }));
+            let policy = EvictionPolicy::VolatileTtl;
+            let mut machine =
+                machine.with_eviction(SetEviction { policy, entries_max: 2, ..Default::default() });
+            eval(&mut machine, vec![script(1, "SET x 1 EX 100; SET y 1 EX 200")]);
+            if is_batch {
+                let batch = batch_of(&machine, &["SET a 1 EX 5"]);
+                prepare(&mut machine, &batch);
+                commit(&mut machine);
+            } else {
+                eval(&mut machine, vec![script(2, "SET a 1 EX 5")]);
+            }
+            assert_eq!((value(&machine, "a").is_some(), machine.keys()), (is_kept, 2), "{level}");
+        }
+    }
+}
+
+#[test]
 fn without_late_eviction_a_key_vanishes_under_a_script() {
     let _off = disable(Safeguard::EvictAfterScripts);
     assert_eq!(under_eviction(), Some("+new".into()));

@@ -218,7 +218,7 @@ impl Prepare {
 }
 
 impl PrepareBody {
-    pub fn writes(&self) -> impl Iterator<Item = &PreparedWrite> {
+    pub fn writes(&self) -> impl DoubleEndedIterator<Item = &PreparedWrite> {
         self.requests.iter().flat_map(|request| &request.writes)
     }
 

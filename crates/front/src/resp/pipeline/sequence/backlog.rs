@@ -64,12 +64,7 @@ enum Destination {
     Coordinator,
 }
 
-/// Whether a command gives the same reply on an overlay, which has no eviction order.
-pub(in crate::resp::pipeline) fn runs_on_overlay(command: &str) -> bool {
-    !matches!(command, "object|freq" | "object|idletime")
-}
-
-fn as_script(step: &TransactionStep) -> Option<&Script> {
+pub(super) fn as_script(step: &TransactionStep) -> Option<&Script> {
     if let Some(Command::Script(script)) = step.write() { Some(script) } else { None }
 }
 
@@ -184,6 +179,15 @@ impl Backlog {
         Operation::Multi(Multi { steps, atomic: true, item_lengths, ..Multi::default() })
     }
 
+    /// The name of that request in the slow log and in spans: the command of its first script, if it has one.
+    pub(super) fn command(&self, count: usize) -> &'static str {
+        let mut items = self.items.range(..count);
+        let script = items.find(|item| matches!(item.kind, ItemKind::Script(_)));
+        script.map_or("exec", |item| {
+            self.replies[item.replies.end - 1 - self.items[0].replies.start].command
+        })
+    }
+
     /// How many items the next request takes. 0 if the client has left, and the first may pop.
     pub(super) fn next_count(&self, resp: &Resp, session: &Session, has_left: bool) -> usize {
         let first = &self.items[0];
@@ -252,9 +256,12 @@ impl Backlog {
         }
         let first = item.replies.start - self.items[0].replies.start;
         let mut replies = self.replies.range(first..first + item.replies.len());
+        let large = session.large_reply_script.filter(|_| matches!(item.kind, ItemKind::Script(_)));
+        let runs_alone =
+            |script: &Script| script.uses_all_keys() || large == Some(script.source.sha);
         !steps.is_empty()
-            && replies.all(|reply| reply.silent == session.is_silent() && runs_on_overlay(reply.command))
-            && !steps.iter().filter_map(as_script).any(Script::uses_all_keys)
+            && replies.all(|reply| reply.silent == session.is_silent() && reply.in_sequence)
+            && !steps.iter().filter_map(as_script).any(runs_alone)
             // Nothing of a sequence's result is put back, so a client that leaves would lose its job.
             && (!may_be_revocable(steps, item.is_atomic()) || is_disabled(Safeguard::PopsRunAlone))
     }
