@@ -125,7 +125,9 @@ impl StatusSource for NodeStatusSource {
 
     fn transactions_blocked(&self) -> Vec<String> {
         let groups = self.host.registry.all().into_iter();
-        groups.filter_map(|(id, group)| group.locked_batch()?.alarm(id.shard()?)).collect()
+        let locked = groups
+            .flat_map(|(id, group)| group.locked_batches().into_iter().map(move |one| (id, one)));
+        locked.filter_map(|(id, batch)| batch.alarm(id.shard()?)).collect()
     }
 
     fn fatal_entries(&self) -> Vec<FatalEntry> {

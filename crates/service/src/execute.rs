@@ -160,6 +160,7 @@ impl<G: LocalGroup> Service<G> {
                 router,
                 forwarder,
                 coordinator: Coordinator::new(leaders, &broker, seed, &metrics),
+                coordinator_search: Default::default(),
                 spanning_scripts: Default::default(),
                 busy,
                 ids: RequestIds::new(seed),

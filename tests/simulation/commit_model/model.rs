@@ -6,17 +6,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftcache_core::shard::batch_ledger::{CommitLedger, decide};
 use raftcache_core::testing::mutant::{Safeguard, disable, is_disabled};
 use raftcache_core::types::batch_commit::{
-    CommitDecision, CommitId, CommitVote, NoCause, Participant,
+    CommitDecision, CommitId, CommitVote, NoCause, OverdueBatches, Participant, ShardMask,
 };
-use raftcache_core::types::{Generation, ShardId};
+use raftcache_core::types::{Generation, ShardId, SlotSet};
 use stateright::{Model, Property};
 
 pub const ATOMIC: &str = "a batch commits on all surviving shards or on none";
 pub const SERIAL: &str = "a batch commits on the state that it read";
 const FREED: &str = "one round of recovery frees all locks";
 pub const COMMITTED: &str = "all batches commit";
+pub const RETRIED: &str = "a retry commits only after its first run has on all survivors";
+pub const PASSED: &str = "a batch commits on all its shards beside an undecided one";
 
 const NO: CommitVote = CommitVote::No(NoCause::NotPrepared);
+
+/// What happens at a shard that has a prepared batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Overlap {
+    /// It grants no hold, as at level 3.
+    Never,
+    /// It grants holds. Each batch locks the slot with its number here, on all its shards.
+    Slots(&'static [u8]),
+    /// The slots differ, and coordinators do not pass on what the holds have reported.
+    Unnamed,
+    /// The slots differ, and batch 1 returns the reply that its first shard remembers of batch 0.
+    Retry,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Commits {
@@ -24,14 +39,17 @@ pub struct Commits {
     pub batches: &'static [&'static [usize]],
     /// The shards that may lose their majority.
     pub losable: &'static [usize],
+    pub overlap: Overlap,
     pub without: Option<Safeguard>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Shard {
     ledger: CommitLedger,
-    /// For each batch that got a hold, the number of commits that it read.
+    /// For each batch that got a hold, the number of commits to its slot that it read.
     read: BTreeMap<usize, usize>,
+    /// Pairs of a batch, and another one that was undecided at its hold.
+    reported: BTreeSet<(usize, usize)>,
     /// The batches whose held index is still the last one.
     held: BTreeSet<usize>,
     commits: Vec<usize>,
@@ -57,43 +75,102 @@ fn shard_id(at: usize) -> ShardId {
     ShardId(at as u16)
 }
 
+impl Shard {
+    fn undecided(&self) -> Vec<usize> {
+        self.ledger.undecided().map(|id| id.counter as usize).collect()
+    }
+}
+
+/// The batches that the holds of `batch` have reported.
+fn beside(shards: &[Shard], batch: usize) -> BTreeSet<usize> {
+    let reported = shards.iter().flat_map(|shard| &shard.reported);
+    reported.filter(|(held, _)| *held == batch).map(|(_, other)| *other).collect()
+}
+
 impl Commits {
-    fn apply(&self, shard: &mut Shard, event: &Event) {
+    fn participants(&self, batch: usize) -> Vec<Participant> {
+        let named = |at: &usize| Participant { shard: shard_id(*at), generation: Generation(1) };
+        self.batches[batch].iter().map(named).collect()
+    }
+
+    /// How many of `others` lock the slot of `batch`.
+    fn conflicts(&self, batch: usize, others: &[usize]) -> usize {
+        let shares_slot = |other: &&usize| match self.overlap {
+            Overlap::Never => true,
+            Overlap::Slots(slots) => slots[batch] == slots[**other],
+            Overlap::Unnamed | Overlap::Retry => batch == **other,
+        };
+        others.iter().filter(shares_slot).count()
+    }
+
+    fn may_hold(&self, shards: &[Shard], at: usize, batch: usize) -> bool {
+        let shard = &shards[at];
+        !shard.is_lost
+            && match self.overlap {
+                Overlap::Never => shard.undecided().is_empty(),
+                Overlap::Retry if batch == 1 && at == self.batches[1][0] => {
+                    shard.commits.contains(&0)
+                }
+                _ => true,
+            }
+    }
+
+    /// Whether the coordinator leaves a retry out of its batch.
+    fn retry_waits(&self, shards: &[Shard], batch: usize) -> bool {
+        let mask = |batch| ShardMask::of(&self.participants(batch));
+        self.overlap == Overlap::Retry && batch == 1 && {
+            let batches = beside(shards, batch).into_iter().map(|of| (id(of), mask(of))).collect();
+            OverdueBatches { batches, locked: SlotSet::empty() }.may_include(mask(0))
+        }
+    }
+
+    fn apply(&self, shards: &[Shard], shard: &mut Shard, event: &Event) {
         let (batch, vote) = match *event {
             Event::Hold(batch) => {
-                shard.read.insert(batch, shard.commits.len());
+                shard.read.insert(batch, self.conflicts(batch, &shard.commits));
+                shard.reported.extend(shard.undecided().into_iter().map(|other| (batch, other)));
                 shard.held.insert(batch);
                 return;
             }
             Event::Lose => {
                 // Its votes are still on their way.
-                let Shard { read, votes, .. } = std::mem::take(shard);
-                *shard = Shard { read, votes, is_lost: true, ..Shard::default() };
+                let Shard { read, reported, votes, .. } = std::mem::take(shard);
+                *shard = Shard { read, reported, votes, is_lost: true, ..Shard::default() };
                 return;
             }
             Event::Prepare(batch) => {
-                let named =
-                    |at: &usize| Participant { shard: shard_id(*at), generation: Generation(1) };
-                let participants = Vec::from_iter(self.batches[batch].iter().map(named));
+                let named = beside(shards, batch).into_iter().map(id);
+                let named = Vec::from_iter(named.filter(|_| self.overlap != Overlap::Unnamed));
                 let follows = shard.held.contains(&batch) || is_disabled(Safeguard::HeldIndex);
-                let objection = (!follows).then_some(NoCause::Overtaken);
-                (batch, shard.ledger.prepare(id(batch), &participants, objection).err())
+                let is_free = self.conflicts(batch, &shard.undecided()) == 0
+                    || is_disabled(Safeguard::DisjointLocks);
+                let objection = (!follows || !is_free).then_some(NoCause::Overtaken);
+                (
+                    batch,
+                    shard
+                        .ledger
+                        .prepare(id(batch), &self.participants(batch), &named, objection)
+                        .err(),
+                )
             }
             Event::Inquire(batch, ref lost) => {
+                if let Some(vote) = shard.ledger.unlogged_vote(id(batch), lost) {
+                    shard.votes.insert((batch, vote));
+                    return;
+                }
                 shard.ledger.record_losses(id(batch), lost);
                 (batch, None)
             }
             Event::Finish(batch, decision) => {
-                let prepared = shard.ledger.undecided();
+                let before = shard.undecided();
                 if shard.ledger.finish(id(batch), decision) && decision != CommitDecision::Abort {
-                    shard.commits.extend(prepared.map(|id| id.counter as usize));
+                    let after = shard.undecided();
+                    shard.commits.extend(before.into_iter().filter(|one| !after.contains(one)));
                 }
                 (batch, None)
             }
         };
-        if !(matches!(event, Event::Inquire(..)) && is_disabled(Safeguard::InquireLogged)) {
-            shard.held.clear();
-        }
+        shard.held.clear();
         let vote = vote.unwrap_or_else(|| shard.ledger.vote(id(batch)));
         shard.votes.insert((batch, if matches!(vote, CommitVote::No(_)) { NO } else { vote }));
     }
@@ -141,7 +218,11 @@ impl Commits {
         !survivors.iter().any(has_committed)
             || survivors
                 .iter()
-                .all(|at| has_committed(at) || shards[*at].ledger.undecided() == Some(id(batch)))
+                .all(|at| has_committed(at) || shards[*at].undecided().contains(&batch))
+    }
+
+    fn is_committed(&self, shards: &[Shard], batch: usize) -> bool {
+        self.survivors(shards, batch).iter().all(|at| shards[*at].commits.contains(&batch))
     }
 
     fn recovers(&self, mut shards: Vec<Shard>) -> bool {
@@ -150,7 +231,9 @@ impl Commits {
             let mut votes = Vec::new();
             for &at in *participants {
                 let Shard { ledger, is_lost, .. } = &mut shards[at];
-                ledger.record_losses(id(batch), &lost);
+                if ledger.unlogged_vote(id(batch), &lost).is_none() {
+                    ledger.record_losses(id(batch), &lost);
+                }
                 votes.push((shard_id(at), (!*is_lost).then(|| ledger.vote(id(batch)))));
             }
             let Some(decision) = decide(&votes, &lost) else { return false };
@@ -158,7 +241,7 @@ impl Commits {
                 shards[at].ledger.finish(id(batch), decision);
             }
         }
-        shards.iter().all(|shard| shard.ledger.undecided().is_none())
+        shards.iter().all(|shard| shard.undecided().is_empty())
     }
 }
 
@@ -180,9 +263,12 @@ impl Model for Commits {
             if let Some(&at) =
                 participants.iter().find(|at| !shards[**at].read.contains_key(&batch))
             {
-                if !shards[at].is_lost && shards[at].ledger.undecided().is_none() {
+                if self.may_hold(shards, at, batch) {
                     actions.push((at, Event::Hold(batch)));
                 }
+                continue;
+            }
+            if self.retry_waits(shards, batch) {
                 continue;
             }
             let mut events = vec![Event::Prepare(batch)];
@@ -202,7 +288,7 @@ impl Model for Commits {
 
     fn next_state(&self, shards: &Self::State, (at, event): Self::Action) -> Option<Self::State> {
         let (_out, mut shard) = (self.without.map(disable), shards[at].clone());
-        self.apply(&mut shard, &event);
+        self.apply(shards, &mut shard, &event);
         (shard != shards[at]).then(|| {
             let mut next = shards.clone();
             next[at] = shard;
@@ -215,16 +301,26 @@ impl Model for Commits {
             Property::<Self>::always(ATOMIC, |model, shards| {
                 (0..model.batches.len()).all(|batch| model.is_atomic(shards, batch))
             }),
-            Property::<Self>::always(SERIAL, |_, shards| {
+            Property::<Self>::always(SERIAL, |model, shards| {
                 shards.iter().all(|shard| {
-                    shard
-                        .commits
-                        .iter()
-                        .enumerate()
-                        .all(|(before, batch)| shard.read[batch] == before)
+                    shard.commits.iter().enumerate().all(|(before, batch)| {
+                        shard.read[batch] == model.conflicts(*batch, &shard.commits[..before])
+                    })
                 })
             }),
             Property::<Self>::always(FREED, |model, shards| model.recovers(shards.clone())),
+            Property::<Self>::always(RETRIED, |model, shards| {
+                model.overlap != Overlap::Retry
+                    || shards.iter().all(|shard| !shard.commits.contains(&1))
+                    || model.is_committed(shards, 0)
+            }),
+            Property::<Self>::sometimes(PASSED, |model, shards| {
+                shards.iter().any(|shard| {
+                    shard.reported.iter().any(|(batch, other)| {
+                        shard.undecided().contains(other) && model.is_committed(shards, *batch)
+                    })
+                })
+            }),
             Property::<Self>::sometimes(COMMITTED, |model, shards| {
                 let commits: usize = shards.iter().map(|shard| shard.commits.len()).sum();
                 commits == model.batches.concat().len()

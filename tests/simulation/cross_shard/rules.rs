@@ -9,11 +9,11 @@ use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::batch_commit::{CommitDecision, CommitId};
 use raftcache_core::types::{Error, NodeId, Outcome, ShardId};
-use raftcache_raft::cross_shard::{HoldRequest, Message, Response};
+use raftcache_raft::cross_shard::{HoldRequest, Message};
 use tokio::time::{sleep, sleep_until};
 
 use super::requests::{pipeline, script, transaction};
-use super::stage::{A, B, BRIEF, C, DelayRule, PATIENT, Stage, require};
+use super::stage::{A, B, BRIEF, C, DelayRule, PATIENT, Stage, keys_of, require};
 use crate::disks::until;
 use crate::run::{in_virtual_time, settled};
 
@@ -66,6 +66,8 @@ mutant_tests! {
     without_a_logged_inquiry_half_commits: InquireLogged, 3, late_prepare;
     without_last_commits_half_aborts: LastCommits, 3, later_batch;
     without_its_shards_a_retry_is_answered_early: RememberedShards, 3, retry_at_anchor;
+    without_named_commits_half_aborts: NamedCommitsStay, 3, batch_beside_overdue;
+    without_its_first_run_a_retry_is_answered_early: RetryWaitsForFirstRun, 3, retry_beside_overdue;
     without_waiting_a_fence_loses_a_write: FenceWaits, 3, removal_of_locked_shard;
     without_the_survivor_half_aborts: SurvivorDecides, 1, loss_after_commit;
     without_doubt_a_commit_is_called_rejected: UnknownAfterPrepare, 1, loss_before_reply;
@@ -94,13 +96,13 @@ async fn commit_half(stage: &Stage, lines: &str) -> Checked {
     Ok(())
 }
 
-/// Apply would refuse the second batch too, so clients could only see a delay.
+/// The second batch could not use the locked slots, so clients could only see a delay.
 async fn hold_of_locked_shard(stage: &Stage) -> Checked {
     commit_half(stage, BOTH).await?;
     let (batch, coordinator) = (CommitId { seed: 9, counter: 1 }, NodeId(stage.node(A)));
     let hold = Message::Hold(HoldRequest { batch, coordinator, lapse_ms: 250, growth: 0 });
-    let response = stage.group(B).participate(hold, now() + PATIENT).await;
-    require(matches!(response, Ok(Response::Blocked)), "a rival was not refused", &response)?;
+    let response = stage.group(B).participate(hold, now() + BRIEF).await;
+    require(response.is_err(), "a rival did not wait", &response)?;
     stage.ends_with([1, 1, 0]).await
 }
 
@@ -214,6 +216,40 @@ async fn later_batch(stage: &Stage) -> Checked {
     stage.ends_with([2, 1, 1]).await
 }
 
+async fn batch_beside_overdue(stage: &Stage) -> Checked {
+    commit_half(stage, BOTH).await?;
+    let overdue = stage.group(B).locked_batches()[0].prepare.batch;
+    stage.delay(move |to, message| message.batch() == overdue && decision_for_b(to, message));
+    let free = keys_of(&stage.cluster, B).nth(1).unwrap();
+    for count in 1..=3 {
+        let result = stage.run(&format!("incr @a; incr {free}"), PATIENT).await;
+        assert_eq!(result, Ok(vec![count + 1, count]));
+    }
+    assert!(
+        stage.run(BOTH, 20 * BRIEF).await.is_err_and(|error| error.outcome() == Outcome::Rejected)
+    );
+    let service = stage.cluster.life(1).unwrap().service.clone();
+    assert!(
+        service.begin_backup(now() + 20 * BRIEF).await.is_err(),
+        "it would hold half a transaction"
+    );
+    stage.ends_with([4, 1, 0]).await
+}
+
+async fn retry_beside_overdue(stage: &Stage) -> Checked {
+    let text = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}";
+    let both = || script(text, &[stage.with_keys("@a")], &[stage.with_keys("@b")]);
+    stage.delay(decision_for_b);
+    assert!(is_unknown(&stage.send(C, both(), stage.id(false), 2 * BRIEF).await));
+    let overdue = stage.group(B).locked_batches()[0].prepare.batch;
+    stage.delay(move |to, message| message.batch() == overdue && decision_for_b(to, message));
+    let result = stage.send(A, both(), stage.id(true), Duration::from_secs(3)).await;
+    require(result.is_err(), "a script that is not applied everywhere ended", &result)?;
+    stage.deliver_all();
+    assert_eq!(stage.send(B, both(), stage.id(true), PATIENT).await, Ok(vec![1, 1]));
+    stage.ends_with([1, 1, 0]).await
+}
+
 async fn retry_at_anchor(stage: &Stage) -> Checked {
     let text = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}";
     let both = || script(text, &[stage.with_keys("@a")], &[stage.with_keys("@b")]);
@@ -273,6 +309,25 @@ fn survivors_abort_a_batch_that_a_lost_shard_never_voted_on() {
             stage.delay(prepare_for_a);
             assert!(is_unknown(&stage.run(ALL, BRIEF).await) && stage.is_locked(B));
             stage.lose(A).await;
+            stage.ends_with([0, 0, 0]).await
+        })
+    });
+}
+
+#[test]
+fn a_batch_aborts_after_a_lost_majority_and_those_beside_it_stay() {
+    passes(1, &|stage| {
+        Box::pin(async move {
+            stage.delay(|to, message| {
+                to == A && !matches!(message, Message::Hold(_) | Message::Overlay(..))
+            });
+            assert!(is_unknown(&stage.run(ALL, BRIEF).await));
+            let [b, c] = [B, C].map(|shard| keys_of(&stage.cluster, shard).nth(1).unwrap());
+            let free = format!("incr {b}; incr {c}");
+            assert_eq!(stage.run(&free, PATIENT).await, Ok(vec![1, 1]));
+            assert!(stage.is_locked(B) && stage.is_locked(C));
+            stage.lose(A).await;
+            assert_eq!(stage.run(&free, PATIENT).await, Ok(vec![2, 2]));
             stage.ends_with([0, 0, 0]).await
         })
     });

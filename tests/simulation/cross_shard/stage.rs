@@ -36,10 +36,17 @@ pub const PATIENT: Duration = Duration::from_secs(20);
 
 /// Whether a message to a shard waits. A leader's messages to its own shard never do.
 pub type DelayRule = fn(ShardId, &Message) -> bool;
+type SharedRule = Arc<Mutex<Box<dyn Fn(ShardId, &Message) -> bool + Send>>>;
+
+/// Keys of a shard. The first ones have different slots.
+pub fn keys_of(cluster: &Cluster, shard: ShardId) -> impl Iterator<Item = String> {
+    let (table, names) = (cluster.table().unwrap(), (0..1_000).map(|number| format!("k{number}")));
+    names.filter(move |name| table.owner(slot_of(name.as_bytes())) == Some(shard))
+}
 
 struct DelayingHandler {
     handler: Arc<dyn Handler>,
-    rule: Arc<Mutex<DelayRule>>,
+    rule: SharedRule,
 }
 
 impl Handler for DelayingHandler {
@@ -69,7 +76,7 @@ pub struct Stage {
     /// Both by shard.
     nodes: [u64; 3],
     keys: [String; 3],
-    rule: Arc<Mutex<DelayRule>>,
+    rule: SharedRule,
     began: Instant,
 }
 
@@ -85,11 +92,8 @@ impl Stage {
         assert_eq!(BTreeSet::from(nodes).len(), 3, "{nodes:?}");
         let leaders = || [C, A, B].map(|shard| cluster.leader_of(GroupId::of_shard(shard)));
         until("the preferred leaders", || leaders() == nodes.map(Some)).await;
-        let keys = [C, A, B].map(|shard| {
-            let mut names = (0..1_000).map(|number| format!("k{number}"));
-            names.find(|name| table.owner(slot_of(name.as_bytes())) == Some(shard)).unwrap()
-        });
-        let rule = Arc::new(Mutex::<DelayRule>::new(|_, _| false));
+        let keys = [C, A, B].map(|shard| keys_of(&cluster, shard).next().unwrap());
+        let rule: SharedRule = Arc::new(Mutex::new(Box::new(|_, _| false)));
         for id in nodes {
             let handler = Arc::clone(&cluster.life(id).unwrap().handler);
             let delaying = DelayingHandler { handler, rule: Arc::clone(&rule) };
@@ -102,8 +106,8 @@ impl Stage {
     }
 
     /// Replaces the rule. The messages that the new one does not delay arrive.
-    pub fn delay(&self, rule: DelayRule) {
-        *self.rule.lock() = rule;
+    pub fn delay(&self, rule: impl Fn(ShardId, &Message) -> bool + Send + 'static) {
+        *self.rule.lock() = Box::new(rule);
     }
 
     pub fn deliver_all(&self) {
@@ -121,7 +125,7 @@ impl Stage {
     }
 
     pub fn is_locked(&self, shard: ShardId) -> bool {
-        self.group(shard).locked_batch().is_some()
+        !self.group(shard).locked_batches().is_empty()
     }
 
     pub fn with_keys(&self, text: &str) -> String {

@@ -8,13 +8,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::ShardId;
 use crate::types::batch_commit::{
-    CommitDecision, CommitId, CommitVote, NoCause, Participant, get_participants, get_shards,
-    put_participants, put_shards,
+    CommitDecision, CommitId, CommitVote, NoCause, PREPARED_MAX, Participant, get_commit_ids,
+    get_participants, get_shards, put_commit_ids, put_participants, put_shards,
 };
-use crate::types::commands::fields::get_bool;
-use crate::types::wire::{Error, get_varint, put_varint};
+use crate::types::commands::fields::get_count;
+use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 
 const WHAT: &str = "ledger of batches";
+/// In place of the number of undecided batches, 0 or 1: a number follows, and each batch has its `spared`. Level 4.
+const SEVERAL: u8 = 2;
 
 /// The participants that are among `lost`, or that a voter has recorded as lost.
 pub fn known_losses(votes: &[(ShardId, Option<CommitVote>)], lost: &[ShardId]) -> Vec<ShardId> {
@@ -58,38 +60,48 @@ struct UndecidedCommit {
     participants: Vec<Participant>,
     /// In the order of `participants`.
     lost: Vec<ShardId>,
+    /// The batches that a participant may not have finished when it prepared this one.
+    spared: Vec<CommitId>,
 }
 
 /// What a shard knows of batches.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct CommitLedger {
-    undecided: Option<UndecidedCommit>,
-    /// The last batch committed with each participant. That one prepared it, so it has finished all earlier ones.
-    last_commits: BTreeMap<Participant, CommitId>,
+    /// The oldest first. Invariant: at most `PREPARED_MAX`.
+    undecided: Vec<UndecidedCommit>,
+    /// The commits that each participant may still ask for: the last one with it, and those which that batch has spared.
+    last_commits: BTreeMap<Participant, BTreeSet<CommitId>>,
 }
 
 impl CommitLedger {
-    /// The prepared batch.
-    pub fn undecided(&self) -> Option<CommitId> {
-        self.undecided.as_ref().map(|undecided| undecided.batch)
-    }
-
-    /// The participants of the prepared batch that are recorded as lost.
-    pub fn losses(&self) -> &[ShardId] {
-        self.undecided.as_ref().map(|undecided| &undecided.lost[..]).unwrap_or_default()
+    /// The prepared batches, the oldest first.
+    pub fn undecided(&self) -> impl ExactSizeIterator<Item = CommitId> {
+        self.undecided.iter().map(|undecided| undecided.batch)
     }
 
     pub fn vote(&self, batch: CommitId) -> CommitVote {
-        if self.undecided() == Some(batch) {
-            CommitVote::Prepared { lost: self.losses().to_vec() }
-        } else if self.last_commits.values().any(|last| *last == batch) {
+        if let Some(own) = self.undecided.iter().find(|own| own.batch == batch) {
+            CommitVote::Prepared { lost: own.lost.clone() }
+        } else if self.last_commits.values().any(|last| last.contains(&batch)) {
             CommitVote::Committed
         } else {
             CommitVote::No(NoCause::NotPrepared)
         }
     }
 
-    /// Prepares a batch, unless the shard has an `objection`.
+    /// The answer to an `Inquire` that needs no log entry: it records no loss, and has no late `Prepare` to stop.
+    pub fn unlogged_vote(&self, batch: CommitId, lost: &[ShardId]) -> Option<CommitVote> {
+        Some(self.vote(batch)).filter(|vote| match vote {
+            CommitVote::Prepared { lost: recorded } => {
+                lost.iter().all(|one| recorded.contains(one))
+            }
+            CommitVote::Committed | CommitVote::Committing => true,
+            CommitVote::No(_) => is_disabled(Safeguard::InquireLogged),
+        })
+    }
+
+    /// Prepares a batch, unless the shard has an `objection`. All participants get the same `beside`, so a commit proves
+    /// that none of them had any other batch prepared.
     ///
     /// # Errors
     /// The vote; nothing has changed.
@@ -97,29 +109,37 @@ impl CommitLedger {
         &mut self,
         batch: CommitId,
         participants: &[Participant],
+        beside: &[CommitId],
         objection: Option<NoCause>,
     ) -> Result<(), CommitVote> {
         let vote = self.vote(batch);
         if !matches!(vote, CommitVote::No(_)) && !is_disabled(Safeguard::VoteIsState) {
             return Err(vote);
         }
-        if let Some(cause) = self.undecided().map(|_| NoCause::OtherBatch).or(objection) {
+        let are_named = self.undecided().all(|other| beside.contains(&other))
+            || is_disabled(Safeguard::PrepareNamesOthers);
+        if !are_named || self.undecided.len() == PREPARED_MAX {
+            return Err(CommitVote::No(NoCause::OtherBatch));
+        }
+        if let Some(cause) = objection {
             return Err(CommitVote::No(cause));
         }
         let participants = participants.to_vec();
-        self.undecided = Some(UndecidedCommit { batch, participants, lost: Vec::new() });
+        let spared =
+            if is_disabled(Safeguard::NamedCommitsStay) { Vec::new() } else { beside.to_vec() };
+        self.undecided.push(UndecidedCommit { batch, participants, lost: Vec::new(), spared });
         Ok(())
     }
 
     pub fn record_losses(&mut self, batch: CommitId, lost: &[ShardId]) {
-        let Some(own) = self.undecided.as_mut().filter(|own| own.batch == batch) else { return };
+        let Some(own) = self.undecided.iter_mut().find(|own| own.batch == batch) else { return };
         let shards = own.participants.iter().map(|participant| participant.shard);
         own.lost = shards.filter(|one| lost.contains(one) || own.lost.contains(one)).collect();
     }
 
-    /// Returns whether the decision has ended the prepared batch.
+    /// Returns whether the decision has ended a prepared batch.
     pub fn finish(&mut self, batch: CommitId, decision: CommitDecision) -> bool {
-        let takes = |own: &mut UndecidedCommit| {
+        let takes = |own: &UndecidedCommit| {
             // Once all survivors have recorded a loss they may abort, so none of them may be the first to commit.
             let is_allowed = match decision {
                 CommitDecision::Abort => true,
@@ -129,47 +149,83 @@ impl CommitLedger {
             (own.batch == batch || is_disabled(Safeguard::FinishNamesBatch))
                 && (is_allowed || is_disabled(Safeguard::CommitWitness))
         };
-        let Some(own) = self.undecided.take_if(takes) else { return false };
+        let Some(at) = self.undecided.iter().position(takes) else { return false };
+        let own = self.undecided.remove(at);
         if decision != CommitDecision::Abort {
             if is_disabled(Safeguard::LastCommits) {
                 self.last_commits.clear();
             }
-            own.participants.iter().for_each(|with| self.note_commit(*with, own.batch));
+            own.participants.iter().for_each(|with| self.note_commit(*with, &own));
+            self.spare(own.batch);
         }
         true
     }
 
-    fn note_commit(&mut self, with: Participant, batch: CommitId) {
-        if self.last_commits.insert(with, batch).is_none() {
+    fn note_commit(&mut self, with: Participant, own: &UndecidedCommit) {
+        if !self.last_commits.contains_key(&with) {
             self.last_commits
                 .retain(|old, _| old.shard != with.shard || old.generation >= with.generation);
+        }
+        let last = self.last_commits.entry(with).or_default();
+        last.retain(|earlier| own.spared.contains(earlier));
+        last.insert(own.batch);
+    }
+
+    /// The batches that are still undecided prove nothing about this commit.
+    fn spare(&mut self, committed: CommitId) {
+        for other in &mut self.undecided {
+            // INV-8. A batch that is not committed yet is added again by its commit.
+            other.spared.retain(|batch| {
+                *batch != committed && self.last_commits.values().any(|last| last.contains(batch))
+            });
+            if !is_disabled(Safeguard::LaterCommitsStay) {
+                other.spared.push(committed);
+            }
         }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_varint(out, self.last_commits.len() as u64);
-        for (participant, batch) in &self.last_commits {
-            participant.encode(out);
-            batch.encode(out);
+        put_varint(out, self.last_commits.values().map(|last| last.len() as u64).sum());
+        for (participant, last) in &self.last_commits {
+            for batch in last {
+                participant.encode(out);
+                batch.encode(out);
+            }
         }
-        out.put_u8(self.undecided.is_some().into());
-        if let Some(undecided) = &self.undecided {
+        let are_several =
+            self.undecided.len() > 1 || self.undecided.iter().any(|own| !own.spared.is_empty());
+        if are_several {
+            out.put_u8(SEVERAL);
+        }
+        put_varint(out, self.undecided.len() as u64);
+        for undecided in &self.undecided {
             undecided.batch.encode(out);
             put_participants(out, &undecided.participants);
             put_shards(out, &undecided.lost);
+            if are_several {
+                put_commit_ids(out, &undecided.spared);
+            }
         }
     }
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let mut ledger = CommitLedger::default();
         for _ in 0..get_varint(input, WHAT)? {
-            ledger.last_commits.insert(Participant::decode(input)?, CommitId::decode(input)?);
+            let last = ledger.last_commits.entry(Participant::decode(input)?).or_default();
+            last.insert(CommitId::decode(input)?);
         }
-        if get_bool(input, WHAT)? {
-            ledger.undecided = Some(UndecidedCommit {
+        let tag = get_u8(input, WHAT)?;
+        let count = match tag {
+            0 | 1 => tag.into(),
+            SEVERAL => get_count(input, WHAT, PREPARED_MAX)?,
+            _ => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+        };
+        for _ in 0..count {
+            ledger.undecided.push(UndecidedCommit {
                 batch: CommitId::decode(input)?,
                 participants: get_participants(input)?,
                 lost: get_shards(input)?,
+                spared: if tag == SEVERAL { get_commit_ids(input)? } else { Vec::new() },
             });
         }
         Ok(ledger)

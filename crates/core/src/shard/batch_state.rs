@@ -10,6 +10,7 @@ use super::batch_ledger::CommitLedger;
 use super::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::SlotSet;
+use crate::types::batch_commit::CommitId;
 use crate::types::commands::Prepare;
 use crate::types::commands::fields::get_count;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
@@ -52,7 +53,7 @@ impl PreparedCommit {
         prepare: Arc<Prepare>,
         settled_version: u64,
         collection_bytes_max: u64,
-    ) -> Box<Self> {
+    ) -> Self {
         let (body, encoded) = (&prepare.body, OnceLock::new());
         let mut locked = body.slots.clone();
         if is_disabled(Safeguard::ReadSlotsLocked) {
@@ -65,7 +66,7 @@ impl PreparedCommit {
                 false => locked.insert(reply.anchor),
             }
         }
-        Box::new(PreparedCommit {
+        PreparedCommit {
             prepare,
             locked,
             settled_version,
@@ -73,7 +74,7 @@ impl PreparedCommit {
             guessed_ms: 0,
             progress: None,
             encoded,
-        })
+        }
     }
 
     /// Keeps the bytes that `prepare` was decoded from. Its values share them, and a snapshot then copies nothing under the
@@ -99,19 +100,28 @@ fn with_hash(bytes: Bytes) -> (Bytes, u64) {
 #[derive(Debug, Default)]
 pub(super) struct CommitState {
     pub(super) ledger: CommitLedger,
-    /// Invariant: the ledger's undecided batch, or a committed one with `progress`.
-    pub(super) prepared: Option<Box<PreparedCommit>>,
+    /// Invariant: the ledger's undecided batches in its order, with disjoint locks; or only a committed one with `progress`.
+    pub(super) prepared: Vec<PreparedCommit>,
     /// The writes of a batch are running, and no limit may refuse them. False between commands.
     pub(super) is_committing: bool,
 }
 
 impl CommitState {
-    /// All but the `Prepare`. `None` before the first batch, so that levels 1 and 2 keep their bytes.
+    pub(super) fn get(&self, batch: CommitId) -> Option<&PreparedCommit> {
+        self.prepared.iter().find(|one| one.prepare.batch == batch)
+    }
+
+    pub(super) fn take(&mut self, batch: CommitId) -> Option<PreparedCommit> {
+        let at = self.prepared.iter().position(|one| one.prepare.batch == batch)?;
+        Some(self.prepared.remove(at))
+    }
+
+    /// All but the `Prepare` records. `None` before the first batch, so that levels 1 and 2 keep their bytes.
     fn encoded_head(&self) -> Option<Bytes> {
         (self.ledger != CommitLedger::default()).then(|| {
             let mut out = BytesMut::new();
             self.ledger.encode(&mut out);
-            if let Some(prepared) = &self.prepared {
+            for prepared in &self.prepared {
                 put_varint(&mut out, prepared.settled_version);
                 put_varint(&mut out, prepared.collection_bytes_max);
                 put_varint(&mut out, prepared.guessed_ms);
@@ -127,14 +137,14 @@ impl CommitState {
 
     /// 0 before the first batch.
     pub(super) fn digest(&self) -> u64 {
-        let prepared = self.prepared.as_ref().map_or(0, |prepared| prepared.encoded().1);
+        let prepared = self.prepared.iter().map(|one| one.encoded().1).fold(0, u64::wrapping_add);
         self.encoded_head().map_or(0, |head| fold(&[xxh3_64(&head), prepared]))
     }
 
     /// The encoded state, in pieces for `piece_record`.
     pub(super) fn export(&self) -> VecDeque<Bytes> {
         let mut pieces = VecDeque::from_iter(self.encoded_head());
-        if let Some(prepared) = &self.prepared {
+        for prepared in &self.prepared {
             let all = &prepared.encoded().0;
             pieces.extend(all.chunks(TRANSFER_PAGE_BYTES).map(|piece| all.slice_ref(piece)));
         }
@@ -147,23 +157,28 @@ impl CommitState {
         if !input.is_empty() {
             state.ledger = CommitLedger::decode(input)?;
         }
-        if state.ledger.undecided().is_some() || !input.is_empty() {
+        let undecided = state.ledger.undecided().len();
+        let mut heads = Vec::new();
+        for _ in 0..undecided.max(usize::from(!input.is_empty())) {
             let (version, bytes_max) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
             let guessed_ms = get_varint(input, WHAT)?;
-            let progress = match state.ledger.undecided() {
-                Some(_) => None,
-                None => Some(SwapProgress {
+            let progress = match undecided {
+                1.. => None,
+                0 => Some(SwapProgress {
                     write: get_count(input, WHAT, u32::MAX as usize)?,
                     position: get_count(input, WHAT, u32::MAX as usize)? as u32,
                     began_version: get_varint(input, WHAT)?,
                 }),
             };
+            heads.push((version, bytes_max, guessed_ms, progress));
+        }
+        for (version, bytes_max, guessed_ms, progress) in heads {
             let encoded = input.clone();
             let mut prepared =
                 PreparedCommit::new(Arc::new(Prepare::decode(input)?), version, bytes_max);
             (prepared.guessed_ms, prepared.progress) = (guessed_ms, progress);
-            prepared.keep_encoded(encoded);
-            state.prepared = Some(prepared);
+            prepared.keep_encoded(encoded.slice(..encoded.len() - input.len()));
+            state.prepared.push(prepared);
         }
         finish(input, WHAT).map(|()| state)
     }
@@ -178,7 +193,7 @@ pub(super) fn piece_record(piece: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::batch_commit::{CommitDecision, CommitId, Participant};
+    use crate::types::batch_commit::{CommitDecision, Participant};
     use crate::types::commands::PrepareBody;
     use crate::types::{Generation, RoutingEpoch, ShardId, Slot, wire};
 
@@ -188,9 +203,9 @@ mod tests {
         let participants =
             Vec::from([4, 5].map(|n| Participant { shard: ShardId(n), generation: Generation(1) }));
         let mut ledger = CommitLedger::default();
-        ledger.prepare(earlier, &participants, None).unwrap();
+        ledger.prepare(earlier, &participants, &[], None).unwrap();
         assert!(ledger.finish(earlier, CommitDecision::Commit { witness: None }));
-        ledger.prepare(batch, &participants, None).unwrap();
+        ledger.prepare(batch, &participants, &[], None).unwrap();
         ledger.record_losses(batch, &[ShardId(5)]);
         let body = PrepareBody {
             after_index: 7,
@@ -205,7 +220,7 @@ mod tests {
         let prepare = Prepare { batch, participants, epoch: RoutingEpoch(3), body };
         let mut prepared = PreparedCommit::new(Arc::new(prepare), 6, 12);
         prepared.guessed_ms = 13;
-        let state = CommitState { ledger, prepared: Some(prepared), is_committing: false };
+        let state = CommitState { ledger, prepared: vec![prepared], is_committing: false };
         let golden = [
             "2943 02 0401ID01 0501ID01 01 ID02 0204010501 0105 060c0d",
             "2922 ID02 0204010501 03 07080009 010500 0a0b01 00",

@@ -118,8 +118,18 @@ pub enum Safeguard {
     ReadsInOrder,
     /// A follower returns its copy of a hot key only if the leader has the same version.
     CopyVersion,
-    /// A shard with a prepared batch grants no hold.
+    /// A shard with a prepared batch grants no hold before that batch is overdue.
     NoHoldWhilePrepared,
+    /// The prepared batches of a shard lock different slots.
+    DisjointLocks,
+    /// A `Prepare` counts only if it names all other prepared batches of its shard.
+    PrepareNamesOthers,
+    /// A commit replaces none of the commits that its `Prepare` names.
+    NamedCommitsStay,
+    /// A commit replaces none of the commits that followed its `Prepare`.
+    LaterCommitsStay,
+    /// A retry gets its remembered reply only if no shard still has the first run prepared.
+    RetryWaitsForFirstRun,
     /// A batch takes no request after its first hold was sent.
     CloseBeforeHold,
     /// An overlay on a local replica waits until that has applied the held index.

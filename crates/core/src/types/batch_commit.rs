@@ -8,11 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::commands::fields::get_count;
 use super::limits::SHARDS_MAX;
 use super::wire::{Error, get_u8, get_u64, get_varint, put_varint};
-use super::{Generation, ShardId};
+use super::{Generation, ShardId, SlotSet};
+use crate::testing::mutant::{Safeguard, is_disabled};
 
 const WHAT: &str = "commit over shards";
 /// Emptied shards take part until they are removed.
 const PARTICIPANTS_MAX: usize = 2 * SHARDS_MAX as usize;
+/// The prepared batches of one shard. An outage leaves about one, because later batches avoid the silent shard.
+pub const PREPARED_MAX: usize = 8;
 
 /// Names the commit of one cross-shard batch. Invariant: never used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -23,6 +26,8 @@ pub struct CommitId {
 }
 
 impl CommitId {
+    pub const ENCODED_BYTES_MAX: usize = 26;
+
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_u128_le(self.seed);
         put_varint(out, self.counter);
@@ -77,6 +82,39 @@ impl ShardMask {
     }
 }
 
+/// The batches that a held shard still has prepared (docs/adr/0058-overdue-batches.md). Level 4.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OverdueBatches {
+    /// Each with its participants.
+    pub batches: Vec<(CommitId, ShardMask)>,
+    pub locked: SlotSet,
+}
+
+impl OverdueBatches {
+    /// Whether one of them may be the first run of a request that was committed with these shards.
+    pub fn may_include(&self, first_run: ShardMask) -> bool {
+        self.batches.iter().any(|(_, shards)| *shards == first_run)
+            && !is_disabled(Safeguard::RetryWaitsForFirstRun)
+    }
+
+    pub fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.batches.len() as u64);
+        for (batch, shards) in &self.batches {
+            batch.encode(out);
+            put_varint(out, shards.0);
+        }
+        self.locked.encode(out);
+    }
+
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let mut batches = Vec::new();
+        for _ in 0..get_count(input, WHAT, PREPARED_MAX)? {
+            batches.push((CommitId::decode(input)?, ShardMask(get_varint(input, WHAT)?)));
+        }
+        Ok(OverdueBatches { batches, locked: SlotSet::decode(input)? })
+    }
+}
+
 /// The state of a batch at one participant, after a record was applied.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum CommitVote {
@@ -98,6 +136,7 @@ pub enum NoCause {
     NotPrepared = 1,
     /// Another entry or write followed the held index.
     Overtaken = 2,
+    /// The batch cannot be prepared beside another one.
     OtherBatch = 3,
     /// The entry has another log time or wall offset than the overlay had.
     OtherStamp = 4,
@@ -172,6 +211,15 @@ pub fn put_participants(out: &mut BytesMut, participants: &[Participant]) {
 
 pub fn get_participants(input: &mut Bytes) -> Result<Vec<Participant>, Error> {
     (0..get_count(input, WHAT, PARTICIPANTS_MAX)?).map(|_| Participant::decode(input)).collect()
+}
+
+pub fn put_commit_ids(out: &mut BytesMut, batches: &[CommitId]) {
+    put_varint(out, batches.len() as u64);
+    batches.iter().for_each(|batch| batch.encode(out));
+}
+
+pub fn get_commit_ids(input: &mut Bytes) -> Result<Vec<CommitId>, Error> {
+    (0..get_varint(input, WHAT)?).map(|_| CommitId::decode(input)).collect()
 }
 
 pub fn put_shards(out: &mut BytesMut, shards: &[ShardId]) {

@@ -201,6 +201,8 @@ rules! {
     SCRIPT_CLOCK, has_script_clock;
     /// A `Prepare` carries the script clock and a room credit.
     EXTENDED_PREPARES, has_extended_prepares;
+    /// A shard grants holds, and prepares further batches, beside its overdue ones.
+    SEVERAL_PREPARES, has_several_prepares;
     /// A request over several shards can use on one shard the room that it frees on another.
     ROOM_CREDIT, has_room_credit;
     /// An atomic transaction evicts only after its last step. It spares the last key that it stores, as do scripts and batches.
@@ -303,6 +305,7 @@ mod tests {
         (4, Level::has_request_memory_limit),
         (4, Level::has_script_clock),
         (4, Level::has_extended_prepares),
+        (4, Level::has_several_prepares),
         (4, Level::has_room_credit),
         (4, Level::has_eviction_after_transactions),
         (4, Level::has_field_reaping_before_eviction),

@@ -35,6 +35,8 @@ const TIER_WAIT_MAX: Duration = Duration::from_secs(1);
 struct CurrentHold {
     batch: CommitId,
     held: Held,
+    /// The answer to `Hold`.
+    granted: Response,
     stamp: Stamp,
     lapse: Duration,
     assembly: Option<OwnedSemaphorePermit>,
@@ -59,10 +61,22 @@ impl Batcher {
             clock: stamp.clock_update,
         };
         self.replica.hurry(request.coordinator, held.index);
-        responder.respond(Ok(Response::Held(held)));
+        let granted = match self.replica.with_machine(Machine::overdue_batches) {
+            Some(overdue) => Response::HeldBeside(held, Arc::new(overdue)),
+            None => Response::Held(held),
+        };
+        responder.respond(Ok(granted.clone()));
         let lapse = LAPSE_MAX.min(Duration::from_millis(request.lapse_ms.into()));
         let _working = self.replica.begin_long_work();
-        self.serve_hold(CurrentHold { batch: request.batch, held, stamp, lapse, assembly }).await;
+        self.serve_hold(CurrentHold {
+            batch: request.batch,
+            held,
+            granted,
+            stamp,
+            lapse,
+            assembly,
+        })
+        .await;
         self.turns.on_released(&mut self.gate);
     }
 
@@ -70,7 +84,7 @@ impl Batcher {
         let mut overlay = LocalOverlay::new(self.replica.clone(), &hold.held);
         while let Some(delivery) = self.next_message(&hold).await {
             match delivery.message {
-                Message::Hold(_) => delivery.responder.respond(Ok(Response::Held(hold.held))),
+                Message::Hold(_) => delivery.responder.respond(Ok(hold.granted.clone())),
                 Message::Renew(_) => delivery.responder.respond(Ok(Response::Done)),
                 Message::Overlay(_, request) => {
                     let has_tier = self.replica.tier().residency().is_some();
@@ -124,10 +138,15 @@ impl Batcher {
     fn receive_beside(&mut self, held: CommitId, delivery: Delivery) -> ControlFlow<()> {
         let batch = delivery.message.batch();
         let is_inquiry = matches!(delivery.message, Message::Inquire { .. });
-        if (is_inquiry || matches!(delivery.message, Message::Finish { .. }))
-            && self.replica.with_machine(|machine| machine.vote_on(batch)) == CommitVote::Committed
-        {
-            delivery.responder.respond(Ok(Response::Vote(CommitVote::Committed)));
+        let known = |machine: &Machine| match &delivery.message {
+            Message::Inquire { lost, .. } => machine.unlogged_vote(batch, lost),
+            Message::Finish { .. } => {
+                Some(machine.vote_on(batch)).filter(|vote| *vote == CommitVote::Committed)
+            }
+            _ => None,
+        };
+        if let Some(vote) = self.replica.with_machine(known) {
+            delivery.responder.respond(Ok(Response::Vote(vote)));
             return ControlFlow::Continue(());
         }
         self.receive(delivery);

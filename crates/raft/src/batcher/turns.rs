@@ -2,6 +2,8 @@
 //!
 //! Writes to locked slots are parked, and follow `Finish` in its entry. The next hold waits for the requests that the
 //! last batch delayed, but not for newer ones. So neither side starves.
+//!
+//! Nothing waits here for an overdue batch. Apply refuses the writes to its slots, and holds are granted beside it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,8 +35,6 @@ pub(super) struct Turns {
     held_batches: VecDeque<CommitId>,
     /// The `Prepare` in flight, and how long its coordinator may be silent.
     preparing: Option<(CommitId, Duration)>,
-    /// The batch in `BatchLink::locked`, and whether it is committing.
-    locked: Option<(CommitId, bool)>,
     /// When the last hold or lock ended.
     released_at: Instant,
 }
@@ -55,7 +55,6 @@ impl Turns {
             holds: VecDeque::new(),
             held_batches: VecDeque::new(),
             preparing: None,
-            locked: None,
             released_at: now(),
         }
     }
@@ -109,8 +108,8 @@ impl Turns {
     pub(super) fn stand_by(&mut self, backlog: &mut VecDeque<QueuedUnit>, error: &Error) {
         self.unpark(backlog);
         self.holds.drain(..).for_each(|hold| hold.responder.respond(Err(error.clone())));
-        self.link.locked.send_replace(None);
-        (self.preparing, self.locked, self.is_active) = (None, None, false);
+        self.link.locked.send_replace(Vec::new());
+        (self.preparing, self.is_active) = (None, false);
     }
 
     /// Leaves in the backlog what may be proposed now. False while the locks of a `Prepare` in flight are unknown.
@@ -124,19 +123,21 @@ impl Turns {
         if self.preparing.is_some() && in_flight > 0 {
             return false;
         }
-        self.publish_lock(machine, gate);
-        let is_finishing = machine.prepared().is_some_and(|prepare| {
-            let mut is_finishing = false;
+        self.publish_locks(machine, gate);
+        let mut is_finishing = false;
+        for prepare in machine.all_prepared() {
+            // The newest batch decides: the others were overdue before its hold.
+            is_finishing = false;
             for unit in backlog.iter_mut() {
-                if matches!(record_of(unit), Some(CommitRecord::Finish { batch, .. }) if *batch == prepare.batch) {
-                    is_finishing = true;
+                if matches!(record_of(unit), Some(CommitRecord::Finish { batch, .. }) if *batch == prepare.batch)
+                {
+                    is_finishing = !prepare.body.has_swap();
                     if prepare.body.is_long {
                         unit.form = EntryForm::Long;
                     }
                 }
             }
-            is_finishing && !prepare.body.has_swap()
-        });
+        }
         let waits = self.link.waits_until(machine).is_some();
         if (is_finishing || !waits) && !self.parked.is_empty() {
             self.unpark(backlog);
@@ -154,24 +155,27 @@ impl Turns {
         true
     }
 
-    fn publish_lock(&mut self, machine: &Machine, gate: &mut LimitGate) {
-        let (prepared, proposed) = (machine.prepared(), self.preparing.take());
-        let batch = prepared.map(|prepare| prepare.batch);
-        let is_committing = machine.committing().is_some();
-        let locked = batch.map(|batch| (batch, is_committing));
-        if std::mem::replace(&mut self.locked, locked) == locked {
+    fn publish_locks(&mut self, machine: &Machine, gate: &mut LimitGate) {
+        let (proposed, is_committing) = (self.preparing.take(), machine.committing().is_some());
+        let phases = || machine.all_prepared().map(|prepare| (prepare.batch, is_committing));
+        if self.link.locked.borrow().iter().map(LockedCommit::phase).eq(phases()) {
             return;
         }
-        // The batch of an earlier leader is recovered at once.
-        let lapse = proposed.filter(|own| Some(own.0) == batch).map_or(Duration::ZERO, |own| own.1);
         let since = now();
-        self.link.locked.send_replace(prepared.map(|prepare| LockedCommit {
-            prepare: Arc::clone(prepare),
-            since,
-            silent: Vec::new(),
-            recover_at: since + lapse,
-            is_committing,
-        }));
+        self.link.locked.send_modify(|locked| {
+            locked.retain(|one| phases().any(|phase| phase == one.phase()));
+            for prepare in machine.all_prepared().skip(locked.len()) {
+                // The batch of an earlier leader is recovered at once.
+                let own = proposed.filter(|(batch, _)| *batch == prepare.batch);
+                locked.push(LockedCommit {
+                    prepare: Arc::clone(prepare),
+                    since,
+                    silent: Vec::new(),
+                    recover_at: since + own.map_or(Duration::ZERO, |(_, lapse)| lapse),
+                    is_committing,
+                });
+            }
+        });
         self.on_released(gate);
     }
 
@@ -191,15 +195,19 @@ impl Turns {
         in_flight: usize,
     ) -> Decision {
         self.holds.retain(|hold| !hold.responder.is_closed());
-        self.is_active = self.locked.is_some() || self.has_holds();
+        self.is_active = machine.prepared().is_some() || self.has_holds();
         let ignores_lock = self.has_holds() && is_disabled(Safeguard::NoHoldWhilePrepared);
-        if self.locked.is_some() && !ignores_lock {
+        if machine.prepared().is_some() && !ignores_lock {
             if let Some(until) = self.link.waits_until(machine) {
                 return at_most_until(usual, until);
             }
-            self.holds.drain(..).for_each(|hold| hold.responder.respond(Ok(Response::Blocked)));
+            if !machine.may_prepare() {
+                self.holds.drain(..).for_each(|hold| hold.responder.respond(Ok(Response::Blocked)));
+            }
             // The lock may have become overdue since `arrange`.
-            return if self.parked.is_empty() { usual } else { at_most_until(usual, now()) };
+            if !self.parked.is_empty() {
+                return at_most_until(usual, now());
+            }
         }
         if !self.has_holds() {
             return usual;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::{Generation, ShardId};
 use tokio::sync::Notify;
@@ -45,6 +46,11 @@ impl LockedCommit {
         })
     }
 
+    /// The batch, and whether it is committing.
+    pub(crate) fn phase(&self) -> (CommitId, bool) {
+        (self.prepare.batch, self.is_committing)
+    }
+
     pub(crate) fn overdue_at(&self) -> Instant {
         self.recover_at + LOCK_WAIT_MAX
     }
@@ -54,8 +60,8 @@ impl LockedCommit {
 pub(crate) struct BatchLink {
     pub(crate) generation: OnceLock<Generation>,
     pub(crate) participants: OnceLock<Weak<dyn Participants>>,
-    /// `None` unless this replica leads. It lags the machine, so it only decides how long to wait.
-    pub(crate) locked: watch::Sender<Option<LockedCommit>>,
+    /// Empty unless this replica leads. It lags the machine, so it only decides how long to wait.
+    pub(crate) locked: watch::Sender<Vec<LockedCommit>>,
     /// So many further holds reserve the assembly first, because a large `Prepare` found it taken.
     pub(crate) reserving_holds: AtomicU8,
     readers: AtomicUsize,
@@ -83,14 +89,17 @@ impl BatchLink {
         self.readers.load(Ordering::Acquire) > 0
     }
 
-    /// Until when requests wait for the machine's locks; `None` if it has none, or they are overdue.
+    /// Until when requests wait for the machine's locks; `None` if it has none, or all are overdue.
     pub(crate) fn waits_until(&self, machine: &Machine) -> Option<Instant> {
-        let (batch, at) = (machine.prepared()?.batch, now());
-        match &*self.locked.borrow() {
-            Some(locked) if locked.prepare.batch == batch && !locked.is_committing => {
-                Some(locked.overdue_at()).filter(|until| at < *until)
-            }
-            _ => Some(at + LOCK_WAIT_MAX),
-        }
+        let until = |prepare: &Arc<Prepare>| match self
+            .locked
+            .borrow()
+            .iter()
+            .find(|one| one.phase() == (prepare.batch, false))
+        {
+            Some(locked) => locked.overdue_at(),
+            None => now() + LOCK_WAIT_MAX,
+        };
+        machine.all_prepared().map(until).max().filter(|until| now() < *until)
     }
 }

@@ -14,7 +14,7 @@ use raftcache_core::codec::log_record::{get_clock, put_clock};
 use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::batch_commit::{
-    CommitDecision, CommitId, CommitVote, get_shards, put_shards,
+    CommitDecision, CommitId, CommitVote, OverdueBatches, get_shards, put_shards,
 };
 use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::wire::{self, get_u8, get_u32, get_varint, put_varint};
@@ -44,6 +44,26 @@ pub struct Held {
     pub clock: ClockUpdate,
 }
 
+impl Held {
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_u32_le(self.generation.0);
+        put_varint(out, self.term);
+        put_varint(out, self.index);
+        put_varint(out, self.stamp_ms);
+        put_clock(out, &self.clock);
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        Ok(Held {
+            generation: Generation(get_u32(input, WHAT)?),
+            term: get_varint(input, WHAT)?,
+            index: get_varint(input, WHAT)?,
+            stamp_ms: get_varint(input, WHAT)?,
+            clock: get_clock(input)?,
+        })
+    }
+}
+
 /// All but `Overlay` may be repeated. A `generation` is that of the receiver.
 #[derive(Clone, Debug)]
 pub enum Message {
@@ -61,11 +81,13 @@ pub enum Message {
 #[derive(Clone, Debug)]
 pub enum Response {
     Held(Held),
+    /// A hold of a shard that has locked slots. Level 4.
+    HeldBeside(Held, Arc<OverdueBatches>),
     /// To `Renew`, `Release` and `BeginBackup`.
     Done,
     /// The batch has no hold here. This is no vote: an earlier `Prepare` may have ended the hold.
     Lapsed,
-    /// To `Hold`: another batch is prepared here, and is overdue.
+    /// To `Hold`: a batch is overdue here, and the shard can prepare none beside it.
     Blocked,
     Overlay(OverlayAnswer),
     Vote(CommitVote),
@@ -194,11 +216,12 @@ impl Response {
             }
             Ok(Response::Held(held)) => {
                 out.put_u8(1);
-                out.put_u32_le(held.generation.0);
-                put_varint(out, held.term);
-                put_varint(out, held.index);
-                put_varint(out, held.stamp_ms);
-                put_clock(out, &held.clock);
+                held.encode(out);
+            }
+            Ok(Response::HeldBeside(held, overdue)) => {
+                out.put_u8(7);
+                held.encode(out);
+                overdue.encode(out);
             }
             Ok(Response::Done) => out.put_u8(2),
             Ok(Response::Lapsed) => out.put_u8(3),
@@ -224,18 +247,16 @@ impl Response {
         let input = &mut payload;
         let result = match get_u8(input, WHAT)? {
             0 => Err(get_error(input)?),
-            1 => Ok(Response::Held(Held {
-                generation: Generation(get_u32(input, WHAT)?),
-                term: get_varint(input, WHAT)?,
-                index: get_varint(input, WHAT)?,
-                stamp_ms: get_varint(input, WHAT)?,
-                clock: get_clock(input)?,
-            })),
+            1 => Ok(Response::Held(Held::decode(input)?)),
             2 => Ok(Response::Done),
             3 => Ok(Response::Lapsed),
             4 => Ok(Response::Blocked),
             5 => Ok(Response::Overlay(OverlayAnswer::decode(input)?)),
             6 => Ok(Response::Vote(CommitVote::decode(input)?)),
+            7 => Ok(Response::HeldBeside(
+                Held::decode(input)?,
+                Arc::new(OverdueBatches::decode(input)?),
+            )),
             16 => Ok(Response::Contents {
                 slots: get_u32(input, WHAT)?,
                 bytes: get_varint(input, WHAT)?,

@@ -1,6 +1,7 @@
 //! Finishes a prepared batch whose coordinator is silent. Only votes decide; a time-out never aborts (INV-9).
 //! Also logs the steps of a committed swap of databases.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -41,26 +42,41 @@ pub trait Participants: Send + Sync {
 /// Recovers each batch that stays prepared while this replica leads. Runs until it is dropped.
 pub(crate) async fn run(link: &BatchLink, replica: &Replica<Machine>) {
     let mut seen = link.locked.subscribe();
+    let (mut running, mut phases) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
-        let locked: Option<LockedCommit> = seen.borrow_and_update().clone();
-        let state_of = |locked: &LockedCommit| (locked.prepare.batch, locked.is_committing);
-        let state = locked.as_ref().map(state_of);
-        let is_other = |next: &Option<LockedCommit>| next.as_ref().map(state_of) != state;
-        let overdue_at = locked.as_ref().map(LockedCommit::overdue_at);
-        let finish = async {
-            match state {
-                Some((batch, true)) => continue_commit(link, replica, batch).await,
-                _ => recover(link, locked).await,
-            }
-        };
+        for locked in seen.borrow_and_update().iter().filter(|one| phases.insert(one.phase())) {
+            running.push(run_phase(link, replica, locked.clone()));
+        }
         tokio::select! {
             biased;
+            Some(ended) = running.next() => drop(phases.remove(&ended)),
             // `link` holds the sender.
-            () = async { drop(seen.wait_for(is_other).await) } => {}
-            () = excuse_waits(replica, overdue_at) => {}
-            () = finish => {}
+            _ = seen.changed() => {}
         }
     }
+}
+
+/// Works on one batch until it leaves its phase, and returns that phase.
+async fn run_phase(
+    link: &BatchLink,
+    replica: &Replica<Machine>,
+    locked: LockedCommit,
+) -> (CommitId, bool) {
+    let mut seen = link.locked.subscribe();
+    let has_ended = |all: &Vec<LockedCommit>| all.iter().all(|one| one.phase() != locked.phase());
+    let finish = async {
+        match locked.phase() {
+            (batch, true) => continue_commit(link, replica, batch).await,
+            (_, false) => recover(link, &locked).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = async { drop(seen.wait_for(has_ended).await) } => {}
+        () = excuse_waits(replica, locked.overdue_at()) => {}
+        () = finish => {}
+    }
+    locked.phase()
 }
 
 /// Logs one step of a swap after the other. Never returns.
@@ -92,28 +108,23 @@ async fn log_step(
 }
 
 /// A lock counts as long work while requests wait for it, so that their senders see no overload. Never returns.
-async fn excuse_waits(replica: &Replica<Machine>, until: Option<Instant>) {
-    if let Some(until) = until {
-        let _working = replica.begin_long_work();
-        sleep_until(until).await;
-    }
+async fn excuse_waits(replica: &Replica<Machine>, until: Instant) {
+    let working = replica.begin_long_work();
+    sleep_until(until).await;
+    drop(working);
     std::future::pending().await
 }
 
-async fn recover(link: &BatchLink, locked: Option<LockedCommit>) {
-    let Some(LockedCommit { prepare, recover_at, .. }) = locked else {
-        return std::future::pending().await;
-    };
-    sleep_until(recover_at).await;
+async fn recover(link: &BatchLink, locked: &LockedCommit) {
+    sleep_until(locked.recover_at).await;
+    let prepare = Arc::clone(&locked.prepare);
     let mut recovery = Recovery { prepare, lost: Vec::new(), timeout: ROUND_MIN };
     loop {
         if let Some(peers) = link.participants.get().and_then(Weak::upgrade) {
             let silent = recovery.round(&*peers).await;
-            link.locked.send_modify(|locked| {
-                if let Some(locked) = locked
-                    && locked.prepare.batch == recovery.prepare.batch
-                {
-                    locked.silent = silent;
+            link.locked.send_modify(|all| {
+                if let Some(own) = all.iter_mut().find(|one| one.phase() == locked.phase()) {
+                    own.silent = silent;
                 }
             });
         }

@@ -22,8 +22,8 @@ impl ShardGroup {
         link.generation.get_or_init(|| generation);
     }
 
-    /// The prepared batch, if this replica leads. Never waits for the machine.
-    pub fn locked_batch(&self) -> Option<LockedCommit> {
+    /// The prepared batches, if this replica leads. Never waits for the machine.
+    pub fn locked_batches(&self) -> Vec<LockedCommit> {
         self.inner.queue.link.locked.borrow().clone()
     }
 
@@ -59,11 +59,14 @@ impl ShardGroup {
                     ))
                     .await;
                 }
+                // The recovery of an overdue batch repeats it, and must not disturb the batches beside that one.
+                Message::Inquire { batch, lost, .. } => {
+                    let vote = |machine: &Machine| machine.unlogged_vote(*batch, lost);
+                    if let Some(vote) = group.replica().try_with_machine(vote).flatten() {
+                        return Ok(Response::Vote(vote));
+                    }
+                }
                 _ => {}
-            }
-            #[cfg(any(test, feature = "testing"))]
-            if let Some(response) = group.unlogged_vote(&message) {
-                return Ok(response);
             }
             group.inner.queue.deliver(message, generation, deadline).await
         })
@@ -163,13 +166,5 @@ impl ShardGroup {
             self.inner.queue.enqueue(tick, false, form, deadline).await?;
         }
         Ok(())
-    }
-
-    /// The bug that `Safeguard::InquireLogged` prevents: a "no" that does not stop a late `Prepare`.
-    #[cfg(any(test, feature = "testing"))]
-    fn unlogged_vote(&self, message: &Message) -> Option<Response> {
-        let Message::Inquire { batch, .. } = message else { return None };
-        let vote = |machine: &Machine| Response::Vote(machine.vote_on(*batch));
-        is_disabled(Safeguard::InquireLogged).then(|| self.replica().try_with_machine(vote))?
     }
 }

@@ -249,9 +249,9 @@ async fn a_silent_participant_blocks_only_the_locked_slots_until_it_votes() {
     let (answers, _) = shard.leader.read(queries, Consistency::Lease, soon()).await.unwrap();
     assert!(matches!(answers[..], [Answer::NotOwner(_), Answer::Value(Some(_))]), "{answers:?}");
     assert!(matches!(shard.send(hold_of(2, shard.node)).await, Ok(Response::Blocked)));
-    assert_eq!(shard.leader.locked_batch().unwrap().silent, [OTHER]);
+    assert_eq!(shard.leader.locked_batches()[0].silent, [OTHER]);
     *shard.peers.other_vote.lock() = Some(CommitVote::Committed);
-    shard.cluster.until("recovery", |_| shard.leader.locked_batch().is_none()).await;
+    shard.cluster.until("recovery", |_| shard.leader.locked_batches().is_empty()).await;
     assert_eq!(shard.value(Consistency::Linearizable).await, "new");
 }
 

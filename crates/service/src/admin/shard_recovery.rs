@@ -184,9 +184,9 @@ impl<G: LocalGroup> Inner<G> {
     }
 }
 
-/// The writes of the prepared batch. The other participants may have aborted it, so it is never restored (INV-9).
+/// The writes of the prepared batches. The other participants may have aborted them, so they are never restored (INV-9).
 fn undecided_writes(machine: &Machine) -> u64 {
-    machine.prepared().map_or(0, |prepare| prepare.body.writes().count() as u64)
+    machine.all_prepared().map(|prepare| prepare.body.writes().count() as u64).sum()
 }
 
 #[cfg(test)]

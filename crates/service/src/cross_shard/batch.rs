@@ -78,12 +78,20 @@ async fn run_batch(
 /// was sent: the stamp would precede it, and its TTL would end early.
 fn close(holds: &BatchHolds) -> (Vec<QueuedRequest>, BTreeMap<ShardId, u64>) {
     let (mut requests, mut growths) = (Vec::new(), BTreeMap::<ShardId, u64>::new());
+    let overdue = holds.coordinator.health.lock().overdue(now());
     for queued in holds.coordinator.take() {
         let shards = declared_shards(&holds.table, &queued.request.write.command);
         // All are checked, so that their probes run together.
         let errors = shards.iter().filter_map(|shard| holds.check(*shard).err());
         if let Some(error) = errors.max_by_key(|error| error.reason != Reason::ScriptNotRun) {
             queued.caller.answer(Err(error));
+            continue;
+        }
+        // Its retries would each cost the batch holds and round trips.
+        let command = &queued.request.write.command;
+        if overdue.iter().any(|of| needs_all_shards(command) || Slots::any_in(command, &of.locked))
+        {
+            queued.caller.answer(Err(Reason::ScriptNotRun.into()));
             continue;
         }
         for shard in shards {
@@ -177,7 +185,7 @@ fn keep_replied(
                 again.push(queued);
                 continue;
             }
-            CrossOutcome::NotRun | CrossOutcome::NeedsQuota(_) => {
+            CrossOutcome::NotRun | CrossOutcome::Locked | CrossOutcome::NeedsQuota(_) => {
                 (None, Reason::ScriptNotRun.into())
             }
             CrossOutcome::NotOwner => (None, Reason::NotOwner { epoch: holds.table.epoch }.into()),

@@ -67,6 +67,7 @@ impl BatchCommit {
             return None;
         };
         holds.release(|shard| !shards.contains(&shard));
+        let beside = holds.beside(&shards);
         let generations = shards.into_iter().zip(held.iter().map(|(_, held)| held.generation));
         let participants = Vec::from_iter(
             generations.map(|(shard, generation)| Participant { shard, generation }),
@@ -74,6 +75,7 @@ impl BatchCommit {
         let (batch, epoch, mut prepares) = (holds.batch, holds.table.epoch, Vec::new());
         for (ShardEffects { mut body, touches }, (node, held)) in effects.into_values().zip(held) {
             body.after_index = held.index;
+            body.beside.clone_from(&beside);
             let prepare =
                 Arc::new(Prepare { batch, epoch, participants: participants.clone(), body });
             prepares.push((node, Message::Prepare { prepare, touches }));

@@ -1,6 +1,6 @@
 //! The holds of one batch. They only make it likely that `Prepare` is accepted; safety never rests on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
-use raftcache_core::types::batch_commit::CommitId;
+use raftcache_core::types::batch_commit::{CommitId, OverdueBatches};
 use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use raftcache_raft::cross_shard::{Held, HoldRequest, LocalOverlay, Message, Response};
 use tokio::time::{sleep, sleep_until};
@@ -18,10 +18,14 @@ use tokio::time::{sleep, sleep_until};
 use super::coordinator::Coordinator;
 use super::health::LAPSE_MAX;
 
+/// The overdue batches of the held shards, shared with the runner's thread. parking_lot: held for a look-up.
+pub(super) type OverdueByShard = Arc<Mutex<BTreeMap<ShardId, Arc<OverdueBatches>>>>;
+
 pub(super) struct BatchHolds {
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) batch: CommitId,
     pub(super) table: Arc<RoutingTable>,
+    pub(super) overdue: OverdueByShard,
     lapse: Duration,
     began: Instant,
     // parking_lot: never held across an await.
@@ -38,6 +42,7 @@ impl BatchHolds {
             coordinator: Arc::clone(coordinator),
             batch: coordinator.next_commit_id(),
             table: coordinator.leaders.shards.routing_table(),
+            overdue: Arc::default(),
             lapse,
             began,
             granted: Mutex::default(),
@@ -85,6 +90,13 @@ impl BatchHolds {
             return Err(error.clone());
         }
         self.granted.lock().get(&shard).copied().ok_or_else(|| Reason::ScriptNotRun.into())
+    }
+
+    /// The batches that these held shards still have prepared.
+    pub(super) fn beside(&self, shards: &[ShardId]) -> Vec<CommitId> {
+        let overdue = self.overdue.lock();
+        let all = shards.iter().filter_map(|shard| overdue.get(shard)).flat_map(|of| &of.batches);
+        BTreeSet::from_iter(all.map(|(batch, _)| *batch)).into_iter().collect()
     }
 
     /// Refuses a shard whose last hold failed, until a probe gets one. Otherwise each batch would stop its other shards
@@ -146,18 +158,21 @@ impl BatchHolds {
         let (leaders, lapse_ms) = (&self.coordinator.leaders, self.lapse.as_millis() as u32);
         let request =
             HoldRequest { batch: self.batch, coordinator: leaders.node, lapse_ms, growth };
-        let result = match leaders.search(shard, Message::Hold(request), deadline).await {
-            Ok((node, Response::Held(held))) => {
-                self.granted.lock().insert(shard, (node, held));
-                Ok(held)
-            }
+        let result = leaders.search(shard, Message::Hold(request), deadline).await;
+        let (node, held, overdue) = match result {
+            Ok((node, Response::Held(held))) => (node, held, None),
+            Ok((node, Response::HeldBeside(held, overdue))) => (node, held, Some(overdue)),
             other => {
                 self.log_failure("hold", Some(shard), &other);
-                Err(not_run(other.err()))
+                let error = not_run(other.err());
+                self.coordinator.health.lock().on_refused(shard, error.clone(), now());
+                return Err(error);
             }
         };
-        self.coordinator.health.lock().on_hold(shard, result.as_ref().err().cloned(), now());
-        result
+        self.granted.lock().insert(shard, (node, held));
+        self.overdue.lock().extend(overdue.clone().map(|overdue| (shard, overdue)));
+        self.coordinator.health.lock().on_held(shard, overdue, now());
+        Ok(held)
     }
 
     /// Asks the overlay at a held leader. Only heavy work may take until `deadline`.

@@ -34,6 +34,8 @@
 //! - **A vote is missing.** The coordinator asks with `Inquire`, whose log entry makes a late `Prepare` fail. A timeout
 //!   never aborts a batch: the outcome of its requests is `Unknown`.
 //! - **The coordinator is silent.** A prepared leader collects the votes and finishes (`raft/cross_shard/recovery.rs`).
+//! - **A batch stays undecided.** Once it is overdue, its shards grant holds beside it and report its locks. Only the
+//!   requests for those slots are refused and retried (`batch.rs`, docs/adr/0058-overdue-batches.md).
 //! - **A shard loses its majority.** The batch commits if a surviving shard has committed, and aborts once all survivors
 //!   have recorded the loss. A retry whose remembered reply may be lost is `Unknown`, and does not run again (`losses.rs`).
 

@@ -19,6 +19,7 @@ use raftcache_core::shard::machine::{
     ScriptEnvironment, ScriptOutcome,
 };
 use raftcache_core::testing::with_switches;
+use raftcache_core::types::batch_commit::OverdueBatches;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::script::BusyFunction;
@@ -31,7 +32,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::ShardLeaders;
-use super::holds::BatchHolds;
+use super::holds::{BatchHolds, OverdueByShard};
 
 /// Shards that were asked for a hold, each with its overlay if that is on this node.
 type LocalOverlays = Vec<(ShardId, Option<LocalOverlay>)>;
@@ -73,6 +74,7 @@ impl RunnerThread {
         let env = BatchEnvironment {
             scripts: Arc::clone(scripts),
             table: Arc::clone(&holds.table),
+            overdue: Arc::clone(&holds.overdue),
             leaders: Arc::clone(&holds.coordinator.leaders),
             growth: batch.requests.iter().map(CrossRequest::expected_growth).sum(),
             overlays: RefCell::new(overlays.into_iter().collect()),
@@ -145,6 +147,7 @@ impl RunnerThread {
 struct BatchEnvironment {
     scripts: Arc<ScriptContext>,
     table: Arc<RoutingTable>,
+    overdue: OverdueByShard,
     leaders: Arc<ShardLeaders>,
     /// Expected at a shard that no request declares.
     growth: u64,
@@ -211,6 +214,10 @@ impl HeldShards for BatchEnvironment {
 
     fn quota(&self, shard: ShardId) -> u64 {
         self.table.usable_quota(shard)
+    }
+
+    fn overdue(&self, shard: ShardId) -> Option<Arc<OverdueBatches>> {
+        self.overdue.lock().get(&shard).cloned()
     }
 
     fn is_local(&self, shard: ShardId) -> bool {

@@ -24,6 +24,7 @@ use crate::cross_shard::Coordinator;
 use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use crate::dispatch::acknowledger::Acknowledger;
 use crate::dispatch::baseline_reads::ReadBaselines;
+use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::dispatch::fan_out::OwnedSlots;
 use crate::dispatch::fan_out::scan::Scans;
 use crate::dispatch::measure::Measures;
@@ -51,6 +52,8 @@ pub(crate) struct Dispatcher<G> {
     pub(crate) forwarder: Forwarder,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) spanning_scripts: SpanningScripts,
+    /// parking_lot: held for a look-up, and only while a leader is unknown.
+    pub(crate) coordinator_search: parking_lot::Mutex<Option<CoordinatorSearch>>,
     pub(crate) busy: Arc<BusyShards>,
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,

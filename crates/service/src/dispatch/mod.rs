@@ -17,6 +17,7 @@
 pub(crate) mod abandoned_pops;
 pub(crate) mod acknowledger;
 mod baseline_reads;
+mod coordinator_search;
 pub(crate) mod dispatcher;
 mod fan_out;
 pub(crate) mod forwarded;

@@ -11,9 +11,10 @@ use crate::shard::eviction::{Grade, Links};
 use crate::shard::keyspace::EntryId;
 use crate::shard::replies::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::batch_commit::{OverdueBatches, PREPARED_MAX, ShardMask};
 use crate::types::commands::Prepare;
 use crate::types::slot::slot_of;
-use crate::types::{Command, MigrationStep, Query, Slot, Version};
+use crate::types::{Command, MigrationStep, Query, Slot, SlotSet, Version};
 
 /// Locked entries that one search for an expired entry or a victim passes over.
 const SKIPS_MAX: usize = 64;
@@ -21,15 +22,48 @@ const SKIPS_MAX: usize = 64;
 const EXCESS_SHARE: u64 = 16;
 
 impl Machine {
-    /// The batch that waits for its `Finish`, or for the last one of its swap.
+    /// The newest batch that waits for its `Finish`, or for the last one of its swap.
     #[inline]
     pub fn prepared(&self) -> Option<&Arc<Prepare>> {
-        self.batches.prepared.as_ref().map(|prepared| &prepared.prepare)
+        self.batches.prepared.last().map(|prepared| &prepared.prepare)
+    }
+
+    /// All batches that wait for their `Finish`, the oldest first.
+    #[inline]
+    pub fn all_prepared(&self) -> impl Iterator<Item = &Arc<Prepare>> {
+        self.batches.prepared.iter().map(|prepared| &prepared.prepare)
+    }
+
+    /// Whether the shard can prepare one more batch, on slots that are not locked.
+    pub fn may_prepare(&self) -> bool {
+        self.prepared().is_none_or(|newest| {
+            self.level.has_several_prepares()
+                && self.batches.prepared.len() < PREPARED_MAX
+                && !newest.body.has_swap()
+        })
+    }
+
+    /// The prepared batches, as a hold reports them; `None` without any.
+    pub fn overdue_batches(&self) -> Option<OverdueBatches> {
+        self.prepared()?;
+        let mut locked = SlotSet::empty();
+        self.locked_sets().for_each(|slots| locked.insert_all(slots));
+        let batches = self.all_prepared().map(|one| (one.batch, ShardMask::of(&one.participants)));
+        Some(OverdueBatches { batches: batches.collect(), locked })
+    }
+
+    #[inline]
+    fn locked_sets(&self) -> impl Iterator<Item = &SlotSet> {
+        self.batches.prepared.iter().map(|prepared| &prepared.locked)
     }
 
     #[inline]
     pub fn is_locked(&self, slot: Slot) -> bool {
-        self.batches.prepared.as_ref().is_some_and(|prepared| prepared.locked.contains(slot))
+        self.locked_sets().any(|locked| locked.contains(slot))
+    }
+
+    pub(super) fn locks_any(&self, slots: &SlotSet) -> bool {
+        self.locked_sets().any(|locked| locked.intersects(slots))
     }
 
     #[inline]
@@ -37,23 +71,22 @@ impl Machine {
         self.is_locked(slot) && !is_disabled(Safeguard::LockedWritesWait)
     }
 
-    /// Whether a linearizable read must wait for the prepared batch.
+    /// Whether a linearizable read must wait for a prepared batch.
     pub fn locks_query(&self, query: &Query) -> bool {
-        let Some(prepared) = &self.batches.prepared else { return false };
         match query {
-            _ if is_disabled(Safeguard::LockedReadsWait) => false,
-            Query::Scan(scan) => prepared.locked.intersects(&scan.slots),
-            Query::Size(size) => prepared.locked.intersects(&size.slots),
-            Query::LastChange(keys) => keys.slots().any(|slot| prepared.locked.contains(slot)),
-            _ => query.keys().any(|key| prepared.locked.contains(slot_of(key))),
+            _ if self.prepared().is_none() || is_disabled(Safeguard::LockedReadsWait) => false,
+            Query::Scan(scan) => self.locks_any(&scan.slots),
+            Query::Size(size) => self.locks_any(&size.slots),
+            Query::LastChange(keys) => keys.slots().any(|slot| self.is_locked(slot)),
+            _ => query.keys().any(|key| self.is_locked(slot_of(key))),
         }
     }
 
-    /// Whether a write must wait for the prepared batch. A script may also meet a lock with an undeclared key.
+    /// Whether a write must wait for a prepared batch. A script may also meet a lock with an undeclared key.
     pub fn locks_write(&self, command: &Command) -> bool {
-        let Some(prepared) = &self.batches.prepared else { return false };
         match command {
-            Command::Flush(flush) => prepared.locked.intersects(&flush.slots),
+            _ if self.prepared().is_none() => false,
+            Command::Flush(flush) => self.locks_any(&flush.slots),
             // Of any slots: a fence would refuse a prepared flush.
             Command::Migrate(migrate) => {
                 matches!(migrate.step, MigrationStep::Fence)
@@ -67,7 +100,7 @@ impl Machine {
             Command::CrossShard(_) | Command::Replicate(_) => false,
             _ if is_disabled(Safeguard::LockedWritesWait) => false,
             _ => {
-                Slots::any_in(command, &prepared.locked)
+                self.locked_sets().any(|locked| Slots::any_in(command, locked))
                     || (self.lacks_victims() && command.may_increase_size())
             }
         }
@@ -82,7 +115,7 @@ impl Machine {
 
     /// The last version below all later changes of this key, which may have reserved ones.
     pub fn version_for(&self, key: &[u8]) -> Version {
-        let locking = self.batches.prepared.as_ref().filter(|prepared| {
+        let locking = self.batches.prepared.iter().find(|prepared| {
             prepared.locked.contains(slot_of(key)) && !is_disabled(Safeguard::MarkExcludesReserved)
         });
         locking.map_or(self.version(), |prepared| Version(prepared.settled_version))
@@ -93,7 +126,7 @@ impl Machine {
     pub(super) fn prepared_growth(&self) -> Footprint {
         let of =
             |one: &Arc<Prepare>| Footprint::in_memory(one.body.growth_bytes, one.body.growth_keys);
-        self.prepared().map(of).unwrap_or_default()
+        self.all_prepared().map(of).fold(Footprint::default(), Footprint::plus)
     }
 
     pub(super) fn is_entry_locked(&self, id: EntryId) -> bool {

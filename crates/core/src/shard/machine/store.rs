@@ -247,7 +247,7 @@ impl Machine {
         if guessed_ms == 0 {
             return;
         }
-        if let Some(prepared) = &mut self.batches.prepared {
+        for prepared in &mut self.batches.prepared {
             prepared.guessed_ms = prepared.guessed_ms.saturating_add(guessed_ms);
         }
         for staging in self.stagings.values_mut() {

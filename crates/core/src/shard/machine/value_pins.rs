@@ -104,9 +104,11 @@ impl<'a> ValuePins<'a> {
             }
             Command::CrossShard(record) => {
                 let machine = self.machine;
-                if let (CommitRecord::Finish { .. }, Some(prepared)) =
-                    (&**record, &machine.batches.prepared)
-                {
+                let finished = match **record {
+                    CommitRecord::Finish { batch, .. } => machine.batches.get(batch),
+                    CommitRecord::Prepare(_) | CommitRecord::Inquire { .. } => None,
+                };
+                if let Some(prepared) = finished {
                     machine
                         .next_swapped(prepared)
                         .0
@@ -114,7 +116,7 @@ impl<'a> ValuePins<'a> {
                         .flatten()
                         .for_each(|key| self.add_key(key));
                 }
-                let body = record.body().or(machine.prepared().map(|prepare| &prepare.body));
+                let body = record.body().or(finished.map(|prepared| &prepared.prepare.body));
                 for write in body.into_iter().flat_map(|body| body.writes()) {
                     self.add_command(&write.command);
                 }

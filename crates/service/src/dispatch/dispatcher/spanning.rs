@@ -18,6 +18,7 @@ use tokio::time::sleep_until;
 
 use super::{Dispatcher, RetryState, ShardRequest};
 use crate::dispatch::abandoned_pops::OpenPop;
+use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
 use crate::retries::attempts::RetryDecision;
@@ -133,11 +134,17 @@ impl<G: LocalGroup> Dispatcher<G> {
         let may_have_leader = |at: &Located<G>| match self.router.leader(at.group) {
             Some(_) => true,
             None if at.local.is_some() => misses >= MISSES_PER_SHARD && !at.has_lost_quorum(),
+            None if misses == 0 && self.was_leaderless(at) => false,
             None => !self.status.out_of_reach().contains(&at.group),
         };
         let skipped = (misses / MISSES_PER_SHARD) as usize % table.shards.len().max(1);
         let found = all.clone().filter(may_have_leader).cycle().nth(skipped);
         found.or_else(|| all.next()).ok_or_else(|| Reason::NotReady.into())
+    }
+
+    fn was_leaderless(&self, at: &Located<G>) -> bool {
+        let search = *self.coordinator_search.lock();
+        search.zip(at.group.shard()).is_some_and(|(search, shard)| search.skips(shard, now()))
     }
 
     /// Makes one attempt.
@@ -171,6 +178,10 @@ impl<G: LocalGroup> Dispatcher<G> {
             }
             Target::Nowhere => return Err(self.no_target_error(&at)),
         };
+        if let Some(shard) = group.shard().filter(|_| misses >= MISSES_PER_SHARD) {
+            let mut search = self.coordinator_search.lock();
+            *search = Some(CoordinatorSearch::after(*search, shard, now()));
+        }
         let answer = match reply {
             Reply::Transaction(mut replies)
                 if retry.request.command().is_none() && replies.len() == 1 =>

@@ -9,7 +9,7 @@ use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::batch_commit::{CommitDecision, CommitId, CommitVote, NoCause};
 use crate::types::commands::{CommitRecord, Prepare, PrepareBody, PreparedWrite};
 use crate::types::slot::slot_of;
-use crate::types::{Command, Lock, Renew, Reply};
+use crate::types::{Command, Lock, Renew, Reply, ShardId};
 
 /// Far more than the steps of a batch.
 const RESERVED_VERSIONS_MAX: u64 = 1 << 32;
@@ -52,9 +52,14 @@ impl Machine {
         }
     }
 
+    /// The answer to an `Inquire`, if it needs no log entry.
+    pub fn unlogged_vote(&self, batch: CommitId, lost: &[ShardId]) -> Option<CommitVote> {
+        self.batches.ledger.unlogged_vote(batch, lost).filter(|_| self.committing() != Some(batch))
+    }
+
     /// The batch that is committed, and needs further `Finish` records to run all its writes.
     pub fn committing(&self) -> Option<CommitId> {
-        let prepared = self.batches.prepared.as_ref()?;
+        let prepared = self.batches.prepared.first()?;
         prepared.progress.map(|_| prepared.prepare.batch)
     }
 
@@ -63,14 +68,22 @@ impl Machine {
         let objection = match self.committing() {
             Some(own) if own == *batch => return CommitVote::Committing,
             Some(_) => Some(NoCause::OtherBatch),
+            None if self.prepared().is_some() && !self.fits_beside(body) => {
+                Some(NoCause::OtherBatch)
+            }
             None => self.objection(body, index),
         };
-        if let Err(vote) = self.batches.ledger.prepare(*batch, participants, objection) {
+        if let Err(vote) =
+            self.batches.ledger.prepare(*batch, participants, &body.beside, objection)
+        {
             return vote;
         }
         let bytes_max = self.collection_bytes_max();
-        self.batches.prepared =
-            Some(PreparedCommit::new(Arc::clone(prepare), self.version, bytes_max));
+        self.batches.prepared.push(PreparedCommit::new(
+            Arc::clone(prepare),
+            self.version,
+            bytes_max,
+        ));
         self.version = self.version.max(body.last_version);
         // An abort undoes neither: the clock may skip times, and the leader lowers an unused limit.
         if self.level.has_extended_prepares() {
@@ -83,6 +96,15 @@ impl Machine {
             0 | 1 => self.finish_batch(*batch, CommitDecision::Commit { witness: None }),
             _ => self.batches.ledger.vote(*batch),
         }
+    }
+
+    /// Whether the batch and the prepared ones can finish in any order.
+    fn fits_beside(&self, body: &PrepareBody) -> bool {
+        let meets_lock =
+            self.locks_any(&body.slots) || body.replies().any(|reply| self.is_locked(reply.anchor));
+        self.may_prepare()
+            && !body.has_swap()
+            && (!meets_lock || is_disabled(Safeguard::DisjointLocks))
     }
 
     /// Why the shard may differ from the state that the overlay had.
@@ -125,7 +147,7 @@ impl Machine {
 
     fn finish_batch(&mut self, batch: CommitId, decision: CommitDecision) -> CommitVote {
         if (self.committing() == Some(batch) || self.batches.ledger.finish(batch, decision))
-            && let Some(mut prepared) = self.batches.prepared.take()
+            && let Some(mut prepared) = self.batches.take(batch)
             && (decision != CommitDecision::Abort || prepared.progress.is_some())
         {
             let writes = prepared.prepare.body.writes().map(|write| &write.command);
@@ -137,7 +159,7 @@ impl Machine {
                     return Some(prepared);
                 }
                 // Before the eviction, which must spare the locked keys.
-                machine.batches.prepared = Some(prepared);
+                machine.batches.prepared.push(prepared);
                 None
             });
             if let Some(prepared) = finished {

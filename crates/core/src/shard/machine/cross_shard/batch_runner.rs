@@ -91,6 +91,8 @@ pub enum CrossOutcome {
     NotRun,
     /// A slot is fenced, or the routing is outdated.
     NotOwner,
+    /// It must wait for an overdue batch.
+    Locked,
     Silent(ShardId),
     /// It adds this many logical bytes to a shard that would have to evict.
     NeedsQuota(u64),
@@ -162,6 +164,7 @@ fn postponed(links: &OverlayLinks<'_>, refusal: &Refusal) -> Option<CrossOutcome
     match (links.current.silent, refusal) {
         (Some(shard), _) => Some(CrossOutcome::Silent(shard)),
         _ if links.current.must_wait => Some(CrossOutcome::NotRun),
+        (_, Refusal::SlotLocked) => Some(CrossOutcome::Locked),
         (_, Refusal::RunAgain { growth: growth @ 1.. }) => Some(CrossOutcome::NeedsQuota(*growth)),
         (_, Refusal::NotOwner { .. } | Refusal::ForeignKey { .. } | Refusal::RunAgain { .. }) => {
             Some(CrossOutcome::NotOwner)
@@ -280,7 +283,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         Ok((rules, reply.or(lost)))
     }
 
-    /// INV-9: a commit with the shards of the first run proves that they have all finished it.
+    /// INV-9: a commit with the shards of the first run proves that they have all finished it, unless it is overdue there.
     fn repeat(&mut self, mut remembered: Reply) -> Result<Reply, Refusal> {
         if let Reply::Spanning { shards, reply } = remembered {
             for shard in self.links.env.all_shards() {
@@ -288,6 +291,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
                     self.links.current.slots.entry(shard).or_default();
                 }
             }
+            self.links.current.first_run = Some(shards);
             remembered = *reply;
         }
         self.admit(None).map(|()| remembered)
@@ -424,6 +428,19 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         (shard, OverlayTask::Admit { reply, expected_growth, drains: is_pop, credit })
     }
 
+    /// Refuses a request that must wait for an overdue batch. Its shards must be held. A request that fails early also locks
+    /// slots that no overlay has seen, and a locked one among them would abort the whole batch.
+    fn check_overdue(&self) -> Result<(), Refusal> {
+        let RequestUse { slots, first_run, .. } = &self.links.current;
+        let waits = slots.iter().any(|(shard, slots)| {
+            self.links.env.overdue(*shard).is_some_and(|overdue| {
+                overdue.locked.intersects(slots)
+                    || first_run.is_some_and(|run| overdue.may_include(run))
+            })
+        });
+        if waits { Err(Refusal::SlotLocked) } else { Ok(()) }
+    }
+
     /// Adds the request to the batch if all its shards admit it.
     fn admit(&mut self, reply: Option<&Reply>) -> Result<(), Refusal> {
         let reply =
@@ -448,6 +465,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             let tasks = short.iter().map(task).collect();
             results.extend(self.links.ask(tasks)?);
         }
+        self.check_overdue()?;
         let mut admitted = Vec::new();
         for (shard, result) in results {
             let TaskResult::Admitted { effects, is_full } = result else { return Err(BROKEN) };

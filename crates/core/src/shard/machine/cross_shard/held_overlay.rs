@@ -363,6 +363,9 @@ impl OverlayState {
     ) -> Result<(), Refusal> {
         for write in &self.request.writes {
             shard.check_writable(std::slice::from_ref(&write.command))?;
+            if shard.lacks_victims() && write.command.may_increase_size() {
+                return Err(Refusal::SlotLocked);
+            }
         }
         reply.map_or(Ok(()), |reply| shard.admit_anchored(reply, &self.replies))
     }

@@ -2,6 +2,7 @@
 //! the next message to each of its shards says which.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
@@ -9,6 +10,7 @@ use super::overlay_message::{
 use super::step_journal::StepJournal;
 use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::host::ScriptEnvironment;
+use crate::types::batch_commit::{OverdueBatches, ShardMask};
 use crate::types::commands::ScriptSettings;
 use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
 
@@ -27,6 +29,11 @@ pub trait HeldShards: ScriptEnvironment {
     /// The logical bytes by which this node's data is too large, if no eviction will remove them.
     fn excess_bytes(&self) -> u64 {
         0
+    }
+
+    /// The batches that a held shard still has prepared.
+    fn overdue(&self, _shard: ShardId) -> Option<Arc<OverdueBatches>> {
+        None
     }
 
     /// Whether the overlay of a held shard is on this node.
@@ -100,6 +107,8 @@ pub(super) struct RequestUse {
     /// Its participants, and the slots to lock there.
     pub(super) slots: BTreeMap<ShardId, SlotSet>,
     pub(super) has_all_slots: bool,
+    /// The shards of its first run, if it is a retry with a remembered reply.
+    pub(super) first_run: Option<ShardMask>,
     pub(super) has_popped: bool,
     /// Other scripts hold the memory that its scripts need, or its anchor has no room for its reply.
     pub(super) must_wait: bool,
@@ -226,14 +235,16 @@ impl<'a> OverlayLinks<'a> {
                     }
                     results.push((shard, result));
                 }
-                Err(Refusal::RunAgain { growth: 0 } | Refusal::SlotLocked) => {
+                Err(Refusal::RunAgain { growth: 0 }) => {
                     (link.is_broken, self.current.silent, refused) =
                         (true, Some(shard), Some(BROKEN));
                 }
                 // The request cannot lock that slot, so no other refusal can be its reply.
-                Err(moved @ (Refusal::NotOwner { .. } | Refusal::ForeignKey { .. })) => {
-                    refused = Some(moved)
-                }
+                Err(
+                    unusable @ (Refusal::NotOwner { .. }
+                    | Refusal::ForeignKey { .. }
+                    | Refusal::SlotLocked),
+                ) => refused = Some(unusable),
                 Err(refusal) => refused = refused.or(Some(refusal)),
             }
         }

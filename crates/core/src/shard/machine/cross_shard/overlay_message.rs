@@ -130,7 +130,7 @@ pub(super) enum TaskResult {
 /// What a batch does at one shard.
 #[derive(Clone, Debug, Default)]
 pub struct ShardEffects {
-    /// The coordinator adds `after_index`.
+    /// The coordinator adds `after_index` and `beside`.
     pub body: PrepareBody,
     /// Recency hints for the keys that were used.
     pub touches: Vec<u32>,

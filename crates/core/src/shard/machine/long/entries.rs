@@ -50,13 +50,13 @@ impl Machine {
         replies: &mut Vec<Reply>,
     ) -> Result<(), wire::Error> {
         if let Some(commands) = self.assembly.take_joined(checksum) {
-            let may_prepare = head.writes.len() == 1 && self.prepared().is_none();
+            let (may_prepare, earlier) = (head.writes.len() == 1, self.batches.prepared.len());
             let encoded = CommitRecord::encoded_prepare(&commands).filter(|_| may_prepare);
             let batch = with_commands(head, commands)?;
             reached(Probe::PartsRun);
             self.as_long(|machine| machine.apply_at(index, &batch, replies));
             self.assembly = Assembly::default();
-            if let (Some(prepared), Some(encoded)) = (&self.batches.prepared, encoded) {
+            if let (Some(prepared), Some(encoded)) = (self.batches.prepared.get(earlier), encoded) {
                 prepared.keep_encoded(encoded);
             }
         } else {

@@ -21,9 +21,9 @@ pub(in crate::shard::machine) struct ReservedReplies {
 }
 
 impl ReservedReplies {
-    fn of(requests: &[PreparedRequest], origin: Origin) -> Self {
+    fn of<'a>(requests: impl Iterator<Item = &'a PreparedRequest>, origin: Origin) -> Self {
         let mut sum = ReservedReplies::default();
-        let replies = requests.iter().filter_map(|request| request.reply.as_ref());
+        let replies = requests.filter_map(|request| request.reply.as_ref());
         for anchored in replies.filter(|anchored| anchored.id.origin == origin) {
             let bytes = anchored.reply.payload_bytes();
             if is_large(origin, bytes) {
@@ -57,7 +57,7 @@ impl Machine {
         self.retries.peek(&self.with_limited_age(*id, slots), slots)
     }
 
-    /// Admits a reply behind the `earlier` requests of its batch.
+    /// Admits a reply behind the `earlier` requests of its batch, and beside the prepared batches.
     ///
     /// # Errors
     /// `PopRepliesFull` or `LargeRepliesFull`.
@@ -67,20 +67,23 @@ impl Machine {
         earlier: &[PreparedRequest],
     ) -> Result<(), Refusal> {
         let origin = anchored.id.origin;
+        let reserved = || ReservedReplies::of(self.prepared_requests().chain(earlier), origin);
         if self.is_large_reply(origin, &anchored.reply) {
-            self.admit_large_beside(origin, ReservedReplies::of(earlier, origin).large_bytes)?;
+            self.admit_large_beside(origin, reserved().large_bytes)?;
         }
         if anchored.is_pop {
-            self.admit_pop_beside(origin, ReservedReplies::of(earlier, origin).pinned_bytes)?;
+            self.admit_pop_beside(origin, reserved().pinned_bytes)?;
         }
         Ok(())
     }
 
     #[inline]
     pub(super) fn reserved_replies(&self, origin: Origin) -> ReservedReplies {
-        self.prepared()
-            .map(|one| ReservedReplies::of(&one.body.requests, origin))
-            .unwrap_or_default()
+        ReservedReplies::of(self.prepared_requests(), origin)
+    }
+
+    fn prepared_requests(&self) -> impl Iterator<Item = &PreparedRequest> {
+        self.all_prepared().flat_map(|prepare| &prepare.body.requests)
     }
 
     /// The one version under which all pops of a committed request are put back. If the request deleted a key between two

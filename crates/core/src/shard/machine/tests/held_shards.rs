@@ -3,6 +3,7 @@
 mod bulk_steps;
 mod clocks;
 mod net_growth;
+mod overdue;
 mod swaps;
 
 use std::cell::RefCell;
@@ -28,7 +29,9 @@ use crate::shard::machine::{
     MachineConfig, OverlayAnswer, OverlayRequest, ScriptEnvironment, ScriptOutcome, ShardSource,
 };
 use crate::testing::mutant::{Safeguard, disable};
-use crate::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
+use crate::types::batch_commit::{
+    CommitDecision, CommitId, CommitVote, OverdueBatches, Participant,
+};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::commands::{CommitRecord, Prepare, PrepareBody, ScriptUser};
 use crate::types::slot::slot_of;
@@ -119,6 +122,10 @@ impl HeldShards for ThreeShards {
         self.quota
     }
 
+    fn overdue(&self, shard: ShardId) -> Option<Arc<OverdueBatches>> {
+        self.machines[usize::from(shard.0)].overdue_batches().map(Arc::new)
+    }
+
     fn is_local(&self, shard: ShardId) -> bool {
         shard != SHARDS[2]
     }
@@ -188,8 +195,9 @@ impl ThreeShards {
         replies.remove(0)
     }
 
-    /// Whether all participants have committed.
-    fn commit(&mut self, run: &CrossRun) -> bool {
+    fn prepare(&mut self, run: &CrossRun) -> CommitId {
+        let prepared = self.machines.iter().flat_map(Machine::all_prepared);
+        let beside = Vec::from_iter(prepared.map(|prepare| prepare.batch));
         self.overlays.take();
         self.batches += 1;
         let batch = CommitId { seed: 1, counter: self.batches };
@@ -197,10 +205,24 @@ impl ThreeShards {
             let participant =
                 |shard: &ShardId| Participant { shard: *shard, generation: Generation(1) };
             let participants = run.shards.keys().map(participant).collect();
-            let body = PrepareBody { after_index: HELD_INDEX, ..effects.body.clone() };
+            let body = PrepareBody {
+                after_index: HELD_INDEX,
+                beside: beside.clone(),
+                ..effects.body.clone()
+            };
             let prepare = Prepare { batch, participants, epoch: RoutingEpoch(1), body };
             self.log(*shard, CommitRecord::Prepare(Arc::new(prepare)));
         }
+        batch
+    }
+
+    /// Whether all participants have committed.
+    fn commit(&mut self, run: &CrossRun) -> bool {
+        let batch = self.prepare(run);
+        self.finish(run, batch)
+    }
+
+    fn finish(&mut self, run: &CrossRun, batch: CommitId) -> bool {
         let finish =
             CommitRecord::Finish { batch, decision: CommitDecision::Commit { witness: None } };
         run.shards.keys().all(|shard| {

@@ -1,5 +1,7 @@
 //! One shard's part in a cross-shard batch (INV-9). `tests/simulation/commit_model/` checks the votes of several.
 
+mod several;
+
 use std::sync::Arc;
 
 use bytes::BytesMut;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::batch_commit::{
-    CommitDecision, CommitId, Participant, get_participants, get_shards, get_u128,
-    put_participants, put_shards,
+    CommitDecision, CommitId, Participant, get_commit_ids, get_participants, get_shards, get_u128,
+    put_commit_ids, put_participants, put_shards,
 };
 use crate::types::commands::Command;
 use crate::types::commands::body::CommandBody;
@@ -30,6 +30,8 @@ const IS_LONG: u8 = 1;
 const IS_EXTENDED: u8 = 2;
 /// Bounds those fields.
 const EXTENSION_BYTES: usize = 40;
+/// With this flag, `beside` follows.
+const IS_BESIDE: u8 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitRecord {
@@ -72,6 +74,8 @@ pub struct PrepareBody {
     pub script_time_us: u64,
     /// Level 4.
     pub credit: RoomCredit,
+    /// The batches that any participant had prepared at its held index. Level 4.
+    pub beside: Vec<CommitId>,
     pub requests: Vec<PreparedRequest>,
 }
 
@@ -224,7 +228,7 @@ impl PrepareBody {
 
     /// Whether it has a field of level 4.
     pub fn is_extended(&self) -> bool {
-        self.script_time_us > 0 || self.credit != RoomCredit::NONE
+        self.script_time_us > 0 || self.credit != RoomCredit::NONE || !self.beside.is_empty()
     }
 
     /// Whether the commit takes several log entries.
@@ -243,7 +247,15 @@ impl PrepareBody {
             |one: &AnchoredReply| FIXED_BYTES + 2 * one.slots.len() + reply_bytes_max(&one.reply);
         let replies: usize = self.replies().map(of_reply).sum();
         let fixed = FIXED_BYTES + if self.is_extended() { EXTENSION_BYTES } else { 0 };
-        fixed + self.slots.encoded_bytes() + 6 * self.requests.len() + writes + replies
+        let beside = CommitId::ENCODED_BYTES_MAX * self.beside.len();
+        fixed + beside + self.slots.encoded_bytes() + 6 * self.requests.len() + writes + replies
+    }
+
+    fn flags(&self) -> u8 {
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        flag(self.is_long, IS_LONG)
+            | flag(self.is_extended(), IS_EXTENDED)
+            | flag(!self.beside.is_empty(), IS_BESIDE)
     }
 
     pub fn encode(&self, out: &mut BytesMut) {
@@ -254,11 +266,13 @@ impl PrepareBody {
         self.slots.encode(out);
         put_varint(out, self.growth_bytes);
         put_varint(out, self.growth_keys);
-        let flag = |is_set, flag| if is_set { flag } else { 0 };
-        out.put_u8(flag(self.is_long, IS_LONG) | flag(self.is_extended(), IS_EXTENDED));
+        out.put_u8(self.flags());
         if self.is_extended() {
             put_varint(out, self.script_time_us);
             self.credit.encode(out);
+        }
+        if !self.beside.is_empty() {
+            put_commit_ids(out, &self.beside);
         }
         put_varint(out, self.requests.len() as u64);
         self.requests.iter().for_each(|request| request.encode(out));
@@ -281,7 +295,10 @@ impl PrepareBody {
             body.script_time_us = get_varint(input, WHAT)?;
             body.credit = RoomCredit::decode(input)?;
         }
-        if flags & !IS_LONG != if body.is_extended() { IS_EXTENDED } else { 0 } {
+        if flags & IS_BESIDE != 0 {
+            body.beside = get_commit_ids(input)?;
+        }
+        if flags != body.flags() {
             return Err(Error::Tag { what: WHAT, tag: flags.into() });
         }
         body.requests = (0..get_varint(input, WHAT)?)
