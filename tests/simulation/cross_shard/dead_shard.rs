@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{GroupId, Outcome, ShardId};
-use raftcache_service::Operation;
+use raftcache_service::{Multi, Operation, Response};
 use tokio::time::sleep;
 
-use super::requests::{command, script, transaction, values};
+use super::requests::{command, script, steps, transaction, values};
 use super::stage::keys_of;
 use super::unlocked;
 use crate::cluster::Cluster;
@@ -93,6 +93,17 @@ async fn kill_during_commit(cluster: &Cluster, victims: [u64; 2], through: u64, 
     assert_eq!(result.unwrap_err().outcome(), Outcome::Unknown);
 }
 
+/// A sequence runs its first item, although its second must wait.
+async fn runs_prefix(cluster: &Cluster, node: u64, free: &str, waiting: &str) {
+    let steps = steps(&format!("incr {free}; incr {waiting}"));
+    let sequence = Multi { steps, atomic: true, item_lengths: vec![1, 1], ..Multi::default() };
+    let response = ask(cluster, node, Operation::Multi(sequence)).await;
+    assert!(
+        matches!(&response, Ok(Response::Multi(results)) if results.len() == 2),
+        "{response:?}"
+    );
+}
+
 async fn compare_rates(cluster: &Cluster, is_lowest: bool) {
     let (table, outages) = (cluster.table().unwrap(), outages(cluster));
     let outage = outages.iter().find(|(_, dead)| (*dead == ShardId(0)) == is_lowest);
@@ -128,6 +139,9 @@ async fn compare_rates(cluster: &Cluster, is_lowest: bool) {
     println!("without {dead:?} and nodes {victims:?}: {before:?} before, {after:?} after");
     assert_eq!(locked_shards(cluster), prepared.len(), "the transaction is still undecided");
     assert!(before.iter().zip(&after).all(|(before, after)| 10 * after >= 8 * before));
+    for waiting in [key(prepared[0], 0), key(dead, 0)] {
+        runs_prefix(cluster, nodes[0], &key(prepared[1], 6), &waiting).await;
+    }
 
     for node in victims {
         Box::pin(cluster.start(node)).await;

@@ -1,6 +1,6 @@
 //! A shard's replicated state of cross-shard batches, and its form in snapshots and digests.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
@@ -9,13 +9,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::batch_ledger::CommitLedger;
 use super::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::SlotSet;
 use crate::types::batch_commit::CommitId;
 use crate::types::commands::Prepare;
 use crate::types::commands::fields::get_count;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::slot::slot_of;
 use crate::types::wire::{Error, finish, get_varint, put_bytes, put_varint};
+use crate::types::{Command, SlotSet};
 
 /// Tag of a piece of the encoded state among the records of a snapshot.
 pub(super) const RECORD_BATCH_PIECE: u8 = 41;
@@ -46,6 +46,8 @@ pub(super) struct PreparedCommit {
     pub(super) progress: Option<SwapProgress>,
     /// The encoded `prepare` and its hash. Few batches stay long enough to need them.
     encoded: OnceLock<(Bytes, u64)>,
+    /// The keys of its writes, once they are needed; `None` with a flush or a swap.
+    used_keys: OnceLock<Option<BTreeSet<Bytes>>>,
 }
 
 impl PreparedCommit {
@@ -74,7 +76,18 @@ impl PreparedCommit {
             guessed_ms: 0,
             progress: None,
             encoded,
+            used_keys: OnceLock::new(),
         }
+    }
+
+    /// Whether one of its writes may read or change the key.
+    pub(super) fn uses(&self, key: &[u8]) -> bool {
+        let commands = || self.prepare.body.writes().map(|write| &write.command);
+        let keys = self.used_keys.get_or_init(|| {
+            let all_have_keys = commands().all(|command| command.key().is_some());
+            all_have_keys.then(|| commands().flat_map(Command::keys).cloned().collect())
+        });
+        keys.as_ref().is_none_or(|keys| keys.contains(key))
     }
 
     /// Keeps the bytes that `prepare` was decoded from. Its values share them, and a snapshot then copies nothing under the

@@ -203,6 +203,8 @@ rules! {
     EXTENDED_PREPARES, has_extended_prepares;
     /// A shard grants holds, and prepares further batches, beside its overdue ones.
     SEVERAL_PREPARES, has_several_prepares;
+    /// A shard reaps the expired keys of locked slots, except those that a prepared write uses.
+    REAPING_IN_LOCKED_SLOTS, has_reaping_in_locked_slots;
     /// A request over several shards can use on one shard the room that it frees on another.
     ROOM_CREDIT, has_room_credit;
     /// An atomic transaction evicts only after its last step. It spares the last key that it stores, as do scripts and batches.
@@ -306,6 +308,7 @@ mod tests {
         (4, Level::has_script_clock),
         (4, Level::has_extended_prepares),
         (4, Level::has_several_prepares),
+        (4, Level::has_reaping_in_locked_slots),
         (4, Level::has_room_credit),
         (4, Level::has_eviction_after_transactions),
         (4, Level::has_field_reaping_before_eviction),

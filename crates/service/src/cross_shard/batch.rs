@@ -10,6 +10,7 @@ use raftcache_core::shard::machine::{
 };
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::batch_commit::OverdueBatches;
 use raftcache_core::types::{Command, Error, Reason, Reply, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
@@ -80,18 +81,16 @@ fn close(holds: &BatchHolds) -> (Vec<QueuedRequest>, BTreeMap<ShardId, u64>) {
     let (mut requests, mut growths) = (Vec::new(), BTreeMap::<ShardId, u64>::new());
     let overdue = holds.coordinator.health.lock().overdue(now());
     for queued in holds.coordinator.take() {
-        let shards = declared_shards(&holds.table, &queued.request.write.command);
-        // All are checked, so that their probes run together.
-        let errors = shards.iter().filter_map(|shard| holds.check(*shard).err());
-        if let Some(error) = errors.max_by_key(|error| error.reason != Reason::ScriptNotRun) {
-            queued.caller.answer(Err(error));
-            continue;
-        }
-        // Its retries would each cost the batch holds and round trips.
         let command = &queued.request.write.command;
-        if overdue.iter().any(|of| needs_all_shards(command) || Slots::any_in(command, &of.locked))
-        {
-            queued.caller.answer(Err(Reason::ScriptNotRun.into()));
+        let shards = declared_shards(&holds.table, command);
+        let error = obstacle(holds, &overdue, command, &shards).and_then(|error| {
+            // A sequence runs up to its first item that must wait.
+            let Some(sequence) = command.as_sequence() else { return Some(error) };
+            let first = sequence.items().next()?;
+            obstacle(holds, &overdue, &first, &declared_shards(&holds.table, &first))
+        });
+        if let Some(error) = error {
+            queued.caller.answer(Err(error));
             continue;
         }
         for shard in shards {
@@ -101,6 +100,22 @@ fn close(holds: &BatchHolds) -> (Vec<QueuedRequest>, BTreeMap<ShardId, u64>) {
         requests.push(queued);
     }
     (requests, growths)
+}
+
+/// The error of a command that declares a silent shard or a locked slot. Each of its retries would cost a batch time.
+fn obstacle(
+    holds: &BatchHolds,
+    overdue: &[Arc<OverdueBatches>],
+    command: &Command,
+    shards: &BTreeSet<ShardId>,
+) -> Option<Error> {
+    // All are checked, so that their probes run together.
+    let errors = shards.iter().filter_map(|shard| holds.check(*shard).err());
+    let is_locked =
+        overdue.iter().any(|of| needs_all_shards(command) || Slots::any_in(command, &of.locked));
+    errors
+        .max_by_key(|error| error.reason != Reason::ScriptNotRun)
+        .or_else(|| is_locked.then(|| Reason::ScriptNotRun.into()))
 }
 
 fn declared_shards(table: &RoutingTable, command: &Command) -> BTreeSet<ShardId> {

@@ -143,7 +143,15 @@ impl Machine {
 
     #[cold]
     pub(super) fn unlocked_due(&self, log_time_ms: u64) -> Option<EntryId> {
-        self.deadlines.due(log_time_ms).take(SKIPS_MAX).find(|id| !self.is_entry_locked(*id))
+        // The expired keys of an overdue batch's slots would soon hide all others.
+        let is_unused = |id: EntryId| {
+            self.level.has_reaping_in_locked_slots()
+                && !self.batches.prepared.iter().any(|one| one.uses(self.keyspace.get(id).key()))
+        };
+        self.deadlines
+            .due(log_time_ms)
+            .take(SKIPS_MAX)
+            .find(|id| !self.is_entry_locked(*id) || is_unused(*id))
     }
 
     /// The policy's victim among the unlocked entries. Locked ones are queued again, so that the next search gets further.

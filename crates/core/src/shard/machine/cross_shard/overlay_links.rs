@@ -151,6 +151,10 @@ impl<'a> OverlayLinks<'a> {
     /// Makes the slot one to lock, and returns its shard.
     pub(super) fn use_slot(&mut self, slot: Slot) -> Result<ShardId, Refusal> {
         let shard = self.env.owner(slot).ok_or(Refusal::ForeignKey { slot: slot.0 })?;
+        // The overlay would refuse it too, but that may take a round trip.
+        if self.env.overdue(shard).is_some_and(|overdue| overdue.locked.contains(slot)) {
+            return Err(Refusal::SlotLocked);
+        }
         self.current.slots.entry(shard).or_default().insert(slot);
         Ok(shard)
     }

@@ -85,6 +85,19 @@ fn a_shard_prepares_one_batch_at_level_3_and_a_few_at_level_4() {
     }
 }
 
+#[test]
+fn the_expired_keys_of_a_locked_slot_do_not_stop_reaping() {
+    for (level, left) in [(Level::THREE, 101), (Level::FOUR, 1)] {
+        let machine = &mut Machine { level, ..shard(&["set other 1 px 600"]) };
+        (0..100).for_each(|number| must(machine, &format!("set {{a}}{number} 5 px 500")));
+        let batch = prepare_next(machine, "incr {a}0; persist {a}0");
+        (0..10).for_each(|_| pass(machine, 1_000));
+        assert_eq!(machine.keys(), left);
+        finish(machine, batch);
+        assert_eq!(value_of(machine, "{a}0").unwrap(), "6");
+    }
+}
+
 /// INV-8.
 #[test]
 fn the_state_beside_an_overdue_batch_does_not_grow() {
