@@ -20,6 +20,8 @@ use crate::relay::HostRequest;
 /// Lines that `redis.log` writes in one run, and the bytes of each before escaping.
 const LOG_LINES_MAX: usize = 16;
 const LOG_LINE_BYTES_MAX: usize = 1024;
+/// Lines of all runs of one pass.
+const PASS_LINES_MAX: usize = 4_096;
 /// `redis.LOG_NOTICE`.
 const LOG_NOTICE: u8 = 2;
 
@@ -55,6 +57,10 @@ impl Context {
 
     pub(crate) fn begin_pass(&self) {
         self.pass.replace(Some(PassEffects { random: self.random.0.get(), lines: Vec::new() }));
+    }
+
+    pub(crate) fn is_in_pass(&self) -> bool {
+        self.pass.borrow().is_some()
     }
 
     pub(crate) fn end_pass(&self, is_kept: bool) {
@@ -115,7 +121,8 @@ impl Context {
             }
         }
         match self.pass.borrow_mut().as_mut() {
-            Some(pass) => pass.lines.push((level, line)),
+            Some(pass) if pass.lines.len() < PASS_LINES_MAX => pass.lines.push((level, line)),
+            Some(_) => {}
             None => write_log(level, &line),
         }
     }

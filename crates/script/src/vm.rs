@@ -87,7 +87,9 @@ impl LuaVm {
     pub fn compiler_bytes(&self, source: &ScriptSource) -> usize {
         let is_cached = self.state.as_ref().is_some_and(|state| {
             state.scripts.entries.contains(&source.sha)
-                || state.libraries.entries.contains(&source.sha)
+                || state.libraries[usize::from(self.context.is_in_pass())]
+                    .entries
+                    .contains(&source.sha)
         });
         if is_cached { 0 } else { COMPILER_FACTOR * source.text.len() }
     }
@@ -264,8 +266,8 @@ impl<T: Clone> CodeCache<T> {
 
 struct State {
     scripts: CodeCache<(Function, Writes)>,
-    /// The callbacks of each library, by name.
-    libraries: CodeCache<Table>,
+    /// The callbacks of each library, by name. Passes use the second cache, because a variable could keep a guess.
+    libraries: [CodeCache<Table>; 2],
     runtime: LibraryRuntime,
     globals: Table,
     keys_name: LuaString,
@@ -293,7 +295,7 @@ impl State {
         Ok(State {
             scripts: CodeCache::new(CACHE_SCRIPTS_MAX, CACHE_BYTES_MAX),
             // Bytecode can be larger than its text.
-            libraries: CodeCache::new(LIBRARIES_MAX, 3 * LIBRARIES_BYTES_MAX),
+            libraries: [(); 2].map(|()| CodeCache::new(LIBRARIES_MAX, 3 * LIBRARIES_BYTES_MAX)),
             runtime,
             globals,
             keys_name: lua.create_string("KEYS")?,
@@ -349,13 +351,14 @@ impl State {
         host: &mut dyn ScriptHost,
     ) -> Result<RespValue, Abort> {
         let sha = invocation.source.sha;
-        let (callbacks, bytes) = match self.libraries.get(&sha) {
+        let cache = usize::from(context.is_in_pass());
+        let (callbacks, bytes) = match self.libraries[cache].get(&sha) {
             Some(library) => library,
             None => match self.load_library(context, invocation, host)? {
                 Ok(LoadedLibrary { functions, bytes, .. }) => {
                     let callbacks = functions.into_iter().map(|(info, body)| (info.name, body));
                     let callbacks = self.lua.create_table_from(callbacks).map_err(abort_of)?;
-                    self.libraries.insert(sha, callbacks, bytes)
+                    self.libraries[cache].insert(sha, callbacks, bytes)
                 }
                 Err(reply) => return Ok(reply),
             },

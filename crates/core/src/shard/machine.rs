@@ -36,7 +36,7 @@ pub use capacity::protected_keys::declared_keys;
 pub use commands::{Garbage, decimal_sum};
 pub use cross_shard::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
-    OverlayRequest, ShardEffects, anchor, needs_all_shards,
+    OverlayRequest, ReplyHistory, ShardEffects, anchor, needs_all_shards,
 };
 pub use expired::room::RoomDemand;
 pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};

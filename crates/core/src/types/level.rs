@@ -221,6 +221,8 @@ rules! {
     CHECK_MODES, has_check_modes;
     /// One request can carry a sequence of scripts, transactions and other commands.
     SEQUENCES, has_sequences;
+    /// One message to an overlay can carry a series of them.
+    OVERLAY_SERIES, has_overlay_series;
     /// A leader reads the versions for a `WATCH` without a barrier.
     UNCONFIRMED_READS, has_unconfirmed_reads;
     /// A watch can state that a node has read its version, so that the leader may abort without a log entry.
@@ -316,6 +318,7 @@ mod tests {
         (4, Level::has_keyed_randomness),
         (4, Level::has_confirmed_trims),
         (4, Level::has_sequences),
+        (4, Level::has_overlay_series),
         (4, Level::has_unconfirmed_reads),
         (4, Level::has_early_aborts),
     ];

@@ -149,10 +149,10 @@ pub trait Interpreter {
         bytes_max
     }
 
-    /// Begins a run that may be discarded (docs/adr/0054-bulk-steps.md).
+    /// Begins runs that may be discarded (docs/adr/0054-bulk-steps.md). Their functions use copies of their libraries.
     fn begin_pass(&mut self) {}
 
-    /// Ends that run. Unless it is kept, it has logged nothing, and used neither random numbers nor the request's memory.
+    /// Ends those runs. Unless they are kept, they have logged nothing, and used no random numbers.
     fn end_pass(&mut self, _is_kept: bool) {}
 
     /// The current request has needed more than its grant. Returns whether a retry can get more.

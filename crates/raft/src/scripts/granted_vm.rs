@@ -52,8 +52,6 @@ struct RequestMemory {
     configured_bytes: usize,
     /// What the grant has left for it.
     left_bytes: usize,
-    /// `left_bytes` before the current pass.
-    left_before_pass_bytes: usize,
     /// A later run can get more.
     is_provisional: bool,
     /// The reply limit of its first script. That of a later script is lower by the replies so far.
@@ -160,7 +158,6 @@ impl Interpreter for GrantedVm<'_> {
         self.request = RequestMemory {
             configured_bytes: bytes_max,
             left_bytes,
-            left_before_pass_bytes: left_bytes,
             is_provisional,
             first_reply_bytes_max: None,
         };
@@ -168,14 +165,10 @@ impl Interpreter for GrantedVm<'_> {
     }
 
     fn begin_pass(&mut self) {
-        self.request.left_before_pass_bytes = self.request.left_bytes;
         self.idle.vm.begin_pass();
     }
 
     fn end_pass(&mut self, is_kept: bool) {
-        if !is_kept {
-            self.request.left_bytes = self.request.left_before_pass_bytes;
-        }
         self.idle.vm.end_pass(is_kept);
     }
 

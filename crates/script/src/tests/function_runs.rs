@@ -41,3 +41,16 @@ fn a_function_keeps_its_variables_and_sees_nothing_of_other_runs() {
         assert_eq!(render(&reply), format!("[{calls} 'nil' 'false' 'number']"));
     }
 }
+
+#[test]
+fn a_pass_leaves_the_variables_of_a_library_alone() {
+    let code = library("local n=0 redis.register_function('f',function() n=n+1 return n end)");
+    let mut vm = LuaVm::new();
+    let call = Invocation { function: Some("f"), ..invocation(&code) };
+    for calls in ["1", "2"] {
+        vm.begin_pass();
+        vm.run(call, &mut Host::default()).unwrap();
+        vm.end_pass(false);
+        assert_eq!(render(&vm.run(call, &mut Host::default()).unwrap()), calls);
+    }
+}

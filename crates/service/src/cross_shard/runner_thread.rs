@@ -16,7 +16,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, OverlayAnswer, OverlayRequest,
-    ScriptEnvironment, ScriptOutcome,
+    ReplyHistory, ScriptEnvironment, ScriptOutcome,
 };
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::batch_commit::OverdueBatches;
@@ -37,6 +37,8 @@ use super::holds::{BatchHolds, OverdueByShard};
 /// Shards that were asked for a hold, each with its overlay if that is on this node.
 type LocalOverlays = Vec<(ShardId, Option<LocalOverlay>)>;
 type RunnerJob = Box<dyn FnOnce() + Send>;
+
+thread_local!(static HISTORY: RefCell<ReplyHistory> = RefCell::default());
 
 /// What the thread waits for.
 enum RunnerCall {
@@ -78,6 +80,7 @@ impl RunnerThread {
             leaders: Arc::clone(&holds.coordinator.leaders),
             growth: batch.requests.iter().map(CrossRequest::expected_growth).sum(),
             overlays: RefCell::new(overlays.into_iter().collect()),
+            history: RefCell::default(),
             calls: sender,
             called: Arc::clone(&called),
         };
@@ -152,12 +155,15 @@ struct BatchEnvironment {
     /// Expected at a shard that no request declares.
     growth: u64,
     overlays: RefCell<BTreeMap<ShardId, Option<LocalOverlay>>>,
+    /// The thread's `HISTORY`, while the batch runs.
+    history: RefCell<ReplyHistory>,
     calls: SyncSender<RunnerCall>,
     called: Arc<Notify>,
 }
 
 impl BatchEnvironment {
     fn run(self, batch: CrossBatch) {
+        self.history.replace(HISTORY.take());
         let run = self.scripts.with_interpreter(|interpreter| {
             let mut run = batch.run(None, &self, interpreter);
             for _ in 0..RERUNS_MAX {
@@ -168,6 +174,7 @@ impl BatchEnvironment {
             }
             run
         });
+        HISTORY.set(self.history.take());
         self.scripts.end_entry();
         // Before `Finish`, which would have to copy the pages that an overlay shares.
         self.overlays.borrow_mut().clear();
@@ -228,6 +235,10 @@ impl HeldShards for BatchEnvironment {
         let is_missing =
             |shard: ShardId| !self.is_local(shard) && self.leaders.replica(shard).is_none();
         self.table.shards.keys().copied().any(is_missing)
+    }
+
+    fn reply_history(&self) -> Option<&RefCell<ReplyHistory>> {
+        self.table.level.has_overlay_series().then_some(&self.history)
     }
 
     fn is_held(&self, shard: ShardId) -> bool {

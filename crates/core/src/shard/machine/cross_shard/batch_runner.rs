@@ -2,15 +2,14 @@
 //!
 //! Every reply waits for the commit, even a refusal: only the commit proves that the overlays showed the current state.
 
-mod script_passes;
+mod passes;
 mod sequence_turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use self::script_passes::PassResult;
 use super::held_keys::HeldKeys;
-use super::overlay_links::{HeldShards, OverlayLinks, RequestUse, Sharing};
+use super::overlay_links::{OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
 use super::room_balance::credits;
 use crate::redis::pops::is_revocable;
@@ -20,7 +19,7 @@ use crate::shard::machine::budgets::call_budget::limit_error;
 use crate::shard::machine::capacity::protected_keys::declared_keys;
 use crate::shard::machine::scripts::batch::expected_growth;
 use crate::shard::machine::scripts::granted_memory::{granted_settings, waits_for_memory};
-use crate::shard::machine::scripts::host::{ScriptOutcome, interruption};
+use crate::shard::machine::scripts::host::{ScriptOutcome, ScriptRun, interruption};
 use crate::shard::machine::scripts::keys::{ScriptKeys, ShardRules};
 use crate::shard::machine::scripts::prefix::DOES_NOT_FIT;
 use crate::shard::replies::session::Slots;
@@ -112,22 +111,19 @@ pub struct CrossRun {
     pub outcomes: Vec<CrossOutcome>,
     /// The participants.
     pub shards: BTreeMap<ShardId, ShardEffects>,
-    /// Counts the earlier runs.
+    /// The highest run of its overlays.
     number: u64,
 }
 
 impl CrossBatch {
-    /// Runs requests until a shard's entry is full, or for `SCRIPT_BUSY_MS`. The run replaces an `earlier` one under the
-    /// same holds. A script that was killed there, or ran out of time, stays stopped.
-    pub fn run(
+    fn run_pass(
         &self,
+        links: &mut OverlayLinks<'_>,
         earlier: Option<&CrossRun>,
-        env: &dyn HeldShards,
         interpreter: &mut dyn Interpreter,
     ) -> CrossRun {
-        let number = earlier.map_or(0, |earlier| earlier.number + 1);
-        let mut run = CrossRun { number, ..CrossRun::default() };
-        let mut links = OverlayLinks::new(env, number, self.closed_us);
+        let env = links.env;
+        let mut run = CrossRun::default();
         let (mut ids, mut reply_bytes, began_us) = (BTreeSet::new(), 0, env.now_us());
         for (at, request) in self.requests.iter().enumerate() {
             let id = request.write.request_id;
@@ -139,7 +135,10 @@ impl CrossBatch {
                 Some(CrossOutcome::Replied(reply)) => Some(reply),
                 _ => None,
             };
-            let mut turn = RequestTurn::new(&mut links, &mut run.shards, request);
+            if let Some(speculation) = &mut links.speculation {
+                speculation.begin_request(at, self.requests.len());
+            }
+            let mut turn = RequestTurn::new(links, &mut run.shards, request);
             let result = match request.write.command.as_sequence() {
                 Some(sequence) => turn.run_sequence(sequence, earlier, began_us, interpreter),
                 None => turn.run(earlier.and_then(interruption), interpreter),
@@ -149,7 +148,7 @@ impl CrossBatch {
             reply_bytes += result.as_ref().map_or(0, Reply::payload_bytes);
             run.outcomes.push(match result {
                 Ok(reply) => CrossOutcome::Replied(reply),
-                Err(refusal) => postponed(&links, &refusal).unwrap_or(CrossOutcome::NotOwner),
+                Err(refusal) => postponed(links, &refusal).unwrap_or(CrossOutcome::NotOwner),
             });
             let ran_us = env.now_us().saturating_sub(began_us + links.waited_us);
             links.is_full |=
@@ -194,7 +193,11 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         shards: &'a mut BTreeMap<ShardId, ShardEffects>,
         request: &'a CrossRequest,
     ) -> Self {
-        links.current = RequestUse { seed: links.env.now_us(), ..RequestUse::default() };
+        let seed = match &mut links.speculation {
+            Some(speculation) => speculation.begin_turn(&request.write.command),
+            None => links.env.now_us(),
+        };
+        links.current = RequestUse { seed, ..RequestUse::default() };
         RequestTurn {
             links,
             shards,
@@ -219,8 +222,9 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         if let Some(reply) = remembered {
             return self.repeat(reply);
         }
+        let stop = stop.cloned().or_else(|| self.links.speculation.as_ref()?.earlier_stop());
         let result = match (stop, self.links.current.script.is_some()) {
-            (Some(refusal), _) => Err(refusal.clone()),
+            (Some(refusal), _) => Err(refusal),
             (None, true) => self.run_scripts(rules, interpreter),
             (None, false) => self
                 .run_within_limits(rules)
@@ -351,8 +355,13 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         let mut reruns = 0;
         let (mut result, began_us, (failed, has_attached)) = loop {
             let began_us = env.now_us().saturating_sub(self.links.waited_us);
-            let PassResult { result, times_us, flags } =
-                self.run_passes(rules, began_us, interpreter);
+            self.links.current.excused_us = 0;
+            let settings = self.links.current.script.unwrap_or_default();
+            let mut keys = HeldKeys { links: self.links, budget: rules.budget };
+            let mut run = ScriptRun::new(&mut keys, env, rules, settings, began_us);
+            let result = run.command(&self.request.write.command, interpreter);
+            let times_us = run.times_us().filter(|_| result.is_ok());
+            let flags = run.into_flags();
             match times_us.map_or(Ok(None), |times_us| self.advance_clocks(times_us)) {
                 // A flush or a swap has filled the batch, and cannot be rolled back.
                 Ok(Some(later)) if reruns < CLOCK_RERUNS_MAX && !self.links.is_full => {
@@ -365,7 +374,9 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             self.links.current.has_popped = false;
             self.links.current.copied_bytes = 0;
         };
-        if waits_for_memory(&result, &self.request.write.command, interpreter) {
+        if self.links.is_exact()
+            && waits_for_memory(&result, &self.request.write.command, interpreter)
+        {
             self.links.current.must_wait = true;
             result = Err(Refusal::RunAgain { growth: 0 });
         }
@@ -374,7 +385,11 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             self.admit(Some(logged.as_ref().unwrap_or(&reply))).map(|()| reply)
         });
         let ran_us = env.now_us().saturating_sub(began_us + self.links.waited_us);
-        env.on_finished(ScriptOutcome::of(&result, failed), ran_us);
+        let outcome = ScriptOutcome::of(&result, failed);
+        match &mut self.links.speculation {
+            Some(speculation) => speculation.on_finished(&result, outcome, ran_us),
+            None => env.on_finished(outcome, ran_us),
+        }
         result
     }
 

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use super::overlay_links::{OverlayLinks, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use crate::shard::keyspace::slot_of_position;
+use crate::shard::machine::scripts::host::EXCUSED_US_MAX;
 use crate::shard::machine::scripts::keys::ScriptKeys;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Database, Keys, Refusal, Reply, RequestLimits, RespValue, SLOTS, Scan, ShardId, Slot,
-    SlotSet, Transaction, TransactionStep,
+    Answer, Database, Keys, Refusal, Reply, RequestLimits, SLOTS, Scan, ShardId, Slot, SlotSet,
+    Transaction, TransactionStep,
 };
 
 pub(super) struct HeldKeys<'a, 'b> {
@@ -56,16 +57,10 @@ impl HeldKeys<'_, '_> {
 
     fn run_together(
         &mut self,
-        mut steps: Vec<(ShardId, TransactionStep)>,
+        steps: Vec<(ShardId, TransactionStep)>,
         replies: &mut Vec<Reply>,
         reply_bytes: &mut usize,
     ) -> Result<(), Refusal> {
-        if self.links.journal.is_some()
-            && let Some(own) = self.links.speculate(&mut steps, reply_bytes)?
-        {
-            replies.extend(own);
-            return Ok(());
-        }
         let order: Vec<ShardId> = steps.iter().map(|(shard, _)| *shard).collect();
         let mut parts = BTreeMap::<ShardId, Transaction>::new();
         steps
@@ -111,7 +106,6 @@ impl HeldKeys<'_, '_> {
     }
 
     fn change_all_slots(&mut self, task: &OverlayTask) -> Result<bool, Refusal> {
-        self.links.end_speculation()?;
         self.use_all_slots()?;
         self.links.is_full = true;
         let tasks = self.for_all_shards(task);
@@ -150,12 +144,6 @@ impl ScriptKeys for HeldKeys<'_, '_> {
         let Some(shard) = self.only_shard(&step)? else {
             return self.run_all(vec![step], reply_bytes)?.pop().ok_or(BROKEN);
         };
-        if self.links.journal.is_some()
-            && let Some(mut own) =
-                self.links.speculate(&mut vec![(shard, step.clone())], reply_bytes)?
-        {
-            return own.pop().ok_or(BROKEN);
-        }
         let transaction = Transaction::new(Vec::new(), vec![step]);
         let task = OverlayTask::Steps { transaction, reply_bytes: *reply_bytes };
         let Some((_, Reply::Transaction(mut replies))) =
@@ -207,15 +195,12 @@ impl ScriptKeys for HeldKeys<'_, '_> {
     }
 
     fn excused_us(&self) -> u64 {
-        self.links.current.excused_us
-    }
-
-    fn guess(&mut self, command: &str) -> Option<RespValue> {
-        self.links.guess(command)
+        let spent_us = self.links.speculation.as_ref().map_or(0, |own| own.spent_us());
+        self.links.current.excused_us.min(EXCUSED_US_MAX.saturating_sub(spent_us))
     }
 
     fn is_exact(&self) -> bool {
-        self.links.journal.as_ref().is_none_or(|journal| journal.is_exact())
+        self.links.is_exact()
     }
 
     fn poll_speculation(&mut self) -> Result<(), Refusal> {
@@ -223,7 +208,7 @@ impl ScriptKeys for HeldKeys<'_, '_> {
     }
 
     fn end_speculation(&mut self) -> Result<(), Refusal> {
-        self.links.end_speculation()
+        self.links.speculation.as_mut().map_or(Ok(()), |own| own.end())
     }
 
     fn use_slot_of(&mut self, key: &Bytes) -> Result<(), Refusal> {
@@ -253,9 +238,6 @@ impl ScriptKeys for HeldKeys<'_, '_> {
 
     /// A page ends where the first shard's does.
     fn scan(&mut self, scan: &Scan) -> Result<Keys, Refusal> {
-        if let Some(page) = self.links.journal.as_ref().and_then(|journal| journal.page(scan)) {
-            return Ok(page);
-        }
         let task = OverlayTask::Scan(Box::new(scan.clone()));
         let tasks = match self.links.current.has_all_slots {
             _ if scan.first > scan.last => Vec::new(),
@@ -270,11 +252,7 @@ impl ScriptKeys for HeldKeys<'_, '_> {
         }
         found.retain(|(position, _)| next.is_none_or(|next| *position < next));
         let (positions, keys) = found.into_iter().unzip();
-        let page = Keys { keys, positions, next };
-        if let Some(journal) = &mut self.links.journal {
-            journal.add_page(scan, &page);
-        }
-        Ok(page)
+        Ok(Keys { keys, positions, next })
     }
 
     fn size(&mut self, database: Database) -> Result<u64, Refusal> {

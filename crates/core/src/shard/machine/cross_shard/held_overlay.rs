@@ -22,6 +22,7 @@ use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{
     AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
 };
+use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX};
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Lock, Refusal, Reply, Scan,
     SlotSet, Transaction, TransactionStep,
@@ -67,7 +68,7 @@ impl HeldOverlay {
 
     /// `source` must have applied the held index.
     pub fn answer(&mut self, source: &impl ShardSource, request: OverlayRequest) -> OverlayAnswer {
-        let OverlayRequest { run, sequence, start, elsewhere, task, .. } = request;
+        let OverlayRequest { run, sequence, .. } = request;
         if run > self.next.0 {
             (self.next, self.state) = ((run, 0), None);
         }
@@ -79,14 +80,7 @@ impl HeldOverlay {
             let batch = Batch { stamp_ms: self.stamp_ms, clock: self.clock, ..Batch::default() };
             Box::new(source.with_machine(|shard| OverlayState::new(shard, &batch)))
         });
-        if let Some(start) = start {
-            state.start(start);
-        }
-        state.request.memory.share_with(elsewhere);
-        let result = state.perform(source, task);
-        let is_reported = state.overlay.machine.level.has_request_memory_limit();
-        let allocated = if is_reported { state.request.memory.allocated } else { 0 };
-        OverlayAnswer { result, allocated }
+        state.answer(source, request)
     }
 }
 
@@ -125,6 +119,35 @@ impl OverlayState {
             balance: RoomBalance::default(),
             script_time_us: 0,
         }
+    }
+
+    fn answer(&mut self, source: &impl ShardSource, request: OverlayRequest) -> OverlayAnswer {
+        let OverlayRequest { start, elsewhere, task, .. } = request;
+        if let Some(start) = start {
+            self.start(start);
+        }
+        self.request.memory.share_with(elsewhere);
+        let result = self.perform(source, task);
+        let is_reported = self.overlay.machine.level.has_request_memory_limit();
+        let allocated = if is_reported { self.request.memory.allocated } else { 0 };
+        OverlayAnswer { result, allocated }
+    }
+
+    /// INV-8: it ends after the answers or the reads of an ordinary log entry.
+    fn series(&mut self, source: &impl ShardSource, messages: Vec<OverlayRequest>) -> TaskResult {
+        let mut answers = Vec::with_capacity(messages.len());
+        let (mut bytes, mut work) = (0, 0);
+        for message in messages {
+            let answer = self.answer(source, message);
+            bytes += answer.payload_bytes();
+            work += self.request.read_work;
+            let is_last = answer.is_failure() || answer.fills_entry();
+            answers.push(answer);
+            if is_last || bytes > BATCH_BYTES_MAX || work > BATCH_WORK_BYTES_MAX {
+                break;
+            }
+        }
+        TaskResult::Series(answers)
     }
 
     fn start(&mut self, RequestStart { keeps_previous, script, checks_edits, seed }: RequestStart) {
@@ -182,6 +205,7 @@ impl OverlayState {
             OverlayTask::Admit { reply, expected_growth, drains, credit } => {
                 self.admit(source, reply.map(|reply| *reply), (expected_growth, drains), credit)
             }
+            OverlayTask::Series(messages) => Ok(self.series(source, messages)),
             OverlayTask::Balance => Ok(TaskResult::Balance(Box::new(self.balance))),
             OverlayTask::AdvanceClock(time_us) => Ok(self.advance_clock(time_us)),
         }

@@ -4,7 +4,7 @@
 //! batch_runner    the coordinator runs a batch, request by request
 //! held_keys       routes the steps of a request to their shards
 //! spanning_step   one step with keys of several shards
-//! speculation, step_journal   a script's steps go to remote overlays in bulk
+//! speculation, shard_journal, reply_history   a batch's messages go to remote overlays in bulk
 //! overlay_links   the coordinator's exchanges with the overlays
 //! overlay_message, overlay_codec   the same messages for a local overlay and a remote one
 //! held_overlay    the overlay of one held shard
@@ -19,10 +19,11 @@ mod operand;
 mod overlay_codec;
 mod overlay_links;
 mod overlay_message;
+mod reply_history;
 mod room_balance;
+mod shard_journal;
 mod spanning_step;
 mod speculation;
-mod step_journal;
 
 pub use batch_runner::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, anchor, needs_all_shards,
@@ -30,3 +31,4 @@ pub use batch_runner::{
 pub use held_overlay::HeldOverlay;
 pub use overlay_links::HeldShards;
 pub use overlay_message::{OverlayAnswer, OverlayRequest, ShardEffects};
+pub use reply_history::ReplyHistory;

@@ -17,6 +17,7 @@ use crate::types::commands::fields::{
 use crate::types::commands::{
     AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, WholeValue,
 };
+use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_bytes, put_varint};
 use crate::types::{
@@ -29,6 +30,8 @@ const MALFORMED: Error = Error::Malformed { what: WHAT };
 
 /// Before the tag of a task or an answer, if counts of memory follow. Level 4.
 const MEMORY_TAG: u8 = 128;
+/// Of a task and of an answer. Level 4.
+const SERIES_TAG: u8 = 23;
 
 type Decoder<T> = fn(&mut Bytes) -> Result<T, Error>;
 
@@ -45,6 +48,20 @@ fn get_list<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Vec<T>, Error> {
 /// Reads a list of at most one item.
 fn get_optional<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Option<T>, Error> {
     get_bool(input, WHAT)?.then(|| get(input)).transpose()
+}
+
+/// Reads a series, if one follows. `get` knows no series, so none is nested.
+fn get_series<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Option<Vec<T>>, Error> {
+    if input.first() != Some(&SERIES_TAG) {
+        return Ok(None);
+    }
+    get_u8(input, WHAT)?;
+    (0..get_count(input, WHAT, BATCH_WRITES_MAX)?).map(|_| get(input).map(Some)).collect()
+}
+
+fn put_series<T>(out: &mut BytesMut, items: &[T], put: fn(&T, &mut BytesMut)) {
+    out.put_u8(SERIES_TAG);
+    put_list(out, items, put);
 }
 
 fn put_text(out: &mut BytesMut, text: &[Bytes]) {
@@ -100,6 +117,15 @@ impl OverlayRequest {
     /// # Errors
     /// If the input is malformed.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        Self::decode_with(input, |input| {
+            match get_series(input, |input| Self::decode_with(input, get_task))? {
+                Some(messages) => Ok(OverlayTask::Series(messages)),
+                None => get_task(input),
+            }
+        })
+    }
+
+    fn decode_with(input: &mut Bytes, get_task: Decoder<OverlayTask>) -> Result<Self, Error> {
         Ok(OverlayRequest {
             run: get_varint(input, WHAT)?,
             sequence: get_varint(input, WHAT)?,
@@ -172,6 +198,7 @@ fn put_task(out: &mut BytesMut, task: &OverlayTask) {
                 put_list(out, credit.as_slice(), RoomCredit::encode);
             }
         }
+        OverlayTask::Series(messages) => put_series(out, messages, OverlayRequest::encode),
         OverlayTask::Balance => out.put_u8(21),
         OverlayTask::AdvanceClock(time_us) => {
             out.put_u8(22);
@@ -272,6 +299,7 @@ impl OverlayAnswer {
                 out.put_u8(21);
                 put_balance(out, balance);
             }
+            Ok(TaskResult::Series(answers)) => put_series(out, answers, Self::encode),
             Ok(TaskResult::Clock(clock)) => {
                 out.put_u8(22);
                 put_varint(out, clock.0);
@@ -283,6 +311,19 @@ impl OverlayAnswer {
     /// If the input is malformed.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let [allocated] = get_memory(input)?;
+        let inner = |input: &mut Bytes| {
+            let [allocated] = get_memory(input)?;
+            Self::decode_single(input, allocated)
+        };
+        match get_series(input, inner)? {
+            Some(answers) => {
+                Ok(OverlayAnswer { result: Ok(TaskResult::Series(answers)), allocated })
+            }
+            None => Self::decode_single(input, allocated),
+        }
+    }
+
+    fn decode_single(input: &mut Bytes, allocated: usize) -> Result<Self, Error> {
         let result = Ok(match get_u8(input, WHAT)? {
             0 => {
                 let Reply::Refused(refusal) = get_reply(input)? else { return Err(MALFORMED) };

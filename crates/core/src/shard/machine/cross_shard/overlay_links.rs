@@ -1,13 +1,15 @@
 //! The coordinator's exchanges with the overlays of one batch. A request is kept or rolled back without a round trip:
 //! the next message to each of its shards says which.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
 };
-use super::step_journal::StepJournal;
+use super::reply_history::ReplyHistory;
+use super::speculation::Speculation;
 use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::host::ScriptEnvironment;
 use crate::types::batch_commit::{OverdueBatches, ShardMask};
@@ -39,9 +41,14 @@ pub trait HeldShards: ScriptEnvironment {
     /// Whether the overlay of a held shard is on this node.
     fn is_local(&self, shard: ShardId) -> bool;
 
-    /// Whether some shard has no replica on this node. Only then do scripts speculate.
+    /// Whether some shard has no replica on this node. Only then does a batch speculate.
     fn lacks_replicas(&self) -> bool {
         false
+    }
+
+    /// `None` unless the routing table has `Level::OVERLAY_SERIES`.
+    fn reply_history(&self) -> Option<&RefCell<ReplyHistory>> {
+        None
     }
 
     /// Whether the batch is known to have asked this shard for its hold.
@@ -93,9 +100,9 @@ pub(super) struct OverlayLinks<'a> {
     pub(super) is_full: bool,
     pub(super) current: RequestUse,
     /// See `HeldShards::lacks_replicas`.
-    pub(super) lacks_replicas: bool,
-    /// Set while the current script speculates.
-    pub(super) journal: Option<Box<StepJournal>>,
+    lacks_replicas: bool,
+    /// Set if the batch runs in passes.
+    pub(super) speculation: Option<Box<Speculation<'a>>>,
 }
 
 /// What the current request has used so far.
@@ -133,7 +140,12 @@ pub(super) enum Sharing {
 }
 
 impl<'a> OverlayLinks<'a> {
-    pub(super) fn new(env: &'a dyn HeldShards, run: u64, closed_us: u64) -> Self {
+    pub(super) fn new(
+        env: &'a dyn HeldShards,
+        run: u64,
+        closed_us: u64,
+        speculation: Option<Box<Speculation<'a>>>,
+    ) -> Self {
         let (links, current) = Default::default();
         OverlayLinks {
             env,
@@ -144,7 +156,7 @@ impl<'a> OverlayLinks<'a> {
             is_full: false,
             current,
             lacks_replicas: env.lacks_replicas(),
-            journal: None,
+            speculation,
         }
     }
 
@@ -193,9 +205,30 @@ impl<'a> OverlayLinks<'a> {
         self.links.values_mut().for_each(|link| link.end_request(keeps));
     }
 
-    /// Rolls the current request back on one overlay.
-    pub(super) fn roll_back(&mut self, shard: ShardId) {
-        self.links.entry(shard).or_default().end_request(false);
+    /// False if the current pass will be discarded.
+    pub(super) fn is_exact(&self) -> bool {
+        self.speculation.as_ref().is_none_or(|own| own.is_exact())
+    }
+
+    fn exchange(
+        &mut self,
+        requests: Vec<(ShardId, OverlayRequest)>,
+    ) -> Result<Vec<Option<OverlayAnswer>>, Refusal> {
+        match &mut self.speculation {
+            Some(speculation) => speculation.ask(requests).inspect_err(|_| self.is_full = true),
+            None => Ok(self.env.ask(requests)),
+        }
+    }
+
+    /// Enforces the bounds of speculation while a script runs.
+    pub(super) fn poll_speculation(&mut self) -> Result<(), Refusal> {
+        let Some(speculation) = &mut self.speculation else { return Ok(()) };
+        if speculation.prefers_next_batch() {
+            self.is_full = true;
+            self.current.must_wait = true;
+            return Err(BROKEN);
+        }
+        speculation.poll()
     }
 
     /// Gives distinct shards a task each, in one round trip.
@@ -203,7 +236,6 @@ impl<'a> OverlayLinks<'a> {
         &mut self,
         tasks: Vec<(ShardId, OverlayTask)>,
     ) -> Result<Vec<(ShardId, TaskResult)>, Refusal> {
-        self.before_tasks(&tasks)?;
         let shards: Vec<ShardId> = tasks.iter().map(|(shard, _)| *shard).collect();
         let is_broken = |shard: &ShardId| self.links.get(shard).is_some_and(|link| link.is_broken);
         if let Some(shard) = shards.iter().copied().find(is_broken) {
@@ -220,7 +252,7 @@ impl<'a> OverlayLinks<'a> {
         let waits =
             holds || (self.lacks_replicas && shards.iter().any(|shard| !self.env.is_local(*shard)));
         let asked_us = if waits { self.env.now_us() } else { 0 };
-        let mut answers = self.env.ask(requests).into_iter();
+        let mut answers = self.exchange(requests)?.into_iter();
         let answered_us = if waits { self.env.now_us() } else { 0 };
         let total_us = if holds { &mut self.waited_us } else { &mut self.current.excused_us };
         *total_us += answered_us.saturating_sub(asked_us);
@@ -228,7 +260,8 @@ impl<'a> OverlayLinks<'a> {
         for shard in shards {
             let link = self.links.entry(shard).or_default();
             if link.sequence == 1 {
-                link.held_us = answered_us;
+                let first_us = self.speculation.as_ref().and_then(|own| own.held_us(shard));
+                link.held_us = first_us.unwrap_or(answered_us);
             }
             let answer = answers.next().flatten().inspect(|of| link.allocated = of.allocated);
             match answer.map_or(Err(BROKEN), |answer| answer.result) {

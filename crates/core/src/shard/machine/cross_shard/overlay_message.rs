@@ -30,7 +30,7 @@ pub struct OverlayRequest {
     pub(super) task: OverlayTask,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RequestStart {
     /// Otherwise the shard's previous request is rolled back.
     pub(super) keeps_previous: bool,
@@ -87,6 +87,8 @@ pub(super) enum OverlayTask {
     Balance,
     /// Advances the shard's script clock to this time, microseconds. Gives the `Clock` before that. Level 4.
     AdvanceClock(u64),
+    /// Runs messages in order, whatever their numbers. Gives a `Series`. Level 4. Invariant: none of them is a series.
+    Series(Vec<OverlayRequest>),
 }
 
 /// The answer to an [`OverlayRequest`].
@@ -125,6 +127,8 @@ pub(super) enum TaskResult {
     /// The coordinator adds the quota to the part.
     Balance(Box<RoomBalance>),
     Clock(ScriptClock),
+    /// The answers to the first messages. Only the last may be a failure.
+    Series(Vec<OverlayAnswer>),
 }
 
 /// What a batch does at one shard.
@@ -152,6 +156,21 @@ impl ShardEffects {
 pub(super) const BROKEN: Refusal = Refusal::RunAgain { growth: 0 };
 
 impl OverlayTask {
+    /// The size of its steps, or of its reply.
+    pub(super) fn payload_bytes(&self) -> usize {
+        match self {
+            OverlayTask::Steps { transaction: Transaction { watches, steps, .. }, .. } => {
+                let watches = watches.iter().map(|one| size_of_val(one) + one.payload_bytes());
+                let steps = steps.iter().map(|one| size_of_val(one) + one.payload_bytes());
+                watches.chain(steps).sum()
+            }
+            OverlayTask::Open { id: Some(of), .. } | OverlayTask::Admit { reply: Some(of), .. } => {
+                of.reply.payload_bytes() + size_of_val(&of.slots[..])
+            }
+            _ => 0,
+        }
+    }
+
     pub(super) fn written_bytes_max(&self) -> u64 {
         match self {
             OverlayTask::Steps { transaction, .. } => {
@@ -165,6 +184,33 @@ impl OverlayTask {
 }
 
 impl OverlayAnswer {
+    /// A refusal that may depend on a guessed limit, or on more than the held state. A lack of room does not.
+    pub(super) fn is_failure(&self) -> bool {
+        !matches!(
+            self.result,
+            Ok(_) | Err(Refusal::OutOfMemory | Refusal::RunAgain { growth: 1.. })
+        )
+    }
+
+    pub(super) fn fills_entry(&self) -> bool {
+        matches!(self.result, Ok(TaskResult::Admitted { is_full: true, .. }))
+    }
+
+    /// The size of its replies and writes.
+    pub(super) fn payload_bytes(&self) -> usize {
+        match &self.result {
+            Ok(
+                TaskResult::Replied { reply, .. }
+                | TaskResult::Opened { remembered: Some(reply), .. },
+            ) => reply.payload_bytes(),
+            Ok(TaskResult::Admitted { effects, .. }) => {
+                effects.body.writes().map(|write| write.command.encoded_bytes()).sum()
+            }
+            Ok(TaskResult::Series(answers)) => answers.iter().map(Self::payload_bytes).sum(),
+            _ => 0,
+        }
+    }
+
     /// False if it is known to be no larger than an ordinary log entry.
     pub fn may_be_large(&self) -> bool {
         match &self.result {
@@ -172,14 +218,44 @@ impl OverlayAnswer {
                 replies.len() > BATCH_WRITES_MAX
                     || replies.iter().map(Reply::payload_bytes).sum::<usize>() > BATCH_BYTES_MAX
             }
+            Ok(TaskResult::Series(_)) => self.payload_bytes() > BATCH_BYTES_MAX,
             other => other.is_ok(),
         }
     }
 }
 
 impl OverlayRequest {
+    /// The sender sets its numbers.
+    pub(super) fn series(messages: Vec<Self>) -> Self {
+        OverlayRequest {
+            run: 0,
+            sequence: 0,
+            start: None,
+            written_bytes: 0,
+            elsewhere: MemoryElsewhere::default(),
+            task: OverlayTask::Series(messages),
+        }
+    }
+
+    /// Whether a journal may keep it for later passes. The others are too large or too slow to run again.
+    pub(super) fn is_repeatable(&self) -> bool {
+        match self.task {
+            OverlayTask::Open { .. }
+            | OverlayTask::Steps { .. }
+            | OverlayTask::OwnedSlots
+            | OverlayTask::Scan(_)
+            | OverlayTask::Balance
+            | OverlayTask::AdvanceClock(_) => true,
+            OverlayTask::Admit { .. } => !self.may_be_large(),
+            _ => false,
+        }
+    }
+
     /// Whether the answer may take longer than an ordinary log entry, even without cold values.
     pub fn is_heavy(&self) -> bool {
+        if let OverlayTask::Series(messages) = &self.task {
+            return messages.iter().any(Self::is_heavy);
+        }
         let is_fast = |id| command_table::row_of(id).is_some_and(|row| row.has_flag("fast"));
         self.may_be_large()
             || matches!(&self.task, OverlayTask::Steps { transaction, .. }
@@ -198,6 +274,7 @@ impl OverlayRequest {
             | OverlayTask::OwnedSlots
             | OverlayTask::Balance
             | OverlayTask::AdvanceClock(_) => false,
+            OverlayTask::Series(messages) => messages.iter().any(Self::may_be_large),
             OverlayTask::Admit { reply, .. } => {
                 self.written_bytes > BATCH_BYTES_MAX as u64
                     || reply.as_ref().is_some_and(|of| of.reply.payload_bytes() > BATCH_BYTES_MAX)

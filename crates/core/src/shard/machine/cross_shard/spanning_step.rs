@@ -77,19 +77,11 @@ impl HeldKeys<'_, '_> {
         call: Call,
         reply_bytes: &mut usize,
     ) -> Result<(RespValue, bool), Refusal> {
-        let row = row_of(call.id);
-        let step = match row.is_some_and(|row| row.writes) {
+        let step = match row_of(call.id).is_some_and(|row| row.writes) {
             true => TransactionStep::Write(Command::Call(Arc::new(call))),
             false => TransactionStep::Read(Query::Call(Arc::new(call))),
         };
-        let reply = match self.step(step, reply_bytes) {
-            Ok(reply) => reply,
-            Err(refusal) => {
-                let guess = row.and_then(|row| self.links.guess(row.name));
-                return guess.map(|value| (value, true)).ok_or(refusal);
-            }
-        };
-        match reply {
+        match self.step(step, reply_bytes)? {
             Reply::Resp(packed) => Ok((packed.unpack(), false)),
             Reply::Read(answer) => match *answer {
                 Answer::Resp(packed, is_hit) => Ok((packed.unpack(), is_hit)),

@@ -39,7 +39,7 @@ use crate::types::{
 
 /// The clock is read after so many commands, besides the interpreter's polls.
 const CALLS_PER_POLL: u32 = 8;
-/// At most so much of `ScriptKeys::excused_us` extends a script's time. It bounds the holds, and lets the script's error
+/// Remote calls and discarded passes extend a script's time by at most this. It bounds the holds, and lets the script's error
 /// arrive before the request's default deadline.
 pub(in crate::shard::machine) const EXCUSED_US_MAX: u64 = 3_000_000;
 
@@ -477,9 +477,7 @@ impl<'a> ScriptRun<'a> {
             self.env.now_us().saturating_sub(self.began_us + self.keys.waited_us()) / 1_000;
         self.ran_ms = ran_ms;
         let limit = millis(self.settings.limits.script_time_max);
-        match ran_ms >= limit
-            && ran_ms - limit >= self.keys.excused_us().min(EXCUSED_US_MAX) / 1_000
-        {
+        match ran_ms >= limit && ran_ms - limit >= self.keys.excused_us() / 1_000 {
             true => Err(Refusal::ScriptStopped { cause: StopCause::Time, limit }),
             false if self.env.is_killed(ran_ms) => Err(stopped(StopCause::Killed, 0)),
             false => self.keys.poll_speculation(),
@@ -500,13 +498,8 @@ impl ScriptHost for ScriptRun<'_> {
         if self.halt.is_some() || self.calls.is_multiple_of(CALLS_PER_POLL) {
             self.poll()?;
         }
-        let result = match self.dispatch(args, read_only) {
-            Ok(reply) => self.unless_too_long(args, reply),
-            Err(refusal) => {
-                let row = args.first().and_then(|name| command_table::find(name));
-                row.and_then(|row| self.keys.guess(row.name)).ok_or(refusal)
-            }
-        };
+        let result =
+            self.dispatch(args, read_only).and_then(|reply| self.unless_too_long(args, reply));
         self.halting(result)
     }
 

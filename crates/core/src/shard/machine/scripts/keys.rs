@@ -7,8 +7,8 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::SwapDatabases;
 use crate::types::{
-    Database, Keys, Level, Refusal, Reply, RequestLimits, RespValue, RoutingEpoch, SLOTS, Scan,
-    Slot, SlotSet, Transaction, TransactionStep,
+    Database, Keys, Level, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan, Slot, SlotSet,
+    Transaction, TransactionStep,
 };
 
 /// The clock is read after a read with more work than this, bytes.
@@ -68,14 +68,9 @@ pub(in crate::shard::machine) trait ScriptKeys {
     /// Time that does not count as the script's.
     fn waited_us(&self) -> u64;
 
-    /// Time of the current run that has gone to remote overlays and to discarded passes.
+    /// Time of the current run that has gone to remote overlays, as far as it extends the script's time.
     fn excused_us(&self) -> u64 {
         0
-    }
-
-    /// The reply with which a speculating script goes on after the error of this command.
-    fn guess(&mut self, _command: &str) -> Option<RespValue> {
-        None
     }
 
     /// False if the current pass will be discarded.

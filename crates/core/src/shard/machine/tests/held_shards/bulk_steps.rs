@@ -1,10 +1,13 @@
-//! Scripts that speculate on remote overlays, compared with their serial run on local ones.
+//! Batches that speculate on remote overlays, compared with their serial run on local ones.
+
+mod whole_batches;
 
 use std::cell::Cell;
 
 use super::*;
 use crate::acl::Denial;
 use crate::redis::pubsub::{ChannelMessage, detach_messages};
+use crate::shard::machine::ReplyHistory;
 use crate::types::commands::StopCause;
 use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost};
 
@@ -14,7 +17,9 @@ const ROUND_US: u64 = 4_000;
 struct CountedShards {
     three: ThreeShards,
     lacks_replicas: bool,
+    history: RefCell<ReplyHistory>,
     rounds: Cell<u64>,
+    round_us: u64,
     finished: Cell<usize>,
     killed_after_ms: u64,
     /// The channels whose receivers were counted.
@@ -34,7 +39,7 @@ impl ScriptEnvironment for CountedShards {
     }
 
     fn now_us(&self) -> u64 {
-        self.rounds.get() * ROUND_US
+        self.rounds.get() * self.round_us
     }
 
     fn is_killed(&self, ran_ms: u64) -> bool {
@@ -71,6 +76,10 @@ impl HeldShards for CountedShards {
         self.lacks_replicas
     }
 
+    fn reply_history(&self) -> Option<&RefCell<ReplyHistory>> {
+        Some(&self.history)
+    }
+
     fn is_held(&self, _: ShardId) -> bool {
         true
     }
@@ -78,15 +87,10 @@ impl HeldShards for CountedShards {
     fn ask(&self, requests: Vec<(ShardId, OverlayRequest)>) -> Vec<Option<OverlayAnswer>> {
         let is_remote = requests.iter().any(|(shard, _)| !self.is_local(*shard));
         self.rounds.set(self.rounds.get() + u64::from(is_remote));
-        let mut overlays = self.three.overlays.borrow_mut();
-        let answer = |(shard, request): (ShardId, OverlayRequest)| {
-            let at = usize::from(shard.0);
-            let new = HeldOverlay::new(self.three.stamp_ms(at), ClockUpdate::default());
-            let overlay = overlays.entry(shard).or_insert(new);
-            (self.three.silent != Some(shard))
-                .then(|| overlay.answer(&self.three.machines[at], request))
-        };
-        requests.into_iter().map(answer).collect()
+        let heard =
+            Vec::from_iter(requests.iter().map(|(shard, _)| self.three.silent != Some(*shard)));
+        let answers = self.three.ask(requests).into_iter().zip(heard);
+        answers.map(|(answer, is_heard)| answer.filter(|_| is_heard)).collect()
     }
 }
 
@@ -105,7 +109,9 @@ impl CountedShards {
         CountedShards {
             three: ThreeShards::at_level_four([0; 3]),
             lacks_replicas,
+            history: RefCell::default(),
             rounds: Cell::new(0),
+            round_us: ROUND_US,
             finished: Cell::new(0),
             killed_after_ms: u64::MAX,
             counted: RefCell::default(),
@@ -155,7 +161,7 @@ fn all_data(host: &mut dyn ScriptHost) -> Result<RespValue, Halted> {
     Ok(RespValue::Array(found))
 }
 
-/// The round trips of a script, with one to open it and one to admit it. Its reply, locks and data must be the serial ones.
+/// The round trips of a script. Its reply, locks and data must be the serial ones.
 fn rounds_of(setup: &str, body: ScriptBody<'_>) -> u64 {
     let [(serial, _), (bulk, rounds)] = [false, true].map(|lacks_replicas| {
         let mut shards = CountedShards::new(false);
