@@ -4,6 +4,7 @@ mod auto_splits;
 mod claims;
 mod controller_replicas;
 mod follow_orders;
+mod layout_changes;
 mod leaders;
 mod levels;
 mod library_edits;
@@ -347,6 +348,7 @@ impl ClusterMachine {
             self.heal();
             self.move_replicas();
             self.move_controller();
+            self.state.table.settle_layout();
             self.state.table.settle_sizes(before.shards.len());
             self.share_memory();
             self.advance_role();

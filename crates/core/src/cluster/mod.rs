@@ -15,6 +15,7 @@ pub mod reconcile;
 pub mod resize;
 pub mod ring;
 pub mod sizing;
+pub mod slot_layout;
 pub mod stored_users;
 pub mod table;
 pub mod table_record;

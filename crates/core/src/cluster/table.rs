@@ -15,6 +15,7 @@ use super::machine::alarms::Alarms;
 use super::placement::Site;
 use super::resize::Resize;
 use super::sizing::MemoryReports;
+use super::slot_layout::SlotLayout;
 use super::stored_users::StoredUsers;
 use crate::types::libraries::Libraries;
 use crate::types::{
@@ -108,12 +109,15 @@ pub struct RoutingTable {
     /// Invariant: the default below level 3.
     #[serde(skip)]
     pub backups: BackupRestoreState,
+    /// Invariant: the default below level 4.
+    #[serde(skip)]
+    pub layout: SlotLayout,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Balancing {
-    /// `RoutingTable::target` comes from an automatic split, and no operator has changed it.
+    /// `RoutingTable::target` comes from an automatic split or spread, and no operator has changed it.
     pub is_splitting: bool,
     /// An operator has spread leaders that were gathered, so they do not follow clients.
     pub keeps_leaders_spread: bool,
@@ -503,6 +507,7 @@ impl RoutingTable {
         whole(&self.slots)
             && whole(&self.target)
             && self.alarms.is_consistent()
+            && self.layout.home.iter().all(known)
             && owners_of_runs(&self.slots).chain(owners_of_runs(&self.target)).all(known)
             && self.migrations.values().all(|moving| known(&moving.from) && known(&moving.to))
     }

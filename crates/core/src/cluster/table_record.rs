@@ -12,6 +12,7 @@
 //!             | (0 | 0 | 'R' | the order's epoch and the running resizes, postcard), if an operator has set the replicas
 //!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
 //!             | (0 | 0 | 'S' | the state of backups, postcard), unless it is the default
+//!             | (0 | 0 | 'L' | the layout of the slots, postcard), unless it is the default
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
@@ -26,6 +27,7 @@ use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
 use super::resize::Resize;
 use super::sizing::MemoryReports;
+use super::slot_layout::SlotLayout;
 use super::stored_users::StoredUsers;
 use super::table::{Balancing, RoutingTable};
 use crate::types::libraries::Libraries;
@@ -43,6 +45,7 @@ const BALANCING_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'B'];
 const RESIZES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'R'];
 const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
 const BACKUPS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'S'];
+const LAYOUT_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'L'];
 
 /// The cluster's settings; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -214,6 +217,20 @@ fn decode_backups<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [
         .then_some(rest)
 }
 
+fn encode_layout(layout: SlotLayout, out: &mut Vec<u8>) {
+    if layout != SlotLayout::default() {
+        out.extend(LAYOUT_TAG);
+        out.extend(postcard::to_stdvec(&layout).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// Decodes the layout of the slots, if present. Returns the rest of the input; `None` if it is malformed.
+fn decode_layout<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let Some(mut rest) = input.strip_prefix(&LAYOUT_TAG) else { return Some(input) };
+    (table.layout, rest) = postcard::take_from_bytes(rest).ok()?;
+    (table.level.has_slot_gathering() && table.layout != SlotLayout::default()).then_some(rest)
+}
+
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
@@ -230,6 +247,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_resizes(table, &mut out);
         encode_libraries(table, &mut out);
         encode_backups(&table.backups, &mut out);
+        encode_layout(table.layout, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
@@ -264,6 +282,7 @@ pub fn decode<T: DeserializeOwned>(
         input = input.slice_ref(decode_resizes(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_libraries(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_backups(table, &input).ok_or(Error::Malformed { what })?);
+        input = input.slice_ref(decode_layout(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();

@@ -223,6 +223,8 @@ rules! {
     SEQUENCES, has_sequences;
     /// One message to an overlay can carry a series of them.
     OVERLAY_SERIES, has_overlay_series;
+    /// The controller can gather the slots in one shard, and nodes report their cross-shard load.
+    SLOT_GATHERING, has_slot_gathering;
     /// A leader reads the versions for a `WATCH` without a barrier.
     UNCONFIRMED_READS, has_unconfirmed_reads;
     /// A watch can state that a node has read its version, so that the leader may abort without a log entry.
@@ -319,6 +321,7 @@ mod tests {
         (4, Level::has_confirmed_trims),
         (4, Level::has_sequences),
         (4, Level::has_overlay_series),
+        (4, Level::has_slot_gathering),
         (4, Level::has_unconfirmed_reads),
         (4, Level::has_early_aborts),
     ];

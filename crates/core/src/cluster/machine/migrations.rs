@@ -77,6 +77,9 @@ impl ClusterMachine {
             ChangeShards::Remove(shard) => self.remove_shard(shard),
             ChangeShards::Split { shard, shards } => self.split_shard(shard, shards),
             ChangeShards::Stop => {
+                if !self.state.table.target.is_empty() {
+                    self.state.table.yield_to_operator();
+                }
                 self.state.table.target.clear();
                 self.state.table.balancing.is_splitting = false;
                 let table = &mut self.state.table;
@@ -99,6 +102,7 @@ impl ClusterMachine {
         if let Err(problem) = self.check_shard_count(shards) {
             return invalid(problem);
         }
+        self.state.table.yield_to_operator();
         for _ in known..usize::from(shards) {
             self.new_shard();
         }
@@ -176,6 +180,7 @@ impl ClusterMachine {
             return invalid(format!("shard: {} is the last one", shard.0));
         }
         placement.leaves = true;
+        table.yield_to_operator();
         self.update_target();
         None
     }
@@ -191,6 +196,7 @@ impl ClusterMachine {
         if let Err(problem) = self.check_shard_count(shards) {
             return invalid(problem);
         }
+        self.state.table.yield_to_operator();
         let new = self.new_shard();
         let table = &mut self.state.table;
         if table.target.is_empty() {
@@ -340,6 +346,7 @@ impl ClusterMachine {
             table.target.clear();
         }
         table.balancing.is_splitting &= !table.target.is_empty();
+        table.layout.is_spreading &= !table.target.is_empty();
         let owners: BTreeSet<ShardId> = owners_of_runs(&table.slots).copied().collect();
         let is_over = |(shard, placement): (&ShardId, &ShardPlacement)| {
             (placement.leaves && !owners.contains(shard)).then_some(*shard)

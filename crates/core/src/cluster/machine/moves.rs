@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::placement::{Sites, balance_leaders, best_node, misplaced};
+use crate::cluster::slot_layout::LayoutReason;
 use crate::cluster::table::{
     GroupReplicas, Replacing, ReplicaPlacement, RoutingTable, ShardPlacement,
 };
@@ -159,6 +160,11 @@ impl ClusterMachine {
             }
             let next = takeover.or_else(|| self.state.table.next_move());
             let Some((shard, leaves, to)) = next else { break };
+            self.state.table.spread_slots(LayoutReason::Nodes);
+            // Placement takes all shards for equally large, so only a takeover goes ahead of the slots.
+            if takeover.is_none() && self.state.table.layout.is_spreading {
+                break;
+            }
             self.begin_move(shard, leaves, to);
         }
     }

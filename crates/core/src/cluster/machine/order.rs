@@ -5,6 +5,7 @@ use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::eviction_config::EvictionChange;
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
+use crate::cluster::slot_layout::LayoutChange;
 use crate::cluster::table::RoutingTable;
 use crate::types::ShardId;
 
@@ -37,6 +38,8 @@ pub enum Order {
     SetKeyspaceEvents(KeyspaceEvents),
     /// Give every shard and the controller this many replicas.
     SetReplicas(u16),
+    /// Gather or spread the slots, whatever the load. No front end offers it. The caller has checked for level 4.
+    ChangeLayout(LayoutChange),
 }
 
 impl Order {
@@ -66,6 +69,10 @@ impl Order {
                 count,
                 after: table.replicas_epoch,
             }),
+            Order::ChangeLayout(change) => {
+                let after = table.layout.epoch;
+                ClusterCommand::Reconfigure(Reconfigure::Layout { change, after })
+            }
             Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
             Order::SetKeyspaceEvents(events) => {
                 ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))

@@ -9,6 +9,7 @@ use super::{
     ChangeNode, ClusterCommand, ClusterMachine, ClusterReply, ClusterState, EndReplacement,
     NodeChange, Order,
 };
+use crate::cluster::slot_layout::SlotLayout;
 use crate::cluster::table::{NO_STORE, Replacing, RoutingTable, ShardPlacement};
 use crate::types::{GroupId, NodeId, ShardId};
 
@@ -78,6 +79,10 @@ fn simulate(table: &RoutingTable, order: Option<Order>) -> Result<(Plan, Routing
         }
         apply(&mut machine, order.command(table))?;
     }
+    if table.layout.is_spreading {
+        // These moves wait for the slots.
+        machine.move_replicas();
+    }
     let mut plan = Plan::default();
     for (shard, before) in &table.shards {
         let after = &machine.state.table.shards[shard];
@@ -129,6 +134,7 @@ pub fn plan_slots(table: &RoutingTable, order: Option<Order>) -> Result<SlotsPla
     machine.state.next_shard = next_shard(table);
     machine.state.table.slots.clone_from(&table.slots);
     machine.state.table.target.clone_from(&table.target);
+    machine.state.table.layout = table.layout;
     if let Some(ClusterCommand::ChangeShards(change)) = order.map(|order| order.command(table)) {
         match machine.change_shards(change) {
             None => {}
@@ -174,6 +180,7 @@ impl ClusterMachine {
         table.slots.clear();
         table.target.clear();
         table.migrations.clear();
+        table.layout = SlotLayout::default();
         let incarnations: BTreeMap<NodeId, u64> = table.nodes.keys().map(|id| (*id, 0)).collect();
         let next_replica = table.highest_replica().0 + 1;
         ClusterMachine {

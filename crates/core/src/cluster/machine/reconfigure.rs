@@ -11,6 +11,7 @@ use crate::cluster::eviction_config::{
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
 use crate::cluster::sizing::{NodeMemory, QuotaClaim};
+use crate::cluster::slot_layout::LayoutChange;
 use crate::cluster::table::RoutingTable;
 use crate::text::units::size::print_rounded;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
@@ -62,6 +63,11 @@ pub enum Reconfigure {
         after: RoutingEpoch,
     },
     Backup(BackupCommand),
+    /// Gathers or spreads the slots. `after` is as in `Eviction`, for `SlotLayout::epoch`.
+    Layout {
+        change: LayoutChange,
+        after: RoutingEpoch,
+    },
 }
 
 impl Reconfigure {
@@ -75,6 +81,7 @@ impl Reconfigure {
             | Reconfigure::Replicas { .. }
             | Reconfigure::GatherLeader { .. } => Level::THREE,
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
+            Reconfigure::Layout { .. } => Level::SLOT_GATHERING,
             _ => Level::TWO,
         }
     }
@@ -115,6 +122,7 @@ impl ClusterMachine {
             Reconfigure::Replicas { count, after } => table.set_replicas(count, after),
             Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
             Reconfigure::Split { from, to } => return self.split_automatically(from, to),
+            Reconfigure::Layout { change, after } => return self.change_layout(change, after),
             Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),
             Reconfigure::GatherLeader { shard, from, to } => {
                 return self.gather_leader(shard, from, to);

@@ -1,0 +1,102 @@
+//! Gathers the slots in one shard, and spreads them again (docs/adr/0055-gathered-slots.md). From level 4 on.
+//!
+//! The controller's leader orders the changes that depend on load. Those that must precede another change of the cluster
+//! happen here, in the entry of that change.
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::ring;
+use crate::cluster::slot_layout::{LayoutChange, LayoutReason, SlotLayout};
+use crate::cluster::table::RoutingTable;
+use crate::types::{RoutingEpoch, ShardId};
+
+impl ClusterMachine {
+    /// Changes nothing if another change came first.
+    pub(super) fn change_layout(
+        &mut self,
+        change: LayoutChange,
+        after: RoutingEpoch,
+    ) -> Option<ClusterReply> {
+        let table = &mut self.state.table;
+        if after != table.layout.epoch || !table.allows_layout_change(change) {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        match change {
+            LayoutChange::Gather => table.gather_slots(),
+            LayoutChange::Spread(reason) => table.spread_slots(reason),
+            LayoutChange::Merge => table.remove_emptied_shards(),
+        }
+        None
+    }
+}
+
+impl RoutingTable {
+    /// False if the change is outdated, or would undo an operator's order.
+    pub fn allows_layout_change(&self, change: LayoutChange) -> bool {
+        match change {
+            LayoutChange::Gather => {
+                self.level.has_slot_gathering()
+                    && self.shards.len() > 1
+                    && self.layout.home.is_none()
+                    && !self.layout.is_pinned
+                    && self.target.is_empty()
+                    && self.migrations.is_empty()
+                    && self.is_sized_by_nodes()
+                    && self.has_colocated_shards()
+                    && self.shards.values().all(|of| !of.waits)
+            }
+            LayoutChange::Spread(_) => self.layout.home.is_some(),
+            LayoutChange::Merge => self.gathered_in().is_some(),
+        }
+    }
+
+    fn gather_slots(&mut self) {
+        let Some(home) = self.shards.keys().next().copied() else { return };
+        self.target = vec![home; self.slots.len()];
+        self.record_layout(Some(home), LayoutReason::Transactions);
+    }
+
+    /// Does nothing unless the slots are gathered, or gathering. Their shard's memory follows them as in an automatic split.
+    pub(super) fn spread_slots(&mut self, reason: LayoutReason) {
+        if self.layout.home.is_none() {
+            return;
+        }
+        self.target = ring::assign(&Vec::from_iter(self.shards.keys().copied()));
+        self.balancing.is_splitting = true;
+        self.layout.is_spreading = true;
+        self.record_layout(None, reason);
+    }
+
+    /// `settle_shards` deletes them in the same entry.
+    fn remove_emptied_shards(&mut self) {
+        for (shard, placement) in &mut self.shards {
+            placement.leaves = Some(*shard) != self.layout.home;
+        }
+        self.record_layout(None, LayoutReason::Transactions);
+    }
+
+    /// Precedes an operator's change of the shards, which then has the result that it has in a spread cluster.
+    pub(super) fn yield_to_operator(&mut self) {
+        self.spread_slots(LayoutReason::Operator);
+        self.layout.is_pinned = self.level.has_slot_gathering();
+    }
+
+    /// Spreads the slots if a command has ended a condition of gathering.
+    pub(super) fn settle_layout(&mut self) {
+        if self.layout.home.is_none() {
+            return;
+        }
+        if !self.has_colocated_shards() {
+            self.spread_slots(LayoutReason::Nodes);
+        } else if !self.is_sized_by_nodes() {
+            self.spread_slots(LayoutReason::Operator);
+        }
+    }
+
+    pub(super) fn record_layout(&mut self, home: Option<ShardId>, reason: LayoutReason) {
+        if self.level.has_slot_gathering() {
+            // The epoch that `apply` gives to the changed table.
+            let epoch = RoutingEpoch(self.epoch.0 + 1);
+            self.layout = SlotLayout { home, reason: Some(reason), epoch, ..self.layout };
+        }
+    }
+}
