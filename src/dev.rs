@@ -11,7 +11,7 @@ use raftcache_base::trace::{Collector, Ratio};
 use raftcache_cli::cert;
 use raftcache_cli::exit::Error;
 use raftcache_core::text::units::size;
-use raftcache_core::types::{EvictionPolicy, limits};
+use raftcache_core::types::EvictionPolicy;
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::DevOptions;
 use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, shard_count};
@@ -23,9 +23,9 @@ pub struct Args {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3)]
     nodes: u16,
-    /// Number of shards, or auto
-    #[arg(long, value_name = "N", default_value_t = limits::SHARDS_DEFAULT, value_parser = shard_count::parse)]
-    shards: u16,
+    /// Number of shards, or auto; the default is 6, whose slots may gather in one
+    #[arg(long, value_name = "N", value_parser = shard_count::parse)]
+    shards: Option<u16>,
     /// Where a write is stored before it is acknowledged
     #[arg(long, value_enum, ignore_case = true, default_value = "memory")]
     durability: DurabilityArg,

@@ -122,7 +122,7 @@ class Raftcache(Cluster):
             f"--set=advertise.peer=127.0.0.1:{self.dialled[node]}",
             *(f"--{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
             f"--set=runtime.worker_threads={WORKER_THREADS}",
-            f"--set=cluster.shards={self.shards}",
+            *([] if self.shards == "default" else [f"--set=cluster.shards={self.shards}"]),
             f"--set=cluster.linearizable_reads={self.reads}",
             *(f"--set={setting}" for setting in self.settings),
         ]
@@ -142,7 +142,7 @@ class Raftcache(Cluster):
 
     def balanced(self):
         led = self.led()
-        return (sum(led) > 0 if self.shards == "auto" else sum(led) == self.shards) and max(led) - min(led) <= 1
+        return (sum(led) > 0 if self.shards in ("auto", "default") else sum(led) == self.shards) and max(led) - min(led) <= 1
 
     def gather_leaders(self) -> None:
         """Makes the entry node lead every shard. The cluster does not move leaders that an operator chose."""

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use raftcache_admin_model::{DoctorPage, FaultTolerance, NodeStatus, TableSummary};
+use raftcache_admin_model::{DoctorPage, FaultTolerance, GatherAdvice, NodeStatus, TableSummary};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_cli::connection::every_node;
@@ -138,6 +138,7 @@ fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
     let kinds = Finding::ok("settings", kinds.join(", "))
         .warn_if(kinds.len() > 1, "Give all nodes the same version and durability.");
     let mut findings = Vec::from_iter([alarms, replicas, kinds].into_iter().chain(clocks(visits)));
+    findings.extend(slots(table, visits));
     let mut owners = BTreeMap::new();
     for Visit { node, addrs, .. } in visits {
         for (key, addr) in addrs {
@@ -148,6 +149,19 @@ fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Why the slots are gathered, or what keeps them from it under a load that spans shards.
+fn slots(table: &TableSummary, visits: &[Visit]) -> Option<Finding> {
+    let advice = visits.iter().find_map(|visit| visit.status.as_ref()?.gather_advice.as_ref());
+    let Some(GatherAdvice { spanning_percent, obstacle, remedy }) = advice else {
+        return Some(Finding::ok("slots", &table.slot_layout.as_ref()?.text));
+    };
+    let message = format!(
+        "{spanning_percent} % of the operations span shards; in one shard, a write would take one log entry instead of \
+         two in each shard, but {obstacle}"
+    );
+    Some(Finding::warning("slots", message, remedy))
 }
 
 /// Reports only the skew that slow replies cannot explain. `None` with fewer than two clocks.

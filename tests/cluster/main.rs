@@ -22,6 +22,7 @@ mod following;
 mod formation;
 mod full_cluster;
 mod function_store;
+mod gathered_slots;
 mod health;
 mod kill;
 mod large_transfers;

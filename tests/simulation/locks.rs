@@ -84,7 +84,7 @@ impl Locks {
     ) -> Vec<String> {
         // One node alone has nothing to hold the rate of its clock against (ADR 0005).
         let real_time = plan.looks_for(Bug::MajorityClock) && !(plan.nodes == 1 && self.fast_clock);
-        let judged = Judged { real_time, log_time: !plan.reshards, wrong_rate_ms };
+        let judged = Judged { real_time, log_time: !plan.reshards && !plan.gathers, wrong_rate_ms };
         let mut violations = Vec::new();
         for (key, events) in &self.keys {
             let before = self.tokens_before.get(key).copied().unwrap_or(0);

@@ -50,6 +50,8 @@ pub struct Plan {
     pub clocks_differ_ms: u64,
     /// Slots go from shard to shard. Each shard has a log time of its own.
     pub reshards: bool,
+    /// The slots may gather in one shard. Needs `maxmemory`.
+    pub gathers: bool,
     pub clients: u32,
     /// The share of the clients' operations that the script workload takes.
     pub scripts_percent: u64,
@@ -116,6 +118,7 @@ impl Plan {
             tier: false,
             clocks_differ_ms: if far_apart && leaps { 3_600_000 } else { 10_000 },
             reshards: bug == Bug::OwnedSlots || bug == Bug::None && seed % 3 == 1,
+            gathers: false,
             clients: 4,
             // A mutant must be found within its seeds, and none of them needs a script.
             scripts_percent: if bug == Bug::None { 15 } else { 0 },

@@ -1,6 +1,6 @@
 """Enqueues JOBS empty jobs at REDIS_URL one by one, runs them in a worker with default settings, and prints the seconds.
 
-Usage: jobs.py bullmq | rq
+Usage: jobs.py bullmq [PREFIX] | rq
 """
 
 import asyncio
@@ -12,9 +12,9 @@ import time
 from importlib import import_module
 
 
-async def run_bullmq(url: str, jobs: int) -> tuple[float, int]:
+async def run_bullmq(url: str, jobs: int, prefix: str = "bull") -> tuple[float, int]:
     bullmq = import_module("bullmq")
-    queue = bullmq.Queue("jobs", {"connection": url})
+    queue = bullmq.Queue("jobs", {"connection": url, "prefix": prefix})
     ended = asyncio.Semaphore(0)
 
     async def process(*_: object) -> None:
@@ -23,7 +23,7 @@ async def run_bullmq(url: str, jobs: int) -> tuple[float, int]:
     began = time.perf_counter()
     for number in range(jobs):
         await queue.add("job", {"number": number})
-    worker = bullmq.Worker("jobs", process, {"connection": url})
+    worker = bullmq.Worker("jobs", process, {"connection": url, "prefix": prefix})
     for event in ("completed", "failed", "error"):
         worker.on(event, lambda *_: ended.release())
     for _ in range(jobs):
@@ -53,7 +53,7 @@ def run_rq(url: str, jobs: int) -> tuple[float, int]:
 def main() -> None:
     url = os.environ["REDIS_URL"]
     jobs = int(os.environ["JOBS"])
-    seconds, completed = run_rq(url, jobs) if sys.argv[1] == "rq" else asyncio.run(run_bullmq(url, jobs))
+    seconds, completed = run_rq(url, jobs) if sys.argv[1] == "rq" else asyncio.run(run_bullmq(url, jobs, *sys.argv[2:]))
     if completed != jobs:
         sys.exit(f"{completed} of {jobs} jobs completed")
     print(seconds)

@@ -6,7 +6,7 @@ use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
 use raftcache_core::types::{Generation, MigrationId, NodeId, RoutingEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::{EvictionPage, NodeReport, NodeStatus, Verified};
+use crate::{EvictionPage, LayoutSummary, NodeReport, NodeStatus, Verified};
 
 /// Answer of `GET /status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +49,8 @@ pub struct TableSummary {
     /// The addresses of the source, if the cluster is a follower.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follows: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot_layout: Option<LayoutSummary>,
 }
 
 /// Answer of `GET /admin/alarms` and `POST /admin/alarms/ack`; the JSON of `raftcache alarm --json`.
@@ -263,6 +265,7 @@ impl TableSummary {
             alarms: table.alarms.active().to_vec(),
             eviction: Some(EvictionPage::new(table)),
             follows: table.follow.addrs.clone(),
+            slot_layout: LayoutSummary::new(table),
         }
     }
 }

@@ -61,6 +61,9 @@ pub struct NodeStatus {
     /// The node has `cluster.shards = "auto"`, and the cluster can split.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_shards: bool,
+    /// Only from the controller's leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gather_advice: Option<crate::GatherAdvice>,
     #[serde(flatten)]
     pub levels: NodeLevels,
     /// Replicas running here.

@@ -33,6 +33,9 @@ pub fn cluster(status: &ClusterStatus) -> String {
     if status.nodes.iter().filter_map(|node| node.status.as_ref()).any(|of| of.auto_shards) {
         text.push_str("\nshards split automatically\n");
     }
+    if let Some(layout) = &table.slot_layout {
+        text += &format!("\n{}\n", layout.text);
+    }
     let is_notable = |page: &&EvictionPage| {
         page.policy != "lru"
             || page.entries_max > 0

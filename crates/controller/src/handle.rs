@@ -14,6 +14,7 @@ use raftcache_core::cluster::machine::{Founder, Recover};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 use raftcache_raft::controller_group::ControllerGroup;
+use raftcache_service::GatherAdvice;
 use raftcache_storage::directory_level::DirectoryLevel;
 use tokio::sync::{Notify, RwLock, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -96,6 +97,8 @@ pub(crate) struct Inner {
     pub(crate) foreign_warnings: LogLimit<NodeId>,
     /// Serializes the orders that create shards.
     pub(crate) shard_orders: ShardOrders,
+    /// From the last reading of the load, if this node leads. Held for a copy.
+    pub(crate) gather_advice: Mutex<Option<GatherAdvice>>,
     /// Since when fetching the routing table fails, and why. Held briefly.
     pub(crate) fetch_failure: Mutex<Option<(Instant, String)>>,
     /// When last asked, every node had the highest level of this build.
@@ -165,6 +168,7 @@ impl Controller {
             peer_addresses: Mutex::default(),
             foreign_warnings: LogLimit::new(WARN_EVERY),
             shard_orders: ShardOrders::default(),
+            gather_advice: Mutex::default(),
             fetch_failure: Mutex::default(),
             all_upgraded: AtomicBool::new(false),
             script_writes: Semaphore::new(SCRIPT_WRITES_MAX),

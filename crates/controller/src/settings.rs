@@ -29,9 +29,10 @@ section! {
         /// Nodes to wait for before the cluster forms.
         expected_nodes: u16 = 3, 1..=64;
         /// Initial number of shards. `auto` begins with one, and [splits as needed](docs/operate/auto-shards.md).
+        /// A number that you set keeps the slots spread.
         #[serde(with = "shard_count")]
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
-        /// With automatic shards, the average size above which they split.
+        /// With automatic shards, the average size above which they split. Gathered slots spread above it.
         #[serde(with = "size")]
         split_size: u64 = 4 << 30, 1 << 10..=SHARD_BYTES_MAX;
         /// With automatic shards, how long their size or load must call for a split. A full node waits a tenth of it.
@@ -76,6 +77,10 @@ section! {
         secret_file: PathBuf = PathBuf::new();
         /// If false, a node with a secret also serves peers without one. Use it only while you add a secret.
         secret_required: bool = true;
+        /// Whether the sources of the configuration let the slots gather. With `None`, the node asks neither to gather nor
+        /// to spread them.
+        #[serde(skip)]
+        allows_gathering: Option<bool> = None;
         /// What the machine or container offers.
         #[serde(skip)]
         node_memory: NodeMemory = NodeMemory::default();

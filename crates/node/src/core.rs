@@ -6,6 +6,7 @@ use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use raftcache_admin_model::GatherAdvice;
 use raftcache_base::auth::KnownUsers;
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::metrics::Metrics;
@@ -102,6 +103,10 @@ impl StatusSource for NodeStatusSource {
 
     fn tier_bytes_max(&self) -> Option<u64> {
         self.tier_bytes_max
+    }
+
+    fn gather_advice(&self) -> Option<GatherAdvice> {
+        self.controller.gather_advice()
     }
 
     fn has_auto_shards(&self) -> bool {

@@ -32,15 +32,18 @@ pub(crate) async fn run(
         let period = std::mem::replace(&mut began, now()).elapsed();
         let cpu = meter.as_mut().map(CpuMeter::take);
         let groups = host.registry.all().into_iter();
-        let applying = groups.map(|(_, group)| group.replica().timer().take_apply_time()).max();
+        let times = groups.map(|(_, group)| group.replica().timer().take_apply_time());
+        let applying = Vec::from_iter(times.map(|time| time.div_duration_f64(period)));
         let has_auto_shards = controller.has_auto_shards();
         metrics.balance.auto_shards.set(has_auto_shards.into());
         let load = ProcessLoad {
             cores: cpu.map_or(1.0, CpuUse::cores).ceil() as u16,
             cpu_percent: percent(cpu.map_or(0.0, CpuUse::share_of_cores)),
-            apply_percent: percent(applying.unwrap_or_default().div_duration_f64(period)),
+            apply_percent: percent(applying.iter().copied().fold(0.0, f64::max)),
             has_routing_clients: metrics.balance.topology_requests.get() > 0 || grpc.get() > 0,
             has_auto_shards,
+            apply_percent_total: percent(applying.iter().sum()),
+            allows_gathering: controller.allows_gathering(),
         };
         // Only changes are published, so a load that a simulation has set stays.
         if std::mem::replace(&mut published, load) != load {

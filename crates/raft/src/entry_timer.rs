@@ -53,7 +53,11 @@ impl EntryTimer {
         self.applying_us.fetch_add(micros(began, ended).into(), Ordering::Relaxed);
     }
 
-    /// The time that the replica has spent applying its own proposals since the last call.
+    pub fn on_scripts_run(&self, began: Instant, ended: Instant) {
+        self.applying_us.fetch_add(micros(began, ended).into(), Ordering::Relaxed);
+    }
+
+    /// The time that the replica has spent on scripts and on applying its own proposals since the last call.
     pub fn take_apply_time(&self) -> Duration {
         Duration::from_micros(self.applying_us.swap(0, Ordering::Relaxed))
     }

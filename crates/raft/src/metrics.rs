@@ -49,6 +49,9 @@ metric_set! {
         /// Time that a script ran on the leader. The other writes of its shard wait meanwhile.
         #[metric(Section::Requests, "seconds")]
         pub script_seconds: Histogram = r.latency("script_duration_seconds", "Time that a script ran at the leader");
+        /// Runs of scripts that used keys of several slots within one shard. They keep the slots from spreading.
+        #[metric(Section::Requests, "scripts")]
+        pub multi_slot_scripts: IntCounter = r.counter("multi_slot_scripts_total", "Scripts over several slots of one shard");
         /// Reads served by one quorum confirmation.
         #[metric(Section::Disk, "reads")]
         pub barrier_reads: Histogram = r.sizes("read_barrier_reads", "Reads served by one barrier");

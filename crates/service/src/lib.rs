@@ -38,8 +38,8 @@ mod service_options;
 pub mod testing;
 
 pub use raftcache_admin_model::{
-    FatalEntry, ImportCheck, NodeLevels, NodeStatus, ReplicaStatus, ShardRecovery, ShardUsage,
-    ShutdownPhase, Verified,
+    FatalEntry, GatherAdvice, ImportCheck, NodeLevels, NodeStatus, ReplicaStatus, ShardRecovery,
+    ShardUsage, ShutdownPhase, Verified,
 };
 pub use raftcache_core::types::commands::fields::Limits;
 

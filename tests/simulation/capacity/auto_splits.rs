@@ -223,6 +223,7 @@ fn a_busy_leader_splits_until_each_node_can_lead() {
             apply_percent: 0,
             has_routing_clients: true,
             has_auto_shards: true,
+            ..ProcessLoad::default()
         });
         split_into(&cluster, 3).await;
         stays_at(3).await;

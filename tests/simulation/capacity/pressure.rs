@@ -52,10 +52,12 @@ pub fn memory_gauge(plan: &Plan, id: u64) -> fn() -> Option<u64> {
 pub fn configure(config: &mut Config, plan: &Plan) {
     let maxmemory = plan.maxmemory * if config.node.id == plan.founders() { 1 } else { 2 };
     config.cluster.node_memory = NodeMemory { maxmemory, ..NodeMemory::default() };
+    config.cluster.allows_gathering = plan.gathers.then_some(true);
     if let Some(bytes) = plan.split_size {
         config.cluster.shards = raftcache_controller::shard_count::AUTO;
-        (config.cluster.split_size, config.cluster.split_after) = (bytes, Duration::from_secs(20));
+        config.cluster.split_size = bytes;
     }
+    config.cluster.split_after = Duration::from_secs(20);
     (config.cluster.shard_size_max, config.memory.process_max) = (0, PROCESS_MAX);
 }
 

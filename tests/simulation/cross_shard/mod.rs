@@ -4,6 +4,7 @@
 mod bulk_steps;
 mod dead_shard;
 mod instants;
+mod layouts;
 mod requests;
 mod rules;
 mod stage;
@@ -83,7 +84,11 @@ async fn work(workloads: &Workloads, mut client: Client, stop: &CancellationToke
 }
 
 async fn under_faults(plan: Plan, workloads: &Workloads) -> Vec<String> {
-    let (cluster, book) = (started(plan).await.unwrap(), Book::new());
+    Box::pin(work_under_faults(started(plan).await.unwrap(), workloads)).await
+}
+
+async fn work_under_faults(cluster: Arc<Cluster>, workloads: &Workloads) -> Vec<String> {
+    let book = Book::new();
     let client = |id| {
         let mut client = Client::new(id, Arc::clone(&cluster), Arc::clone(&book));
         client.shard_span = ShardSpan::Whole;
@@ -102,6 +107,7 @@ async fn under_faults(plan: Plan, workloads: &Workloads) -> Vec<String> {
     };
     tokio::join!(
         Box::pin(faults),
+        Box::pin(layouts::alternate(&cluster, &stop)),
         join_all((111..119).map(|id| work(workloads, client(id), &stop)))
     );
     cluster.network.set_drop_probability(0.0);

@@ -22,6 +22,7 @@ const PAGE: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub nodes: usize,
+    /// 0 leaves `cluster.shards` unset.
     pub shards: u16,
     pub durability: &'static str,
     /// More flags of `serve`.
@@ -101,13 +102,14 @@ impl ProcessCluster {
         let (grpc, http, peer) = (addr(ports[0]), addr(ports[1]), addr(ports[2]));
         let resp = addr(ports[3]);
         let data = self.data_dir(id - 1);
+        let shards =
+            if shape.shards == 0 { String::new() } else { format!("shards = {}\n", shape.shards) };
         let text = format!(
             "durability = {:?}\n[node]\nid = {id}\nzone = \"zone{id}\"\ndata_dir = {data:?}\n\
              [listen]\ngrpc = {grpc:?}\nhttp = {http:?}\npeer = {peer:?}\nresp = {resp:?}\n\
-             [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\nshards = {}\nreplicas = {}\n{}",
+             [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\n{shards}replicas = {}\n{}",
             shape.durability,
             shape.nodes,
-            shape.shards,
             shape.nodes,
             if shape.patient { PATIENT } else { "" }
         );

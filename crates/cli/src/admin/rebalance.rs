@@ -4,7 +4,7 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raftcache_admin_model::MovesPage;
+use raftcache_admin_model::{MovesPage, SlotsPage};
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 
@@ -55,6 +55,7 @@ pub async fn rebalance(
     target.show(&page, render::moves, out)?;
     let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
     let (mut left, mut since) = (page.moves.len(), now());
+    let mut slots_left = 0;
     poll_until(POLL_INTERVAL, async |has_paused| {
         if has_paused {
             let answer = session.poll(|admin| send(admin, true)).await?;
@@ -62,7 +63,13 @@ pub async fn rebalance(
             if now_left != left {
                 (left, since) = (now_left, now());
             }
+            // Replicas wait while gathered slots spread.
             if since.elapsed() > STALLED_MAX {
+                let before = std::mem::replace(&mut slots_left, slots_to_move(&mut session).await?);
+                if before != slots_left {
+                    since = now();
+                    return Ok(None);
+                }
                 let text =
                     format!("{left} replicas still wait for a node: see raftcache node list");
                 return Err(exit::Error::Unavailable(text).into());
@@ -75,4 +82,11 @@ pub async fn rebalance(
         Ok(None)
     })
     .await
+}
+
+async fn slots_to_move(session: &mut AdminSession<'_>) -> anyhow::Result<usize> {
+    let ask = |mut admin: Admin| async move {
+        admin.slots_change(pb::SlotsChangeRequest::default()).await
+    };
+    Ok(json::<SlotsPage>(&session.poll(ask).await?.json)?.left)
 }

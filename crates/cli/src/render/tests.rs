@@ -56,6 +56,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         snapshot_rate_max: 0,
         tier_bytes_max: None,
         auto_shards: false,
+        gather_advice: None,
         levels: Default::default(),
         counters: None,
         feeders: Vec::new(),
@@ -89,6 +90,7 @@ fn three_nodes() -> ClusterStatus {
         shards: vec![placement(0, 1), placement(1, 4)],
         eviction: None,
         follows: Vec::new(),
+        slot_layout: None,
         alarms: Vec::new(),
     };
     let error = Some("cannot ask 127.0.0.1:8085: connection refused".to_owned());

@@ -76,7 +76,10 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
         0 => formed.bytes_max.saturating_mul(own.replicas_per_node()),
         bytes => bytes,
     };
-    let shards = if own.first_shards() == formed.shards { formed.shards } else { own.shards };
+    let is_auto =
+        own.has_auto_shards() && table.level.has_slot_gathering() && table.is_sized_by_nodes();
+    let shards =
+        if is_auto || own.first_shards() == formed.shards { formed.shards } else { own.shards };
     // A cluster that was resized has outgrown its founders.
     let founders = if table.resizes_groups() { formed.nodes_min.into() } else { own.expected() };
     let settings = [

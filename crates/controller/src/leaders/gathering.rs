@@ -1,4 +1,4 @@
-//! Decides which leaders belong on the node of their plain clients, which saves the forwarding. Pure.
+//! Decides which leaders belong on the node of their plain clients, or of their coordinator. That saves round trips. Pure.
 //!
 //! A leader comes on stricter conditions than those on which it stays, so `leaders::load` does not move it back.
 
@@ -82,6 +82,43 @@ impl LeaderGatherer {
                 && has_plain_clients()
         })
     }
+}
+
+/// The load as the leaders receive it: an operation that spans shards comes from the coordinator's node. The lowest shard
+/// keeps its clients' load, because its leader is the coordinator. `None` if no operation spans shards.
+pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Option<HotView> {
+    let coordinated =
+        view.nodes.values().map(|of| of.spans.coordinated).fold(0, u64::saturating_add);
+    if coordinated == 0 || !table.level.has_slot_gathering() || table.layout.home.is_some() {
+        return None;
+    }
+    let (&lowest, placement) = table.shards.first_key_value()?;
+    let leader = placement.replicas.first()?.node;
+    // Leaders that went to a coordinator that is about to move would stay behind until they have cooled down.
+    let attracts = |(node, of): &(&NodeId, &NodeActivity)| {
+        wants_leaders(table, **node, of)
+            && share(view, of, lowest) >= ATTRACTING_SHARE
+            && table.may_gather_leader(lowest, leader, **node)
+    };
+    let coordinator = view.nodes.iter().find(attracts).map_or(leader, |(node, _)| *node);
+    let mut nodes = view.nodes.clone();
+    let mut shards = view.shards.clone();
+    for &shard in table.shards.keys().skip(1) {
+        let mut moved = 0_u64;
+        for of in nodes.values_mut() {
+            let Some(rate) = of.shards.get_mut(&shard) else { continue };
+            let spanning = rate.saturating_mul(of.spans.coordinated) / of.spans.operations.max(1);
+            moved = moved.saturating_add(spanning.min(*rate));
+            *rate = rate.saturating_sub(spanning);
+        }
+        // No sample shows the keys that scripts do not declare.
+        let unseen = (coordinated / table.shards.len() as u64).saturating_sub(moved);
+        let total = shards.entry(shard).or_default();
+        *total = total.saturating_add(unseen);
+        let rate = nodes.get_mut(&coordinator)?.shards.entry(shard).or_default();
+        *rate = rate.saturating_add(moved + unseen);
+    }
+    Some(HotView { nodes, shards, ..HotView::default() })
 }
 
 /// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.

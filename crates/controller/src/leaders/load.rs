@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
-use crate::leaders::gathering::LeaderGatherer;
+use crate::leaders::gathering::{LeaderGatherer, through_coordinator};
 use crate::timing::REPORT_TIMEOUT;
 
 /// The time that the rates of a `HotView` cover.
@@ -132,6 +132,8 @@ impl LoadSpreader {
             self.forget_load();
             return None;
         }
+        let coordinated = through_coordinator(table, view);
+        let view = coordinated.as_ref().unwrap_or(view);
         self.cooling_until.retain(|_, until| now < *until);
         self.held_until.retain(|_, until| now < *until);
         for &node in table.nodes.keys() {
@@ -355,6 +357,25 @@ mod tests {
             obstacle(&mut scene);
             assert_eq!(scene.run(600, &[1_000; 6]), [], "{at}");
         }
+    }
+
+    /// Each of `nodes` sends as many operations, and all of them span shards. Shard 5 has only undeclared keys.
+    fn leaders_under_transactions(nodes: &[u64]) -> Vec<(u16, u64)> {
+        let mut scene = Scene::new(6);
+        scene.table.level = Level::FOUR;
+        scene.view.nodes.extend((0..3).map(|id| (NodeId(id), NodeActivity::default())));
+        for id in nodes {
+            let of = scene.view.nodes.entry(NodeId(*id)).or_default();
+            of.shards = (0..5).map(|shard| (ShardId(shard), 1_000)).collect();
+            (of.spans.operations, of.spans.coordinated) = (1_000, 1_000);
+        }
+        scene.run(3_600, &[1_000 * nodes.len() as u64; 5])
+    }
+
+    #[test]
+    fn leaders_gather_at_the_coordinator_and_it_follows_the_clients() {
+        assert_eq!(leaders_under_transactions(&[0, 1, 2]), [(1, 0), (2, 0), (4, 0), (5, 0)]);
+        assert_eq!(leaders_under_transactions(&[1]), [(0, 1), (2, 1), (3, 1), (5, 1)]);
     }
 
     #[test]

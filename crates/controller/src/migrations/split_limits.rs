@@ -9,11 +9,8 @@ use raftcache_core::types::{Command, Error, SetLimit, ShardId, SlotSet};
 use raftcache_raft::shard_group::ShardGroup;
 
 use super::{Migrations, PART_TIMEOUT};
-use crate::splits::overflow::SLOT_SHARE;
+use crate::splits::overflow::{SLOT_KEYS_MAX, SLOT_SHARE};
 use crate::timing::REPORT_TIMEOUT;
-
-/// A slot with more keys stays, because it would pause its target.
-const SLOT_KEYS_MAX: usize = 128 * 1024;
 
 impl Migrations {
     /// Takes an oversized slot out of an automatic split, and returns whether `portion` was one. It is always alone.

@@ -1,4 +1,4 @@
-//! Orders the splits that `splits::policy` decides, on the controller's leader (docs/adr/0040-automatic-shards.md).
+//! Orders what `splits::layout_policy` decides, on the controller's leader (docs/adr/0040-automatic-shards.md).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Reconfigure
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record::encode_command;
 use raftcache_core::types::{Error, Reason};
+use raftcache_service::GatherAdvice;
 use raftcache_service::SharedService;
 use raftcache_service::metrics::balance_metrics::BalanceMetrics;
 use tokio::time::sleep;
@@ -16,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
 use crate::propose::decode_reply;
-use crate::splits::policy::{PlannedSplit, SplitPolicy, can_split};
+use crate::splits::layout_policy::{LayoutPolicy, ShardDecision};
+use crate::splits::policy::{PlannedSplit, can_split};
 use crate::timing::REPORT_TIMEOUT;
 
 const READING_INTERVAL_MAX: Duration = Duration::from_secs(3);
@@ -30,44 +32,55 @@ pub fn run(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let settings = &controller.inner.settings.cluster;
-        let mut policy = SplitPolicy::new(settings.split_size, settings.split_after);
+        let mut policy = LayoutPolicy::new(settings.split_size, settings.split_after);
         let work = async {
             loop {
+                *controller.inner.gather_advice.lock() = policy.advice();
                 sleep(READING_INTERVAL_MAX.min(settings.split_after)).await;
                 let view = service.hot_keys().view();
-                // A node that has joined without the setting must not stop the splits when it leads.
-                let is_on = view.nodes.values().any(|of| of.process.has_auto_shards);
-                if !is_on || !controller.replica().is_some_and(|replica| replica.is_leader()) {
-                    policy.forget();
-                    continue;
-                }
                 let table = Arc::clone(&controller.inner.table.borrow());
+                let leads = controller.replica().is_some_and(|replica| replica.is_leader());
                 // A restore has reserved memory for these shards.
-                if table.backups.reservation(controller.inner.settings.clock.wall_ms()).is_some() {
+                let restores =
+                    table.backups.reservation(controller.inner.settings.clock.wall_ms()).is_some();
+                if !leads || restores || !LayoutPolicy::needs_reading(&table, &view) {
                     policy.forget();
                     continue;
                 }
                 let usage = service.usage().await;
-                let Some(split) = policy.observe(now(), &table, &usage, &view) else { continue };
-                let reason = split.reason.name();
-                match controller.propose_split(&table, split).await {
-                    Ok(ClusterReply::Done { .. }) => {
-                        metrics.splits.with_label_values(&[reason]).inc();
-                        tracing::info!(
-                            from = split.from,
-                            to = split.to,
-                            reason,
-                            "splitting the shards"
-                        );
-                    }
-                    outcome => {
-                        tracing::info!(reason, ?outcome, "split not confirmed; measuring again")
-                    }
-                }
+                let Some(decision) = policy.observe(now(), &table, &usage, &view) else { continue };
+                report(decision, &controller.propose_decision(&table, decision).await, &metrics);
             }
         };
         cancel.run_until_cancelled(Box::pin(work)).await;
     })
+}
+
+fn report(
+    decision: ShardDecision,
+    outcome: &Result<ClusterReply, Error>,
+    metrics: &BalanceMetrics,
+) {
+    let is_done = matches!(outcome, Ok(ClusterReply::Done { .. }));
+    match decision {
+        ShardDecision::Split(PlannedSplit { from, to, reason }) if is_done => {
+            metrics.splits.with_label_values(&[reason.name()]).inc();
+            tracing::info!(from, to, reason = reason.name(), "splitting the shards");
+        }
+        ShardDecision::Split(PlannedSplit { reason, .. }) => {
+            tracing::info!(
+                reason = reason.name(),
+                ?outcome,
+                "split not confirmed; measuring again"
+            );
+        }
+        ShardDecision::Layout(change) if is_done => {
+            tracing::info!(?change, "changing the layout of the slots");
+        }
+        ShardDecision::Layout(change) => {
+            tracing::info!(?change, ?outcome, "layout not confirmed; measuring again");
+        }
+    }
 }
 
 impl Controller {
@@ -76,18 +89,33 @@ impl Controller {
         self.inner.settings.cluster.has_auto_shards() && can_split(&self.inner.table.borrow())
     }
 
+    /// See `Cluster::allows_gathering`.
+    pub fn allows_gathering(&self) -> Option<bool> {
+        self.inner.settings.cluster.allows_gathering
+    }
+
+    /// Why the slots do not gather although many requests span shards. Only the leader knows.
+    pub fn gather_advice(&self) -> Option<GatherAdvice> {
+        self.inner.gather_advice.lock().clone()
+    }
+
     /// Holds the lock of `shard_orders`, or an operator's order would take these shards for its own.
-    async fn propose_split(
+    async fn propose_decision(
         &self,
         seen: &RoutingTable,
-        PlannedSplit { from, to, .. }: PlannedSplit,
+        decision: ShardDecision,
     ) -> Result<ClusterReply, Error> {
         let (replica, until) = (self.replica().ok_or(Reason::NotReady)?, now() + REPORT_TIMEOUT);
         let (_reads, table) = self.lock_shards(&replica, until).await?;
         if table.nodes != seen.nodes || table.eviction != seen.eviction {
             return Ok(ClusterReply::AlreadyDecided { epoch: table.epoch });
         }
-        let command = ClusterCommand::Reconfigure(Reconfigure::Split { from, to });
+        let command = ClusterCommand::Reconfigure(match decision {
+            ShardDecision::Split(PlannedSplit { from, to, .. }) => Reconfigure::Split { from, to },
+            ShardDecision::Layout(change) => {
+                Reconfigure::Layout { change, after: seen.layout.epoch }
+            }
+        });
         decode_reply(self.propose_here(&replica, encode_command(&command), until).await?)
     }
 }

@@ -17,6 +17,8 @@ use crate::timing::POLL_INTERVAL;
 
 /// One migration of a split moves at most one part in this many of `maxmemory`, because a node holds it twice.
 pub(crate) const SLOT_SHARE: u64 = 8;
+/// A slot with more keys moves only by an operator's order, because it would pause its target.
+pub(crate) const SLOT_KEYS_MAX: usize = 128 * 1024;
 
 #[derive(Default)]
 pub(crate) struct SplitOverflow {

@@ -65,12 +65,23 @@ pub(crate) struct SplitPolicy {
     evidence: BTreeMap<SplitReason, SplitEvidence>,
 }
 
-/// Whether the cluster began with one shard, has cross-shard transactions, and has no limit that grows with each shard.
+/// Whether the cluster has cross-shard transactions, and no limit that grows with each shard. Below level 4, it must have
+/// begun with one shard.
 pub(crate) fn can_split(table: &RoutingTable) -> bool {
-    table.formed.shards == 1
+    (table.formed.shards == 1 || table.level.has_slot_gathering())
         && table.level.has_cross_shard_commits()
-        && table.eviction.maxmemory > 0
-        && table.eviction.shard_memory == 0
+        && table.is_sized_by_nodes()
+}
+
+/// Whether nothing moves, and all nodes and replicas have reported.
+pub(crate) fn is_steady(table: &RoutingTable, usage: &ShardUsage, view: &HotView) -> bool {
+    let is_heard = |node: &NodeId| view.nodes.contains_key(node) || !table.takes_replicas(*node);
+    is_settled(table) && usage.is_complete(table) && table.nodes.keys().all(is_heard)
+}
+
+/// Shards that gathering has emptied do not count.
+fn shards_in_use(table: &RoutingTable) -> usize {
+    if table.layout.home.is_some() { 1 } else { table.shards.len() }
 }
 
 impl SplitPolicy {
@@ -82,7 +93,7 @@ impl SplitPolicy {
         self.evidence.clear();
     }
 
-    /// Takes one reading, and returns the split that is due.
+    /// Takes one reading, and returns the split that is due. Gathered slots count as one shard, and go to all.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -90,15 +101,12 @@ impl SplitPolicy {
         usage: &ShardUsage,
         view: &HotView,
     ) -> Option<PlannedSplit> {
-        let is_heard =
-            |node: &NodeId| view.nodes.contains_key(node) || !table.takes_replicas(*node);
-        let is_healthy = usage.is_complete(table) && table.nodes.keys().all(is_heard);
-        if !can_split(table) || !is_settled(table) || !is_healthy {
+        if !can_split(table) || !is_steady(table, usage, view) {
             self.forget();
             return None;
         }
         let bytes = usage.bytes();
-        let is_large = bytes.values().sum::<u64>() > self.split_bytes * table.shards.len() as u64;
+        let is_large = bytes.values().sum::<u64>() > self.split_bytes * shards_in_use(table) as u64;
         let reasons = [
             (SplitReason::Memory, has_full_node(table, &bytes)),
             (SplitReason::Size, is_large),
@@ -108,7 +116,7 @@ impl SplitPolicy {
             let to = holds.then(|| shards_for(table, reason)).flatten();
             let is_due = self.has_lasted(now, reason, to.is_some(), view);
             Some(PlannedSplit {
-                from: table.shards.len() as u16,
+                from: shards_in_use(table) as u16,
                 to: to.filter(|_| is_due)?,
                 reason,
             })
@@ -131,7 +139,9 @@ impl SplitPolicy {
         let mut seen = earlier.unwrap_or(SplitEvidence { since: now, operations: 0, spanning: 0 });
         for node in view.nodes.values() {
             seen.operations = seen.operations.saturating_add(node.operations());
-            seen.spanning = seen.spanning.saturating_add(node.mix.spanning);
+            // Samples see only the keys that a script declares.
+            let counted = node.spans.coordinated.saturating_add(node.spans.multi_slot_scripts);
+            seen.spanning = seen.spanning.saturating_add(node.mix.spanning.max(counted));
         }
         let is_memory = reason == SplitReason::Memory;
         if now < seen.since + self.split_after / if is_memory { MEMORY_HASTE } else { 1 } {
@@ -161,16 +171,17 @@ fn needs_more_cores(table: &RoutingTable, view: &HotView) -> bool {
     if view.hot.first().is_some_and(|(_, load)| load.requests > view.requests / 2) {
         return false;
     }
-    let leads = |node: NodeId| table.preferred_on(node).next().is_some();
+    let is_in_use = |shard| table.layout.home.is_none_or(|home| home == shard);
+    let leads = |node: NodeId| table.preferred_on(node).any(is_in_use);
     let takers = || view.nodes.iter().filter(|(node, _)| table.takes_replicas(**node));
-    let has_idle_node = table.shards.len() < takers().count()
+    let has_idle_node = shards_in_use(table) < takers().count()
         && takers().any(|(node, of)| !leads(*node) && of.process.cpu_percent < IDLE_PERCENT);
     let has_routing_clients = view.nodes.values().any(|of| of.process.has_routing_clients);
     let all = view.nodes.values().map(NodeActivity::operations).fold(0, u64::saturating_add);
     view.nodes.iter().filter(|(node, _)| leads(**node)).any(|(node, of)| {
         if of.process.cpu_percent < BUSY_PERCENT {
             return of.process.apply_percent >= BUSY_PERCENT
-                && table.held_by(*node) < usize::from(of.process.cores);
+                && table.held_by(*node).min(shards_in_use(table)) < usize::from(of.process.cores);
         }
         // Forwarding its own plain clients to another leader would not relieve the node.
         has_idle_node && (has_routing_clients || of.operations() < all / 2)
@@ -181,6 +192,10 @@ fn needs_more_cores(table: &RoutingTable, view: &HotView) -> bool {
 /// nodes and three replicas, for example, it takes four shards to gain room.
 fn shards_for(table: &RoutingTable, reason: SplitReason) -> Option<u16> {
     let (shards, average) = (table.shards.len(), table.formed.bytes_max);
+    if table.layout.home.is_some() {
+        // The empty shards are on the same nodes, so they add no memory.
+        return (reason != SplitReason::Memory).then_some(shards as u16);
+    }
     let total = average * shards as u64;
     let wanted =
         total + if reason == SplitReason::Memory { total / 100 * GROWTH_PERCENT_MIN } else { 0 };
@@ -206,4 +221,4 @@ fn room_of(table: &RoutingTable, node: NodeId) -> u64 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -120,6 +120,8 @@ impl Controller {
         let refused = |field, problem| Err(Reason::InvalidArgument { field, problem }.into());
         let count = match order {
             Order::AddShards(count) => count,
+            // The order spreads the slots first.
+            Order::SplitShard(_) if table.layout.home.is_some() => 1,
             Order::SplitShard(shard) if table.shards.contains_key(&shard) => {
                 match table.planned_slots().get(&shard) {
                     None => return refused("shard", format!("{} is being removed", shard.0)),

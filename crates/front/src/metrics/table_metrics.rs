@@ -25,6 +25,9 @@ metric_set! {
         /// Slots that still have to migrate.
         #[metric(Section::Cluster, "slots")]
         slots_to_move: IntGauge = r.gauge("cluster_slots_to_move", "Slots that still have to migrate");
+        /// The slots are [gathered in one shard](../operate/auto-shards.md), or on their way there.
+        #[metric(Section::Cluster, "0 or 1")]
+        slots_gathered: IntGauge = r.gauge("cluster_slots_gathered", "1 if the slots are gathered in one shard");
         /// Shards, and the controller, that have yet to reach the count of `raftcache replicas set`.
         #[metric(Section::Cluster, "groups")]
         groups_to_resize: IntGauge =
@@ -67,6 +70,7 @@ impl TableMetrics {
             self.nodes.with_label_values(&[state]).set(nodes.sum());
         }
         self.slots_to_move.set(i64::try_from(table.slots_to_move()).unwrap_or(i64::MAX));
+        self.slots_gathered.set(table.layout.home.is_some().into());
         self.groups_to_resize
             .set(i64::try_from(table.groups_to_resize().count()).unwrap_or(i64::MAX));
         self.eviction.reset();

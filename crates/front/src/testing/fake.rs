@@ -234,6 +234,7 @@ impl FakeService for Fake {
             snapshot_rate_max: 0,
             tier_bytes_max: None,
             auto_shards: false,
+            gather_advice: None,
             levels: Default::default(),
             counters: None,
             feeders: Vec::new(),

@@ -19,8 +19,8 @@ const RESP_CLUSTER_OFFSET: u16 = 100;
 pub struct DevOptions {
     /// Nodes, 1..=64.
     pub nodes: u16,
-    /// Shards, 1..=1024, or `shard_count::AUTO`.
-    pub shards: u16,
+    /// Shards, 1..=1024, or `shard_count::AUTO`. With `None`, the slots of the default shards may gather.
+    pub shards: Option<u16>,
     pub durability: Durability,
     /// Parent of the nodes' directories `node1`, `node2`, ...
     pub data_dir: PathBuf,
@@ -51,7 +51,7 @@ impl DevOptions {
     pub fn new(data_dir: PathBuf) -> Self {
         DevOptions {
             nodes: 3,
-            shards: limits::SHARDS_DEFAULT,
+            shards: None,
             durability: Durability::Memory,
             data_dir,
             grpc_port: 8080,
@@ -76,7 +76,7 @@ impl DevOptions {
         if !(1..=64).contains(&self.nodes) {
             return Err(problem("--nodes", format!("is {}, but 1 to 64 are allowed", self.nodes)));
         }
-        if self.shards == shard_count::AUTO
+        if self.shards == Some(shard_count::AUTO)
             && (self.shard_size_max > 0 || self.tier_memory.is_some())
         {
             return Err(problem(
@@ -124,9 +124,11 @@ impl DevOptions {
             }
         }
         let seeds: Vec<String> = listens.iter().map(|listen| listen.peer.to_string()).collect();
-        let configs: Vec<Config> =
+        let mut configs: Vec<Config> =
             (1..).zip(listens).map(|(id, listen)| self.config(id, listen, &seeds)).collect();
-        for config in &configs {
+        for config in &mut configs {
+            // The combination of which it warns was refused above.
+            config.normalize_shards(self.shards.is_some());
             config.validate()?;
         }
         Ok(configs)
@@ -143,7 +145,7 @@ impl DevOptions {
             cluster: Cluster {
                 seeds: seeds.to_vec(),
                 expected_nodes: self.nodes,
-                shards: self.shards,
+                shards: self.shards.unwrap_or(limits::SHARDS_DEFAULT),
                 // With fewer than three nodes use one replica: two are no safer.
                 replicas: if self.nodes < 3 { 1 } else { 3 },
                 maxmemory: self.maxmemory,

@@ -153,7 +153,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     let mut config = read(values).expect("each of the values was read by itself");
     let mut warnings = config.normalize_addresses();
     warnings.extend(config.log.normalize());
-    warnings.extend(config.normalize_shards());
+    warnings.extend(config.normalize_shards(is_given("cluster.shards")));
     warnings.extend(deprecations.into_values());
     // An env file with Windows line ends leaves one on every value.
     config.node.zone.truncate(config.node.zone.trim_end_matches(['\r', '\n']).len());

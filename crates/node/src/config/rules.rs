@@ -300,15 +300,19 @@ impl Config {
         });
     }
 
-    /// Replaces `auto` where each shard has its own size, because a split would then take more memory.
-    pub(super) fn normalize_shards(&mut self) -> Option<String> {
-        let (key, _) = [
+    /// Decides whether the slots may gather. Replaces `auto` where each shard has its own size, because a split would then
+    /// take more memory. `is_given`: whether a source has set `cluster.shards`.
+    pub(super) fn normalize_shards(&mut self, is_given: bool) -> Option<String> {
+        let own_size = [
             ("cluster.shard_size_max", self.cluster.shard_size_max > 0),
             ("cluster.shard_memory_max", self.cluster.shard_memory_max > 0),
             ("tier.dir", self.tier.is_on()),
         ]
         .into_iter()
-        .find(|(_, is_set)| *is_set && self.cluster.has_auto_shards())?;
+        .find(|(_, is_set)| *is_set);
+        let is_auto = self.cluster.has_auto_shards();
+        self.cluster.allows_gathering = Some(own_size.is_none() && (is_auto || !is_given));
+        let (key, _) = own_size.filter(|_| is_auto)?;
         self.cluster.shards = Config::default().cluster.shards;
         Some(format!("cluster.shards is auto, which means {} with {key}", self.cluster.shards))
     }

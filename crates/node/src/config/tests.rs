@@ -98,6 +98,7 @@ fn printed_configuration_is_golden_and_reads_back() {
     let again = file(&printed);
     let sources = Sources { file: Some(again.path), ..Sources::default() };
     let mut read = load(&sources).unwrap().config;
+    read.cluster.allows_gathering = loaded.config.cluster.allows_gathering;
     read.limits.given = loaded.config.limits.given;
     assert_eq!(read, loaded.config);
 }
@@ -580,9 +581,9 @@ fn dev_refuses_shapes_that_cannot_be() {
     assert!(dev_cluster::DevOptions { grpc_port: 65_534, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { http_port: 8080, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { resp_cluster_port: Some(7003), ..new() }.configs().is_err());
-    assert!(dev_cluster::DevOptions { shards: 1_025, ..new() }.configs().is_err());
+    assert!(dev_cluster::DevOptions { shards: Some(1_025), ..new() }.configs().is_err());
     assert!(shard_count::parse("0").is_err());
-    let auto = dev_cluster::DevOptions { shards: shard_count::parse("auto").unwrap(), ..new() };
+    let auto = dev_cluster::DevOptions { shards: shard_count::parse("auto").ok(), ..new() };
     assert!(auto.configs().unwrap()[0].cluster.has_auto_shards());
     assert!(dev_cluster::DevOptions { nodes: 1, ..new() }.configs().is_ok());
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use raftcache_admin_model::LayoutSummary;
 use raftcache_base::metrics::event_log::ClusterEventKind;
 use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::types::{GroupId, NodeId};
@@ -59,6 +60,10 @@ fn of_moves(old: &RoutingTable, new: &RoutingTable) -> Vec<String> {
     }
     let removed = old.shards.keys().filter(|shard| !new.shards.contains_key(shard));
     events.extend(removed.map(|shard| format!("{shard} was removed")));
+    let layout = LayoutSummary::new(new);
+    if layout != LayoutSummary::new(old) {
+        events.extend(layout.map(|layout| layout.text));
+    }
     match (old.slots_to_move(), new.slots_to_move()) {
         (0, slots @ 1..) => events.push(format!("a migration of {slots} slots began")),
         (1.., 0) => events.push("the migration of slots ended".to_owned()),

@@ -82,6 +82,7 @@ pub struct ScriptContext<S = ()> {
     /// The usual outcome, resolved once.
     replied: IntCounter,
     seconds: Histogram,
+    multi_slot: IntCounter,
     denials: Arc<DenialLog>,
     memory: Arc<ScriptMemory>,
     /// parking_lot: the scripts and their task take turns.
@@ -109,6 +110,7 @@ impl<S> ScriptContext<S> {
             outcomes: own.scripts.clone(),
             replied: own.scripts.with_label_values(&["replied"]),
             seconds: own.script_seconds.clone(),
+            multi_slot: own.multi_slot_scripts.clone(),
             denials: Arc::clone(&metrics.denials),
             memory: Arc::clone(&metrics.budgets.scripts),
             receivers: Mutex::default(),
@@ -192,6 +194,10 @@ impl<S> ScriptEnvironment for ScriptContext<S> {
             ScriptOutcome::Stopped(cause) => cause.name(),
         };
         self.outcomes.with_label_values(&[name]).inc();
+    }
+
+    fn on_several_slots(&self) {
+        self.multi_slot.inc();
     }
 
     fn on_denied(&self, user: &str, denial: &Denial) {

@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::shard::machine::{Machine, ScriptBatch, ScriptsRun, ShardSource};
 use raftcache_core::shard::tiered::TieredValue;
@@ -99,8 +100,10 @@ impl ScriptRunner {
 impl RunnerEnvironment {
     /// `None` after a panic.
     fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<ScriptsRun> {
+        let began = now();
         let run =
             self.with_interpreter(|interpreter| scripts.run_after(earlier, self, interpreter));
+        self.source.timer().on_scripts_run(began, now());
         drop(std::mem::take(&mut *self.control.overlay_memory.lock()));
         run
     }

@@ -34,6 +34,7 @@ pub(crate) struct Measures {
     /// By `OperationKind`; `None` for the kinds that no client sends.
     operations: Vec<Option<KindCounters>>,
     pub(crate) retried: IntCounter,
+    pub(crate) coordinated: IntCounter,
     refused: IntCounterVec,
 }
 
@@ -55,6 +56,7 @@ impl Measures {
                 })
                 .collect(),
             retried: own.retried.clone(),
+            coordinated: own.balance.coordinated.clone(),
             refused: metrics.refused.clone(),
         }
     }

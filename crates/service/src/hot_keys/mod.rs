@@ -4,6 +4,7 @@
 //! second, each node sums up its last seconds (`load_report`), adds the reports of its peers, and updates its list
 //! (`hot_list`). Nothing is replicated: nodes may disagree, so no guarantee may depend on the list.
 
+mod counter_rate;
 mod hot_list;
 mod load_report;
 pub(crate) mod mitigator;
@@ -20,21 +21,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::RwLock;
+use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::hot_key_config::Mitigation;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, NodeId};
+use raftcache_core::types::{GroupId, Level, NodeId};
+use raftcache_raft::metrics::RaftMetrics;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
+use self::counter_rate::CounterRate;
 use self::hot_list::HotList;
 pub use self::hot_list::{HotSet, HotView};
 pub use self::load_report::{KeyAccess, KeyLoad, Subject};
 use self::load_report::{LoadReport, RecentLoad};
-pub use self::node_load::{NodeActivity, OperationMix, ProcessLoad};
+pub use self::node_load::{NodeActivity, OperationMix, ProcessLoad, SpanRates};
 use self::sampling::KeySampler;
 
 use crate::metrics::ServiceMetrics;
@@ -54,6 +58,8 @@ pub struct HotKeys {
     node: NodeId,
     transport: SharedTransport,
     metrics: HotKeyMetrics,
+    coordinated: IntCounter,
+    multi_slot_scripts: IntCounter,
 }
 
 impl HotKeys {
@@ -68,11 +74,13 @@ impl HotKeys {
             is_mitigating: AtomicBool::new(false),
             set: RwLock::default(),
             view: RwLock::default(),
-            report: RwLock::new(LoadReport::default().encode(&NodeActivity::default())),
+            report: RwLock::new(LoadReport::default().encode(&NodeActivity::default(), Level::ONE)),
             process: RwLock::default(),
             node,
             transport: Arc::clone(transport),
             metrics: metrics.of::<ServiceMetrics>().hot_keys.clone(),
+            coordinated: metrics.of::<ServiceMetrics>().balance.coordinated.clone(),
+            multi_slot_scripts: metrics.of::<RaftMetrics>().multi_slot_scripts.clone(),
         })
     }
 
@@ -117,6 +125,8 @@ impl HotKeys {
     async fn detect(&self, table: watch::Receiver<Arc<RoutingTable>>) {
         let (mut recent, mut list, mut started) =
             (RecentLoad::default(), HotList::default(), now());
+        let mut coordinated = CounterRate::new(&self.coordinated, started);
+        let mut multi_slot_scripts = CounterRate::new(&self.multi_slot_scripts, started);
         let mut ticks = tokio::time::interval_at(started + PERIOD, PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -127,8 +137,13 @@ impl HotKeys {
             let mut load = recent.push(counts, ended - started);
             started = ended;
             let (mix, process) = (self.sampler.take_mix(), *self.process.read());
-            let own = NodeActivity { shards: load.shards.clone(), mix, process };
-            *self.report.write() = load.encode(&own);
+            let spans = SpanRates {
+                operations: load.requests,
+                coordinated: coordinated.end_period(ended),
+                multi_slot_scripts: multi_slot_scripts.end_period(ended),
+            };
+            let own = NodeActivity { shards: load.shards.clone(), mix, process, spans };
+            *self.report.write() = load.encode(&own, table.level);
             let mut nodes = BTreeMap::from([(self.node, own)]);
             let missing_nodes = self.add_peers(&table, &mut load, &mut nodes).await;
             let view =

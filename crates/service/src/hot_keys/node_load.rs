@@ -2,16 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use raftcache_core::types::ShardId;
+use raftcache_core::types::{Level, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// Follows a `LoadReport` in postcard. Builds below level 3 ignore it.
+/// Follows a `LoadReport` in postcard. Builds below level 3 ignore it. The skipped fields follow it from level 4 on.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeActivity {
     /// Operations a second from this node's clients.
     pub shards: BTreeMap<ShardId, u64>,
     pub mix: OperationMix,
     pub process: ProcessLoad,
+    #[serde(skip)]
+    pub spans: SpanRates,
+}
+
+/// Counted, not sampled. Rates per second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SpanRates {
+    /// All operations of this node's clients.
+    pub operations: u64,
+    /// Those that went to the coordinator.
+    pub coordinated: u64,
+    /// Scripts that used several slots of a shard that this node leads, whichever keys they declared.
+    pub multi_slot_scripts: u64,
 }
 
 /// Estimated operations of the last second.
@@ -30,15 +43,39 @@ pub struct ProcessLoad {
     pub cores: u16,
     /// The process's CPU use, in percent of `cores`.
     pub cpu_percent: u16,
-    /// The share of the time in which the busiest shard that it leads applies entries.
+    /// The share of the time in which the busiest shard that it leads applies entries or runs scripts.
     pub apply_percent: u16,
     /// Some of its clients may find the leaders by themselves.
     pub has_routing_clients: bool,
     /// It has `cluster.shards = "auto"`, and the cluster can split.
     pub has_auto_shards: bool,
+    /// As `apply_percent`, added up over the shards that it leads.
+    #[serde(skip)]
+    pub apply_percent_total: u16,
+    /// Whether its configuration lets the slots gather; `None` if it has not said so yet.
+    #[serde(skip)]
+    pub allows_gathering: Option<bool>,
 }
 
 impl NodeActivity {
+    pub(super) fn encode(&self, level: Level, out: Vec<u8>) -> postcard::Result<Vec<u8>> {
+        let out = postcard::to_extend(self, out)?;
+        if !level.has_slot_gathering() {
+            return Ok(out);
+        }
+        let ProcessLoad { apply_percent_total, allows_gathering, .. } = self.process;
+        postcard::to_extend(&(self.spans, apply_percent_total, allows_gathering), out)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut node, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if !rest.is_empty() {
+            (node.spans, node.process.apply_percent_total, node.process.allows_gathering) =
+                postcard::from_bytes(rest).ok()?;
+        }
+        Some(node)
+    }
+
     /// Operations a second over all shards.
     pub fn operations(&self) -> u64 {
         self.shards.values().copied().fold(0, u64::saturating_add)

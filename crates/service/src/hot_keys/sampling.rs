@@ -12,7 +12,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::database::split_stored_key;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{ShardAnswer, ShardId, ShardOp, Slot};
+use raftcache_core::types::{ShardAnswer, ShardId, ShardOp, Slot, TransactionStep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load_report::{KeyAccess, LoadReport, Subject};
@@ -164,7 +164,9 @@ fn is_atomic_over_slots(operation: &Operation, span: ShardSpan) -> bool {
     let Operation::Multi(multi) = operation else { return false };
     let others = multi.steps.iter().flat_map(|step| step.other_keys());
     let keys = multi.steps.iter().filter_map(|step| step.key()).chain(others);
-    (multi.atomic || span == ShardSpan::Whole)
+    // One such command takes its whole pipeline to the coordinator.
+    let spans = |step: &TransactionStep| !step.other_keys().is_empty() && spans_slots(step.keys());
+    (multi.atomic || span == ShardSpan::Whole || multi.steps.iter().any(spans))
         && spans_slots(keys.chain(multi.watches.iter().map(|watch| &watch.key)))
 }
 

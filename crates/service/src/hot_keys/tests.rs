@@ -53,8 +53,9 @@ impl Detectors {
     fn tick(&mut self) -> HotView {
         let mut all = LoadReport::default();
         for (sampler, recent) in &mut self.nodes {
-            let report =
-                recent.push(sampler.end_period(&self.config), PERIOD).encode(&Default::default());
+            let report = recent
+                .push(sampler.end_period(&self.config), PERIOD)
+                .encode(&Default::default(), Level::MAX);
             assert!(report.len() <= 64 * 1024);
             all.add(&LoadReport::decode(&report).unwrap().0);
         }
@@ -156,7 +157,7 @@ fn a_report_keeps_its_bytes() {
         Subject { access: KeyAccess::Write, is_prefix: false, database: 2, name: b"k".to_vec() };
     let rows = [(subject, KeyLoad { samples: 3, requests: 4, bytes: 5 })].into();
     let bytes = LoadReport { requests: 9, rows, shards: [(ShardId(6), 7)].into() }
-        .encode(&NodeActivity::default());
+        .encode(&NodeActivity::default(), Level::THREE);
     assert_eq!(bytes[..13], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5, 1, 6, 7]);
     assert_eq!(LoadReport::decode(&bytes[..9]), None);
 }
@@ -182,8 +183,26 @@ fn only_atomic_requests_over_several_slots_count_as_spanning() {
 fn reports_pass_between_older_and_newer_builds() {
     let report = LoadReport { requests: 7, ..LoadReport::default() };
     let node = NodeActivity { shards: [(ShardId(1), 3)].into(), ..NodeActivity::default() };
-    let (older, newer) = (postcard::to_allocvec(&report).unwrap(), report.encode(&node));
+    let (older, newer) =
+        (postcard::to_allocvec(&report).unwrap(), report.encode(&node, Level::THREE));
     assert_eq!(postcard::from_bytes(&newer), Ok(report.clone()));
     assert_eq!(LoadReport::decode(&older), Some((report.clone(), None)));
     assert_eq!(LoadReport::decode(&newer), Some((report, Some(node))));
+}
+
+#[test]
+fn cross_shard_load_is_reported_from_level_4_on() {
+    let report = LoadReport::default();
+    let node = NodeActivity {
+        spans: SpanRates { operations: 3, coordinated: 2, multi_slot_scripts: 1 },
+        process: ProcessLoad {
+            apply_percent_total: 4,
+            allows_gathering: Some(true),
+            ..ProcessLoad::default()
+        },
+        ..NodeActivity::default()
+    };
+    let received = |level| LoadReport::decode(&report.encode(&node, level)).unwrap().1.unwrap();
+    assert_eq!(received(Level::THREE), NodeActivity::default());
+    assert_eq!(received(Level::FOUR), node);
 }

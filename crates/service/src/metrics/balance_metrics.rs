@@ -13,6 +13,9 @@ metric_set! {
         #[metric(Section::Cluster, "splits")]
         pub splits: IntCounterVec =
             r.counters("auto_splits_total", "Automatic splits", &["reason"]).with_zeros(["memory", "size", "load"]);
+        /// Operations of this node's clients that went to the coordinator. A script is one operation.
+        #[metric(Section::Requests, "operations")]
+        pub coordinated: IntCounter = r.counter("coordinated_operations_total", "Operations sent to the coordinator");
         /// Leaders that this node moved as the controller's leader: to their `clients`, or to spread `load`.
         #[metric(Section::Cluster, "leaders")]
         pub leader_moves: IntCounterVec =

@@ -3,7 +3,8 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::{
-    FatalEntry, FeederStatus, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
+    FatalEntry, FeederStatus, GatherAdvice, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase,
+    Verified,
 };
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
@@ -73,6 +74,11 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Rate limit of snapshot transfers, bytes per second; 0 if unknown.
     fn snapshot_rate_max(&self) -> u64 {
         0
+    }
+
+    /// See `NodeStatus::gather_advice`.
+    fn gather_advice(&self) -> Option<GatherAdvice> {
+        None
     }
 
     /// See `NodeStatus::auto_shards`.
@@ -183,6 +189,7 @@ pub(crate) fn assemble(
         snapshot_rate_max: source.snapshot_rate_max(),
         tier_bytes_max: source.tier_bytes_max(),
         auto_shards: source.has_auto_shards(),
+        gather_advice: source.gather_advice(),
         levels: source.levels(),
         replicas: source.replicas(),
         counters: None,

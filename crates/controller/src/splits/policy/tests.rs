@@ -11,57 +11,61 @@ use raftcache_service::ReplicaStatus;
 
 use super::*;
 
-const GIB: u64 = 1 << 30;
+pub(crate) const GIB: u64 = 1 << 30;
 const MAXMEMORY: u64 = 12 * GIB;
 
-struct SplitScene {
-    machine: ClusterMachine,
+pub(crate) struct SplitScene {
+    pub(crate) machine: ClusterMachine,
     index: u64,
-    view: HotView,
+    pub(crate) view: HotView,
 }
 
 impl SplitScene {
     fn new(nodes: u64) -> Self {
+        Self::formed(nodes, 1, Level::THREE)
+    }
+
+    pub(crate) fn formed(nodes: u64, shards: u16, level: Level) -> Self {
         let mut scene =
             SplitScene { machine: ClusterMachine::default(), index: 0, view: HotView::default() };
         scene.apply(ClusterCommand::Form(Form {
             cluster_id: 1,
             founders: (1..=3).map(|id| Founder { node: NodeId(id), store_id: id.into() }).collect(),
             nodes_min: 3,
-            shards: 1,
+            shards,
             replicas: 3,
             bytes_max: MAXMEMORY,
             reads: Default::default(),
             on_majority_loss: Default::default(),
             seed: 1,
-            level: Level::THREE,
+            level,
             eviction: EvictionConfig { maxmemory: MAXMEMORY, ..Default::default() },
         }));
         (1..=nodes).for_each(|id| scene.join(id, MAXMEMORY));
         scene
     }
 
-    fn apply(&mut self, command: ClusterCommand) -> bool {
+    pub(crate) fn apply(&mut self, command: ClusterCommand) -> bool {
         self.index += 1;
         matches!(self.machine.apply(self.index, 0, command), ClusterReply::Done { .. })
     }
 
-    fn reconfigure(&mut self, command: Reconfigure) -> bool {
+    pub(crate) fn reconfigure(&mut self, command: Reconfigure) -> bool {
         self.apply(ClusterCommand::Reconfigure(command))
     }
 
-    fn join(&mut self, id: u64, maxmemory: u64) {
+    pub(crate) fn join(&mut self, id: u64, maxmemory: u64) {
         let (node, info) =
             (NodeId(id), NodeInfo { store_id: id.into(), weight: 1, ..Default::default() });
         let register =
-            RegisterNode { node, info, incarnation: 1, lost: Vec::new(), level: Level::THREE };
+            RegisterNode { node, info, incarnation: 1, lost: Vec::new(), level: Level::MAX };
         assert!(self.apply(ClusterCommand::RegisterNode(register)));
         let memory = NodeMemory { maxmemory, ..Default::default() };
         assert!(self.reconfigure(Reconfigure::NodeMemory { node, incarnation: 1, memory }));
         self.view.nodes.insert(node, NodeActivity::default());
     }
 
-    fn leader(&mut self) -> &mut NodeActivity {
+    pub(crate) fn leader(&mut self) -> &mut NodeActivity {
         let leader = self.view.nodes.get_mut(&NodeId(1)).unwrap();
         leader.shards.insert(ShardId(0), 10_000);
         leader

@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{
-    ClusterStatus, NodeReport, NodeStatus, NodeSummary, ReplicaStatus, ShardSummary, StatusPage,
-    gather_from,
+    ClusterStatus, LayoutSummary, NodeReport, NodeStatus, NodeSummary, ReplicaStatus, ShardSummary,
+    StatusPage, gather_from,
 };
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::clock::now;
@@ -47,6 +47,8 @@ struct ClusterStatusPage {
     alarms: Vec<Alarm>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     follows: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slot_layout: Option<LayoutSummary>,
 }
 
 #[derive(Debug, Serialize)]
@@ -181,6 +183,7 @@ impl ClusterStatusPage {
             shards,
             alarms: table.alarms.clone(),
             follows: table.follows.clone(),
+            slot_layout: table.slot_layout.clone(),
         }
     }
 }

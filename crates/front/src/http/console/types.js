@@ -13,6 +13,7 @@
  * @property {Shard[]} shards
  * @property {Alarm[]} alarms
  * @property {string[]} [follows]
+ * @property {{text: string}} [slot_layout]
  */
 
 /**

@@ -47,6 +47,7 @@ fn spellings(key: &str, value: &Value) -> Vec<String> {
 fn every_key_takes_the_other_spellings_of_its_kind_from_every_source() {
     let mut expected = loaded(vec![]).config;
     expected.limits.given = raftcache_core::types::commands::fields::GivenLimits::of(|_| true);
+    expected.cluster.allows_gathering = Some(false);
     let values = expected.values();
     let spelled = values.iter().map(|(key, value)| (key, spellings(key, value)));
     let spelled: Vec<_> = spelled.filter(|(_, texts)| !texts.is_empty()).collect();
@@ -306,4 +307,13 @@ fn shards_may_be_auto_unless_each_has_a_size() {
         sized.warnings,
         ["cluster.shards is auto, which means 6 with cluster.shard_size_max"]
     );
+}
+
+#[test]
+fn a_number_of_shards_or_their_size_keeps_the_slots_spread() {
+    let allows = |flags| loaded(flags).config.cluster.allows_gathering;
+    assert_eq!(allows(vec![]), Some(true));
+    assert_eq!(allows(vec![set("cluster.shards", "auto")]), Some(true));
+    assert_eq!(allows(vec![set("cluster.shards", "6")]), Some(false));
+    assert_eq!(allows(vec![set("cluster.shard_size_max", "8MiB")]), Some(false));
 }

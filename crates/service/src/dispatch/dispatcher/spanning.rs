@@ -88,6 +88,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
     pub(super) async fn coordinate<'a>(&'a self, retry: &mut RetryState<'a, G>) -> StepResult {
+        self.measures.coordinated.inc_by(retry.request.operations());
         let is_first = retry.request.caller.request_id.is_none_or(|id| id.sent == Sent::First);
         let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
         let began = now();
@@ -211,6 +212,14 @@ impl<G: LocalGroup> Dispatcher<G> {
 }
 
 impl ShardRequest {
+    /// As `Operation::weight` counts them.
+    fn operations(&self) -> u64 {
+        match self.command() {
+            Some(Command::Transaction(transaction)) => transaction.steps.len() as u64,
+            _ => 1,
+        }
+    }
+
     fn command(&self) -> Option<&Command> {
         match &self.operation {
             ShardOp::Write(write) => Some(&write.command),

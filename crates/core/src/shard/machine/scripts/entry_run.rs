@@ -3,7 +3,7 @@
 use super::batch::expected_growth;
 use super::granted_memory::{granted_settings, waits_for_memory};
 use super::host::{ScriptEnvironment, ScriptOutcome, ScriptRun};
-use super::keys::{OwnKeys, ScriptKeys, ShardRules};
+use super::keys::{OwnKeys, ScriptKeys, ShardRules, SlotUse};
 use super::prefix::{DOES_NOT_FIT, ItemRunner, run_prefix};
 use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::capacity::protected_keys::declared_keys;
@@ -13,6 +13,7 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::replies::session::Slots;
 use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::Interpreter;
+use crate::types::slot::slot_of;
 use crate::types::{Batch, Command, Origin, Refusal, Reply, RequestLimits, Transaction};
 
 /// What one request leaves for the log, besides its reply.
@@ -146,11 +147,17 @@ impl<'a, E: ShardSource + ScriptEnvironment> EntryRun<'a, E> {
         loaded.map_err(|refusal| self.of_declared_key(refusal))?;
         let rules = ShardRules::of(&self.overlay);
         let may_span = command.scripts().any(|script| script.may_span);
-        let mut keys = OwnKeys { overlay: &mut self.overlay, source: self.env, request, may_span };
+        let routing_key = declared_keys(command).next().filter(|_| may_span);
+        let used = routing_key.map_or(SlotUse::NotCounted, |key| SlotUse::One(slot_of(key)));
+        let mut keys =
+            OwnKeys { overlay: &mut self.overlay, source: self.env, request, may_span, used };
         let mut run = ScriptRun::new(&mut keys, self.env, rules, settings, self.now_us);
         let reply = run.command(command, self.interpreter)?;
         let times_us = run.times_us();
         let (has_failed, has_attached) = run.into_flags();
+        if keys.used == SlotUse::Several {
+            self.env.on_several_slots();
+        }
         let request = keys.request;
         let held_bytes = self.budget.held.bytes;
         self.keep(request, &reply, reply_bytes_max, self.growth_left)?;
@@ -168,7 +175,13 @@ impl<'a, E: ShardSource + ScriptEnvironment> EntryRun<'a, E> {
     fn try_steps(&mut self, item: Transaction, reply_bytes_max: usize) -> Result<Reply, Refusal> {
         let request = RequestSteps::new(&self.overlay, None, self.now_us);
         let overlay = &mut self.overlay;
-        let mut keys = OwnKeys { overlay, source: self.env, request, may_span: false };
+        let mut keys = OwnKeys {
+            overlay,
+            source: self.env,
+            request,
+            may_span: false,
+            used: SlotUse::NotCounted,
+        };
         let mut replies = Vec::with_capacity(item.steps.len());
         let mut reply_bytes = 0;
         for step in item.steps {

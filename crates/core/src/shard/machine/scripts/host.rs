@@ -68,6 +68,9 @@ pub trait ScriptEnvironment {
     /// A script has ended.
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64);
 
+    /// A script has used keys of several slots within one shard.
+    fn on_several_slots(&self) {}
+
     /// A script called a command that its user may not run.
     fn on_denied(&self, user: &str, denial: &Denial) {
         let _ = (user, denial);

@@ -6,6 +6,7 @@ use crate::shard::machine::overlay::request_steps::RequestSteps;
 use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::SwapDatabases;
+use crate::types::slot::slot_of;
 use crate::types::{
     Database, Keys, Level, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan, Slot, SlotSet,
     Transaction, TransactionStep,
@@ -105,6 +106,24 @@ pub(in crate::shard::machine) trait ScriptKeys {
     fn swap(&mut self, swap: SwapDatabases) -> Result<bool, Refusal>;
 }
 
+/// Whether a request has used keys of several slots. With other shards, it might have needed the coordinator.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::shard::machine) enum SlotUse {
+    NotCounted,
+    One(Slot),
+    Several,
+}
+
+impl SlotUse {
+    fn add<'a>(&mut self, mut keys: impl Iterator<Item = &'a Bytes>) {
+        if let SlotUse::One(slot) = *self
+            && keys.any(|key| slot_of(key) != slot)
+        {
+            *self = SlotUse::Several;
+        }
+    }
+}
+
 /// The keys of the leader's shard. `ForeignKey` sends the request to the coordinator.
 pub(in crate::shard::machine) struct OwnKeys<'a, S> {
     pub(in crate::shard::machine) overlay: &'a mut Overlay,
@@ -112,6 +131,7 @@ pub(in crate::shard::machine) struct OwnKeys<'a, S> {
     pub(in crate::shard::machine) request: RequestSteps,
     /// See `Script::may_span`.
     pub(in crate::shard::machine) may_span: bool,
+    pub(in crate::shard::machine) used: SlotUse,
 }
 
 impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
@@ -120,6 +140,7 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
     }
 
     fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {
+        self.used.add(step.keys());
         self.request.step(self.overlay, self.source, step, reply_bytes)
     }
 
@@ -136,6 +157,7 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
         keys: Vec<Bytes>,
         field: Option<&[u8]>,
     ) -> Result<Vec<Option<Bytes>>, Refusal> {
+        self.used.add(keys.iter());
         self.overlay.look_up(self.source, &keys, field)
     }
 
@@ -152,6 +174,9 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
     }
 
     fn use_all_slots(&mut self) -> Result<bool, Refusal> {
+        if self.may_span {
+            self.used = SlotUse::Several;
+        }
         self.source.with_machine(|shard| {
             let owned = shard.ownership.owned();
             if owned.contains_all(&SlotSet::all()) {

@@ -58,7 +58,7 @@ const controller = ({ controller: group, nodes, epoch }) => {
 
 /** @param {import("./types.js").Status} status */
 export const shardsPage = (status) => [
-  store.placement && status.shards.length > 0 && card("Ring of slots", null, ring(status.shards, store.placement.ranges)),
+  store.placement && status.shards.length > 0 && card("Ring of slots", status.slot_layout?.text.replace(/^t/, "T") ?? null, ring(status.shards, store.placement.ranges)),
   card(count(status.shards.length, "shard"), button("Add a shard", addShard),
     table(["Shard", "Leader", "Other replicas", ">Slots", ">Keys", ">Size", ">Action"], status.shards.map((it) => row(it, status.nodes)))),
   controller(status),

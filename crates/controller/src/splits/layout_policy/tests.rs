@@ -1,0 +1,252 @@
+use raftcache_base::runtime::clock::now;
+use raftcache_core::cluster::machine::preview::{plan, plan_slots};
+use raftcache_core::cluster::machine::{
+    ChangeShards, ClusterCommand, ClusterMachine, DecideMigration, EndMigration, Order,
+    Reconfigure, SetClusterLevel, StartMigration,
+};
+use raftcache_core::types::{GroupId, Level, NodeId, ShardId};
+use raftcache_service::ReplicaStatus;
+use raftcache_service::hot_keys::SpanRates;
+
+use super::LayoutChange::{Gather, Merge, Spread};
+use super::ShardDecision::Layout;
+use super::*;
+use crate::splits::policy::tests::{GIB, SplitScene};
+
+/// Six shards on three nodes. A tenth of the operations go to the coordinator.
+fn spanning_at(level: Level) -> SplitScene {
+    let mut scene = SplitScene::formed(3, 6, level);
+    scene.view.nodes.values_mut().for_each(|of| of.process.allows_gathering = Some(true));
+    scene.leader().spans =
+        SpanRates { operations: 10_000, coordinated: 1_000, multi_slot_scripts: 0 };
+    scene
+}
+
+fn spanning() -> SplitScene {
+    spanning_at(Level::FOUR)
+}
+
+/// The same requests are now scripts that declare one key each.
+fn gathered() -> SplitScene {
+    let mut scene = spanning();
+    assert_eq!(decisions(&mut scene, 0), [(5, Layout(Gather))]);
+    scene.leader().spans =
+        SpanRates { operations: 10_000, coordinated: 0, multi_slot_scripts: 1_000 };
+    scene
+}
+
+fn order(scene: &mut SplitScene, order: Order) -> bool {
+    scene.apply(order.command(&scene.machine.table()))
+}
+
+/// Runs one migration. False if no slot has to move.
+fn migrate(scene: &mut SplitScene) -> bool {
+    let table = scene.machine.table();
+    let next = table.shards.keys().find_map(|from| Some((*from, table.next_slots(*from)?)));
+    let Some((from, (to, slots))) = next else { return false };
+    let start = StartMigration { from, to, slots, driver: table.epoch.0 };
+    assert!(scene.apply(ClusterCommand::StartMigration(start)));
+    let migration = scene.machine.table().last_migration;
+    assert!(
+        scene.apply(ClusterCommand::DecideMigration(DecideMigration { migration, commit: true }))
+    );
+    for shard in [from, to] {
+        assert!(scene.apply(ClusterCommand::EndMigration(EndMigration { migration, shard })));
+    }
+    true
+}
+
+fn policy() -> LayoutPolicy {
+    LayoutPolicy::new(4 * GIB, Duration::from_secs(300))
+}
+
+/// The last shard also has `tagged_keys`.
+fn usage(table: &RoutingTable, bytes: u64, tagged_keys: u64) -> ShardUsage {
+    let status = |(shard, slots): (ShardId, usize)| ReplicaStatus {
+        group: GroupId::of_shard(shard),
+        bytes: bytes * slots as u64 / table.slots.len() as u64,
+        keys: if shard == ShardId(5) { tagged_keys } else { 0 },
+        ..Default::default()
+    };
+    ShardUsage::new(table.planned_slots().into_iter().flat_map(|of| [of; 3]).map(status).collect())
+}
+
+/// Carries decisions out until none comes for ten minutes. Returns each with its wait in seconds.
+fn decisions(scene: &mut SplitScene, bytes: u64) -> Vec<(u64, ShardDecision)> {
+    let mut policy = policy();
+    let mut all = Vec::new();
+    while all.len() < 5 {
+        let table = scene.machine.table();
+        let usage = usage(&table, bytes, 0);
+        let began = now();
+        let due = (0..600).step_by(5).find_map(|at| {
+            Some((
+                at,
+                policy.observe(began + Duration::from_secs(at), &table, &usage, &scene.view)?,
+            ))
+        });
+        let Some((_, decision)) = due else { break };
+        assert!(LayoutPolicy::needs_reading(&table, &scene.view));
+        assert!(match decision {
+            ShardDecision::Split(PlannedSplit { from, to, .. }) =>
+                scene.reconfigure(Reconfigure::Split { from, to }),
+            Layout(change) => order(scene, Order::ChangeLayout(change)),
+        });
+        while migrate(scene) {}
+        all.extend(due);
+    }
+    all
+}
+
+fn obstacle(scene: &SplitScene, bytes: u64, tagged_keys: u64) -> Option<GatherObstacle> {
+    let table = scene.machine.table();
+    let mut policy = policy();
+    for at in [now(), now() + GATHER_AFTER] {
+        policy.observe(at, &table, &usage(&table, bytes, tagged_keys), &scene.view);
+    }
+    policy.obstacle.map(|(obstacle, _)| obstacle)
+}
+
+#[test]
+fn a_tenth_of_spanning_operations_gathers_the_slots() {
+    let mut scene = spanning();
+    assert_eq!(decisions(&mut scene, GIB), [(30, Layout(Gather))]);
+    let table = scene.machine.table();
+    assert_eq!((table.gathered_in(), table.shards.len()), (Some(ShardId(0)), 6));
+    assert!(table.slots.iter().all(|owner| *owner == ShardId(0)));
+
+    let reasons_to_stay: [fn(&mut SplitScene); 5] = [
+        |it| *it = spanning_at(Level::THREE),
+        |it| it.leader().spans.coordinated = 999,
+        |it| {
+            it.leader().spans = SpanRates { operations: 19, coordinated: 19, multi_slot_scripts: 0 }
+        },
+        |it| it.leader().process.allows_gathering = None,
+        |it| drop(it.view.nodes.remove(&NodeId(3))),
+    ];
+    for (at, change) in reasons_to_stay.into_iter().enumerate() {
+        let mut scene = spanning();
+        change(&mut scene);
+        assert_eq!(decisions(&mut scene, 0), [], "{at}");
+    }
+}
+
+#[test]
+fn each_obstacle_is_named() {
+    let mut scene = spanning();
+    assert_eq!(obstacle(&scene, 3 * GIB, 0), Some(GatherObstacle::Size));
+    assert_eq!(obstacle(&scene, 0, 200_000), Some(GatherObstacle::LargeSlot));
+    scene.leader().process.apply_percent_total = 60;
+    assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Load));
+    scene.leader().spans.coordinated = 9_000;
+    assert_eq!(obstacle(&scene, 0, 0), None, "that work has one thread already");
+    scene.leader().process.allows_gathering = Some(false);
+    assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Setting));
+
+    let mut scene = spanning_at(Level::THREE);
+    assert!(order(&mut scene, Order::AddShards(1)));
+    while migrate(&mut scene) {}
+    assert_eq!(scene.machine.table().layout, Default::default());
+    let stores = scene.machine.table().stores();
+    assert!(scene.apply(ClusterCommand::SetLevel(SetClusterLevel { level: Level::FOUR, stores })));
+    assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Operator));
+}
+
+#[test]
+fn size_and_load_spread_the_slots_once_few_requests_span_them() {
+    for (bytes, apply_percent, reason) in
+        [(5 * GIB, 0, LayoutReason::Size), (0, 75, LayoutReason::Load)]
+    {
+        let mut scene = gathered();
+        let process = &mut scene.leader().process;
+        (process.cores, process.apply_percent) = (4, apply_percent);
+        assert_eq!(decisions(&mut scene, bytes), []);
+        scene.leader().spans.multi_slot_scripts = 0;
+        assert_eq!(decisions(&mut scene, bytes), [(300, Layout(Spread(reason)))]);
+        assert!(scene.machine.table().slots == spanning().machine.table().slots);
+        scene.leader().spans.coordinated = 1_000;
+        assert_eq!(decisions(&mut scene, 0), [(300, Layout(Gather))]);
+    }
+}
+
+#[test]
+fn a_number_of_shards_spreads_the_slots_and_a_restart_does_not() {
+    let mut scene = gathered();
+    scene.leader().process.allows_gathering = None;
+    assert_eq!(decisions(&mut scene, 0), []);
+    scene.leader().process.allows_gathering = Some(false);
+    assert_eq!(decisions(&mut scene, 0), [(0, Layout(Spread(LayoutReason::Setting)))]);
+}
+
+#[test]
+fn auto_on_every_node_of_a_formed_cluster_merges_and_splits() {
+    let mut scene = gathered();
+    scene.leader().process.has_auto_shards = true;
+    assert_eq!(decisions(&mut scene, 0), []);
+    scene.view.nodes.values_mut().for_each(|of| of.process.has_auto_shards = true);
+    assert_eq!(decisions(&mut scene, 0), [(0, Layout(Merge))]);
+    let table = scene.machine.table();
+    let quotas = Vec::from_iter(table.shards.values().map(|of| of.quota.bytes_max));
+    assert_eq!(quotas, [table.eviction.maxmemory]);
+
+    scene.leader().spans.multi_slot_scripts = 0;
+    let split = PlannedSplit { from: 1, to: 2, reason: SplitReason::Size };
+    assert_eq!(decisions(&mut scene, 5 * GIB), [(300, ShardDecision::Split(split))]);
+    scene.leader().spans.coordinated = 1_000;
+    assert_eq!(decisions(&mut scene, 0), [(300, Layout(Gather)), (0, Layout(Merge))]);
+}
+
+#[test]
+fn an_order_ends_as_in_a_spread_cluster_and_is_not_undone() {
+    let remove = |shard| Order::ChangeShards(ChangeShards::Remove(ShardId(shard)));
+    for given in [Order::AddShards(2), Order::SplitShard(ShardId(3)), remove(0), remove(3)] {
+        let [spread, gathered] = [spanning(), gathered()].map(|mut scene| {
+            let planned = plan_slots(&scene.machine.table(), Some(given)).unwrap();
+            assert!(order(&mut scene, given));
+            assert_eq!(scene.machine.table().slots_to_move(), planned.slots);
+            while migrate(&mut scene) {}
+            assert!(!order(&mut scene, Order::ChangeLayout(Gather)));
+            scene.machine.table()
+        });
+        assert!(spread.slots == gathered.slots, "{given:?}");
+    }
+
+    let mut scene = gathered();
+    let before = scene.machine.table();
+    for without_effect in [remove(9), Order::AddShards(0), Order::ChangeShards(ChangeShards::Stop)]
+    {
+        order(&mut scene, without_effect);
+        assert!(scene.machine.table() == before, "{without_effect:?}");
+    }
+
+    let mut scene = spanning();
+    assert!(order(&mut scene, Order::ChangeLayout(Gather)) && migrate(&mut scene));
+    assert!(order(&mut scene, Order::ChangeShards(ChangeShards::Stop)));
+    assert!(!migrate(&mut scene));
+    assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Operator));
+}
+
+#[test]
+fn replicas_go_to_a_further_node_after_the_slots_have_spread() {
+    let mut scene = gathered();
+    scene.join(4, 12 * GIB);
+    let table = scene.machine.table();
+    assert_eq!((table.layout.home, table.layout.reason), (None, Some(LayoutReason::Nodes)));
+    assert!(table.has_colocated_shards());
+    assert!(!plan(&table, None).unwrap().moves.is_empty(), "a dry run shows what follows");
+    while migrate(&mut scene) {}
+    assert!(scene.machine.table().held_by(NodeId(4)) > 0);
+    assert!(!order(&mut scene, Order::ChangeLayout(Gather)));
+}
+
+#[test]
+fn the_layout_outlasts_snapshots_and_late_repeats() {
+    let late = Order::ChangeLayout(Gather).command(&spanning().machine.table());
+    assert!(!spanning_at(Level::THREE).apply(late.clone()));
+    let mut scene = gathered();
+    let decoded = ClusterMachine::decode_snapshot(&scene.machine.encode_snapshot()).unwrap();
+    assert!(decoded == scene.machine);
+    assert!(order(&mut scene, Order::ChangeLayout(Spread(LayoutReason::Load))));
+    while migrate(&mut scene) {}
+    assert!(!scene.apply(late));
+}

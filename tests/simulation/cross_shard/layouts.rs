@@ -1,0 +1,173 @@
+//! Slots gather in one shard, and spread again (docs/adr/0055-gathered-slots.md).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
+use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
+use raftcache_core::cluster::slot_layout::{LayoutChange, LayoutReason};
+use raftcache_core::types::NodeId;
+use raftcache_service::Operation;
+use raftcache_service::hot_keys::ProcessLoad;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::requests::{command, script, transaction, values};
+use super::work_under_faults;
+use super::workloads::Workloads;
+use crate::book::Book;
+use crate::cluster::Cluster;
+use crate::disks::{ask, until};
+use crate::nemesis::Nemesis;
+use crate::plan::Plan;
+use crate::run::{
+    Clients, first_seeds, heals, settled, simulate, started, try_all, with_seeded_sizes,
+};
+
+/// Declares its counter, and not the key of its job.
+const ADD_JOB: &str =
+    "local id = redis.call('incr', KEYS[1]) redis.call('set', 'job:' .. id, id) return id";
+
+fn gathering(plan: Plan) -> Plan {
+    Plan { gathers: true, maxmemory: 16 << 20, ..plan }
+}
+
+/// If the plan lets slots gather, orders them to gather and to spread in turn. Some orders meet running migrations.
+pub async fn alternate(cluster: &Cluster, stop: &CancellationToken) {
+    let mut random = Random::new(cluster.plan.seed ^ 0x6a7e);
+    while cluster.plan.gathers && !stop.is_cancelled() {
+        if let Some(life) = cluster.life(1 + random.bits() % cluster.plan.nodes) {
+            let change = match life.service.table().layout.home {
+                Some(_) => LayoutChange::Spread(LayoutReason::Load),
+                None => LayoutChange::Gather,
+            };
+            let order =
+                life.service.order(Order::ChangeLayout(change), now() + Duration::from_secs(1));
+            // A fault or an operator may prevent it. The test counts the migrations.
+            drop(life.serve(order).await);
+        }
+        sleep(Duration::from_millis(random.bits() % 1_500)).await;
+    }
+}
+
+/// Further nodes are drained, until a fault lets them join.
+async fn on_three_nodes(plan: Plan) -> Arc<Cluster> {
+    let cluster = started(plan).await.unwrap();
+    let service = cluster.life(1).unwrap().service.clone();
+    for node in (4..=cluster.plan.nodes).map(NodeId) {
+        let drain = Order::ChangeNode(ChangeNode { node, change: NodeChange::Drain });
+        service.order(drain, now() + Duration::from_secs(30)).await.unwrap();
+    }
+    settled(&cluster).await.unwrap();
+    cluster
+}
+
+fn try_seeds(run: impl AsyncFn(Arc<Cluster>) -> Vec<String> + Sync) {
+    let seeds = first_seeds("LAYOUT_SEEDS", 4);
+    let migrations = AtomicU64::new(0);
+    try_all(&seeds, |seed| {
+        let run = async {
+            let cluster = on_three_nodes(gathering(super::plan(seed))).await;
+            let violations = Box::pin(run(Arc::clone(&cluster))).await;
+            let table = cluster.table().unwrap();
+            println!("seed {seed}: {:?}, {:?}", table.last_migration, table.layout);
+            if !table.layout.is_pinned {
+                migrations.fetch_add(table.last_migration.0, Ordering::Relaxed);
+            }
+            violations
+        };
+        with_seeded_sizes(seed, Box::pin(run))
+    });
+    assert!(
+        seeds.len() == 1 || migrations.into_inner() >= 5 * seeds.len() as u64,
+        "few slots moved"
+    );
+}
+
+#[test]
+fn transactions_are_serializable_while_slots_gather_and_spread() {
+    try_seeds(async |cluster| work_under_faults(cluster, &Workloads::new()).await);
+}
+
+#[test]
+fn keys_and_locks_are_linearizable_while_slots_gather_and_spread() {
+    try_seeds(async |cluster| {
+        let book = Book::new();
+        let clients = Clients::start(&cluster, &book);
+        let stop = CancellationToken::new();
+        let faults = async {
+            Nemesis::new(Arc::clone(&cluster), Arc::clone(&book)).run().await;
+            stop.cancel();
+        };
+        tokio::join!(Box::pin(faults), Box::pin(alternate(&cluster, &stop)));
+        clients.finish().await;
+        let problems = Box::pin(heals(&cluster, &book)).await;
+        assert_eq!(cluster.digest_mismatches(), 0, "INV-3");
+        [problems, book.close(&cluster.plan).0].concat()
+    });
+}
+
+fn quiet() -> Plan {
+    let delay = Duration::from_micros(100)..Duration::from_micros(500);
+    gathering(Plan { delay, reorder: false, ..Plan::steady(1, 6) })
+}
+
+/// Sends about 30 requests a second. None may fail, or wait for 250 ms of virtual time. Returns their number.
+async fn send_for(cluster: &Cluster, seconds: u64, operation: impl Fn(i64) -> Operation) -> i64 {
+    let end = now() + Duration::from_secs(seconds);
+    let mut count = 0;
+    while now() < end {
+        let sent = now();
+        ask(cluster, 2, operation(count)).await.unwrap();
+        assert!(sent.elapsed() < Duration::from_millis(250), "{:?}", sent.elapsed());
+        count += 1;
+        sleep(Duration::from_millis(20)).await;
+    }
+    count
+}
+
+fn add_job(_: i64) -> Operation {
+    script(ADD_JOB, &["jobs".to_owned()], &[])
+}
+
+#[test]
+fn a_queue_gathers_the_slots_and_hash_tags_do_not() {
+    simulate(quiet(), async |cluster| {
+        let tagged = |at| transaction(&format!("set {{{at}}}a 1; set {{{at}}}b 1"));
+        send_for(&cluster, 15, tagged).await;
+        assert_eq!(cluster.table().unwrap().layout.reason, None);
+        let jobs = send_for(&cluster, 15, add_job).await;
+        assert!(cluster.table().unwrap().gathered_in().is_some());
+        for id in 1..=jobs + 1 {
+            let job = ask(&cluster, 1, command(&format!("get job:{id}"))).await.unwrap();
+            assert_eq!(values(&job), [[if id <= jobs { id } else { 0 }]]);
+        }
+    });
+}
+
+/// Virtual time uses no CPU, so the test sets the nodes' readings.
+#[test]
+fn a_busy_shard_spreads_only_after_its_scripts_have_ceased_to_span_slots() {
+    simulate(quiet(), async |cluster| {
+        let ring = cluster.table().unwrap().slots.clone();
+        send_for(&cluster, 15, add_job).await;
+        let gathered = cluster.table().unwrap().layout;
+        assert!(gathered.home.is_some());
+        let busy = ProcessLoad {
+            cores: 4,
+            apply_percent: 90,
+            allows_gathering: Some(true),
+            ..ProcessLoad::default()
+        };
+        for id in cluster.ids() {
+            cluster.life(id).unwrap().service.hot_keys().set_process_load(busy);
+        }
+        send_for(&cluster, 30, add_job).await;
+        assert_eq!(cluster.table().unwrap().layout, gathered);
+        send_for(&cluster, 50, |at| command(&format!("get job:{at}"))).await;
+        until("the slots are spread", || cluster.table().unwrap().slots == ring).await;
+        assert_eq!(cluster.table().unwrap().layout.reason, Some(LayoutReason::Load));
+    });
+}
