@@ -67,6 +67,8 @@ def measure(job: Shape, cluster: Raftcache, primary: Primary, seconds: float) ->
     peer = Side(primary.name, primary)
     load_until(job, ours, cluster, "gathered", seconds)
     for _ in range(TURNS):
+        for side in (ours, peer):
+            resp(side.port, "FLUSHALL SYNC")
         own, other = (job.run(side, 1).per_second for side in (ours, peer))
         primary.wait(primary.has_replicated)
         print(f"jobs a second: {own:.0f}, {peer.name} {other:.0f}, ratio {own / other:.2f}", flush=True)

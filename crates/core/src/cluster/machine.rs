@@ -1,6 +1,5 @@
 //! The controller's state machine: nodes, settings, and the routing table it publishes. Pure.
 
-mod auto_splits;
 mod claims;
 mod controller_replicas;
 mod follow_orders;

@@ -1,4 +1,5 @@
-//! Gathers the slots in one shard, and spreads them again (docs/adr/0055-gathered-slots.md). From level 4 on.
+//! The changes of the slots that no operator orders: splits from level 3 on (docs/adr/0040-automatic-shards.md), and
+//! gathering and spreading from level 4 on (docs/adr/0055-gathered-slots.md).
 //!
 //! The controller's leader orders the changes that depend on load. Those that must precede another change of the cluster
 //! happen here, in the entry of that change.
@@ -6,10 +7,42 @@
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::ring;
 use crate::cluster::slot_layout::{LayoutChange, LayoutReason, SlotLayout};
-use crate::cluster::table::RoutingTable;
-use crate::types::{RoutingEpoch, ShardId};
+use crate::cluster::table::{Balancing, RoutingTable};
+use crate::types::{RoutingEpoch, ShardId, Slot};
 
 impl ClusterMachine {
+    /// Adds shards, unless another change came first. Unlike an operator's order, it leaves the leaders as they are,
+    /// and does not pin the layout.
+    pub(super) fn split_automatically(&mut self, from: u16, to: u16) -> Option<ClusterReply> {
+        let table = &self.state.table;
+        let is_spread = table.target.is_empty() && table.layout.home.is_none();
+        if table.shards.len() != usize::from(from) || to <= from || !is_spread {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        let (old_shards, balancing) = (table.shards.clone(), table.balancing);
+        let layout = table.layout;
+        if let Some(refusal) = self.add_shards(to) {
+            return Some(refusal);
+        }
+        self.state.table.shards.extend(old_shards);
+        self.state.table.balancing = Balancing { is_splitting: true, ..balancing };
+        self.state.table.layout = layout;
+        self.state.table.record_layout(None, LayoutReason::Split);
+        None
+    }
+
+    pub(super) fn keep_slot(&mut self, slot: Slot) -> Option<ClusterReply> {
+        let (table, at) = (&mut self.state.table, usize::from(slot.0));
+        if !table.balancing.is_splitting
+            || at >= table.target.len()
+            || table.migrations.values().any(|known| known.slots.contains(slot))
+        {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        table.target[at] = table.slots[at];
+        None
+    }
+
     /// Changes nothing if another change came first.
     pub(super) fn change_layout(
         &mut self,
