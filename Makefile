@@ -33,7 +33,7 @@ DIST ?= dist
 PGO ?= 1
 # Cargo profile of the cluster's binary: release, dev, or profiling (release with line tables).
 PROFILE ?= release
-SHARDS ?= 6
+SHARDS ?=
 NODES := 1 2 3
 # Threads of each node: the three share this machine's cores.
 WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))

@@ -36,7 +36,7 @@ resp_cluster = "$resp_cluster"
 [cluster]
 seeds = ["127.0.0.1:$((PEER_PORT))", "127.0.0.1:$((PEER_PORT + 1))", "127.0.0.1:$((PEER_PORT + 2))"]
 expected_nodes = 3
-shards = $SHARDS
+${SHARDS:+shards = $SHARDS}
 [runtime]
 worker_threads = $WORKERS
 [shutdown]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The controller's last decision to gather or spread the slots.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LayoutSummary {
-    /// `gathering`, `gathered`, `merged`, `spreading` or `spread`.
+    /// `gathering`, `gathered`, `merged`, `spreading`, `spread` or `uneven`.
     pub state: String,
     /// The shard in which the slots gather.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,11 +30,15 @@ impl LayoutSummary {
             LayoutReason::Nodes => ("nodes", "replicas were placed on other nodes"),
             LayoutReason::Operator => ("operator", "of an operator's command"),
             LayoutReason::Setting => ("setting", "a node's configuration fixed the shards"),
+            LayoutReason::Cancelled => {
+                ("operator", "their migration was cancelled; raftcache shard add spreads them")
+            }
             LayoutReason::Split => return None,
         };
         let state = match home {
             Some(_) if table.gathered_in().is_some() => "gathered",
             Some(_) => "gathering",
+            None if reason == Some(LayoutReason::Cancelled) => "uneven",
             None if is_spreading => "spreading",
             None if reason != Some(LayoutReason::Transactions) => "spread",
             None if table.shards.len() == 1 => "merged",

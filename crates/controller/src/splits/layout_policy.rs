@@ -1,6 +1,6 @@
 //! Decides how many shards hold slots (docs/adr/0055-gathered-slots.md). Pure.
 //!
-//! A steady load causes no cycle. Slots gather at a tenth of spanning operations and half of the size of a split. They
+//! The thresholds are far apart. Slots gather at a tenth of spanning operations and half of the size of a split. They
 //! spread by the rules of `policy`: at that size or a busy core, and below a hundredth of spanning operations.
 
 use std::time::Duration;
@@ -25,6 +25,9 @@ const GATHER_AFTER: Duration = Duration::from_secs(30);
 /// Less data moves so quickly that a wrong decision costs little.
 const SMALL_BYTES: u64 = 64 << 20;
 const GATHER_SMALL_AFTER: Duration = Duration::from_secs(5);
+/// Each cycle doubles the wait before the slots gather again. One run of a script that leaves its shard sends all its runs
+/// to the coordinator for a second, so the two measures can disagree.
+const DOUBLINGS_MAX: u32 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ShardDecision {
@@ -38,6 +41,7 @@ enum GatherObstacle {
     Nodes,
     ShardSize,
     Operator,
+    Leader,
     Setting,
     Size,
     LargeSlot,
@@ -55,7 +59,10 @@ impl GatherObstacle {
                 "Use hash tags, or only as many nodes as a shard has replicas.",
             ),
             Self::ShardSize => ("each shard has a size of its own", TAGS),
-            Self::Operator => ("an operator has changed the shards", REMOVE),
+            Self::Operator => ("the shards were changed by an operator, or below level 4", REMOVE),
+            Self::Leader => {
+                ("an operator has chosen a leader", "Use hash tags, or run raftcache rebalance.")
+            }
             Self::Setting => (
                 "a node sets cluster.shards, a tier or a shard size",
                 "Use hash tags, or restart each node without those settings.",
@@ -77,6 +84,8 @@ pub(crate) struct LayoutPolicy {
     split_after: Duration,
     /// Since when every reading has called for gathering.
     spanning_since: Option<Instant>,
+    /// How often gathered slots had to spread again for size or load.
+    repeats: u32,
     /// Of the last reading, with its share of spanning operations.
     obstacle: Option<(GatherObstacle, u64)>,
 }
@@ -84,7 +93,14 @@ pub(crate) struct LayoutPolicy {
 impl LayoutPolicy {
     pub(crate) fn new(split_bytes: u64, split_after: Duration) -> Self {
         let splits = SplitPolicy::new(split_bytes, split_after);
-        LayoutPolicy { splits, split_bytes, split_after, spanning_since: None, obstacle: None }
+        LayoutPolicy {
+            splits,
+            split_bytes,
+            split_after,
+            spanning_since: None,
+            repeats: 0,
+            obstacle: None,
+        }
     }
 
     /// False if no usage of the shards could lead to a decision, so that nobody has to be asked for it.
@@ -124,6 +140,9 @@ impl LayoutPolicy {
             Some(split) => ShardDecision::Split(split),
             None => ShardDecision::Layout(self.gather(now, table, usage, view)?),
         };
+        if split.is_some() && table.layout.reason == Some(LayoutReason::Transactions) {
+            self.repeats = self.repeats.saturating_add(1);
+        }
         self.forget();
         Some(decision)
     }
@@ -145,7 +164,8 @@ impl LayoutPolicy {
         let obstacles = [
             (GatherObstacle::Nodes, !table.has_colocated_shards()),
             (GatherObstacle::ShardSize, !table.is_sized_by_nodes()),
-            (GatherObstacle::Operator, is_reshaped(table, view)),
+            (GatherObstacle::Operator, table.layout.is_pinned),
+            (GatherObstacle::Leader, table.has_leader_pinned_apart()),
             (GatherObstacle::Setting, is_forbidden(view)),
             (GatherObstacle::Size, bytes >= self.split_bytes / 2),
             (GatherObstacle::LargeSlot, has_large_slot(table, usage)),
@@ -159,7 +179,7 @@ impl LayoutPolicy {
         let wait = match table.layout.reason {
             // A load that changes its kind does not undo a split faster than it caused it.
             Some(LayoutReason::Size | LayoutReason::Load | LayoutReason::Split) => {
-                self.split_after.max(GATHER_AFTER)
+                self.split_after.max(GATHER_AFTER) * (1 << self.repeats.min(DOUBLINGS_MAX))
             }
             _ if bytes < SMALL_BYTES => GATHER_SMALL_AFTER,
             _ => GATHER_AFTER,
@@ -184,7 +204,8 @@ fn change_of_gathered(
         Some(SplitReason::Size | SplitReason::Memory) => {
             Some(LayoutChange::Spread(LayoutReason::Size))
         }
-        // Shard numbers never return, so one new node's configuration must not remove them.
+        // Programs may name the shards that the cluster formed with.
+        None if table.formed.shards > 1 => None,
         None => (keeps_size && view.nodes.values().all(may_merge)).then_some(LayoutChange::Merge),
     }
 }
@@ -217,14 +238,6 @@ fn spanning_percent(table: &RoutingTable, view: &HotView) -> Option<u64> {
     }
     let operations = sum(view, |of| of.spans.operations).max(coordinated);
     Some(coordinated.saturating_mul(100) / operations).filter(|it| *it >= SPANNING_PERCENT_MIN)
-}
-
-/// Orders below level 4 pinned nothing. The shards' numbers show them, unless automatic splits can have added shards.
-fn is_reshaped(table: &RoutingTable, view: &HotView) -> bool {
-    let may_have_split =
-        table.layout.reason.is_some() || table.formed.shards == 1 && is_auto(table, view);
-    let has_first_shards = table.shards.keys().map(|shard| shard.0).eq(0..table.formed.shards);
-    table.layout.is_pinned || !(has_first_shards || may_have_split)
 }
 
 /// Keys without a hash tag follow the number of slots, so a shard's excess over the sparsest shard may all be in one slot.

@@ -35,6 +35,8 @@ pub enum LayoutReason {
     Setting,
     /// Automatic shards have split.
     Split,
+    /// An operator has stopped the slots on their way.
+    Cancelled,
 }
 
 /// Encoded by postcard: append only.
@@ -58,6 +60,13 @@ impl RoutingTable {
     pub fn has_colocated_shards(&self) -> bool {
         let mut nodes = self.shards.values().map(ShardPlacement::nodes);
         nodes.next().is_some_and(|first| nodes.all(|other| other == first))
+    }
+
+    /// Whether an operator has chosen a leader on another node than the one that would lead the gathered slots.
+    pub fn has_leader_pinned_apart(&self) -> bool {
+        let leader = |of: &ShardPlacement| of.replicas.first().map(|placed| placed.node);
+        let of_home = self.shards.values().next().and_then(leader);
+        self.shards.values().any(|of| of.is_leader_pinned && leader(of) != of_home)
     }
 
     /// Whether the cache's size follows `maxmemory`, and no limit is set for each shard.

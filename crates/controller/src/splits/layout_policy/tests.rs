@@ -2,7 +2,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::preview::{plan, plan_slots};
 use raftcache_core::cluster::machine::{
     ChangeShards, ClusterCommand, ClusterMachine, DecideMigration, EndMigration, Order,
-    Reconfigure, SetClusterLevel, StartMigration,
+    Reconfigure, SetClusterLevel, StartMigration, TransferLeader,
 };
 use raftcache_core::types::{GroupId, Level, NodeId, ShardId};
 use raftcache_service::ReplicaStatus;
@@ -15,7 +15,10 @@ use crate::splits::policy::tests::{GIB, SplitScene};
 
 /// Six shards on three nodes. A tenth of the operations go to the coordinator.
 fn spanning_at(level: Level) -> SplitScene {
-    let mut scene = SplitScene::formed(3, 6, level);
+    with_spanning_load(SplitScene::formed(3, 6, level))
+}
+
+fn with_spanning_load(mut scene: SplitScene) -> SplitScene {
     scene.view.nodes.values_mut().for_each(|of| of.process.allows_gathering = Some(true));
     scene.leader().spans =
         SpanRates { operations: 10_000, coordinated: 1_000, multi_slot_scripts: 0 };
@@ -142,6 +145,9 @@ fn each_obstacle_is_named() {
     assert_eq!(obstacle(&scene, 0, 0), None, "that work has one thread already");
     scene.leader().process.allows_gathering = Some(false);
     assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Setting));
+    let transfer = TransferLeader { shard: ShardId(3), node: NodeId(2) };
+    assert!(order(&mut scene, Order::TransferLeader(transfer)));
+    assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Leader));
 
     let mut scene = spanning_at(Level::THREE);
     assert!(order(&mut scene, Order::AddShards(1)));
@@ -179,21 +185,52 @@ fn a_number_of_shards_spreads_the_slots_and_a_restart_does_not() {
 }
 
 #[test]
-fn auto_on_every_node_of_a_formed_cluster_merges_and_splits() {
+fn auto_on_every_node_of_a_formed_cluster_splits_and_keeps_its_first_shards() {
     let mut scene = gathered();
-    scene.leader().process.has_auto_shards = true;
-    assert_eq!(decisions(&mut scene, 0), []);
     scene.view.nodes.values_mut().for_each(|of| of.process.has_auto_shards = true);
-    assert_eq!(decisions(&mut scene, 0), [(0, Layout(Merge))]);
+    assert_eq!(decisions(&mut scene, 0), []);
+    let leader = scene.leader();
+    leader.spans.multi_slot_scripts = 0;
+    leader.process.has_auto_shards = false;
+    (leader.process.cores, leader.process.apply_percent) = (7, 75);
+    assert_eq!(decisions(&mut scene, 0), [(300, Layout(Spread(LayoutReason::Load)))]);
+    scene.leader().process.has_auto_shards = true;
+    let split = PlannedSplit { from: 6, to: 7, reason: SplitReason::Load };
+    assert_eq!(decisions(&mut scene, 0), [(300, ShardDecision::Split(split))]);
+}
+
+#[test]
+fn automatic_shards_merge_into_one_with_all_memory() {
+    let mut scene = SplitScene::formed(3, 1, Level::FOUR);
+    scene.view.nodes.values_mut().for_each(|of| of.process.has_auto_shards = true);
+    assert_eq!(decisions(&mut scene, 9 * GIB).len(), 2);
+    let mut scene = with_spanning_load(scene);
+    assert_eq!(decisions(&mut scene, 0), [(300, Layout(Gather)), (0, Layout(Merge))]);
     let table = scene.machine.table();
     let quotas = Vec::from_iter(table.shards.values().map(|of| of.quota.bytes_max));
     assert_eq!(quotas, [table.eviction.maxmemory]);
+}
 
-    scene.leader().spans.multi_slot_scripts = 0;
-    let split = PlannedSplit { from: 1, to: 2, reason: SplitReason::Size };
-    assert_eq!(decisions(&mut scene, 5 * GIB), [(300, ShardDecision::Split(split))]);
-    scene.leader().spans.coordinated = 1_000;
-    assert_eq!(decisions(&mut scene, 0), [(300, Layout(Gather)), (0, Layout(Merge))]);
+#[test]
+fn each_cycle_doubles_the_wait() {
+    let mut scene = spanning();
+    let process = &mut scene.leader().process;
+    (process.cores, process.apply_percent) = (4, 75);
+    let mut policy = policy();
+    let began = now();
+    let mut gathered_at = Vec::new();
+    for minute in 0..120 {
+        let table = scene.machine.table();
+        scene.leader().spans.coordinated = if table.layout.home.is_some() { 0 } else { 9_000 };
+        let at = began + Duration::from_secs(60 * minute);
+        if let Some(Layout(change)) = policy.observe(at, &table, &usage(&table, 0, 0), &scene.view)
+        {
+            assert!(order(&mut scene, Order::ChangeLayout(change)));
+            while migrate(&mut scene) {}
+            gathered_at.extend((change == Gather).then_some(minute));
+        }
+    }
+    assert_eq!(gathered_at, [1, 18, 45, 92]);
 }
 
 #[test]
@@ -224,6 +261,8 @@ fn an_order_ends_as_in_a_spread_cluster_and_is_not_undone() {
     assert!(order(&mut scene, Order::ChangeShards(ChangeShards::Stop)));
     assert!(!migrate(&mut scene));
     assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Operator));
+    assert!(order(&mut scene, Order::AddShards(1)));
+    assert!(scene.machine.table().planned_slots().values().all(|slots| *slots > 2_000));
 }
 
 #[test]

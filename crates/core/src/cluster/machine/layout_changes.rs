@@ -71,6 +71,7 @@ impl RoutingTable {
                     && self.shards.len() > 1
                     && self.layout.home.is_none()
                     && !self.layout.is_pinned
+                    && !self.has_leader_pinned_apart()
                     && self.target.is_empty()
                     && self.migrations.is_empty()
                     && self.is_sized_by_nodes()
@@ -90,7 +91,10 @@ impl RoutingTable {
 
     /// Does nothing unless the slots are gathered, or gathering. Their shard's memory follows them as in an automatic split.
     pub(super) fn spread_slots(&mut self, reason: LayoutReason) {
-        if self.layout.home.is_none() {
+        // Only an operator moves the slots that an operator has stopped.
+        let resumes =
+            reason == LayoutReason::Operator && self.layout.reason == Some(LayoutReason::Cancelled);
+        if self.layout.home.is_none() && !resumes {
             return;
         }
         self.target = ring::assign(&Vec::from_iter(self.shards.keys().copied()));
@@ -111,6 +115,22 @@ impl RoutingTable {
     pub(super) fn yield_to_operator(&mut self) {
         self.spread_slots(LayoutReason::Operator);
         self.layout.is_pinned = self.level.has_slot_gathering();
+    }
+
+    /// Precedes an operator's order to leave the slots where they are.
+    pub(super) fn cancel_layout_change(&mut self) {
+        if self.target.is_empty() {
+            return;
+        }
+        self.yield_to_operator();
+        if self.layout.is_spreading {
+            self.record_layout(None, LayoutReason::Cancelled);
+        }
+    }
+
+    /// A shard that waits for an operator takes no slots, so the spread would not end.
+    pub(super) fn moves_wait_for_slots(&self) -> bool {
+        self.layout.is_spreading && self.shards.values().all(|of| !of.waits)
     }
 
     /// Spreads the slots if a command has ended a condition of gathering.

@@ -55,6 +55,11 @@ impl ClusterMachine {
         if let Err(problem) = set.check(table) {
             return Some(ClusterReply::Invalid { problem });
         }
+        if set.level.has_slot_gathering() && !table.level.has_slot_gathering() {
+            // Earlier orders have left no trace but the numbers of the shards.
+            let numbers = table.shards.keys().map(|shard| shard.0);
+            table.layout.is_pinned = !table.shards.is_empty() && numbers.ne(0..table.formed.shards);
+        }
         table.level = table.level.max(set.level);
         None
     }

@@ -77,9 +77,7 @@ impl ClusterMachine {
             ChangeShards::Remove(shard) => self.remove_shard(shard),
             ChangeShards::Split { shard, shards } => self.split_shard(shard, shards),
             ChangeShards::Stop => {
-                if !self.state.table.target.is_empty() {
-                    self.state.table.yield_to_operator();
-                }
+                self.state.table.cancel_layout_change();
                 self.state.table.target.clear();
                 self.state.table.balancing.is_splitting = false;
                 let table = &mut self.state.table;

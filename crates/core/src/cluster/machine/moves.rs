@@ -162,7 +162,7 @@ impl ClusterMachine {
             let Some((shard, leaves, to)) = next else { break };
             self.state.table.spread_slots(LayoutReason::Nodes);
             // Placement takes all shards for equally large, so only a takeover goes ahead of the slots.
-            if takeover.is_none() && self.state.table.layout.is_spreading {
+            if takeover.is_none() && self.state.table.moves_wait_for_slots() {
                 break;
             }
             self.begin_move(shard, leaves, to);
