@@ -33,6 +33,7 @@ DIST ?= dist
 PGO ?= 1
 # Cargo profile of the cluster's binary: release, dev, or profiling (release with line tables).
 PROFILE ?= release
+# Empty for six shards whose slots may gather in one.
 SHARDS ?=
 NODES := 1 2 3
 # Threads of each node: the three share this machine's cores.

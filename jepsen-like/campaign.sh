@@ -34,6 +34,7 @@ entry consumers "$short" --nemesis shards,kill,partition,pause --workload consum
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
 entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2
+entry cross-gather "$short" --nemesis kill,partition,pause --fault 2s --calm 12s --workload cross --gather
 entry cross-full "$short" --nemesis kill,partition,pause --workload cross-full
 entry full-order "$short" --nemesis kill,partition,pause --workload full-order
 entry cross-no-majority "$short" --nemesis kill,pause --workload cross --at-once 2

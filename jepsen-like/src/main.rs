@@ -179,6 +179,9 @@ struct ClusterArgs {
     /// The cluster that is started begins with one shard, and must split by itself. For workloads within one slot.
     #[arg(long, conflicts_with_all = ["running", "shards", "old_binary", "tier"])]
     auto_shards: bool,
+    /// The cluster that is started sets no number of shards, and must gather its slots. For the workload cross.
+    #[arg(long, conflicts_with_all = ["running", "shards", "auto_shards", "old_binary", "tier"])]
+    gather: bool,
     /// Durability of the cluster that is started.
     #[arg(long, default_value = "wal", value_parser = ["memory", "wal", "wal-async"])]
     durability: String,
@@ -431,7 +434,13 @@ impl ClusterArgs {
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
-            shards: if self.auto_shards { Shape::AUTO_SHARDS } else { self.shards },
+            shards: if self.auto_shards {
+                Shape::AUTO_SHARDS
+            } else if self.gather {
+                Shape::UNSET_SHARDS
+            } else {
+                self.shards
+            },
             limits: Some(reads.into_iter().chain(steady).chain(capacity).collect()),
             default_log_size: self.default_log_size,
             durability: self.durability.clone(),

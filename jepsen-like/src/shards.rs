@@ -52,13 +52,18 @@ async fn look(node: &Node) -> anyhow::Result<Seen> {
     Ok(Seen { shards, rests, epoch })
 }
 
-/// A run on automatic shards proves nothing unless they have split.
+/// A run on automatic shards proves nothing unless they have split, nor one with `--gather` unless slots have gathered.
 pub(crate) async fn expect_splits(cluster: &Cluster, book: &Book) -> anyhow::Result<()> {
     if matches!(cluster, Cluster::Processes(own) if own.shape().shards == Shape::AUTO_SHARDS) {
         let shards = look(&cluster.nodes()[0]).await?.shards.len();
         eprintln!("one shard has split into {shards}");
         book.fact("automatic_shards", shards);
         ensure!(shards > 1, "no automatic split has happened");
+    }
+    if matches!(cluster, Cluster::Processes(own) if own.shape().shards == Shape::UNSET_SHARDS) {
+        let (_, status) = page(&cluster.nodes()[0], "/status", ANSWERS).await?;
+        let layout = status["table"]["slot_layout"]["text"].as_str();
+        eprintln!("{}", layout.context("the slots have never gathered")?);
     }
     Ok(())
 }

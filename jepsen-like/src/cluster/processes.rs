@@ -29,7 +29,7 @@ pub struct Shape {
     pub nodes: usize,
     /// Nodes that may come and go beside them.
     pub spares: usize,
-    /// Shards, or `AUTO_SHARDS`.
+    /// Shards, `AUTO_SHARDS` or `UNSET_SHARDS`.
     pub shards: u16,
     /// Lines of the section `cluster` that replace defaults, such as limits.
     pub limits: Option<String>,
@@ -47,6 +47,7 @@ pub struct Shape {
 
 impl Shape {
     pub const AUTO_SHARDS: u16 = 0;
+    pub const UNSET_SHARDS: u16 = u16::MAX;
 
     /// Automatic shards split every few seconds. They stop at 16, because each needs 1 MiB.
     fn shard_settings(&self) -> String {
@@ -55,6 +56,7 @@ impl Shape {
                 "shards = 'auto'\nmaxmemory = '16MiB'\nsplit_size = '1KiB'\nsplit_after = '1s'"
                     .to_owned()
             }
+            Self::UNSET_SHARDS => String::new(),
             shards => format!("shards = {shards}"),
         }
     }
@@ -288,8 +290,11 @@ impl Processes {
 
     pub(super) fn describe(&self) -> String {
         let Shape { binary, durability, shards, .. } = &self.shape;
-        let shards =
-            if *shards == Shape::AUTO_SHARDS { "automatic".to_owned() } else { shards.to_string() };
+        let shards = match *shards {
+            Shape::AUTO_SHARDS => "automatic".to_owned(),
+            Shape::UNSET_SHARDS => "default".to_owned(),
+            shards => shards.to_string(),
+        };
         let count = self.nodes().len();
         let old = self.shape.old_binary.as_ref().map(|old| format!("{}, then ", old.display()));
         let old = old.unwrap_or_default();
