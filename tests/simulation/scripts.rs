@@ -98,6 +98,12 @@ pub fn redis_step(line: &str) -> TransactionStep {
     step
 }
 
+/// The step of a Redis command with any bytes in its arguments.
+pub fn step_of(args: &[&[u8]]) -> TransactionStep {
+    let CommandPlan::Step { step, .. } = planned(args) else { panic!("no plan of one step") };
+    step
+}
+
 /// The steps of a Redis command whose arguments have no spaces.
 pub fn redis_steps(line: &str) -> Vec<TransactionStep> {
     match planned(&Vec::from_iter(line.split(' ').map(str::as_bytes))) {

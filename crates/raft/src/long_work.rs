@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::shard::shared_values::SharedValues;
 use raftcache_core::types::GroupId;
 use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 
@@ -26,6 +27,8 @@ struct Shared {
     /// Tokio locks: each is held while a thread works. Reads have their own, so that they never delay a log.
     applying: Arc<tokio::sync::Mutex<()>>,
     reading: Arc<tokio::sync::Mutex<()>>,
+    building: Arc<tokio::sync::Mutex<()>>,
+    values: Arc<SharedValues>,
     overlays: NodeOverlayMemory,
     /// For each group, its live guards, and since when it has had any. Held for moments.
     running: Mutex<BTreeMap<GroupId, (usize, Instant)>>,
@@ -40,6 +43,8 @@ pub(crate) struct PartBudget {
     pub(crate) in_flight: Semaphore,
     /// Shares of the request limit, for the batches that are being assembled.
     pub(crate) assembled: Semaphore,
+    /// Shares of one request's memory, for the values that are built ahead of their entries.
+    pub(crate) prebuilt: Arc<Semaphore>,
 }
 
 impl Default for PartBudget {
@@ -47,6 +52,7 @@ impl Default for PartBudget {
         PartBudget {
             in_flight: Semaphore::new(PARTS_IN_FLIGHT_MAX),
             assembled: Semaphore::new(ASSEMBLY_SHARES),
+            prebuilt: Arc::new(Semaphore::new(ASSEMBLY_SHARES)),
         }
     }
 }
@@ -84,6 +90,15 @@ impl LongWork {
     /// A node applies one long entry at a time, which bounds their memory and processors.
     pub(crate) async fn turn_to_apply(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.0.applying).lock_owned().await
+    }
+
+    /// A node's followers hold the prebuilt values of one entry at a time, which bounds their memory and processors.
+    pub(crate) async fn turn_to_build(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.0.building).lock_owned().await
+    }
+
+    pub(crate) fn shared_values(&self) -> Arc<SharedValues> {
+        Arc::clone(&self.0.values)
     }
 
     pub(crate) fn overlays(&self) -> &NodeOverlayMemory {

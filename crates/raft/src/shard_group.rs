@@ -121,6 +121,7 @@ impl ShardGroup {
         let fill_tokens = FillTokens::on_node(deps.settings.fills, &metrics);
         let is_simulated = deps.files.is_simulated();
         let mut machine = Machine::new(machine).with_eviction(eviction).with_role(role);
+        machine.share_values(deps.long_work.shared_values());
         machine.set_feed_bytes_max(deps.settings.feed_ring_size);
         if let Some(residency) = &deps.residency {
             machine.set_tier(Arc::clone(residency.usage()));

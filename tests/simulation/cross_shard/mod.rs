@@ -9,6 +9,7 @@ mod requests;
 mod rules;
 mod stage;
 mod swaps;
+mod transfers;
 mod workloads;
 
 use std::collections::BTreeSet;

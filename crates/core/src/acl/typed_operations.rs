@@ -83,6 +83,7 @@ impl Rights {
             | Command::Acknowledge(_)
             | Command::PutBack(_)
             | Command::PutValue(_)
+            | Command::TransferValue(_)
             | Command::SwapDatabases(_)
             | Command::CrossShard(_)
             | Command::RecordFeed(_)

@@ -10,7 +10,7 @@ use super::element::{Blob, Element, clamp};
 use super::fragments::Fragments;
 use super::leaf::INLINE_BYTES_MAX;
 use super::paged_string::StringMeta;
-use super::side_tree::{SideTree, side_order};
+use super::side_tree::{COUNTED_AS, SideTree, side_order};
 use super::stream_id::{StreamId, StreamMeta};
 use super::tree::{Tree, TreeCursor};
 use crate::types::CollectionType;
@@ -115,6 +115,12 @@ impl Large {
 
     pub(super) fn edit(&mut self) -> &mut Trees {
         Arc::make_mut(&mut self.0)
+    }
+
+    /// Whether the elements that `pages` reads still have the value's digest. It hashes all of them.
+    pub fn has_intact_elements(&self) -> bool {
+        self.0.elements.is_intact(self.0.collection_type)
+            && self.0.side_elements().is_intact(COUNTED_AS)
     }
 
     /// One step of the memory check: hashes about `bytes_max` from `cursor`, which is 0 at first. Returns the next

@@ -203,6 +203,17 @@ impl Tree {
             && self.child_at(rank).is_none_or(|(child, rank)| child.is_path_intact(rank, of))
     }
 
+    /// Whether all pages match their summaries, and all long elements their hashes.
+    pub fn is_intact(&self, of: CollectionType) -> bool {
+        let has_intact_parts = match &*self.page {
+            TreePage::Leaf(leaf) => {
+                leaf.is_readable() && (0..leaf.len()).all(|index| leaf.get(index).is_intact())
+            }
+            TreePage::Branch(children) => children.iter().all(|child| child.is_intact(of)),
+        };
+        has_intact_parts && self.page.summarize(of) == self.summary
+    }
+
     /// `rank` is at most the length.
     pub fn insert(&mut self, rank: usize, element: &Element<'_>, of: CollectionType) {
         let split_at = match rank {

@@ -1,6 +1,9 @@
 //! Measures an encoded value, and builds it. A few compressed bytes can stand for many, so measuring comes first (INV-8).
 
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
 
 use super::error::{Error, intact, within};
 use super::footer::unseal;
@@ -11,6 +14,7 @@ use crate::collection::{
     Collection, ConsumerId, ConsumerTimes, ElementBatch, Large, PendingEntry, SIDE_TREE_BYTES,
     StreamGroupId, StreamId,
 };
+use crate::testing::probe::{Probe, reached};
 use crate::types::{CollectionType, RequestLimits};
 
 /// A value may have this many times the bytes of the longest string, and one element for so many bytes of that string.
@@ -177,6 +181,7 @@ pub struct ParsedPayload<'a> {
     seed: u64,
     string: Option<Cow<'a, [u8]>>,
     builder: Option<ValueBuilder>,
+    prebuilt: Option<&'a PrebuiltPayload>,
 }
 
 impl<'a> ParsedPayload<'a> {
@@ -196,7 +201,13 @@ impl<'a> ParsedPayload<'a> {
             let string = string?;
             within(size.add(&ValuePart::Element(&string)), value_bytes_max)?;
             intact(input.is_empty())?;
-            return Ok(ParsedPayload { encoded, seed, string: Some(string), builder: None });
+            return Ok(ParsedPayload {
+                encoded,
+                seed,
+                string: Some(string),
+                builder: None,
+                prebuilt: None,
+            });
         };
         let mut builder =
             Some(ValueBuilder::new(of, seed, RdbClock { log_time_ms: 0, wall_ms: 0 }));
@@ -208,12 +219,16 @@ impl<'a> ParsedPayload<'a> {
             builder.take_if(|builder| !is_kept || builder.add(part) != Some(true));
         })?;
         intact(rest.is_empty())?;
-        Ok(ParsedPayload { encoded, seed, string: None, builder })
+        Ok(ParsedPayload { encoded, seed, string: None, builder, prebuilt: None })
     }
 
     /// # Errors
     /// Fails as `EncodedValue::load` does.
     pub fn load(self, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
+        if let Some(prebuilt) = self.prebuilt.filter(|prebuilt| prebuilt.holds_at(clock)) {
+            reached(Probe::PrebuiltUsed);
+            return Ok(LoadedValue::Collection(prebuilt.value.clone()));
+        }
         match (self.string, self.builder) {
             (Some(string), _) => Ok(LoadedValue::String(string)),
             (_, Some(builder)) => {
@@ -221,6 +236,98 @@ impl<'a> ParsedPayload<'a> {
             }
             (None, None) => self.encoded.load(self.seed, clock),
         }
+    }
+}
+
+/// A collection that was built from its payload before the log entry that stores it.
+#[derive(Debug)]
+pub struct PrebuiltPayload {
+    payload: Bytes,
+    layout: RdbType,
+    /// The payload without its type and footer.
+    body: Bytes,
+    value_bytes_max: usize,
+    seed: u64,
+    size: ValueSize,
+    clock: RdbClock,
+    /// At these wall times, a clock with the same offset loads the same value.
+    valid_ms: RangeInclusive<u64>,
+    value: Collection,
+}
+
+/// The last wall time at which a part loads as it does at `wall_ms`.
+fn loads_alike_until_ms(part: &ValuePart<'_>, wall_ms: u64) -> u64 {
+    let latest_ms = match *part {
+        ValuePart::Field(.., Some(deadline_ms)) if deadline_ms > wall_ms => return deadline_ms - 1,
+        ValuePart::Consumer(_, None) => return wall_ms,
+        ValuePart::Consumer(_, Some(times)) => times.seen_ms.max(times.active_ms.unwrap_or(0)),
+        ValuePart::Pending(RdbDelivery { delivered_ms, .. }) => delivered_ms,
+        _ => 0,
+    };
+    // `ValueBuilder::value_time_ms` may saturate for a later time, and then depends on more than the offset.
+    if latest_ms > FIELD_DEADLINE_MS_MAX { wall_ms } else { u64::MAX }
+}
+
+impl PrebuiltPayload {
+    /// `None` for a string, and for a payload that is refused or exceeds `logical_bytes_max`.
+    pub fn new(
+        payload: Bytes,
+        (value_bytes_max, logical_bytes_max): (usize, u64),
+        seed: u64,
+        clock: Option<RdbClock>,
+    ) -> Option<Self> {
+        let encoded = EncodedValue::unmeasured(&payload, value_bytes_max).ok()?;
+        encoded.layout.collection_type()?;
+        let clock = clock.unwrap_or(RdbClock { log_time_ms: 0, wall_ms: 0 });
+        let (mut size, mut until_ms) = (ValueSize::default(), u64::MAX);
+        let rest = encoded.measure_parts(&mut size, |part, _| {
+            until_ms = until_ms.min(loads_alike_until_ms(&part, clock.wall_ms));
+        });
+        if !rest.ok()?.is_empty() || size.logical_bytes(encoded.layout) > logical_bytes_max {
+            return None;
+        }
+        let LoadedValue::Collection(value) = encoded.load(seed, clock).ok()? else { return None };
+        let valid_ms = clock.wall_ms..=until_ms;
+        let (layout, body) = (encoded.layout, payload.slice_ref(encoded.bytes));
+        Some(PrebuiltPayload {
+            payload,
+            layout,
+            body,
+            value_bytes_max,
+            seed,
+            size,
+            clock,
+            valid_ms,
+            value,
+        })
+    }
+
+    /// Compares the bytes, because a client could choose two payloads with one hash (INV-3).
+    pub fn is_of(&self, payload: &[u8], value_bytes_max: usize, seed: u64) -> bool {
+        (self.value_bytes_max, self.seed) == (value_bytes_max, seed) && self.payload == payload
+    }
+
+    /// What `ParsedPayload::new` gives for the payload, without reading its elements.
+    pub fn parsed(&self, size: &mut ValueSize) -> ParsedPayload<'_> {
+        *size = self.size;
+        let encoded = EncodedValue {
+            layout: self.layout,
+            bytes: &self.body,
+            value_bytes_max: self.value_bytes_max,
+        };
+        ParsedPayload {
+            encoded,
+            seed: self.seed,
+            string: None,
+            builder: None,
+            prebuilt: Some(self),
+        }
+    }
+
+    fn holds_at(&self, clock: RdbClock) -> bool {
+        let offset_ms = |of: RdbClock| of.wall_ms.wrapping_sub(of.log_time_ms);
+        !self.size.has_times
+            || (offset_ms(clock) == offset_ms(self.clock) && self.valid_ms.contains(&clock.wall_ms))
     }
 }
 

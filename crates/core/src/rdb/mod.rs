@@ -27,7 +27,7 @@ mod value_type;
 
 pub use error::Error;
 pub use footer::{FileChecksum, seal, unseal};
-pub use load::{EncodedValue, LoadedValue, ParsedPayload, ValueSize};
+pub use load::{EncodedValue, LoadedValue, ParsedPayload, PrebuiltPayload, ValueSize};
 pub use parts::RdbClock;
 pub use primitives::{RdbReader, put_string};
 pub use save::{RdbDialect, RdbWriter};

@@ -36,6 +36,7 @@ mod time;
 mod unsupported;
 
 pub use hyperloglog::is_same_hyperloglog;
+pub(crate) use keys::dump::RESTORE_ID;
 pub(crate) use streams::group_read::delivery_growth;
 pub(crate) use strings::TOO_LONG;
 pub use strings::is_too_long_for_redis;

@@ -67,6 +67,10 @@ impl Assembly {
         self.bytes
     }
 
+    pub(super) fn starts_with(&self, prefix: &[u8]) -> bool {
+        self.parts.front().is_some_and(|first| first.bytes.starts_with(prefix))
+    }
+
     /// 0 without parts.
     pub(super) fn digest(&self) -> u64 {
         self.digest

@@ -35,11 +35,13 @@ pub use capacity::key_limits::entry_bytes_max;
 pub use capacity::protected_keys::declared_keys;
 pub use commands::{Garbage, decimal_sum};
 pub use cross_shard::{
-    CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
-    OverlayRequest, ReplyHistory, ShardEffects, anchor, needs_all_shards,
+    CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, NeededTransfer,
+    OverlayAnswer, OverlayRequest, ReplyHistory, ShardEffects, TransferRoute, TransferState,
+    anchor, needs_all_shards,
 };
 pub use expired::room::RoomDemand;
 pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
+pub use long::prebuild::{Prebuilder, RestoreParts};
 pub use outgoing::MigrationLag;
 pub use overlay::ShardSource;
 pub use read::late_answer::LateAnswer;
@@ -67,6 +69,7 @@ use super::replies::popped_keys::PoppedKeys;
 use super::replies::retry_memory::RetryMemory;
 use super::replies::session::{RetryStatus, Slots};
 use super::script_clock::ScriptClock;
+use super::shared_values::{LentValue, SharedValues};
 use super::snapshot::SnapshotWalk;
 use super::uploads::Uploads;
 use super::watcher::SharedWatcher;
@@ -142,6 +145,9 @@ pub struct Machine {
     /// Data received for slots that are not served yet. Shared so that a snapshot is a list of pointers.
     stagings: BTreeMap<MigrationId, Arc<Staging>>,
     uploads: Uploads,
+    /// The values that other shards receive from this one, each with its deadline in log time; not replicated.
+    lent: Vec<(Arc<LentValue>, u64)>,
+    shared_values: Option<Arc<SharedValues>>,
     /// The last version assigned. Invariant: only grows, and is above all versions of imported slots.
     version: u64,
     /// Invariant: only grows (INV-4).
@@ -201,6 +207,8 @@ impl Machine {
             ownership: Ownership::new(config.owned).after(config.migrations_after),
             stagings: BTreeMap::new(),
             uploads: Uploads::default(),
+            lent: Vec::new(),
+            shared_values: None,
             version: config.versions_from,
             log_time_ms: 0,
             wall_offset_ms: None,
@@ -250,6 +258,7 @@ impl Machine {
     /// Inherits the watcher of the machine that this one replaces, and notifies it that every key may have changed.
     pub fn take_over(&mut self, old: &Machine) {
         self.inherit_feed(old);
+        self.shared_values.clone_from(&old.shared_values);
         if let Some(watcher) = &old.watcher {
             watcher.all_changed();
             self.watch(watcher.clone());
@@ -329,6 +338,9 @@ impl Machine {
         self.advance_log_time(batch);
         self.reap(REAP_STEP + 2 * positions);
         self.uploads.expire(self.log_time_ms, &mut self.garbage.trees);
+        if self.has_transfers() {
+            self.expire_transfers();
+        }
         if self.takes_touches() {
             batch.touches.iter().for_each(|hash| self.touch(*hash));
         }

@@ -7,11 +7,15 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::digest::fold;
+use super::incoming_values::IncomingValue;
 use super::keyspace::Entry;
 use crate::collection::Large;
 use crate::types::database::split_stored_key;
-use crate::types::limits::UPLOADS_MAX;
+use crate::types::limits::{UPLOADS_MAX, VALUE_TRANSFERS_MAX};
 use crate::types::wire::Error;
+
+/// In a snapshot, this page number marks an `IncomingValue`. Level 4.
+pub(super) const INCOMING_MARK: u64 = u64::MAX;
 
 /// The pages of one collection so far.
 #[derive(Debug)]
@@ -31,6 +35,9 @@ pub struct Upload {
 pub struct Uploads {
     /// Invariant: at most `UPLOADS_MAX`, with distinct keys, by deadline.
     all: VecDeque<Upload>,
+    /// Values from other shards, oldest first. Only the digest and the snapshot treat them as uploads. Invariant: at most
+    /// `VALUE_TRANSFERS_MAX`.
+    pub(super) incoming: Vec<IncomingValue>,
 }
 
 impl Uploads {
@@ -65,7 +72,9 @@ impl Uploads {
     }
 
     pub fn digest(&self) -> u64 {
-        self.all.iter().fold(0, |hash, Upload { key, tree, digest, next, deadline_ms }| {
+        let incoming =
+            self.incoming.iter().fold(0, |hash, value| fold(&[hash, value.state_digest()]));
+        self.all.iter().fold(incoming, |hash, Upload { key, tree, digest, next, deadline_ms }| {
             let (database, key) = split_stored_key(key);
             let key = xxh3_64_with_seed(key, database.number().into());
             fold(&[hash, key, tree.digest(), *digest, *next, *deadline_ms])
@@ -74,9 +83,11 @@ impl Uploads {
 
     /// For a snapshot: entries with the digest in place of the version, and `next` in place of the mark.
     pub fn export(&self, seed: u64) -> impl Iterator<Item = (Entry, u64)> {
-        self.all.iter().map(move |Upload { key, tree, digest, next, deadline_ms }| {
-            (Entry::of_tree(seed, key, tree.clone(), *deadline_ms, *digest), *next)
-        })
+        let uploads =
+            self.all.iter().map(move |Upload { key, tree, digest, next, deadline_ms }| {
+                (Entry::of_tree(seed, key, tree.clone(), *deadline_ms, *digest), *next)
+            });
+        uploads.chain(self.incoming.iter().map(move |value| (value.to_entry(seed), INCOMING_MARK)))
     }
 
     /// Adds an item of `export`.
@@ -84,6 +95,12 @@ impl Uploads {
     /// # Errors
     /// If there are too many, or the key has one.
     pub fn import(&mut self, entry: Entry, next: u64) -> Result<(), Error> {
+        if next == INCOMING_MARK {
+            let value = IncomingValue::from_entry(entry)
+                .filter(|_| self.incoming.len() < VALUE_TRANSFERS_MAX);
+            self.incoming.push(value.ok_or(Error::Malformed { what: "incoming value" })?);
+            return Ok(());
+        }
         let key = Bytes::copy_from_slice(entry.view().key());
         let (digest, deadline_ms) = (entry.version, entry.deadline_ms);
         let fits = self.all.len() < UPLOADS_MAX && self.get(&key).is_none();

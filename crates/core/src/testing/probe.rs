@@ -42,6 +42,10 @@ pub enum Probe {
     PartRestored,
     /// A batch without parts was applied as long work.
     LongBatch,
+    /// A replica took an incoming value from its node, and skipped its pages.
+    ValueShared,
+    /// A `RESTORE` used a value that was built outside the lock.
+    PrebuiltUsed,
     /// Leadership was handed over on request.
     HandedOver,
     /// A replica campaigned before its election time-out.
@@ -77,6 +81,7 @@ pub enum Probe {
 }
 
 impl Probe {
+    /// Those that the general workload reaches. The others have simulations of their own.
     pub const ALL: [Probe; 34] = [
         Probe::RetryAnswered,
         Probe::ReplyForgotten,

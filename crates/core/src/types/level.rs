@@ -207,6 +207,8 @@ rules! {
     REAPING_IN_LOCKED_SLOTS, has_reaping_in_locked_slots;
     /// A request over several shards can use on one shard the room that it frees on another.
     ROOM_CREDIT, has_room_credit;
+    /// `RENAME` and `COPY` send a large value to its shard ahead of their batch.
+    VALUE_TRANSFERS, has_value_transfers;
     /// An atomic transaction evicts only after its last step. It spares the last key that it stores, as do scripts and batches.
     EVICTION_AFTER_TRANSACTIONS, has_eviction_after_transactions;
     /// A shard reaps expired hash fields before it evicts its excess.
@@ -314,6 +316,7 @@ mod tests {
         (4, Level::has_several_prepares),
         (4, Level::has_reaping_in_locked_slots),
         (4, Level::has_room_credit),
+        (4, Level::has_value_transfers),
         (4, Level::has_eviction_after_transactions),
         (4, Level::has_field_reaping_before_eviction),
         (4, Level::has_separate_lock_reaping),

@@ -1,5 +1,6 @@
 //! The cache's machine behind a shard's group: decode, apply, snapshot.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -49,6 +50,17 @@ impl StateMachine for Machine {
 
     fn is_long_entry(payload: &Bytes) -> bool {
         raftcache_core::codec::part_record::is_long(payload)
+    }
+
+    fn prebuild<G: Deref<Target = Self>>(
+        read: impl Fn() -> G,
+        payload: Bytes,
+    ) -> Option<Box<dyn Send>> {
+        let parts = read().restore_parts();
+        // `apply` reports a payload that cannot be decoded.
+        let writes = parts.writes_of(ShardEntry::decode(payload).ok()?)?;
+        let builder = read().prebuilder(&writes)?;
+        Some(Box::new(builder.build()))
     }
 
     fn summary(&self) -> Summary {

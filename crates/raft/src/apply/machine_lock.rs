@@ -36,6 +36,8 @@ pub struct MachineLock<M> {
     is_busy: AtomicBool,
     /// The state before the current long entry. Held for moments.
     published: Mutex<Option<(Option<LogId>, Summary)>>,
+    /// Apply waits for `StateMachine::prebuild`, so the machine is readable but falls behind. Only a hint.
+    pub(crate) is_prebuilding: AtomicBool,
     freed: Notify,
     /// Calls of `read` and `write` that found the machine busy.
     blocked: AtomicU64,
@@ -64,6 +66,7 @@ impl<M> MachineLock<M> {
             state: RwLock::new(state),
             is_busy: AtomicBool::new(false),
             published: Mutex::default(),
+            is_prebuilding: AtomicBool::new(false),
             freed: Notify::new(),
             blocked: AtomicU64::new(0),
             vacated_below: AtomicU64::new(0),

@@ -1,5 +1,6 @@
 //! The interface of a state machine to the Raft layer: apply, snapshot in chunks, restore.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,6 +44,15 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// Whether `apply` may take seconds for this payload. Such an entry is applied outside the runtime.
     fn is_long_entry(_payload: &Bytes) -> bool {
         false
+    }
+
+    /// Work that shortens the `apply` of the next entry, a long one. `apply` has the same effect without it.
+    /// `read` locks the machine for a moment. The result is kept until the entry is applied.
+    fn prebuild<G: Deref<Target = Self>>(
+        _read: impl Fn() -> G,
+        _payload: Bytes,
+    ) -> Option<Box<dyn Send>> {
+        None
     }
 
     fn summary(&self) -> Summary {

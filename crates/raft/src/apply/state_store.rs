@@ -2,11 +2,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::RwLockReadGuard;
 use prometheus::Histogram;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
@@ -320,10 +322,30 @@ impl<M: StateMachine> StateStore<M> {
         Ok(applied)
     }
 
+    /// Runs `StateMachine::prebuild`. The shard serves reads meanwhile.
+    async fn prebuild(&self, entry: &Entry) -> Option<Box<dyn Send>> {
+        let EntryPayload::Normal(payload) = &entry.payload else { return None };
+        let (shared, payload) = (self.shared(), payload.0.clone());
+        shared.is_prebuilding.store(true, Ordering::Relaxed);
+        let turn = self.long_work.turn_to_build().await;
+        let (broken, marker, index) =
+            (self.broken.clone(), self.marker.clone(), entry.log_id.index);
+        let run = move || {
+            let _guard = OnPanic(|| on_panic(&broken, marker.as_ref(), index));
+            let read = || RwLockReadGuard::map(shared.read(), |state| &state.machine);
+            let built = M::prebuild(read, payload);
+            shared.is_prebuilding.store(false, Ordering::Relaxed);
+            built.map(|built| (built, turn))
+        };
+        Some(Box::new(heavy::run(run).await?))
+    }
+
     /// Applies a long entry outside the runtime. The shard serves reads until it is this entry's turn.
     async fn apply_long(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
         let (key, index, began) = (self.key, entry.log_id.index, now());
         let _working = self.long_work.begin(key.group);
+        // The proposer has done that before it proposed.
+        let prebuilt = if own { None } else { self.prebuild(&entry).await };
         let turn = self.long_work.turn_to_apply().await;
         let (tier, digests, broken) =
             (self.tier.clone(), Arc::clone(&self.digests), self.broken.clone());
@@ -334,6 +356,7 @@ impl<M: StateMachine> StateStore<M> {
             apply_locked(state, key, &tier, &digests, counted.as_deref(), entry)
         };
         let (applied, dropped) = self.shared.write_long(apply).await?;
+        drop_elsewhere(&self.files, prebuilt);
         if let Some(timer) = self.timer.as_ref().filter(|_| own) {
             timer.on_applied(index, began, now());
         }

@@ -126,7 +126,10 @@ impl Batcher {
             Message::Inquire { batch, lost, .. } => {
                 self.queue_record(CommitRecord::Inquire { batch, lost }, responder);
             }
-            Message::AnnounceBackup(_) | Message::BeginBackup { .. } => {
+            Message::AnnounceBackup(_)
+            | Message::BeginBackup { .. }
+            | Message::Transfer(..)
+            | Message::ReadPage { .. } => {
                 unreachable!("`participate` answers them")
             }
             Message::Finish { batch, decision, .. } => {

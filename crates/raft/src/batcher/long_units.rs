@@ -6,6 +6,7 @@
 
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::heavy;
 use raftcache_core::codec::log_record::{encode_batch, write_bytes};
 use raftcache_core::codec::part_record::{ShardEntry, needs_parts};
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, FRAME_BYTES_MAX};
@@ -105,11 +106,25 @@ impl BatchQueue {
                     let growth =
                         timeout_at(deadline, self.parts.growth(&writes)).await.map_err(late)?;
                     let form = EntryForm::Run { checksum: parts.checksum, growth };
-                    self.enqueue(writes, false, form, deadline).await
+                    self.enqueue_long(writes, form, deadline).await
                 }
                 _ => self.enqueue(writes, has_scripts, EntryForm::Reserved, deadline).await,
             }
         })
+    }
+
+    /// Enqueues the writes of a long entry, after the work that needs no lock.
+    async fn enqueue_long(
+        &self,
+        writes: Vec<Write>,
+        form: EntryForm,
+        deadline: Instant,
+    ) -> UnitResult {
+        let prebuilt = timeout_at(deadline, self.parts.prebuild(&writes)).await;
+        let prebuilt = prebuilt.map_err(|_| Reason::DeadlineBeforePropose)?;
+        let result = self.enqueue(writes, false, form, deadline).await;
+        heavy::run_if(prebuilt.is_some(), move || drop(prebuilt)).await;
+        result
     }
 
     /// Proposes the writes that got `NeedsLong` again, one after the other, and replaces their replies. `writes` are
@@ -133,15 +148,15 @@ impl BatchQueue {
                     replies[at] = Reply::Refused(refusal);
                     continue;
                 }
-                replies[at] =
-                    match self.enqueue(vec![write], false, EntryForm::Long, deadline).await {
-                        Ok(mut again) => again.pop().expect("one reply for each write"),
-                        // The others were applied, so the unit must not be rejected as a whole (INV-5).
-                        Err(error) if has_others && error.outcome() == Outcome::Rejected => {
-                            Reply::Refused(Refusal::RunAgain { growth: 0 })
-                        }
-                        Err(error) => return Err(error),
-                    };
+                replies[at] = match self.enqueue_long(vec![write], EntryForm::Long, deadline).await
+                {
+                    Ok(mut again) => again.pop().expect("one reply for each write"),
+                    // The others were applied, so the unit must not be rejected as a whole (INV-5).
+                    Err(error) if has_others && error.outcome() == Outcome::Rejected => {
+                        Reply::Refused(Refusal::RunAgain { growth: 0 })
+                    }
+                    Err(error) => return Err(error),
+                };
             }
             Ok(replies)
         })

@@ -145,6 +145,20 @@ impl PartWriter {
         growth
     }
 
+    /// Builds the large collections that `writes` restore, while the shard serves other requests. Keep the result until
+    /// their entry is applied.
+    pub(super) async fn prebuild(&self, writes: &[Write]) -> Option<Box<dyn Send>> {
+        self.replica.machine_free().await;
+        let builder = self.replica.with_machine(|machine| machine.prebuilder(writes))?;
+        let _working = self.replica.begin_long_work();
+        let shares = builder.memory_shares(ASSEMBLY_SHARES) as u32;
+        let memory = Arc::clone(&self.budget().prebuilt)
+            .acquire_many_owned(shares)
+            .await
+            .expect(NEVER_CLOSED);
+        Some(Box::new(heavy::run(move || (builder.build(), memory)).await))
+    }
+
     /// Returns the checksum of the parts.
     async fn propose_parts(&self, mut commands: Bytes) -> Result<u64, Error> {
         let (mut in_flight, mut checksum, mut is_first) = (FuturesOrdered::new(), 0, true);

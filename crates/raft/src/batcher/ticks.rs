@@ -82,10 +82,12 @@ impl Batcher {
     }
 
     /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
-    /// without deadlines proposes nothing, unless it has an excess to evict, a large reply to expire or a recording to end.
+    /// without deadlines proposes nothing, unless it has an excess to evict, a large reply or a transfer to expire, or a
+    /// recording to end.
     async fn tick_if_due(&mut self) {
-        if self.replica.with_machine(|machine| machine.has_excess() || machine.has_large_replies())
-        {
+        if self.replica.with_machine(|machine| {
+            machine.has_excess() || machine.has_large_replies() || machine.has_transfers()
+        }) {
             return self.propose_tick().await;
         }
         let next_ms = |machine: &Machine| machine.feed_due_ms().or(machine.next_deadline_ms());

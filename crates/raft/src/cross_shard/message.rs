@@ -16,9 +16,10 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::batch_commit::{
     CommitDecision, CommitId, CommitVote, OverdueBatches, get_shards, put_shards,
 };
-use raftcache_core::types::commands::Prepare;
+use raftcache_core::types::commands::{Prepare, TransferValue, ValuePage};
+use raftcache_core::types::reply::reply_record::{get_reply, put_reply};
 use raftcache_core::types::wire::{self, get_u8, get_u32, get_varint, put_varint};
-use raftcache_core::types::{ClockUpdate, Error, Generation, NodeId, ShardId};
+use raftcache_core::types::{ClockUpdate, Command, Error, Generation, NodeId, Reply, ShardId};
 
 const WHAT: &str = "cross-shard frame";
 
@@ -76,6 +77,9 @@ pub enum Message {
     Finish { generation: Generation, batch: CommitId, decision: CommitDecision },
     AnnounceBackup(CommitId),
     BeginBackup { generation: Generation, batch: CommitId, index: u64, total_bytes: u64 },
+    // Level 4. These need no hold, and their `CommitId` only names the transfer.
+    Transfer(CommitId, Box<TransferValue>),
+    ReadPage { transfer: CommitId, id: u64, number: u64 },
 }
 
 #[derive(Clone, Debug)]
@@ -96,6 +100,10 @@ pub enum Response {
         slots: u32,
         bytes: u64,
     },
+    /// To `Transfer`.
+    Written(Reply),
+    /// To `ReadPage`, which gets `Lapsed` if this replica lacks the value.
+    Page(ValuePage),
 }
 
 impl Message {
@@ -106,6 +114,8 @@ impl Message {
             | Message::Release(batch)
             | Message::AnnounceBackup(batch)
             | Message::BeginBackup { batch, .. }
+            | Message::Transfer(batch, _)
+            | Message::ReadPage { transfer: batch, .. }
             | Message::Overlay(batch, _)
             | Message::Inquire { batch, .. }
             | Message::Finish { batch, .. } => *batch,
@@ -149,6 +159,15 @@ impl Message {
                 out.put_u32_le(generation.0);
                 decision.encode(out);
             }
+            Message::Transfer(_, step) => {
+                begin(32);
+                Command::TransferValue(step.clone()).encode(out);
+            }
+            Message::ReadPage { id, number, .. } => {
+                begin(33);
+                put_varint(out, *id);
+                put_varint(out, *number);
+            }
             Message::AnnounceBackup(_) => begin(16),
             Message::BeginBackup { generation, index, total_bytes, .. } => {
                 begin(17);
@@ -187,6 +206,15 @@ impl Message {
                 let generation = Generation(get_u32(input, WHAT)?);
                 Message::Finish { generation, batch, decision: CommitDecision::decode(input)? }
             }
+            32 => match Command::decode(input)? {
+                Command::TransferValue(step) => Message::Transfer(batch, step),
+                _ => return Err(wire::Error::Malformed { what: WHAT }),
+            },
+            33 => Message::ReadPage {
+                transfer: batch,
+                id: get_varint(input, WHAT)?,
+                number: get_varint(input, WHAT)?,
+            },
             16 => Message::AnnounceBackup(batch),
             17 => Message::BeginBackup {
                 generation: Generation(get_u32(input, WHAT)?),
@@ -239,6 +267,14 @@ impl Response {
                 out.put_u32_le(*slots);
                 put_varint(out, *bytes);
             }
+            Ok(Response::Written(reply)) => {
+                out.put_u8(32);
+                put_reply(out, reply);
+            }
+            Ok(Response::Page(page)) => {
+                out.put_u8(33);
+                page.encode(out);
+            }
         }
         frame.freeze()
     }
@@ -261,6 +297,8 @@ impl Response {
                 slots: get_u32(input, WHAT)?,
                 bytes: get_varint(input, WHAT)?,
             }),
+            32 => Ok(Response::Written(get_reply(input)?)),
+            33 => Ok(Response::Page(ValuePage::decode(input)?)),
             tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
         };
         wire::finish(input, WHAT)?;

@@ -57,6 +57,11 @@ impl<M: StateMachine> Replica<M> {
         self.inner.machine.read_unless_busy().map(|state| look(&state.machine))
     }
 
+    /// Whether this follower builds the values of a long entry, and applies nothing meanwhile.
+    pub(crate) fn is_prebuilding(&self) -> bool {
+        self.inner.machine.is_prebuilding.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Whether a long entry is being applied.
     #[inline]
     pub fn is_busy(&self) -> bool {

@@ -4,6 +4,7 @@ use std::sync::Weak;
 
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::heavy;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Command, Error, Generation, Level, Reason};
@@ -49,6 +50,14 @@ impl ShardGroup {
                 Message::Prepare { prepare, .. } => {
                     group.inner.throttle.on_batch(&prepare.body.slots)
                 }
+                Message::Transfer(_, step) => {
+                    let writes = vec![Command::TransferValue(step.clone()).into()];
+                    let mut replies = Box::pin(group.write(writes, deadline)).await?;
+                    return Ok(Response::Written(replies.remove(0)));
+                }
+                Message::ReadPage { id, number, .. } => {
+                    return Box::pin(group.read_page(*id, *number, deadline)).await;
+                }
                 Message::AnnounceBackup(_) => return Ok(group.announce_backup()),
                 Message::BeginBackup { batch, index, total_bytes, .. } => {
                     return Box::pin(group.begin_backup(
@@ -85,6 +94,10 @@ impl ShardGroup {
         Box::pin(async move {
             group.check_generation(Some(held.generation))?;
             let replica = group.replica();
+            // The batch would keep its other shards waiting.
+            if replica.is_prebuilding() {
+                return Err(late());
+            }
             if !is_disabled(Safeguard::LocalReplicaApplied) {
                 let applied = replica.applied_past(held.index.saturating_sub(1));
                 timeout_at(deadline, applied).await.map_err(|_| late())?;
@@ -92,6 +105,13 @@ impl ShardGroup {
             replica.check_running()?;
             Ok(LocalOverlay::new(replica.clone(), &held))
         })
+    }
+
+    async fn read_page(&self, id: u64, number: u64, deadline: Instant) -> Result<Response, Error> {
+        self.machine_free(deadline).await?;
+        let lent = self.replica().with_machine(|machine| machine.lent_value(id));
+        let page = heavy::run(move || lent?.page(number)).await;
+        Ok(page.map_or(Response::Lapsed, Response::Page))
     }
 
     fn announce_backup(&self) -> Response {
@@ -142,6 +162,8 @@ impl ShardGroup {
             | Message::Renew(_)
             | Message::Release(_)
             | Message::AnnounceBackup(_)
+            | Message::Transfer(..)
+            | Message::ReadPage { .. }
             | Message::Overlay(..) => None,
         })
     }

@@ -19,6 +19,7 @@ use super::commit::BatchCommit;
 use super::coordinator::{BatchCaller, Coordinator, QueuedRequest};
 use super::holds::BatchHolds;
 use super::runner_thread::RunnerThread;
+use super::transfers::{BatchTransfers, await_transfer};
 
 /// Runs one batch after the other, until it is dropped.
 pub(super) async fn run_batches(coordinator: Arc<Coordinator>, is_simulated: bool) {
@@ -142,6 +143,7 @@ async fn hold_and_run(
     queued.retain(|one| one.caller.claim.send());
     mark_losses(holds, &mut queued);
     let deadline = queued.iter().map(|one| one.caller.deadline).max().unwrap_or_else(now);
+    let transfers = BatchTransfers::of(&queued, holds.table.level.has_value_transfers());
     let (requests, callers): (Vec<_>, Vec<BatchCaller>) =
         queued.into_iter().map(|one| (one.request, one.caller)).unzip();
     // Long work extends the default deadlines at its shard, and those of all requests at the coordinator.
@@ -151,7 +153,8 @@ async fn hold_and_run(
     if working.is_empty() {
         working.extend(holds.table.shards.keys().find_map(begin));
     }
-    match thread.run(holds, CrossBatch { requests, closed_us }, overlays, deadline).await {
+    match thread.run(holds, CrossBatch { requests, closed_us }, overlays, transfers, deadline).await
+    {
         Ok((batch, run)) => {
             let pairs = batch.requests.into_iter().zip(callers);
             Some((pairs.map(|(request, caller)| QueuedRequest { request, caller }).collect(), run))
@@ -195,6 +198,11 @@ fn keep_replied(
                 again.push(queued);
                 continue;
             }
+            CrossOutcome::NeedsTransfer(needed) => {
+                let coordinator = Arc::clone(&holds.coordinator);
+                holds.coordinator.spawn(Box::pin(await_transfer(coordinator, queued, needed)));
+                continue;
+            }
             // Without progress, the sender's pause prevents a busy loop.
             CrossOutcome::NotRun if !replied.is_empty() => {
                 again.push(queued);
@@ -214,7 +222,7 @@ fn keep_replied(
     match last_error {
         Some((shard, error)) => holds.log_failure("run", shard, &error),
         None if replied.is_empty() => {
-            let cause = if again.is_empty() { "all callers have left" } else { "needs quota" };
+            let cause = if again.is_empty() { "no caller is left in it" } else { "needs quota" };
             holds.log_failure("run", None, &cause);
         }
         None => {}

@@ -30,6 +30,7 @@ use super::batch::run_batches;
 use super::health::BatchHealth;
 use super::leaders::ShardLeaders;
 use super::losses::AnchorLosses;
+use super::transfers::{RequestTransfers, Transfers};
 use crate::metrics::ServiceMetrics;
 use crate::metrics::cross_shard_metrics::CrossShardMetrics;
 
@@ -41,6 +42,7 @@ const BATCH_REQUESTS_MAX: usize = 256;
 pub struct Coordinator {
     pub(super) leaders: Arc<ShardLeaders>,
     pub(super) scripts: Arc<ScriptContext>,
+    pub(super) transfers: Transfers,
     // parking_lot: no lock is held across an await, or with another.
     pub(super) health: Mutex<BatchHealth>,
     pub(super) losses: Mutex<AnchorLosses>,
@@ -63,14 +65,18 @@ pub(super) struct BatchCaller {
     pub(super) deadline: Instant,
     /// At most the routing epoch at the request's first attempt.
     pub(super) first_epoch: RoutingEpoch,
-    /// A shard had no space for its last batch, perhaps because of another request.
+    /// A shard had no space for its last batch, perhaps because of another request. Or it has transfers.
     pub(super) runs_alone: bool,
+    pub(super) transfers: RequestTransfers,
     pub(super) claim: Claim,
     reply: oneshot::Sender<Result<Reply, Error>>,
 }
 
 impl BatchCaller {
     pub(super) fn answer(self, result: Result<Reply, Error>) {
+        if result.is_ok() {
+            self.transfers.close();
+        }
         // The caller may have left.
         drop(self.reply.send(result));
     }
@@ -89,6 +95,7 @@ impl Coordinator {
         Arc::new(Coordinator {
             leaders: Arc::new(leaders),
             scripts,
+            transfers: Transfers::default(),
             health: Mutex::default(),
             losses: Mutex::default(),
             queue: Mutex::default(),
@@ -162,6 +169,7 @@ impl Coordinator {
                 deadline,
                 first_epoch,
                 runs_alone: false,
+                transfers: RequestTransfers::default(),
                 claim: claim.clone(),
                 reply,
             },

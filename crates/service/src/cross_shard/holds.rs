@@ -240,7 +240,7 @@ async fn notify(
 }
 
 /// The error for the requests that needed a shard. Nothing was logged, and their senders retry.
-fn not_run(cause: Option<Error>) -> Error {
+pub(super) fn not_run(cause: Option<Error>) -> Error {
     let names_outage = |error: &Error| {
         matches!(
             error.reason,

@@ -27,6 +27,9 @@
 //! 7. **Reply.** The coordinator answers once every shard has committed (`commit.rs`). The slot of a request's first key
 //!    remembers the reply for a retry (`core/shard/machine/replies/anchored.rs`).
 //!
+//! A `RENAME` or `COPY` of a large value leaves its batch at step 4. It is queued again once the target shard has the value
+//! (`transfers.rs`, `core/shard/machine/commands/value_transfer.rs`).
+//!
 //! # When a step fails
 //!
 //! - **A shard grants no hold.** The requests that need it are `Rejected`, and their nodes retry. Later batches refuse that
@@ -47,6 +50,7 @@ mod holds;
 mod leaders;
 mod losses;
 mod runner_thread;
+mod transfers;
 
 pub use self::coordinator::Coordinator;
 pub(crate) use self::leaders::ShardLeaders;

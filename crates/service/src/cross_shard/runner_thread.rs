@@ -16,7 +16,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, OverlayAnswer, OverlayRequest,
-    ReplyHistory, ScriptEnvironment, ScriptOutcome,
+    ReplyHistory, ScriptEnvironment, ScriptOutcome, TransferRoute, TransferState,
 };
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::batch_commit::OverdueBatches;
@@ -33,6 +33,7 @@ use tokio::sync::Notify;
 
 use super::ShardLeaders;
 use super::holds::{BatchHolds, OverdueByShard};
+use super::transfers::BatchTransfers;
 
 /// Shards that were asked for a hold, each with its overlay if that is on this node.
 type LocalOverlays = Vec<(ShardId, Option<LocalOverlay>)>;
@@ -69,6 +70,7 @@ impl RunnerThread {
         holds: &BatchHolds,
         batch: CrossBatch,
         overlays: LocalOverlays,
+        transfers: BatchTransfers,
         deadline: Instant,
     ) -> Result<(CrossBatch, CrossRun), Error> {
         let ((sender, mut calls), called) = (sync_channel(1), Arc::new(Notify::new()));
@@ -81,6 +83,7 @@ impl RunnerThread {
             growth: batch.requests.iter().map(CrossRequest::expected_growth).sum(),
             overlays: RefCell::new(overlays.into_iter().collect()),
             history: RefCell::default(),
+            transfers,
             calls: sender,
             called: Arc::clone(&called),
         };
@@ -157,6 +160,7 @@ struct BatchEnvironment {
     overlays: RefCell<BTreeMap<ShardId, Option<LocalOverlay>>>,
     /// The thread's `HISTORY`, while the batch runs.
     history: RefCell<ReplyHistory>,
+    transfers: BatchTransfers,
     calls: SyncSender<RunnerCall>,
     called: Arc<Notify>,
 }
@@ -217,6 +221,10 @@ impl HeldShards for BatchEnvironment {
             groups.filter_map(|group| group.replica().try_with_machine(settled)?).sum();
         // Consumers may use the reserve to drain a full cache.
         bytes.saturating_sub(bytes_max.saturating_add(bytes_max / DRAIN_RESERVE_SHARE))
+    }
+
+    fn transfer_state(&self, route: &TransferRoute) -> TransferState {
+        self.transfers.state(route)
     }
 
     fn quota(&self, shard: ShardId) -> u64 {

@@ -18,5 +18,11 @@ metric_set! {
         /// Time from the start of such a batch to its answers.
         #[metric(Section::Requests, "seconds")]
         pub batch_seconds: Histogram = r.latency("cross_shard_batch_duration_seconds", "Duration of a cross-shard batch");
+        /// Large values that this node has sent to another shard for `RENAME` or `COPY`: `sent` or `failed`. The batch that
+        /// finds such a value may count as `not_run`.
+        #[metric(Section::Requests, "values")]
+        pub transfers: IntCounterVec =
+            r.counters("cross_shard_transfers_total", "Large values sent ahead of a cross-shard batch", &["result"])
+                .with_zeros(["sent", "failed"]);
     }
 }

@@ -20,6 +20,7 @@ use super::plan::{Context, Plan, render};
 use super::pops::IfAbandoned;
 use super::row::{KeyPositions, Row};
 use crate::collection::{Collection, CollectionRef, StringValue};
+use crate::rdb::PrebuiltPayload;
 use crate::types::limits::CALL_KEYS_MAX;
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
@@ -208,6 +209,9 @@ pub trait Db: View {
 
     /// The longest string or element that the call may store.
     fn value_bytes_max(&self) -> usize;
+
+    /// The value of a payload of `DUMP`, if this node has built it already.
+    fn prebuilt(&self, payload: &[u8]) -> Option<Arc<PrebuiltPayload>>;
 
     /// Sets a key's counter, if the policy is LFU.
     fn set_frequency(&mut self, key: &[u8], frequency: u8);

@@ -12,13 +12,15 @@ use crate::redis::row::Row;
 use crate::redis::row::access::{OVERWRITE, READ};
 use crate::types::{CallEffect, Level, LimitSetting, RespValue};
 
+pub(crate) const RESTORE_ID: u16 = 681;
+
 #[rustfmt::skip]
 pub(in crate::redis) const ROWS: &[Row] = &[
     Row::read("dump", 2, 680, Level::THREE, dump).flags(&["readonly"]).key(&[READ])
         .about("generic", "Encode the value of a key for RESTORE")
         .effect(CallEffect::Dumps)
         .note("Not compressed. [Some payloads](../guide/migrating.md#copy-single-keys) need a recent Redis."),
-    Row::write("restore", -4, 681, Level::THREE, restore).flags(&["write", "denyoom"]).key(&[OVERWRITE])
+    Row::write("restore", -4, RESTORE_ID, Level::THREE, restore).flags(&["write", "denyoom"]).key(&[OVERWRITE])
         .about("generic", "Store a value that DUMP encoded").categories(&["@keyspace", "@dangerous"])
         .loads(restored_bytes).cause(Cause::RESTORE)
         .note("Reads [payloads](../guide/migrating.md#copy-single-keys) of Redis 6 to 8 and Valkey. `FREQ` is capped at \
@@ -116,7 +118,11 @@ fn restore(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
         ttl_ms => Ttl::AfterMs(ttl_ms),
     };
     let mut size = ValueSize::default();
-    let parsed = ParsedPayload::new(&args[1], db.value_bytes_max(), db.seed(), &mut size);
+    let prebuilt = db.prebuilt(&args[1]);
+    let parsed = match &prebuilt {
+        Some(prebuilt) => Ok(prebuilt.parsed(&mut size)),
+        None => ParsedPayload::new(&args[1], db.value_bytes_max(), db.seed(), &mut size),
+    };
     db.charge_scan(size.elements, size.inflated_bytes)?;
     let parsed = parsed.map_err(payload_error)?;
     db.charge_lookups(size.elements, size.bytes)?;

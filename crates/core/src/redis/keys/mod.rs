@@ -55,11 +55,11 @@ pub(super) const ROWS: &[Row] = &[
         .categories(&[]).subcommands(OBJECT),
     Row::typed("rename", 3, rename).flags(&["write"]).keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "update"]])
         .about("generic", "Rename a key")
-        .note("The value is copied."),
+        .note("A [large value](../guide/collections.md#build-then-rename) takes time to reach another shard."),
     Row::typed("renamenx", 3, rename).flags(&["write", "fast"])
         .keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "insert"]])
         .about("generic", "Rename a key, only if the new key does not exist")
-        .note("The value is copied."),
+        .note("A [large value](../guide/collections.md#build-then-rename) takes time to reach another shard."),
     Row::typed("touch", -2, touch).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO"]])
         .about("generic", "Alters the last access time of a key(s). Returns the number of existing keys specified.")
         .note("Goes through the log, because the LRU order is replicated."),

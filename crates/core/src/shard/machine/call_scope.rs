@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 
@@ -9,6 +10,7 @@ use super::Machine;
 use super::budgets::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
 use super::budgets::request_memory::freed_at_once;
 use crate::collection::{Collection, CollectionRef, Form, StringValue};
+use crate::rdb::PrebuiltPayload;
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::redis::cause::Cause;
@@ -415,6 +417,11 @@ impl Db for CallScope<'_, &mut Machine> {
 
     fn value_bytes_max(&self) -> usize {
         self.call.value_bytes_max
+    }
+
+    fn prebuilt(&self, payload: &[u8]) -> Option<Arc<PrebuiltPayload>> {
+        let shared = self.machine.shared_values.as_ref()?;
+        shared.prebuilt.find(|built| built.is_of(payload, self.call.value_bytes_max, self.seed()))
     }
 
     fn set_frequency(&mut self, key: &[u8], frequency: u8) {

@@ -128,7 +128,10 @@ impl<'a> ValuePins<'a> {
             Command::Replicate(replicate) => self.add_update_part(replicate),
             // The effect of a new deadline carries the value.
             Command::Expire(_) if !self.machine.is_recording() => {}
-            Command::Fill(_) | Command::RestorePiece(_) | Command::PutValue(_) => {}
+            Command::Fill(_)
+            | Command::RestorePiece(_)
+            | Command::PutValue(_)
+            | Command::TransferValue(_) => {}
             _ => command.keys().for_each(|key| self.add_key(key)),
         }
     }

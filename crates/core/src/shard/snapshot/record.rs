@@ -22,6 +22,7 @@ use crate::shard::replies::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::session_record::{get_session, put_session};
 use crate::shard::unfilled::{Unfilled, ValueHoles};
+use crate::shard::uploads::INCOMING_MARK;
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
@@ -342,6 +343,7 @@ impl Record {
             | Record::Ghosts(..)
             | Record::Follower(_)
             | Record::TreeRemoved(_) => Level::TWO,
+            Record::Upload(page) if page.entry.mark == INCOMING_MARK => Level::VALUE_TRANSFERS,
             Record::Page(page) | Record::Upload(page) => page_level(&page.entry.value),
         }
     }

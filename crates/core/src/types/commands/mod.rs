@@ -44,6 +44,7 @@ pub use internal::migration::{Manifest, Migrate, MigrationStep, Part};
 pub use internal::put_back::{PopSource, PopStep, PutBack};
 pub use internal::put_value::{PutValue, WholeValue};
 pub use internal::swap_databases::SwapDatabases;
+pub use internal::value_transfer::{TransferValue, ValueOrigin, ValuePage};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use operation_kind::OperationKind;
@@ -62,6 +63,9 @@ use self::transaction::TAG as TRANSACTION;
 use crate::types::compression::Codec;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Database, Error, Level};
+
+/// The first byte of an encoded `Command::Call`. The id of its row follows.
+pub(crate) const CALL_TAG: u8 = 33;
 
 /// What a command returns, so that the size of its reply can be bounded in advance.
 enum Returns {
@@ -258,7 +262,7 @@ commands! {
         /// Raise the group's level; the only way it ever changes.
         SetLevel(SetLevel) = 32, Outcome;
         /// A Redis command that writes, by its row in the command table.
-        Call(Arc<Call>) = 33, Outcome;
+        Call(Arc<Call>) = CALL_TAG, Outcome;
         /// Run a script. The leader logs a `ScriptResult` in its place.
         Script(Box<Script>) = 34, Outcome;
         /// The writes and the reply of a script, or of a transaction with scripts.
@@ -283,6 +287,8 @@ commands! {
         PutValue(Box<PutValue>) = 56, Outcome;
         /// Exchange the keys of two databases.
         SwapDatabases(SwapDatabases) = 57, Outcome;
+        /// A step of a large value on its way to another shard.
+        TransferValue(Box<TransferValue>) = 70, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -367,6 +373,8 @@ impl Command {
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
+            Command::TransferValue(_) => Level::VALUE_TRANSFERS,
+            Command::PutValue(put) if put.value.base().is_some() => Level::VALUE_TRANSFERS,
             Command::PutBack(_)
             | Command::CrossShard(_)
             | Command::PutValue(_)
@@ -405,6 +413,7 @@ impl Command {
             Command::PutBack(_) => false,
             Command::CrossShard(record) => record.body().is_some_and(|body| body.growth_bytes > 0),
             Command::PutValue(put) => put.value != WholeValue::Absent,
+            Command::TransferValue(step) => matches!(**step, TransferValue::Receive { .. }),
             // A listing, a flush or a swap.
             Command::Script(script) if script.is_command() && script.is_keyless => false,
             Command::Script(script) => !script.read_only,

@@ -65,6 +65,7 @@ kinds! {
     PutValue = "put_value",
     LastChange = "last_change",
     SwapDatabases = "swap_databases",
+    TransferValue = "transfer_value",
 }
 
 impl OperationKind {
@@ -73,7 +74,7 @@ impl OperationKind {
         use OperationKind::{
             Acknowledge, CrossShard, LastChange, Migrate, PutBack, PutValue, RaiseVersions,
             RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole,
-            SwapDatabases, Tick,
+            SwapDatabases, Tick, TransferValue,
         };
         !matches!(
             self,
@@ -88,6 +89,7 @@ impl OperationKind {
                 | LastChange
                 | PutValue
                 | SwapDatabases
+                | TransferValue
                 | CrossShard
                 | RecordFeed
                 | SetRole

@@ -109,7 +109,7 @@ impl Machine {
     }
 
     /// A tree shares its pages with its copy until later steps edit them. So one tree of any size may be copied.
-    fn copied_bytes(&self, from: &[u8], to: &[u8]) -> usize {
+    pub(in crate::shard::machine) fn copied_bytes(&self, from: &[u8], to: &[u8]) -> usize {
         let Some(source) = self.live_entry(from) else { return 0 };
         let bytes = (source.bytes() as usize).saturating_sub(freed_at_once(self.live_entry(to)));
         match self.is_long() && source.tree().is_some() {

@@ -263,6 +263,7 @@ impl Machine {
             }
             Command::Migrate(_) => 0,
             Command::CrossShard(record) => record.body().map_or(0, |body| body.growth_bytes),
+            Command::TransferValue(step) => self.growth_of_transfer(step),
             Command::RestorePiece(restore) => self.growth_of_piece(restore),
             Command::Call(call) => {
                 let added = self.growth_to(call.keys.first(), call.length_max as u64);

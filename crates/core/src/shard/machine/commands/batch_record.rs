@@ -135,6 +135,7 @@ impl Machine {
                 }
             };
             is_covered
+                && self.has_base_of(command)
                 && (self.version + 1..=body.last_version).contains(version)
                 && self.check_writable(std::slice::from_ref(command)).is_ok()
         };

@@ -20,6 +20,7 @@ mod source_updates;
 mod strings;
 mod swap_databases;
 mod transaction;
+mod value_transfer;
 
 pub use counters::sum as decimal_sum;
 pub use group::Garbage;
@@ -70,6 +71,7 @@ impl Machine {
             Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
             Command::PutBack(put_back) => self.put_back(put_back),
             Command::PutValue(put) => self.put_value(put, version),
+            Command::TransferValue(step) => self.transfer_value(step),
             Command::RecordFeed(record) => self.record_feed(*record),
             Command::SetRole(role) => self.set_role(role, version),
             Command::Replicate(replicate) => self.replicate(replicate),
@@ -106,7 +108,7 @@ impl Machine {
                 self.work_of_copy(copy, work);
                 self.add_put(&copy.key, 0, &copy.condition, work);
             }
-            Command::PutValue(put) => work.touch(put_value::WORK_PER_BYTE * put.value.bytes()),
+            Command::PutValue(put) => self.work_of_put_value(put, work),
             Command::Fill(fill) => self.work_of_fill(fill, work),
             Command::Transaction(transaction) => self.add_steps(transaction, work),
             Command::Call(call) => self.work_of_call(call, work),
@@ -131,6 +133,7 @@ impl Machine {
             | Command::Flush(_)
             | Command::SwapDatabases(_)
             | Command::RestorePiece(_)
+            | Command::TransferValue(_)
             | Command::Migrate(_) => {}
         }
     }

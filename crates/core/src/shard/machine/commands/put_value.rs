@@ -6,12 +6,13 @@ use crate::collection::{Large, validate_small};
 use crate::redis::cause::Cause;
 use crate::shard::keyspace::{Entry, EntryParts, Shape};
 use crate::shard::machine::Machine;
+use crate::shard::machine::budgets::work::ApplyWork;
 use crate::types::commands::{PutValue, WholeValue};
-use crate::types::limits::FLAT_VALUE_BYTES_MAX;
+use crate::types::limits::{BATCH_WORK_BYTES_MAX, FLAT_VALUE_BYTES_MAX};
 use crate::types::{Condition, Refusal, Reply, ValueKind, Version};
 
 /// Building a tree costs as much as copying its pages this many times.
-pub(super) const WORK_PER_BYTE: usize = 8;
+const WORK_PER_BYTE: usize = 8;
 
 impl Machine {
     pub(super) fn put_value(&mut self, put: &PutValue, version: u64) -> Reply {
@@ -35,6 +36,13 @@ impl Machine {
         Reply::Set { version: Version(version), created: found.is_none() }
     }
 
+    pub(super) fn work_of_put_value(&self, put: &PutValue, work: &mut ApplyWork<'_>) {
+        work.touch(WORK_PER_BYTE * put.value.bytes());
+        // A received tree is not built again, but as many bytes may be evicted for it.
+        let base = put.value.base().and_then(|id| self.received_value(id));
+        work.touch(base.map_or(0, |tree| tree.logical_bytes() as usize).min(BATCH_WORK_BYTES_MAX));
+    }
+
     /// `None` if the value is absent or malformed.
     pub(in crate::shard::machine) fn entry_of(
         &self,
@@ -56,7 +64,11 @@ impl Machine {
                 Some(flat(packed, ValueKind::Bytes).with_shape(Shape::Collection))
             }
             WholeValue::Pages(pages) => {
-                let tree = tree_of(pages, self.keyspace.seed())?;
+                let empty = Large::for_page(pages.first()?, self.keyspace.seed()).ok()?;
+                Some(self.entry_of_tree(key, with_pages(empty, pages)?, deadline_ms, version))
+            }
+            WholeValue::Patched { base, pages } => {
+                let tree = with_pages(self.received_value(*base)?.clone(), pages)?;
                 Some(self.entry_of_tree(key, tree, deadline_ms, version))
             }
         }
@@ -75,8 +87,7 @@ impl Machine {
     }
 }
 
-fn tree_of(pages: &[Bytes], seed: u64) -> Option<Large> {
-    let mut tree = Large::for_page(pages.first()?, seed).ok()?;
+fn with_pages(mut tree: Large, pages: &[Bytes]) -> Option<Large> {
     let is_complete = pages.iter().try_fold(false, |_, page| tree.absorb(page)).ok()?;
     (is_complete && tree.view().is_storable()).then_some(tree)
 }

@@ -21,7 +21,7 @@ fn changes_keys(command: &Command) -> bool {
         // `TOUCH` is a read in Redis.
         Command::Expire(expire) => expire.expiry != Expiry::Keep,
         Command::Script(_) | Command::KillScript => false,
-        Command::PutValue(_) | Command::SwapDatabases(_) => true,
+        Command::PutValue(_) | Command::TransferValue(_) | Command::SwapDatabases(_) => true,
         other => other.kind().is_client_operation(),
     }
 }

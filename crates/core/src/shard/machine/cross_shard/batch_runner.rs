@@ -12,6 +12,7 @@ use super::held_keys::HeldKeys;
 use super::overlay_links::{OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
 use super::room_balance::credits;
+use super::transfer_state::NeededTransfer;
 use crate::redis::pops::is_revocable;
 use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
@@ -95,6 +96,8 @@ pub enum CrossOutcome {
     Silent(ShardId),
     /// It adds this many logical bytes to a shard that would have to evict.
     NeedsQuota(u64),
+    /// It takes a large value to a shard that must receive it first.
+    NeedsTransfer(NeededTransfer),
 }
 
 #[derive(Clone, Debug)]
@@ -160,6 +163,9 @@ impl CrossBatch {
 
 /// `None` if the refusal is the request's reply.
 fn postponed(links: &OverlayLinks<'_>, refusal: &Refusal) -> Option<CrossOutcome> {
+    if let Some(needed) = &links.current.needed_transfer {
+        return Some(CrossOutcome::NeedsTransfer(needed.clone()));
+    }
     match (links.current.silent, refusal) {
         (Some(shard), _) => Some(CrossOutcome::Silent(shard)),
         _ if links.current.must_wait => Some(CrossOutcome::NotRun),

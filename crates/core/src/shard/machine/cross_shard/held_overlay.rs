@@ -10,6 +10,7 @@ use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, ShardEffects, TaskResult,
 };
 use super::room_balance::RoomBalance;
+use crate::collection::Large;
 use crate::redis::pops::is_pop;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::Machine;
@@ -20,9 +21,9 @@ use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{
-    AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
+    AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit, ValueOrigin,
 };
-use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX};
+use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, inline_value_bytes_max};
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Lock, Refusal, Reply, Scan,
     SlotSet, Transaction, TransactionStep,
@@ -102,6 +103,21 @@ fn owned_slots(shard: &Machine) -> Result<SlotSet, Refusal> {
     if shard.may_flush(&flush) { Ok(flush.slots) } else { Err(shard.not_owner()) }
 }
 
+/// Where the value of `key` was before these writes. A wrong answer only makes the patch longer.
+fn origin_of<'a>(mut key: &'a Bytes, writes: &'a [PreparedWrite]) -> ValueOrigin {
+    for write in writes.iter().rev() {
+        match &write.command {
+            Command::Copy(copy) | Command::Rename(copy) if copy.to == key => key = &copy.key,
+            Command::PutValue(put) if put.key == key => match put.value.base() {
+                Some(id) => return ValueOrigin::Received(id),
+                None => break,
+            },
+            _ => {}
+        }
+    }
+    ValueOrigin::Key(key.clone())
+}
+
 impl OverlayState {
     fn new(shard: &Machine, batch: &Batch) -> Self {
         let mut overlay = Overlay::new(shard, batch);
@@ -179,6 +195,9 @@ impl OverlayState {
                 self.steps(source, transaction, reply_bytes)
             }
             OverlayTask::Fetch { keys, travel } => self.fetch(source, keys, travel),
+            OverlayTask::FetchSource { key, travel, base } => {
+                self.fetch_source(source, key, travel, base)
+            }
             OverlayTask::Compute { step, operands, reply_bytes } => {
                 self.compute(source, &step, &operands, reply_bytes)
             }
@@ -321,6 +340,35 @@ impl OverlayState {
         Ok(TaskResult::Operands(operands))
     }
 
+    fn fetch_source(
+        &mut self,
+        source: &impl ShardSource,
+        key: Bytes,
+        travel: bool,
+        base: Option<u64>,
+    ) -> Result<TaskResult, Refusal> {
+        self.request.load(&mut self.overlay, source, &key)?;
+        let is_large = |tree: &Large| tree.logical_bytes() > inline_value_bytes_max();
+        let origin = origin_of(&key, &self.request.writes);
+        // The shard cannot lend a value that this request has computed. That of an earlier request will be there in time.
+        let can_lend = || {
+            !self.overlay.has_written(&key)
+                || source.with_machine(|shard| shard.tree_at(&origin).is_some_and(is_large))
+        };
+        let tree = self.overlay.machine.live_entry(&key).and_then(|entry| entry.tree());
+        if !(tree.is_some_and(is_large) && can_lend()) {
+            return self.fetch(source, vec![key], travel);
+        }
+        let mut operand = KeyOperand::of(&self.overlay.machine, key);
+        let bytes_max = self.overlay.machine.budget_limits().request_bytes / 2;
+        Ok(match base.and_then(|id| source.with_machine(|shard| shard.lent_value(id))) {
+            Some(lent) if operand.make_patch(lent.id, &lent.tree, bytes_max) => {
+                TaskResult::Operands(vec![operand])
+            }
+            _ => TaskResult::NeedsTransfer(origin),
+        })
+    }
+
     /// Runs the step's own code on a scratch machine. A shard's log names only its own keys, so it gets the results.
     fn compute(
         &mut self,
@@ -329,6 +377,11 @@ impl OverlayState {
         operands: &[KeyOperand],
         mut reply_bytes: usize,
     ) -> Result<TaskResult, Refusal> {
+        let base = operands.iter().find_map(KeyOperand::base);
+        let received = base.and_then(|id| self.overlay.machine.received_value(id)).cloned();
+        if base.is_some() && received.is_none() {
+            return Ok(TaskResult::NeedsTransfer(ValueOrigin::Key(operands[0].key.clone())));
+        }
         let foreign: BTreeSet<&Bytes> = operands.iter().map(|operand| &operand.key).collect();
         let own = || step.keys().filter(|key| !foreign.contains(key));
         own().try_for_each(|key| self.request.load(&mut self.overlay, source, key))?;
@@ -347,7 +400,14 @@ impl OverlayState {
         written.retain(|key, before| version_in(&scratch, key) != *before);
         let mut changed = Vec::new();
         for key in written.into_keys() {
-            let result = KeyOperand::of(&scratch, key.clone());
+            let mut result = KeyOperand::of(&scratch, key.clone());
+            if let Some((id, received)) = base.zip(received.as_ref()) {
+                result.make_patch(id, received, usize::MAX);
+                // As within one shard.
+                if let Some(Command::Copy(copy)) = step.write() {
+                    self.request.memory.allocated += scratch.copied_bytes(&copy.key, &copy.to);
+                }
+            }
             self.check_copied(result.bytes())?;
             if foreign.contains(key) {
                 changed.push(result);

@@ -10,6 +10,7 @@
 //! held_overlay    the overlay of one held shard
 //! room_balance    the room that a request frees in one shard and fills in another
 //! operand         a value on its way to another shard
+//! transfer_state  a large value that was sent ahead of the batch
 //! ```
 
 mod batch_runner;
@@ -24,6 +25,7 @@ mod room_balance;
 mod shard_journal;
 mod spanning_step;
 mod speculation;
+mod transfer_state;
 
 pub use batch_runner::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, anchor, needs_all_shards,
@@ -32,3 +34,4 @@ pub use held_overlay::HeldOverlay;
 pub use overlay_links::HeldShards;
 pub use overlay_message::{OverlayAnswer, OverlayRequest, ShardEffects};
 pub use reply_history::ReplyHistory;
+pub use transfer_state::{NeededTransfer, TransferRoute, TransferState};

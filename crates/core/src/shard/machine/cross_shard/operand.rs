@@ -9,7 +9,7 @@ use crate::shard::keyspace::{Entry, NEVER, Shape};
 use crate::shard::machine::Machine;
 use crate::types::commands::{PutValue, WholeValue};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
-use crate::types::{Command, TransactionStep, Value};
+use crate::types::{Command, TransactionStep, Value, ValueKind};
 
 #[derive(Clone, Debug)]
 pub(super) struct KeyOperand {
@@ -63,6 +63,32 @@ impl KeyOperand {
         KeyOperand { key, value, ttl_ms, is_lock: entry.is_some_and(|entry| entry.is_lock()) }
     }
 
+    /// Stands for a value that has not arrived, to learn whether a step would store it.
+    pub(super) fn placeholder(key: Bytes) -> Self {
+        let empty = WholeValue::String(Value { data: Bytes::new(), kind: ValueKind::Bytes });
+        KeyOperand { key, value: OperandValue::Copied(empty), ttl_ms: None, is_lock: false }
+    }
+
+    /// The id of the transfer that the value needs.
+    pub(super) fn base(&self) -> Option<u64> {
+        if let OperandValue::Copied(value) = &self.value { value.base() } else { None }
+    }
+
+    /// Replaces a tree by its edits since `old`, the value of the transfer `base`. False if they exceed `bytes_max`.
+    pub(super) fn make_patch(&mut self, base: u64, old: &Large, bytes_max: usize) -> bool {
+        let OperandValue::Shared(tree) = &self.value else { return false };
+        let (mut pages, mut bytes) = (Vec::new(), 0);
+        for page in Large::diff(old, tree, TRANSFER_PAGE_BYTES) {
+            bytes += page.len();
+            if bytes > bytes_max {
+                return false;
+            }
+            pages.push(Bytes::copy_from_slice(&page));
+        }
+        self.value = OperandValue::Copied(WholeValue::Patched { base, pages });
+        true
+    }
+
     /// The key and its fields expire `shift_ms` later, or earlier if that is negative. A live key arrives alive.
     pub(super) fn shifted(self, shift_ms: i64) -> Self {
         let ttl_ms = self.ttl_ms.map(|ms| ms.saturating_add_signed(shift_ms).max(1));
@@ -72,7 +98,7 @@ impl KeyOperand {
     fn with_clock(mut self, change: impl Fn(ValueClock) -> ValueClock) -> Self {
         match &mut self.value {
             OperandValue::Shared(tree) => *tree = tree.clone().with_clock(change),
-            OperandValue::Copied(WholeValue::Pages(pages)) => {
+            OperandValue::Copied(WholeValue::Pages(pages) | WholeValue::Patched { pages, .. }) => {
                 if let Some(last) = pages.last_mut()
                     && let Some(changed) = change_page_clock(last, change)
                 {

@@ -15,7 +15,7 @@ use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, get_option, put_key, put_option,
 };
 use crate::types::commands::{
-    AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, WholeValue,
+    AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, ValueOrigin, WholeValue,
 };
 use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply};
@@ -163,6 +163,11 @@ fn put_task(out: &mut BytesMut, task: &OverlayTask) {
             put_list(out, keys, |key, out| put_key(out, key));
             out.put_u8((*travel).into());
         }
+        OverlayTask::FetchSource { key, travel, base } => {
+            out.put_slice(&[40, (*travel).into()]);
+            put_key(out, key);
+            put_list(out, base.as_slice(), |id, out| put_varint(out, *id));
+        }
         OverlayTask::Compute { step, operands, reply_bytes } => {
             out.put_u8(4);
             step.encode(out);
@@ -221,6 +226,11 @@ fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
             reply_bytes: get_size(input)?,
         },
         3 => OverlayTask::Fetch { keys: get_list(input, get_key)?, travel: get_bool(input, WHAT)? },
+        40 => OverlayTask::FetchSource {
+            travel: get_bool(input, WHAT)?,
+            key: get_key(input)?,
+            base: get_optional(input, |input| get_varint(input, WHAT))?,
+        },
         4 => OverlayTask::Compute {
             step: Box::new(TransactionStep::decode(input)?),
             operands: get_list(input, get_operand)?,
@@ -294,6 +304,10 @@ impl OverlayAnswer {
                 effects.body.encode(out);
                 put_list(out, &effects.touches, |hash, out| out.put_u32_le(*hash));
             }
+            Ok(TaskResult::NeedsTransfer(origin)) => {
+                out.put_u8(40);
+                origin.encode(out);
+            }
             Ok(TaskResult::Short) => out.put_u8(20),
             Ok(TaskResult::Balance(balance)) => {
                 out.put_u8(21);
@@ -350,6 +364,7 @@ impl OverlayAnswer {
                 }),
             },
             7 => TaskResult::Values(get_list(input, get_optional_text)?),
+            40 => TaskResult::NeedsTransfer(ValueOrigin::decode(input)?),
             20 => TaskResult::Short,
             21 => TaskResult::Balance(Box::new(get_balance(input)?)),
             22 => TaskResult::Clock(ScriptClock(get_varint(input, WHAT)?)),

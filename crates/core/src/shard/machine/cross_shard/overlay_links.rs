@@ -10,6 +10,7 @@ use super::overlay_message::{
 };
 use super::reply_history::ReplyHistory;
 use super::speculation::Speculation;
+use super::transfer_state::{NeededTransfer, TransferRoute, TransferState};
 use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::host::ScriptEnvironment;
 use crate::types::batch_commit::{OverdueBatches, ShardMask};
@@ -36,6 +37,11 @@ pub trait HeldShards: ScriptEnvironment {
     /// The batches that a held shard still has prepared.
     fn overdue(&self, _shard: ShardId) -> Option<Arc<OverdueBatches>> {
         None
+    }
+
+    /// Whether a large value was sent ahead of the batch. Always `Unavailable` below level 4.
+    fn transfer_state(&self, _route: &TransferRoute) -> TransferState {
+        TransferState::Unavailable(None)
     }
 
     /// Whether the overlay of a held shard is on this node.
@@ -119,6 +125,7 @@ pub(super) struct RequestUse {
     pub(super) has_popped: bool,
     /// Other scripts hold the memory that its scripts need, or its anchor has no room for its reply.
     pub(super) must_wait: bool,
+    pub(super) needed_transfer: Option<NeededTransfer>,
     /// Bytes of the operands that were copied for the request's spanning steps.
     pub(super) copied_bytes: usize,
     pub(super) silent: Option<ShardId>,

@@ -9,7 +9,7 @@ use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::{
-    AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases,
+    AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, ValueOrigin,
 };
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
 use crate::types::{Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
@@ -55,6 +55,13 @@ pub(super) enum OverlayTask {
     Fetch {
         keys: Vec<Bytes>,
         travel: bool,
+    },
+    /// Fetches the source of a `RENAME` or `COPY`. A large tree gives a patch of the transfer `base`, or `NeedsTransfer`.
+    /// Level 4.
+    FetchSource {
+        key: Bytes,
+        travel: bool,
+        base: Option<u64>,
     },
     /// Runs a step on own keys and these foreign ones. Stores the own results, and gives `Computed`.
     Compute {
@@ -111,6 +118,8 @@ pub(super) enum TaskResult {
         has_popped: bool,
     },
     Operands(Vec<KeyOperand>),
+    /// The shard lacks the transferred value that the task needs.
+    NeedsTransfer(ValueOrigin),
     /// With the foreign keys that the step changed.
     Computed {
         reply: Reply,
@@ -280,6 +289,7 @@ impl OverlayRequest {
                     || reply.as_ref().is_some_and(|of| of.reply.payload_bytes() > BATCH_BYTES_MAX)
             }
             OverlayTask::Fetch { .. }
+            | OverlayTask::FetchSource { .. }
             | OverlayTask::Compute { .. }
             | OverlayTask::LookUp { .. }
             | OverlayTask::Scan(_)

@@ -9,9 +9,11 @@ use bytes::Bytes;
 use super::held_keys::HeldKeys;
 use super::operand::KeyOperand;
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
+use super::transfer_state::{NeededTransfer, TransferRoute, TransferState};
 use crate::redis::call::key_calls::{KeyCallsFn, key_calls_of};
 use crate::redis::command_table::row_of;
 use crate::shard::machine::scripts::keys::ScriptKeys;
+use crate::types::commands::ValueOrigin;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Call, CallEffect, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId,
@@ -30,6 +32,9 @@ fn destination(step: &TransactionStep) -> Option<&Bytes> {
     let is_written = |at| row.is_some_and(|row| !row.key_access(at).contains(&"RO"));
     step.keys().enumerate().find(|(at, _)| is_written(*at)).map(|(_, key)| key).or(step.key())
 }
+
+/// The error names a value that must be transferred first.
+type IfTransferred<T> = Result<T, ValueOrigin>;
 
 impl HeldKeys<'_, '_> {
     /// `reply_bytes` are those of the request's earlier steps.
@@ -93,12 +98,47 @@ impl HeldKeys<'_, '_> {
 
     fn on_values(&mut self, step: &TransactionStep, reply_bytes: usize) -> Result<Reply, Refusal> {
         let home = self.links.use_slot(slot_of(destination(step).ok_or(BROKEN)?))?;
-        let operands = self.foreign_operands(step, home)?;
+        let Some(command @ (Command::Copy(copy) | Command::Rename(copy))) = step.write() else {
+            let state = TransferState::Unavailable(None);
+            return self.compute_at(home, step, &state, reply_bytes)?.map_err(|_| BROKEN);
+        };
+        let route = TransferRoute { key: copy.key.clone(), target: home };
+        let state = self.links.env.transfer_state(&route);
+        match (self.compute_at(home, step, &state, reply_bytes), state) {
+            (Ok(Ok(reply)), _) => Ok(reply),
+            (Ok(Err(origin)), _) => {
+                let copy_to = matches!(command, Command::Copy(_)).then(|| copy.to.clone());
+                self.links.current.needed_transfer =
+                    Some(NeededTransfer { route, origin, copy_to });
+                Err(BROKEN)
+            }
+            (Err(Refusal::ValuesTooLarge { .. }), TransferState::Unavailable(Some(refusal)))
+            | (Err(refusal), _) => Err(refusal),
+        }
+    }
+
+    /// If the step needs a transfer, its request must be rolled back.
+    fn compute_at(
+        &mut self,
+        home: ShardId,
+        step: &TransactionStep,
+        state: &TransferState,
+        reply_bytes: usize,
+    ) -> Result<IfTransferred<Reply>, Refusal> {
+        let fetched = self.foreign_operands(step, home, state)?;
+        let missing = fetched.as_ref().err().cloned();
+        // The destination may refuse any value, as in `RENAMENX`. Then nothing needs to be sent.
+        let operands = fetched
+            .unwrap_or_else(|_| Vec::from_iter(step.key().cloned().map(KeyOperand::placeholder)));
         let task = OverlayTask::Compute { step: Box::new(step.clone()), operands, reply_bytes };
-        let Some((_, TaskResult::Computed { reply, changed })) =
-            self.links.ask(vec![(home, task)])?.pop()
-        else {
-            return Err(BROKEN);
+        let (_, result) = self.links.ask(vec![(home, task)])?.pop().ok_or(BROKEN)?;
+        let (reply, changed) = match (result, missing) {
+            (TaskResult::NeedsTransfer(origin), _)
+            | (TaskResult::Computed { reply: Reply::Set { .. }, .. }, Some(origin)) => {
+                return Ok(Err(origin));
+            }
+            (TaskResult::Computed { reply, changed }, _) => (reply, changed),
+            _ => return Err(BROKEN),
         };
         for result in changed {
             let owner = self.links.use_slot(slot_of(&result.key))?;
@@ -107,14 +147,15 @@ impl HeldKeys<'_, '_> {
                 return Err(refusal);
             }
         }
-        Ok(reply)
+        Ok(Ok(reply))
     }
 
     fn foreign_operands(
         &mut self,
         step: &TransactionStep,
         home: ShardId,
-    ) -> Result<Vec<KeyOperand>, Refusal> {
+        state: &TransferState,
+    ) -> Result<IfTransferred<Vec<KeyOperand>>, Refusal> {
         let mut by_shard = BTreeMap::<ShardId, Vec<Bytes>>::new();
         for key in BTreeSet::from_iter(step.keys()) {
             by_shard.entry(self.links.use_slot(slot_of(key))?).or_default().push(key.clone());
@@ -126,13 +167,24 @@ impl HeldKeys<'_, '_> {
         self.links.ask(holds)?;
         by_shard.remove(&home);
         let env = self.links.env;
-        let fetch = |(shard, keys)| {
+        let fetch = |(shard, mut keys): (ShardId, Vec<Bytes>)| {
             let travel = !(env.is_local(shard) && env.is_local(home));
-            (shard, OverlayTask::Fetch { keys, travel })
+            let base = match state {
+                TransferState::Unavailable(_) => {
+                    return (shard, OverlayTask::Fetch { keys, travel });
+                }
+                TransferState::Missing => None,
+                TransferState::Received(id) => Some(*id),
+            };
+            (shard, OverlayTask::FetchSource { key: keys.remove(0), travel, base })
         };
         let mut operands = Vec::new();
         for (shard, result) in self.links.ask(by_shard.into_iter().map(fetch).collect())? {
-            let TaskResult::Operands(own) = result else { return Err(BROKEN) };
+            let own = match result {
+                TaskResult::Operands(own) => own,
+                TaskResult::NeedsTransfer(origin) => return Ok(Err(origin)),
+                _ => return Err(BROKEN),
+            };
             let shift_ms = self.links.ttl_shift_ms(shard, home);
             operands.extend(own.into_iter().map(|operand| operand.shifted(shift_ms)));
         }
@@ -141,7 +193,7 @@ impl HeldKeys<'_, '_> {
         let bytes_max = match self.budget {
             budget if bytes > budget.request_bytes => budget.request_bytes,
             budget if self.links.current.copied_bytes > budget.work_bytes => budget.work_bytes,
-            _ => return Ok(operands),
+            _ => return Ok(Ok(operands)),
         };
         Err(Refusal::ValuesTooLarge { bytes_max: bytes_max as u64 })
     }

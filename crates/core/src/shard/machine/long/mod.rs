@@ -35,6 +35,7 @@
 //! - **A write** that exceeds the budgets of an ordinary entry gets `NeedsLong` before it has any effect
 //!   (`requests.rs`). The leader proposes it again as a long entry (`raft/batcher/long_units.rs`), which continues at
 //!   step 5. Some steps of a transfer need a long entry too (`transfers.rs`).
+//! - **A `RESTORE`** of a large collection is built before its entry takes the lock (`prebuild.rs`).
 //! - **A read** needs no entry. It takes handles on its values under the machine's lock
 //!   (`core/shard/machine/read/late_answer.rs`). It then reserves memory, and builds its whole reply on a blocking
 //!   thread (`raft/reads/late_answers.rs`, `raft/replica/large_reply.rs`).
@@ -50,5 +51,6 @@
 
 mod entries;
 mod paged_strings;
+pub(super) mod prebuild;
 pub(super) mod requests;
 mod transfers;

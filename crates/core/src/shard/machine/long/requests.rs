@@ -100,7 +100,10 @@ impl Machine {
         match command {
             // It checks itself, after its watches.
             Command::Transaction(_) => return false,
-            Command::Migrate(_) | Command::RestorePiece(_) | Command::Replicate(_) => {
+            Command::Migrate(_)
+            | Command::RestorePiece(_)
+            | Command::Replicate(_)
+            | Command::TransferValue(_) => {
                 return self.is_long_transfer(command);
             }
             Command::PutBack(put_back) => {

@@ -7,6 +7,7 @@ use crate::shard::machine::Machine;
 use crate::shard::pieces::CollectionPiece;
 use crate::shard::snapshot::record::{Record, get_record};
 use crate::testing::tiny;
+use crate::types::commands::TransferValue;
 use crate::types::{Command, Migrate, MigrationStep};
 
 /// Keys that an ordinary entry moves from a staging to the keyspace. Only a slot that migrates alone has more.
@@ -20,6 +21,9 @@ impl Machine {
                 CollectionPiece::decode(restore.piece.clone()),
                 Ok(CollectionPiece::Page(numbered)) if joins_fragments(&numbered.page)
             ),
+            Command::TransferValue(step) => {
+                matches!(&**step, TransferValue::Receive { page, .. } if joins_fragments(&page.bytes))
+            }
             other => is_long_update(other),
         }
     }

@@ -84,6 +84,9 @@ impl Overlay {
         (machine.first_bytes_max, machine.evicts_later) = (shard.first_bytes_max, true);
         (machine.log_time_ms, machine.wall_offset_ms) = (shard.log_time_ms, shard.wall_offset_ms);
         machine.script_clock = shard.script_clock;
+        machine.shared_values.clone_from(&shard.shared_values);
+        let received = shard.uploads.incoming.iter().filter(|value| value.next.is_none());
+        machine.uploads.incoming.extend(received.cloned());
         machine.budget.shard_collection_bytes_max = Some(shard.collection_bytes_max());
         machine
             .order

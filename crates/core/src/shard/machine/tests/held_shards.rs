@@ -5,6 +5,7 @@ mod clocks;
 mod net_growth;
 mod overdue;
 mod swaps;
+mod transferred;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ use crate::redis::scripts::as_step;
 use crate::shard::machine::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, Machine,
     MachineConfig, OverlayAnswer, OverlayRequest, ScriptEnvironment, ScriptOutcome, ShardSource,
+    TransferRoute, TransferState,
 };
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::batch_commit::{
@@ -72,6 +74,8 @@ struct ThreeShards {
     batches: u64,
     /// The quota of each shard, logical bytes.
     quota: u64,
+    /// `None` if all values travel inside their batch.
+    transfers: Option<BTreeMap<TransferRoute, TransferState>>,
 }
 
 impl ScriptEnvironment for ThreeShards {
@@ -116,6 +120,11 @@ impl HeldShards for ThreeShards {
     fn excess_bytes(&self) -> u64 {
         let bytes: u64 = self.machines.iter().map(Machine::bytes).sum();
         bytes.saturating_sub(self.quota.saturating_mul(3))
+    }
+
+    fn transfer_state(&self, route: &TransferRoute) -> TransferState {
+        let Some(known) = &self.transfers else { return TransferState::Unavailable(None) };
+        known.get(route).cloned().unwrap_or(TransferState::Missing)
     }
 
     fn quota(&self, _: ShardId) -> u64 {
@@ -169,6 +178,7 @@ impl ThreeShards {
             held_us: 0,
             batches: 0,
             quota: 64 << 20,
+            transfers: None,
         }
     }
 

@@ -1,9 +1,14 @@
 //! `RESTORE` under the limits and policies of a shard.
 
+use std::sync::Arc;
+
 use super::call_rows::{level_two, redis, restored, run_at};
 use super::large_requests::long_strings::level_three;
 use super::policies::{change, one};
 use super::*;
+use crate::rdb::{PrebuiltPayload, RdbClock};
+use crate::shard::shared_values::SharedValues;
+use crate::testing::probe::{self, Probe};
 use crate::types::{EvictionPolicy, RespValue};
 
 pub(crate) fn dump(machine: &mut Machine, key: &str) -> bytes::Bytes {
@@ -68,5 +73,49 @@ fn restored_fields_expire_and_expired_ones_never_come_back() {
         assert_eq!(redis(&mut machine, "hlen copy"), RespValue::Integer(exists));
         assert_eq!(restore(&mut machine, "restore k 0 @ replace", &payload), None);
         assert_eq!(redis(&mut machine, "hlen k"), RespValue::Integer(exists));
+    }
+}
+
+#[test]
+fn a_prebuilt_value_is_used_only_where_apply_would_build_the_same() {
+    let mut source = level_three();
+    for line in [
+        "zadd z 1 a 2 b",
+        "hset h kept 1",
+        "hsetex h px 50 fields 1 a 1",
+        "xadd x 1 f v",
+        "xgroup create x g 0",
+        "xreadgroup group g c streams x >",
+    ] {
+        redis(&mut source, line);
+    }
+    let cases = [
+        ("z", 70, 3, true),
+        ("h", 49, 0, true),
+        ("h", 50, 0, false),
+        ("h", 9, 3, false),
+        ("x", 70, 0, true),
+        ("x", 0, -3, false),
+    ];
+    for (key, later_ms, slew_ms, is_used) in cases {
+        let payload = dump(&mut source, key);
+        let clock = RdbClock { log_time_ms: 0, wall_ms: source.wall_offset_ms.unwrap() as u64 };
+        let limits = (crate::types::commands::fields::Limits::default().value_max, u64::MAX);
+        let built = PrebuiltPayload::new(payload.clone(), limits, source.hash_seed(), Some(clock));
+        let (built, shared) = (Arc::new(built.unwrap()), Arc::<SharedValues>::default());
+        shared.prebuilt.add(&built);
+        let [with, without] = [Some(shared), None].map(|shared_values| {
+            let wall_offset_ms = source.wall_offset_ms.map(|ms| ms + slew_ms);
+            let mut machine = Machine { shared_values, wall_offset_ms, ..level_three() };
+            let reply = run_at(&mut machine, later_ms, &[b"restore", b"k", b"0", &payload]);
+            assert_eq!(reply, RespValue::OK);
+            machine.digest()
+        });
+        assert_eq!(with, without, "INV-3: {key} after {later_ms} ms");
+        assert_eq!(
+            probe::take().contains_key(&Probe::PrebuiltUsed),
+            is_used,
+            "{key} after {later_ms} ms"
+        );
     }
 }

@@ -4,6 +4,7 @@
 //!   nobody (`put_back.rs`).
 //! - **Requests over several shards.** `batch_record.rs` has the log records of the commit. `put_value.rs` and
 //!   `swap_databases.rs` are writes inside such a commit. `last_change.rs` validates a read over several shards.
+//!   `value_transfer.rs` sends a large value ahead of its commit.
 //! - **Migrations.** `migration.rs` has the steps that the source and the target log.
 //! - **The change feed.** `feed_lease.rs` makes a group record its changes. A follower cluster logs the changes of its
 //!   source with `following.rs`.
@@ -17,3 +18,4 @@ pub(super) mod migration;
 pub(super) mod put_back;
 pub(super) mod put_value;
 pub(super) mod swap_databases;
+pub(super) mod value_transfer;

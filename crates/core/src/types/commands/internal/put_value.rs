@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::commands::body::CommandBody;
 use crate::types::commands::fields::{Value, get_count, get_key, get_option, put_key, put_option};
-use crate::types::wire::{self, get_bytes, get_u8, put_bytes, put_varint};
+use crate::types::wire::{self, get_bytes, get_u8, get_u64, put_bytes, put_varint};
 
 const WHAT: &str = "whole value";
 /// Bounds the length that precedes a page.
@@ -29,14 +29,34 @@ pub enum WholeValue {
     Packed(Bytes),
     /// A large collection or a paged string. For its `ValueClock`, log time 0 is now.
     Pages(Vec<Bytes>),
+    /// The value that the transfer `base` has brought, after the edits of these pages. They set its clock. Level 4.
+    Patched {
+        base: u64,
+        pages: Vec<Bytes>,
+    },
+}
+
+fn put_pages(out: &mut BytesMut, pages: &[Bytes]) {
+    put_varint(out, pages.len() as u64);
+    pages.iter().for_each(|page| put_bytes(out, page));
+}
+
+fn get_pages(input: &mut Bytes) -> Result<Vec<Bytes>, wire::Error> {
+    let count_max = input.len();
+    (0..get_count(input, WHAT, count_max)?).map(|_| get_bytes(input, WHAT)).collect()
 }
 
 impl WholeValue {
+    /// The id of the transfer that it needs.
+    pub fn base(&self) -> Option<u64> {
+        if let WholeValue::Patched { base, .. } = self { Some(*base) } else { None }
+    }
+
     pub fn bytes(&self) -> usize {
         match self {
             WholeValue::Absent => 0,
             WholeValue::String(Value { data, .. }) | WholeValue::Packed(data) => data.len(),
-            WholeValue::Pages(pages) => {
+            WholeValue::Pages(pages) | WholeValue::Patched { pages, .. } => {
                 pages.iter().map(|page| PAGE_FRAMING_BYTES + page.len()).sum()
             }
         }
@@ -55,8 +75,12 @@ impl WholeValue {
             }
             WholeValue::Pages(pages) => {
                 out.put_u8(3);
-                put_varint(out, pages.len() as u64);
-                pages.iter().for_each(|page| put_bytes(out, page));
+                put_pages(out, pages);
+            }
+            WholeValue::Patched { base, pages } => {
+                out.put_u8(4);
+                out.put_u64_le(*base);
+                put_pages(out, pages);
             }
         }
     }
@@ -66,11 +90,8 @@ impl WholeValue {
             0 => WholeValue::Absent,
             1 => WholeValue::String(Value::decode(input)?),
             2 => WholeValue::Packed(get_bytes(input, WHAT)?),
-            3 => {
-                let count_max = input.len();
-                let pages = (0..get_count(input, WHAT, count_max)?).map(|_| get_bytes(input, WHAT));
-                WholeValue::Pages(pages.collect::<Result<_, _>>()?)
-            }
+            3 => WholeValue::Pages(get_pages(input)?),
+            4 => WholeValue::Patched { base: get_u64(input, WHAT)?, pages: get_pages(input)? },
             tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
         })
     }
