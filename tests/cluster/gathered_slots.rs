@@ -203,3 +203,32 @@ async fn the_commands_of_the_manual_work_on_gathered_slots() {
         assert_eq!(keys(&cluster).await, written, "{command}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gathered_slots_are_mapped_backed_up_and_restored() {
+    let _turn = turn().await;
+    let cluster = default_cluster().await;
+    let producers = Producers::start(&cluster);
+    layout(&cluster, "gathered").await;
+    let written = producers.finish();
+    until("one range has a master and two replicas", FORMS, async || {
+        let ranges: Vec<Vec<redis::Value>> =
+            call(&cluster, 1, &["CLUSTER", "SLOTS"]).await.unwrap();
+        let all = [0, 16_383].map(redis::Value::Int);
+        (ranges[0].starts_with(&all) && ranges[0].len() == 5).then_some(())
+    })
+    .await;
+    let nodes: Vec<Vec<redis::Value>> = call(&cluster, 1, &["CLUSTER", "SHARDS"]).await.unwrap();
+    assert_eq!(nodes.iter().filter(|node| node[1] != redis::Value::Array(Vec::new())).count(), 1);
+
+    let backup = cluster.dir.path().join("backup");
+    let backup = backup.to_str().unwrap();
+    raftcache(&cluster, 1, &["backup", "create", backup]);
+    let () = call(&cluster, 0, &["FLUSHALL"]).await.unwrap();
+    for target in [&cluster, &default_cluster().await] {
+        assert_eq!(keys(target).await, 0);
+        raftcache(target, 2, &["backup", "restore", backup]);
+        assert_eq!(keys(target).await, written);
+    }
+    assert_eq!(slots(&cluster).await[0], 16_384);
+}

@@ -3,6 +3,7 @@
 
 mod auto_splits;
 mod dataset;
+pub mod gathered;
 mod operator;
 mod overdrafts;
 mod policies;

@@ -4,6 +4,7 @@
 //! again. After the decision, the leaders of both groups finish it, each in its own log. So concurrent or stale drivers
 //! do no harm.
 
+mod decision;
 mod settle;
 mod split_limits;
 mod stall;
@@ -19,9 +20,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
-use raftcache_core::cluster::machine::{
-    ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
-};
+use raftcache_core::cluster::machine::{ClusterCommand, EndMigration, StartMigration};
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::migration::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
@@ -151,7 +150,12 @@ impl Migrations {
                 let turns = table.turns_before(shard).and_then(|turns| u32::try_from(turns).ok());
                 turns.is_some_and(|turns| idle >= CHECK_EVERY * turns)
             };
-            if left || (table.may_migrate() && is_next() && table.next_slots(shard).is_some()) {
+            let has_target = || {
+                table
+                    .next_slots(shard)
+                    .is_some_and(|(to, _)| table.has_settings_to_migrate(shard, to))
+            };
+            if left || (table.may_migrate() && is_next() && has_target()) {
                 due.push((shard, MigrationRole::Source, group));
             }
         }
@@ -196,7 +200,7 @@ impl Migrations {
             let decided = match entry.phase {
                 Phase::Running => {
                     let commit = entry.doubtful && self.owns(entry).await?;
-                    self.decide(**migration, commit).await?
+                    self.decide((**migration, entry), commit, group).await?
                 }
                 phase => (phase, table.epoch),
             };
@@ -214,22 +218,6 @@ impl Migrations {
         self.service
             .serves_slots(entry.to, query, Consistency::Linearizable, now() + REPORT_TIMEOUT)
             .await
-    }
-
-    /// Proposes commit or abort. Returns the decision that holds, and an epoch that reflects it.
-    async fn decide(
-        &self,
-        migration: MigrationId,
-        commit: bool,
-    ) -> Result<(Phase, RoutingEpoch), Error> {
-        let decide = ClusterCommand::DecideMigration(DecideMigration { migration, commit });
-        let (commit, epoch) = match self.controller.propose(&decide, now() + REPORT_TIMEOUT).await?
-        {
-            ClusterReply::Done { epoch } => (commit, epoch),
-            ClusterReply::AlreadyDecided { epoch } => (!commit, epoch),
-            other => return Err(internal(format!("the controller answered {other:?}"))),
-        };
-        Ok((if commit { Phase::Committed } else { Phase::Aborted }, epoch))
     }
 
     async fn migrate(
@@ -263,7 +251,7 @@ impl Migrations {
                 tracing::debug!(migration = id.0, %error, "transfer of slots failed; aborting");
             }
         }
-        let decided = self.decide(*id, transferred.is_ok()).await?;
+        let decided = self.decide((*id, entry), transferred.is_ok(), group).await?;
         let fenced = transferred.map(|since| since.elapsed());
         self.end_source(*id, entry, decided, group).await?;
         let fenced = fenced?;
@@ -291,6 +279,10 @@ impl Migrations {
         epoch: RoutingEpoch,
         group: &ShardGroup,
     ) -> Result<Instant, Error> {
+        // INV-1: until this migration started, no change of the settings or functions waited for an empty target.
+        if !self.controller.table().borrow().has_settings_to_migrate(start.from, start.to) {
+            return Err(internal("a shard has not logged the cluster's settings yet".to_owned()));
+        }
         let step = |step| {
             let slots = start.slots.clone();
             Command::Migrate(Migrate { migration, slots, epoch, step })

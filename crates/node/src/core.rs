@@ -430,7 +430,7 @@ fn spawn_guards(
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
         task::spawn("memory check", check),
-        task::spawn("feed rings", RingBudget::of(config).run(host(), cancel())),
+        task::spawn("feed rings", RingBudget::of(config).run(host(), controller.clone(), cancel())),
     ];
     let storage = Arc::clone(&host().storage);
     if !storage.disk.simulated() && page_cache::is_scarce(config) {

@@ -43,7 +43,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::queue_delay::DelayLimits;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Batch, Command, Error, Reason, Reply, Resource, SetLimit, Write, positions,
+    BUDGET_SHARES, Batch, Command, Error, Reason, Reply, Resource, SetLimit, Write, positions,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -59,6 +59,7 @@ use self::turns::Turns;
 use crate::apply::state_machine::Applied;
 use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
+use crate::local_shares::LocalShares;
 use crate::log_clock::Stamp;
 use crate::metrics::RaftMetrics;
 use crate::reads::touches::Touches;
@@ -103,6 +104,7 @@ pub struct BatchQueue {
     tick: Arc<Notify>,
     limit: usize,
     bytes_limit: usize,
+    pub(crate) shares: LocalShares,
     delay: DelayLimits,
     timers: Timers,
     parts: Arc<PartWriter>,
@@ -202,15 +204,16 @@ impl BatchQueue {
     /// Refuses a unit that would exceed a limit or wait too long.
     fn check_capacity(&self, count: usize) -> Result<(), Error> {
         let queued = self.queued.load(Ordering::Relaxed);
-        if queued + count > self.limit {
+        if queued + count > self.shares.scale(self.limit) {
             return Err(self.full());
         }
         if queued >= self.capacity.load(Ordering::Relaxed) {
             self.refused_at_capacity.store(true, Ordering::Relaxed);
             return Err(refusal(Resource::ShardDelay, self.delay));
         }
-        if self.queued_bytes.load(Ordering::Relaxed) > self.bytes_limit {
-            return Err(Error::exhausted(Resource::ShardBytes, self.bytes_limit));
+        let bytes_limit = self.shares.scale(self.bytes_limit);
+        if self.queued_bytes.load(Ordering::Relaxed) > bytes_limit {
+            return Err(Error::exhausted(Resource::ShardBytes, bytes_limit));
         }
         Ok(())
     }
@@ -221,7 +224,7 @@ impl BatchQueue {
     }
 
     fn full(&self) -> Error {
-        Error::exhausted(Resource::ShardWrites, self.limit)
+        Error::exhausted(Resource::ShardWrites, self.shares.scale(self.limit))
     }
 
     /// The batcher panics when it next proposes (1) or answers (2).
@@ -279,7 +282,7 @@ impl Batcher {
         metrics: &RaftMetrics,
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
-        let (tx, rx) = mpsc::channel(settings.queue_operations_max);
+        let (tx, rx) = mpsc::channel(BUDGET_SHARES * settings.queue_operations_max);
         let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
         let queued = Arc::new(AtomicUsize::new(0));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
@@ -301,6 +304,7 @@ impl Batcher {
             tick: Arc::clone(&tick),
             limit: settings.queue_operations_max,
             bytes_limit: settings.queue_size_max,
+            shares: LocalShares::default(),
             delay: settings.delay(),
             timers: Timers::default(),
             parts: Arc::clone(&parts),

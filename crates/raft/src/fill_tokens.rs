@@ -24,6 +24,8 @@ use raftcache_core::text::units::{size, time};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, Resource, SlotSet};
 
+use crate::local_shares::LocalShares;
+
 /// The memory of a key's state and token, without the key.
 const KEY_STATE_BYTES: usize = 512;
 /// A group issues so many tokens whatever the node's other groups hold.
@@ -52,6 +54,7 @@ section! {
 #[derive(Debug)]
 pub struct FillTokens {
     limits: FillLimits,
+    pub(crate) shares: LocalShares,
     /// The memory of the keys of all groups of the node.
     budget: ByteBudget,
     /// Keys in `TokenTable::keys`: while there are none, a change costs one load.
@@ -214,6 +217,7 @@ impl FillTokens {
     fn new(limits: FillLimits, budget: ByteBudget) -> Arc<Self> {
         Arc::new(FillTokens {
             limits,
+            shares: LocalShares::default(),
             budget,
             key_count: AtomicUsize::new(0),
             state: Mutex::default(),
@@ -237,11 +241,13 @@ impl FillTokens {
         if let Some((_, expires_at)) = state.find(hash, key).and_then(|entry| entry.token) {
             return Ok(Acquired::Taken(expires_at));
         }
-        if state.expirations.len() >= self.limits.tokens_max {
-            return Err(Error::exhausted(Resource::FillTokens, self.limits.tokens_max));
+        let tokens_max = self.shares.scale(self.limits.tokens_max);
+        if state.expirations.len() >= tokens_max {
+            return Err(Error::exhausted(Resource::FillTokens, tokens_max));
         }
-        if state.key_bytes >= self.limits.keys_size_max {
-            return Err(Error::exhausted(Resource::FillKeyBytes, self.limits.keys_size_max));
+        let keys_size_max = self.shares.scale(self.limits.keys_size_max);
+        if state.key_bytes >= keys_size_max {
+            return Err(Error::exhausted(Resource::FillKeyBytes, keys_size_max));
         }
         if state.expirations.len() >= TOKENS_ASSURED && !self.budget.allows(self.budget.used()) {
             return Err(Error::exhausted(Resource::FillKeyBytes, self.budget.limit()));
@@ -259,8 +265,9 @@ impl FillTokens {
     /// `ResourceExhausted` if too many wait.
     pub fn wait(self: &Arc<Self>, hash: u32, key: &Bytes) -> Result<FillWaiter, Error> {
         let state = &mut *self.state.lock();
-        if state.waiting >= self.limits.waiters_max {
-            return Err(Error::exhausted(Resource::FillWaiters, self.limits.waiters_max));
+        let waiters_max = self.shares.scale(self.limits.waiters_max);
+        if state.waiting >= waiters_max {
+            return Err(Error::exhausted(Resource::FillWaiters, waiters_max));
         }
         let entry = state.find_or_add(hash, key, &self.budget);
         if entry.waiting >= self.limits.waiters_per_key_max {

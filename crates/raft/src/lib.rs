@@ -16,6 +16,7 @@ pub mod formats;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod key_watches;
+mod local_shares;
 pub mod log;
 mod log_clock;
 pub mod long_work;

@@ -346,6 +346,10 @@ impl<M: StateMachine> Replica<M> {
         cold_streams::fill(&self.inner.tier, output).await.map_err(|_| Reason::Stopping.into())
     }
 
+    pub(crate) fn set_log_shares(&self, shares: usize) {
+        self.inner.log.set_shares(shares);
+    }
+
     pub fn settings(&self) -> &RaftSettings {
         &self.inner.settings
     }

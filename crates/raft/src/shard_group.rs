@@ -109,6 +109,14 @@ impl ShardGroup {
         Box::pin(Self::recover(key, node, machine, initial, ran_before, deps))
     }
 
+    /// Gives this replica the queues, fills and log memory of so many shards (`RoutingTable::local_shares`).
+    pub fn set_shares(&self, shares: usize) {
+        self.inner.queue.shares.set(shares);
+        self.inner.barrier.shares.set(shares);
+        self.inner.fill_tokens.shares.set(shares);
+        self.inner.replica.set_log_shares(shares);
+    }
+
     async fn recover(
         key: LogKey,
         node: NodeId,

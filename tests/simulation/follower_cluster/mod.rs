@@ -24,6 +24,7 @@ use tokio::time::sleep;
 
 use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences};
 use crate::book::Book;
+use crate::capacity::gathered::{self, GATHER_AND_SPREAD, change_layout};
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::disks::{get, put};
@@ -378,6 +379,29 @@ fn a_start_that_a_promotion_ends_says_so() {
             "{error}"
         );
         put(&site.cluster, 1, "key", "value").await.unwrap();
+    };
+    let ((), panics) = in_virtual_time(5, Box::pin(run));
+    assert!(panics.is_empty(), "{panics:?}");
+}
+
+#[test]
+fn a_follower_equals_its_source_while_the_slots_of_both_gather_and_spread() {
+    let run = async {
+        let mut source = Site::start(gathered::plan(5, 64 << 20)).await;
+        let mut follower = Site::start(gathered::plan(6, 64 << 20)).await;
+        let [gather, spread] = GATHER_AND_SPREAD;
+        let (of_source, of_follower) = (Arc::clone(&source.cluster), Arc::clone(&follower.cluster));
+        change_layout(&of_follower, gather).await;
+        follower.follow(&source, FollowStartOrder::default()).await;
+        for (cluster, layout) in
+            [(&of_source, gather), (&of_follower, spread), (&of_source, spread)]
+        {
+            let (_, written) =
+                tokio::join!(Box::pin(change_layout(cluster, layout)), Box::pin(source.write(100)));
+            let wrong =
+                Vec::from_iter(differences(&written, &follower.copy().await, CLOCK_FAULTS_MS));
+            assert!(wrong.is_empty(), "{layout:?}: {wrong:?}");
+        }
     };
     let ((), panics) = in_virtual_time(5, Box::pin(run));
     assert!(panics.is_empty(), "{panics:?}");

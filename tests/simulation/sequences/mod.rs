@@ -6,7 +6,7 @@
 mod checker;
 mod faults;
 mod items;
-mod redis_client;
+pub mod redis_client;
 mod rounds;
 mod rules;
 

@@ -13,6 +13,7 @@ use raftcache_service::feed::{WatchStart, WatchUpdate};
 use tokio::time::{sleep, timeout_at};
 
 use super::recorded::{PATIENCE, PREFIX, WatchRun, options};
+use crate::capacity::gathered::{self, GATHER_AND_SPREAD, change_layout};
 use crate::cluster::Cluster;
 use crate::disks::{ask, put};
 use crate::plan::Plan;
@@ -237,4 +238,25 @@ fn etcd_19179_no_delete_is_lost_at_the_index_of_a_snapshot() {
         };
         resume_before_each_delete(cluster, 9, compact_and_restart).await;
     });
+}
+
+#[test]
+fn no_event_is_lost_or_repeated_while_slots_gather_and_spread() {
+    assert_complete(simulate(gathered::plan(5, 64 << 20), async |run| {
+        let mut client = run.client(1);
+        let (mut resident, mut resumed) = (run.watcher(0, 1, false), run.watcher(1, 2, false));
+        tokio::join!(resident.catch_up(), resumed.catch_up());
+        for (change, number) in GATHER_AND_SPREAD.into_iter().zip(2..) {
+            tokio::join!(
+                Box::pin(change_layout(&run.cluster, change)),
+                run.write_all(&mut client),
+                resident.read_for(SECOND)
+            );
+            let mut listing = run.watcher(number, 3, true);
+            listing.catch_up().await;
+            run.write_all(&mut client).await;
+            resumed.move_on();
+            tokio::join!(resident.catch_up(), resumed.catch_up(), listing.catch_up());
+        }
+    }));
 }

@@ -44,7 +44,7 @@ impl Migrations {
 
     /// The bytes of slots that are about to be dropped; 0 outside an automatic split.
     pub(super) fn split_bytes(&self, slots: &SlotSet, group: &ShardGroup) -> u64 {
-        if !self.controller.table().borrow().balancing.is_splitting {
+        if !self.controller.table().borrow().splits_with_early_quotas() {
             return 0;
         }
         group.replica().with_machine(|machine| machine.bytes_in(slots, SLOT_KEYS_MAX)).unwrap_or(0)

@@ -36,6 +36,8 @@
 //! - **A shard holds more than its quota,** as a donor or after a migration. It keeps the excess until the cluster is
 //!   over its capacity, or another shard needs the memory. [`Quotas`] then lowers the limit by at most 1 MiB a log
 //!   entry.
+//! - **Slots gather in one shard, or spread from it.** Each migration takes its quota along
+//!   (`core/cluster/slot_quotas.rs`), and apply moves the limits (`core/shard/machine/commands/migration.rs`).
 //! - **The process nears its memory limit.** The node reports that (`node/guards/memory_pressure.rs`,
 //!   `memory_reports.rs`). Its shards that evict may then use only a part of their quotas, and their leaders lower the
 //!   limits in the same way.
@@ -59,7 +61,7 @@ use raftcache_core::cluster::quota_policy::{
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{
-    Command, Error, GroupId, Overdraft, SetEviction, SetLimit, ShardId, Write,
+    Command, Error, GroupId, Overdraft, RoutingEpoch, SetEviction, SetLimit, ShardId, Write,
 };
 use raftcache_raft::shard_group::{Donor, LimitPlan, ShardGroup};
 use raftcache_service::{ShardUsage, SharedService};
@@ -162,6 +164,9 @@ impl LeaderState {
     /// Whether slots are arriving whose source will offer their quota once it has dropped them. False if this shard
     /// evicts: in a full cache the source's own writes take that memory.
     fn awaits_source(&mut self, table: &RoutingTable, shard: ShardId) -> bool {
+        if table.quotas_follow_slots() {
+            return false;
+        }
         let mut all = table.migrations.values();
         if all
             .any(|entry| entry.to == shard && entry.phase != Phase::Aborted && !entry.source_ended)
@@ -249,17 +254,22 @@ impl Quotas {
         // Rounded to whole steps, or the limit would change with every lock.
         let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
         let usable = table.usable_quota(shard);
+        let (least, epoch) = match table.quotas_follow_slots() {
+            // A few slots may have come with hardly any quota.
+            true => (least.max(step), table.epoch),
+            false => (least, RoutingEpoch(0)),
+        };
         if self.overflow.affects(table, shard) {
             // The batcher lowers the limit only as far as the shard's size, so this evicts nothing by itself.
             let bytes_max = table.quota_floor(shard).min(usable).max(least);
-            return LimitPlan { bytes_max, step, may_grow: false, keeps_limit: false };
+            return LimitPlan { bytes_max, step, may_grow: false, keeps_limit: false, epoch };
         }
         let is_pressed = usable < table.shards[&shard].quota.bytes_max;
-        let keeps_limit = table.balancing.is_splitting && !is_pressed;
+        let keeps_limit = table.splits_with_early_quotas() && !is_pressed;
         let reservation = table.backups.reservation(self.controller.inner.settings.clock.wall_ms());
         let reserved = reservation.filter(|_| !is_pressed).and_then(|limits| limits.get(&shard));
         let least = least.max(reserved.copied().unwrap_or(0));
-        LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit }
+        LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit, epoch }
     }
 
     /// The other shards on this node whose next offer `shard` could take.
@@ -349,6 +359,11 @@ impl Quotas {
         group: &ShardGroup,
         state: &mut LeaderState,
     ) -> Result<(), Error> {
+        let is_handing_over = |machine: &Machine| machine.ownership().is_handing_over();
+        if table.quotas_follow_slots() && group.replica().with_machine(is_handing_over) {
+            // The largest key may have left with its quota.
+            return Ok(());
+        }
         let key_bytes = group.replica().with_machine(Machine::largest_key_quota);
         let write_bytes = table.quota_to_hold(shard, group.quota().demand());
         let Some(claim) = claim_due(table, shard, key_bytes, write_bytes) else { return Ok(()) };
@@ -452,7 +467,7 @@ impl Quotas {
 /// Whether a source of an automatic split still has more than its new quota, and room for its writes. It must not ask for
 /// the quota that its slots need in the target.
 fn is_shedding(table: &RoutingTable, shard: ShardId, group: &ShardGroup) -> bool {
-    table.balancing.is_splitting
+    table.splits_with_early_quotas()
         && group.quota().demand() == 0
         && group.replica().with_machine(Machine::bytes_max) > table.shards[&shard].quota.bytes_max
         && table.turns_before(shard).is_some()

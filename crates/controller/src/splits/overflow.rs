@@ -30,7 +30,7 @@ impl SplitOverflow {
     /// Whether the shard must not grow, because it has a replica on such a node.
     pub(crate) fn affects(&self, table: &RoutingTable, shard: ShardId) -> bool {
         let nodes = self.nodes.lock();
-        table.balancing.is_splitting
+        table.splits_with_early_quotas()
             && table.shards[&shard].all().any(|placed| nodes.contains(&placed.node))
     }
 
@@ -40,7 +40,7 @@ impl SplitOverflow {
         let mut tables = controller.table();
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
-            if table.balancing.is_splitting {
+            if table.splits_with_early_quotas() {
                 self.measure(&table, service).await;
                 sleep(POLL_INTERVAL).await;
                 continue;

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{RoutingTable, ShardPlacement};
 use crate::types::{
-    EvictionPolicy, Level, NodeId, Overdraft, ReplicaId, RequestLimits, RoutingEpoch, SLOTS,
-    SetEviction, ShardId, SizeLimits,
+    BudgetShare, EvictionPolicy, Level, NodeId, Overdraft, ReplicaId, RequestLimits, RoutingEpoch,
+    SLOTS, SetEviction, ShardId, SizeLimits,
 };
 
 /// Largest limit in entries.
@@ -38,6 +38,8 @@ pub struct EvictionConfig {
     pub maxmemory: u64,
     /// Derived by the controller. Invariant: `NONE` below level 3.
     pub sizes: SizeLimits,
+    /// Derived by the controller. Invariant: `NONE` below level 4.
+    pub budget: BudgetShare,
 }
 
 /// An operator's change. `None` keeps a setting.
@@ -85,9 +87,10 @@ impl EvictionConfig {
 
     /// Without the fields that `level` does not have.
     pub fn at(self, level: Level) -> Self {
+        let budget = if level.has_budget_shares() { self.budget } else { BudgetShare::NONE };
         match level.has_node_sizes() {
-            true => self,
-            false => EvictionConfig { maxmemory: 0, sizes: SizeLimits::NONE, ..self },
+            true => EvictionConfig { budget, ..self },
+            false => EvictionConfig { maxmemory: 0, sizes: SizeLimits::NONE, budget, ..self },
         }
     }
 
@@ -105,8 +108,9 @@ impl EvictionConfig {
 
 impl From<EvictionConfig> for SetEviction {
     fn from(config: EvictionConfig) -> Self {
-        let EvictionConfig { policy, entries_max, shard_memory, epoch, sizes, .. } = config;
+        let EvictionConfig { policy, entries_max, shard_memory, epoch, sizes, budget, .. } = config;
         SetEviction {
+            budget,
             sizes,
             policy,
             entries_max,
@@ -133,18 +137,32 @@ impl RoutingTable {
         self.eviction.epoch.max(self.libraries.epoch)
     }
 
+    /// The settings with which a group of so many slots begins.
+    pub(super) fn first_eviction(&self, slots: usize) -> EvictionConfig {
+        let budget = self.eviction.budget.with_slots(slots);
+        EvictionConfig { budget, ..self.eviction.share(slots) }.at(self.level)
+    }
+
     /// The settings that `shard` shall have. Slots that move count for both of their shards.
     pub fn eviction_of(&self, shard: ShardId) -> SetEviction {
-        let slots = if self.eviction.entries_max == 0 { 0 } else { self.slots_involving(shard) };
+        let planned = self.slots_involving(shard, &self.target);
+        // Writers would fill the entries of slots that have yet to gather.
+        let slots =
+            if self.quotas_follow_slots() { self.slots_involving(shard, &[]) } else { planned };
+        let budget = self.eviction.budget.with_slots(planned);
         let level = self.shards.get(&shard).map_or(self.level, |of| of.level);
-        let share = SetEviction::from(self.eviction.at(level).share(slots));
+        let share =
+            SetEviction::from(EvictionConfig { budget, ..self.eviction.share(slots) }.at(level));
         SetEviction { epoch: self.epoch, shard_bytes: self.formed.bytes_max, ..share }
     }
 
-    fn slots_involving(&self, shard: ShardId) -> usize {
-        let has = |(slot, owner): (usize, &ShardId)| {
-            *owner == shard || self.target.get(slot) == Some(&shard)
-        };
+    /// Counts the slots that a shard owns, sends, receives, or has in `target`.
+    fn slots_involving(&self, shard: ShardId, target: &[ShardId]) -> usize {
+        if target.is_empty() && self.migrations.is_empty() {
+            return self.slot_count(shard);
+        }
+        let has =
+            |(slot, owner): (usize, &ShardId)| *owner == shard || target.get(slot) == Some(&shard);
         let mut involved: Vec<bool> = self.slots.iter().enumerate().map(has).collect();
         let moves = self.migrations.values().filter(|of| of.from == shard || of.to == shard);
         for slot in moves.flat_map(|of| of.slots.iter()) {
@@ -168,6 +186,7 @@ impl RoutingTable {
             && (applied.policy, applied.entries_max) == (wanted.policy, wanted.entries_max)
             && applied.shard_memory == wanted.shard_memory
             && [SizeLimits::NONE, applied.sizes].contains(&wanted.sizes)
+            && [BudgetShare::NONE, applied.budget].contains(&wanted.budget)
             && applied.overdraft.entries <= wanted.overdraft.entries
             && applied.overdraft.memory <= wanted.overdraft.memory
             && [0, wanted.shard_bytes].contains(&applied.shard_bytes);
@@ -226,16 +245,20 @@ impl RoutingTable {
     /// Most logical bytes that one migration should take. Protected keys or a smaller size can leave a shard with
     /// more than a target may stage.
     pub fn migration_bytes_max(&self) -> u64 {
+        if self.quotas_follow_slots() {
+            // A node holds these bytes twice, and no quota counts the copy.
+            return self.quota_min();
+        }
         let is_default = self.eviction.at(Level::TWO) == EvictionConfig::default();
         if is_default { u64::MAX } else { self.formed.bytes_max }
     }
 
-    /// Shards that have not yet applied the change of `epoch`.
+    /// Shards that have not yet applied the change of `epoch`. An empty one applies it before it receives slots.
     pub fn shards_before_eviction(
         &self,
         epoch: RoutingEpoch,
     ) -> impl Iterator<Item = ShardId> + '_ {
-        self.shards.iter().filter(move |(_, of)| of.eviction_epoch < epoch).map(|(shard, _)| *shard)
+        self.active_shards().filter(move |shard| self.shards[shard].eviction_epoch < epoch)
     }
 
     /// A node's `maxmemory`: the quotas of its replicas add up to no more.

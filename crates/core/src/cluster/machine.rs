@@ -47,6 +47,7 @@ use super::eviction_config::EvictionConfig;
 use super::follow_config::FollowSecret;
 use super::placement::plan;
 use super::ring;
+use super::slot_quotas::SourceBytes;
 use super::stored_users::StoredUsers;
 use super::table::{
     Formed, Genesis, LinearizableReads, NO_STORE, NodeInfo, OnMajorityLoss, ReplicaPlacement,
@@ -327,7 +328,9 @@ impl ClusterMachine {
             ClusterCommand::ChangeShards(change) => self.change_shards(change),
             ClusterCommand::RaiseVersions(epoch) => self.raise_versions(epoch),
             ClusterCommand::StartMigration(start) => self.start_migration(start),
-            ClusterCommand::DecideMigration(decide) => self.decide_migration(decide),
+            ClusterCommand::DecideMigration(decide) => {
+                self.decide_migration(decide, SourceBytes::UNKNOWN)
+            }
             ClusterCommand::EndMigration(end) => self.end_migration(end),
             ClusterCommand::ReportQuota(report) => self.report_quota(report),
             ClusterCommand::SetLevel(set) => self.set_level(&set),
@@ -349,6 +352,7 @@ impl ClusterMachine {
             self.move_controller();
             self.state.table.settle_layout();
             self.state.table.settle_sizes(before.shards.len());
+            self.state.table.settle_slot_quotas();
             self.share_memory();
             self.advance_role();
             self.state.table.advance_libraries();
@@ -460,7 +464,7 @@ impl ClusterMachine {
             let replicas = nodes.into_iter().map(|node| self.state.replica_on(node)).collect();
             let placement = ShardPlacement::new(Generation(1), formed.bytes_max, seed, replicas);
             let slots = self.state.table.owned_by(shard);
-            let eviction = self.state.table.eviction.share(slots.len());
+            let eviction = self.state.table.first_eviction(slots.len());
             let genesis =
                 Genesis { slots, eviction, level: self.state.table.level, ..Genesis::default() };
             self.state.table.shards.insert(shard, placement.with_genesis(genesis));

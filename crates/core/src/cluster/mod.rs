@@ -16,6 +16,7 @@ pub mod resize;
 pub mod ring;
 pub mod sizing;
 pub mod slot_layout;
+pub mod slot_quotas;
 pub mod stored_users;
 pub mod table;
 pub mod table_record;

@@ -92,9 +92,10 @@ fn asked_for(table: &RoutingTable, placement: &ShardPlacement) -> u64 {
     if placement.quota.wants { table.quota_step() } else { 0 }
 }
 
-/// Whether a quota is below the largest one.
+/// Whether a quota is below the largest one. A shard without any gets it only with slots.
 pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
-    placement.quota.bytes_max + table.quota_step() <= table.quota_max()
+    let quota = placement.quota.bytes_max;
+    (quota > 0 || !table.quotas_follow_slots()) && quota + table.quota_step() <= table.quota_max()
 }
 
 /// A shard's memory as its leader sees it, logical bytes.

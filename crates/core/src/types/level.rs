@@ -217,6 +217,8 @@ rules! {
     SEPARATE_LOCK_REAPING, has_separate_lock_reaping;
     /// The random choices of a call also depend on its first key.
     KEYED_RANDOMNESS, has_keyed_randomness;
+    /// A shard's budgets grow with its slots, and gathered slots take their quota with them.
+    BUDGET_SHARES, has_budget_shares;
     /// A shard is trimmed only by usage that two polls confirm.
     CONFIRMED_TRIMS, has_confirmed_trims;
     /// The check of a blocked client can skip its barrier, and ask for a wake when a push is queued.
@@ -321,6 +323,7 @@ mod tests {
         (4, Level::has_field_reaping_before_eviction),
         (4, Level::has_separate_lock_reaping),
         (4, Level::has_keyed_randomness),
+        (4, Level::has_budget_shares),
         (4, Level::has_confirmed_trims),
         (4, Level::has_sequences),
         (4, Level::has_overlay_series),

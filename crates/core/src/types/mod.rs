@@ -48,6 +48,7 @@ pub use ids::{
 };
 pub use key_type::{CollectionMeta, KeyType};
 pub use level::Level;
+pub use limits::budget_share::{BUDGET_SHARES, BudgetShare};
 pub use limits::limit_setting::{LimitSetting, NamedLimit};
 pub use limits::request_limits::RequestLimits;
 pub use limits::size_limits::SizeLimits;

@@ -15,7 +15,7 @@ use raftcache_base::runtime::watch;
 use raftcache_core::cluster::machine::QUOTA_STEPS;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_GROWTH_BYTES};
-use raftcache_core::types::{Command, MigrationStep, Write};
+use raftcache_core::types::{Command, MigrationStep, RoutingEpoch, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
@@ -43,6 +43,8 @@ pub struct LimitPlan {
     pub may_grow: bool,
     /// A higher limit stays: during an automatic split, it falls only by the bytes that move away.
     pub keeps_limit: bool,
+    /// The epoch of the routing table while quotas follow slots; otherwise 0.
+    pub epoch: RoutingEpoch,
 }
 
 /// A plan and the donors of the same routing table.
@@ -424,15 +426,25 @@ impl LimitGate {
 /// The limit that the shard should have before `next` is proposed.
 fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -> u64 {
     let limit = machine.bytes_max();
+    // Apply then moves the limit with the keys, and the plan may count other slots than the shard holds.
+    let follows_slots = machine.eviction().budget.quotas_follow_slots();
+    if follows_slots && plan.epoch < machine.ownership().epoch() {
+        return limit;
+    }
+    if follows_slots && machine.ownership().is_handing_over() {
+        return limit.max(plan.bytes_max.saturating_sub(machine.staged_bytes()));
+    }
     // A new leader may still have a table from before the cache grew.
     let is_outdated = plan.step < machine.eviction().shard_bytes / QUOTA_STEPS;
     // Apply does not lower the limit while slots migrate in, or are locked.
     let is_fixed = machine.is_staging() || machine.prepared().is_some();
     let keeps = match is_fixed || is_outdated || plan.keeps_limit {
         true => limit,
+        false if machine.bytes() <= plan.bytes_max => plan.bytes_max,
         false => limit.min(machine.bytes().next_multiple_of(plan.step)),
     };
-    let owned = next.filter(|unit| machine.is_staging() && owns_slots(&unit.writes));
+    let owned =
+        next.filter(|unit| !follows_slots && machine.is_staging() && owns_slots(&unit.writes));
     let after =
         |unit: &QueuedUnit| machine.bytes() + machine.staged_bytes() + machine.growth(&unit.writes);
     plan.bytes_max.max(keeps).max(owned.map_or(0, after))

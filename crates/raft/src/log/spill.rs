@@ -39,6 +39,8 @@ const HUNG_AFTER: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Under memory pressure, the shares are divided by this.
 const PRESSURE_DIVISOR: u64 = 4;
+/// The weight of an ordinary log. That of an empty shard is 1.
+const SHARE_WEIGHT: u64 = 64;
 
 #[derive(Clone, Debug)]
 enum SpillTarget {
@@ -46,13 +48,14 @@ enum SpillTarget {
     Scratch(Arc<ScratchLog>),
 }
 
-/// The memory and the disk space that the logs of a node share equally.
+/// The memory and the disk space that the logs of a node share by their weights.
 #[derive(Clone, Debug)]
 pub struct LogTier {
     target: SpillTarget,
     memory_bytes: u64,
     tier_bytes: u64,
-    open_logs: Arc<AtomicU64>,
+    /// Invariant: at least the sum of the weights of the open logs.
+    weights: Arc<AtomicU64>,
     is_under_pressure: Arc<AtomicBool>,
     log_limit: Arc<LogLimit<()>>,
 }
@@ -68,9 +71,9 @@ impl LogTier {
     }
 
     fn with(target: SpillTarget, memory_bytes: u64, tier_bytes: u64) -> Self {
-        let (open_logs, is_under_pressure) = Default::default();
+        let (weights, is_under_pressure) = Default::default();
         let log_limit = Arc::new(LogLimit::new(LOG_INTERVAL));
-        LogTier { target, memory_bytes, tier_bytes, open_logs, is_under_pressure, log_limit }
+        LogTier { target, memory_bytes, tier_bytes, weights, is_under_pressure, log_limit }
     }
 
     /// While set, each log keeps fewer entries in memory, from its next append on.
@@ -107,6 +110,7 @@ impl LogTier {
 #[derive(Debug)]
 pub(crate) struct LogSpill {
     tier: LogTier,
+    weight: AtomicU64,
     /// Wakes `run`.
     due: Notify,
     /// The last write failed.
@@ -118,9 +122,9 @@ pub(crate) struct LogSpill {
 
 impl LogSpill {
     pub(crate) fn new(tier: LogTier, replica: ReplicaTier) -> Self {
-        tier.open_logs.fetch_add(1, Relaxed);
+        tier.weights.fetch_add(SHARE_WEIGHT, Relaxed);
         let (due, is_failing, unflushed_bytes) = Default::default();
-        LogSpill { tier, due, is_failing, replica, unflushed_bytes }
+        LogSpill { tier, weight: SHARE_WEIGHT.into(), due, is_failing, replica, unflushed_bytes }
     }
 
     pub(crate) fn is_scratch(&self) -> bool {
@@ -135,12 +139,27 @@ impl LogSpill {
         }
     }
 
+    /// See `RoutingTable::local_shares`.
+    pub(crate) fn set_shares(&self, shares: usize) {
+        let weight = (shares as u64 * SHARE_WEIGHT).max(1);
+        self.tier.weights.fetch_add(weight, Relaxed);
+        let old = self.weight.swap(weight, Relaxed);
+        self.tier.weights.fetch_sub(old, Relaxed);
+        if weight < old {
+            self.due.notify_one();
+        }
+    }
+
+    fn part_of(&self, bytes: u64) -> u64 {
+        bytes.saturating_mul(self.weight.load(Relaxed)) / self.tier.weights.load(Relaxed)
+    }
+
     pub(crate) fn share(&self) -> u64 {
-        (self.tier.memory_bytes / self.tier.open_logs.load(Relaxed)).max(SHARE_BYTES_MIN)
+        self.part_of(self.tier.memory_bytes).max(SHARE_BYTES_MIN)
     }
 
     fn tier_share(&self) -> u64 {
-        self.tier.tier_bytes / TIER_DIVISOR / self.tier.open_logs.load(Relaxed)
+        self.part_of(self.tier.tier_bytes / TIER_DIVISOR)
     }
 
     /// Bytes of log that fit in its share of memory or of the tier.
@@ -224,6 +243,6 @@ impl LogSpill {
 
 impl Drop for LogSpill {
     fn drop(&mut self) {
-        self.tier.open_logs.fetch_sub(1, Relaxed);
+        self.tier.weights.fetch_sub(*self.weight.get_mut(), Relaxed);
     }
 }

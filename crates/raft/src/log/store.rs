@@ -173,6 +173,12 @@ impl LogStore {
         self.shared.state.lock().bytes()
     }
 
+    pub(crate) fn set_shares(&self, shares: usize) {
+        if let Some(spill) = &self.shared.spill {
+            spill.set_shares(shares);
+        }
+    }
+
     pub(crate) fn has_tier(&self) -> bool {
         self.shared.spill.is_some()
     }

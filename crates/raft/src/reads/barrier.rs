@@ -19,6 +19,7 @@ use raftcache_core::types::{Error, Reason, Resource};
 use tokio::sync::{Notify, oneshot};
 
 use crate::apply::state_machine::StateMachine;
+use crate::local_shares::LocalShares;
 use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
 use crate::round_pacer::{NextRound, RoundPacer};
@@ -37,6 +38,7 @@ pub struct Barrier {
     queued: Notify,
     timers: Timers,
     limit: usize,
+    pub(crate) shares: LocalShares,
     waited_seconds: Histogram,
     #[cfg(test)]
     pub(crate) panic_next: std::sync::atomic::AtomicBool,
@@ -57,20 +59,22 @@ impl Barrier {
             queued: Notify::new(),
             timers: Timers::default(),
             limit: settings.queue_operations_max,
+            shares: LocalShares::default(),
             waited_seconds,
             #[cfg(test)]
             panic_next: std::sync::atomic::AtomicBool::new(false),
         }
     }
 
-    /// Waits for a barrier that begins after this call. At most `queue_operations_max` reads wait.
+    /// Waits for a barrier that begins after this call. At most `queue_operations_max` reads wait for each share.
     pub async fn pass(&self, deadline: Instant) -> Result<(), Error> {
         let (answer, rx) = oneshot::channel();
         let queued_at = now();
         {
             let mut waiting = self.waiting.lock();
-            if waiting.len() >= self.limit {
-                return Err(Error::exhausted(Resource::ShardReads, self.limit));
+            let limit = self.shares.scale(self.limit);
+            if waiting.len() >= limit {
+                return Err(Error::exhausted(Resource::ShardReads, limit));
             }
             waiting.push(QueuedRead { queued_at, answer });
         }

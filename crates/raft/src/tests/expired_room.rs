@@ -23,8 +23,13 @@ const LIMIT: u64 = 1 << 20;
 /// Keys of 80 logical bytes that fill nine tenths of the limit.
 const KEYS: usize = 11_800;
 const TTL_MS: u64 = 20_000;
-const PLAN: LimitPlan =
-    LimitPlan { bytes_max: LIMIT, step: LIMIT / 16, may_grow: false, keeps_limit: false };
+const PLAN: LimitPlan = LimitPlan {
+    bytes_max: LIMIT,
+    step: LIMIT / 16,
+    may_grow: false,
+    keeps_limit: false,
+    epoch: Default::default(),
+};
 
 fn stats(group: &ShardGroup) -> MachineStats {
     group.replica().with_machine(Machine::stats)

@@ -24,7 +24,7 @@ fn value() -> String {
 }
 
 fn plan(bytes_max: u64, may_grow: bool) -> LimitPlan {
-    LimitPlan { bytes_max, step: STEP, may_grow, keeps_limit: false }
+    LimitPlan { bytes_max, step: STEP, may_grow, keeps_limit: false, epoch: Default::default() }
 }
 
 fn stats(group: &ShardGroup) -> MachineStats {

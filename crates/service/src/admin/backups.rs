@@ -64,8 +64,9 @@ impl<G: LocalGroup> Inner<G> {
         let mut raised: BTreeSet<ShardId> = BTreeSet::new();
         loop {
             // First in the table, for later generations; then in each group, including those added meanwhile.
+            // An empty shard gets the versions with its slots.
             let table = self.control.order(Order::RaiseVersions(epoch), deadline).await?;
-            let new = table.shards.keys().copied().filter(|shard| !raised.contains(shard));
+            let new = table.active_shards().filter(|shard| !raised.contains(shard));
             let new: Vec<ShardId> = new.collect();
             if new.is_empty() {
                 return Ok(above);

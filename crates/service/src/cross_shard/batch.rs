@@ -46,7 +46,9 @@ async fn run_batch(
     let has_scripts = requests.iter().any(|one| one.request.write.command.has_script());
     if has_scripts {
         // Scripts reach their undeclared shards one after the other, and mostly the same ones again.
-        for shard in script_shards.drain(..).filter(|shard| holds.table.shards.contains_key(shard))
+        for shard in script_shards
+            .drain(..)
+            .filter(|shard| holds.table.active_shards().any(|active| active == *shard))
         {
             growths
                 .entry(shard)
@@ -121,7 +123,7 @@ fn obstacle(
 
 fn declared_shards(table: &RoutingTable, command: &Command) -> BTreeSet<ShardId> {
     if needs_all_shards(command) {
-        return table.shards.keys().copied().collect();
+        return table.active_shards().collect();
     }
     Slots::of(command).as_slice().iter().filter_map(|slot| table.owner(*slot)).collect()
 }

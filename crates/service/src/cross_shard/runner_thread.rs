@@ -205,7 +205,7 @@ impl HeldShards for BatchEnvironment {
     }
 
     fn all_shards(&self) -> Vec<ShardId> {
-        self.table.shards.keys().copied().collect()
+        self.table.active_shards().collect()
     }
 
     fn excess_bytes(&self) -> u64 {
@@ -242,7 +242,7 @@ impl HeldShards for BatchEnvironment {
     fn lacks_replicas(&self) -> bool {
         let is_missing =
             |shard: ShardId| !self.is_local(shard) && self.leaders.replica(shard).is_none();
-        self.table.shards.keys().copied().any(is_missing)
+        self.table.active_shards().any(is_missing)
     }
 
     fn reply_history(&self) -> Option<&RefCell<ReplyHistory>> {

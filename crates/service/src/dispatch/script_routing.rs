@@ -105,7 +105,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 false => None,
             }
         };
-        let at_shards = join_all(table.shards.keys().copied().map(kill));
+        let at_shards = join_all(table.active_shards().map(kill));
         let (mut results, last) = join(at_shards, at_coordinator).await;
         results.extend(last);
         if results.contains(&Ok(ShardAnswer::Written(Reply::Done))) {

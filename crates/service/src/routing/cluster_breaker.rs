@@ -11,7 +11,7 @@ use crate::routing::status::StatusSource;
 impl<G: LocalGroup> Router<G> {
     pub(crate) fn cluster_breaker(&self, status: &dyn StatusSource) -> ClusterBreaker {
         let (table, out_of_reach) = (self.table(), status.out_of_reach());
-        let lost = Vec::from_iter(table.shards.keys().copied().filter(|shard| {
+        let lost = Vec::from_iter(table.active_shards().filter(|shard| {
             let group = GroupId::of_shard(*shard);
             match self.registry().get(group) {
                 Some(local) => local.lost_quorum().is_some(),
@@ -19,7 +19,7 @@ impl<G: LocalGroup> Router<G> {
             }
         }));
         let cut_off = lost.iter().filter(|shard| self.minority(&table, **shard).is_some()).count();
-        let shards = table.shards.len();
+        let shards = table.active_shards().count();
         let state = if cut_off > shards / 2 {
             BreakerState::Open
         } else if lost.len() > shards / 2 {

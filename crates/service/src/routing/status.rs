@@ -141,6 +141,10 @@ pub(crate) fn not_ready_because<G: Clone>(
     for (shard, placement) in &table.shards {
         let here = placement.replicas.iter().find(|replica| replica.node == node);
         let Some(here) = here else { continue };
+        if placement.waits && table.is_empty_shard(*shard) {
+            // Every key is served without it.
+            continue;
+        }
         if placement.waits {
             not_ready_because.push(format!(
                 "{shard} lost its majority and waits for raftcache shard recover {}",

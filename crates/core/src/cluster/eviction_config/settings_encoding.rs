@@ -7,18 +7,25 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{EvictionChange, EvictionConfig};
-use crate::types::{EvictionPolicy, SizeLimits};
+use crate::types::{BudgetShare, EvictionPolicy, SizeLimits};
 
 /// Stands in the place of the policy's name, and announces `shard_memory` before the other fields.
 const WITH_SHARD_MEMORY: &str = "";
 /// Likewise for `maxmemory`, `sizes` and `shard_memory`.
 const WITH_SIZES: &str = "3";
-const FIELDS_MAX: usize = 7;
+/// Likewise for `budget`, and then those three.
+const WITH_BUDGET: &str = "4";
+const FIELDS_MAX: usize = 8;
 
 impl Serialize for EvictionConfig {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let EvictionConfig { policy, entries_max, shard_memory, epoch, maxmemory, sizes } = *self;
+        let EvictionConfig { policy, entries_max, shard_memory, epoch, maxmemory, sizes, budget } =
+            *self;
         match shard_memory {
+            _ if budget != BudgetShare::NONE => {
+                (WITH_BUDGET, budget, maxmemory, sizes, shard_memory, policy, entries_max, epoch)
+                    .serialize(out)
+            }
             _ if maxmemory > 0 || sizes != SizeLimits::NONE => {
                 (WITH_SIZES, maxmemory, sizes, shard_memory, policy, entries_max, epoch)
                     .serialize(out)
@@ -46,16 +53,19 @@ impl<'de> Visitor<'de> for ConfigVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<EvictionConfig, A::Error> {
         let first: String = next(&mut fields)?;
+        let budget = if first == WITH_BUDGET { next(&mut fields)? } else { BudgetShare::NONE };
         let (maxmemory, sizes) = match first.as_str() {
-            WITH_SIZES => (next(&mut fields)?, next(&mut fields)?),
+            WITH_BUDGET | WITH_SIZES => (next(&mut fields)?, next(&mut fields)?),
             _ => (0, SizeLimits::NONE),
         };
         let (shard_memory, policy) = match first.as_str() {
-            WITH_SIZES | WITH_SHARD_MEMORY => (next(&mut fields)?, next(&mut fields)?),
+            WITH_BUDGET | WITH_SIZES | WITH_SHARD_MEMORY => {
+                (next(&mut fields)?, next(&mut fields)?)
+            }
             name => (0, name.parse::<EvictionPolicy>().map_err(A::Error::custom)?),
         };
         let (entries_max, epoch) = (next(&mut fields)?, next(&mut fields)?);
-        Ok(EvictionConfig { policy, entries_max, shard_memory, epoch, maxmemory, sizes })
+        Ok(EvictionConfig { policy, entries_max, shard_memory, epoch, maxmemory, sizes, budget })
     }
 }
 
@@ -127,6 +137,8 @@ mod tests {
         check(EvictionChange { policy: Some(config.policy), ..change }, b"\x01\x03lru\0\x01\x04");
         check(EvictionChange { shard_memory: Some(7), ..change }, b"\x02\x07\0\0\x01\x04");
         check(EvictionChange { maxmemory: Some(8), ..change }, b"\x03\x08\0\0\0\x01\x04");
+        let budget = BudgetShare { slots: 7, gathered_shards: 6 };
+        check(EvictionConfig { budget, ..config }, b"\x014\x07\x06\0\0\0\0\0\x03lru\x01\x02");
         let sizes = SizeLimits { node_bytes: 4, value_bytes: 5, request_bytes: 6 };
         check(
             EvictionConfig { maxmemory: 8, sizes, ..config },

@@ -86,10 +86,11 @@ impl RoutingTable {
     fn gather_slots(&mut self) {
         let Some(home) = self.shards.keys().next().copied() else { return };
         self.target = vec![home; self.slots.len()];
+        self.let_quotas_follow_slots();
         self.record_layout(Some(home), LayoutReason::Transactions);
     }
 
-    /// Does nothing unless the slots are gathered, or gathering. Their shard's memory follows them as in an automatic split.
+    /// Does nothing unless the slots are gathered, or gathering.
     pub(super) fn spread_slots(&mut self, reason: LayoutReason) {
         // Only an operator moves the slots that an operator has stopped.
         let resumes =

@@ -157,7 +157,7 @@ impl ClusterMachine {
         let hash_seed = self.state.hash_seed();
         let table = &mut self.state.table;
         let (slots, migrations_after) = (table.owned_by(shard), table.last_migration);
-        let (level, eviction) = (table.level, table.eviction.share(slots.len()));
+        let (level, eviction) = (table.level, table.first_eviction(slots.len()));
         let role = table.follow.first_role();
         let genesis =
             Genesis { slots, version_epoch, migrations_after, level, eviction, previous, role };

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::placement::best_node;
 use crate::cluster::ring;
+use crate::cluster::slot_quotas::SourceBytes;
 use crate::cluster::table::{
     Genesis, Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs,
 };
@@ -152,7 +153,7 @@ impl ClusterMachine {
         let table = &mut self.state.table;
         let genesis = Genesis {
             level: table.level,
-            eviction: table.eviction.share(0),
+            eviction: table.first_eviction(0),
             role: table.follow.first_role(),
             ..Genesis::default()
         };
@@ -275,7 +276,11 @@ impl ClusterMachine {
     }
 
     /// Changes nothing if the migration is already decided.
-    pub(super) fn decide_migration(&mut self, decide: DecideMigration) -> Option<ClusterReply> {
+    pub(super) fn decide_migration(
+        &mut self,
+        decide: DecideMigration,
+        bytes: SourceBytes,
+    ) -> Option<ClusterReply> {
         let DecideMigration { migration, commit } = decide;
         let table = &mut self.state.table;
         let Some(running) = table.migrations.get_mut(&migration) else {
@@ -294,6 +299,8 @@ impl ClusterMachine {
         for slot in running.slots.iter() {
             table.slots[usize::from(slot.0)] = to;
         }
+        let moved_slots = running.slots.len();
+        table.move_quota((from, to), moved_slots, bytes);
         // Repeated here: the source may have received higher versions since the migration started.
         let epoch = table.shards.get(&from).map_or(0, |placement| placement.version_epoch);
         if let Some(target) = table.shards.get_mut(&to) {

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
+use crate::cluster::quota_policy::may_grow;
 use crate::cluster::table::{RoutingTable, ShardPlacement};
 use crate::types::{Generation, NodeId, ShardId};
 
@@ -68,8 +69,11 @@ impl ClusterMachine {
     /// smallest quota goes first.
     pub(super) fn share_memory(&mut self) {
         let table = &mut self.state.table;
+        if table.quotas_follow_slots() && table.sole_owner().is_some() {
+            return;
+        }
         table.reduce_quotas();
-        let (step, largest) = (table.quota_step(), table.quota_max());
+        let step = table.quota_step();
         if !table.wants_memory() && table.memory.claims.is_empty() {
             return;
         }
@@ -84,7 +88,7 @@ impl ClusterMachine {
         let mut reserved = table.serve_claims(&mut free, &mut soon);
         let want = |(shard, placement): (&ShardId, &ShardPlacement)| {
             let quota = placement.quota;
-            let may = quota.wants && quota.is_in_force() && quota.bytes_max + step <= largest;
+            let may = quota.wants && quota.is_in_force() && may_grow(table, placement);
             may.then(|| (table.quota_beside_key(*shard), *shard))
         };
         let want: BTreeSet<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
@@ -139,7 +143,8 @@ impl RoutingTable {
     /// is still receiving replicas has a small budget.
     fn reduce_quotas(&mut self) {
         let begin = self.formed.bytes_max;
-        let moves = self.shards.values().any(|placement| placement.replacing.is_some());
+        let moves = self.shards.values().any(|placement| placement.replacing.is_some())
+            || self.moves_quotas();
         if moves || self.shards.values().all(|placement| placement.quota.bytes_max <= begin) {
             return;
         }
@@ -203,7 +208,8 @@ impl RoutingTable {
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         let step = self.quota_step();
         let keeps = self.quota_beside_key(to) + step;
-        let evicts = self.evicts_any_key();
+        // Quotas that follow slots are unequal on purpose.
+        let evicts = self.evicts_any_key() && !self.quotas_follow_slots();
         self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
             // A shard that cannot evict would keep the memory, and the node would exceed its budget.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterMachine, ClusterReply, LeaderShift};
+use super::{ClusterMachine, ClusterReply, DecideMigration, LeaderShift};
 use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::capacity::memory_shortage;
 use crate::cluster::eviction_config::{
@@ -12,10 +12,11 @@ use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
 use crate::cluster::sizing::{NodeMemory, QuotaClaim};
 use crate::cluster::slot_layout::LayoutChange;
+use crate::cluster::slot_quotas::SourceBytes;
 use crate::cluster::table::RoutingTable;
 use crate::text::units::size::print_rounded;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
-use crate::types::{Generation, Level, NodeId, RoutingEpoch, ShardId, Slot};
+use crate::types::{Generation, Level, MigrationId, NodeId, RoutingEpoch, ShardId, Slot};
 
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,6 +69,11 @@ pub enum Reconfigure {
         change: LayoutChange,
         after: RoutingEpoch,
     },
+    /// Commits a migration as `DecideMigration` does, and says how much quota its slots need.
+    CommitSlots {
+        migration: MigrationId,
+        bytes: SourceBytes,
+    },
 }
 
 impl Reconfigure {
@@ -82,6 +88,7 @@ impl Reconfigure {
             | Reconfigure::GatherLeader { .. } => Level::THREE,
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
             Reconfigure::Layout { .. } => Level::SLOT_GATHERING,
+            Reconfigure::CommitSlots { .. } => Level::BUDGET_SHARES,
             _ => Level::TWO,
         }
     }
@@ -123,6 +130,9 @@ impl ClusterMachine {
             Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
             Reconfigure::Split { from, to } => return self.split_automatically(from, to),
             Reconfigure::Layout { change, after } => return self.change_layout(change, after),
+            Reconfigure::CommitSlots { migration, bytes } => {
+                return self.decide_migration(DecideMigration { migration, commit: true }, bytes);
+            }
             Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),
             Reconfigure::GatherLeader { shard, from, to } => {
                 return self.gather_leader(shard, from, to);
@@ -198,6 +208,9 @@ impl RoutingTable {
     pub(super) fn scale_quotas(&mut self, average: u64) {
         let (old_average, old_step) = (self.formed.bytes_max, self.quota_step());
         self.formed.bytes_max = average;
+        if self.quotas_follow_slots() {
+            return self.scale_slot_quotas();
+        }
         let step = self.quota_step();
         for quota in self.shards.values_mut().map(|placement| &mut placement.quota) {
             let distance = (quota.bytes_max.abs_diff(old_average) / old_step).saturating_mul(step);

@@ -2,6 +2,7 @@ pub(crate) mod capacity_checks;
 pub(crate) mod moves;
 pub(crate) mod quota_policy;
 mod sizes;
+mod slot_quotas;
 
 use std::collections::BTreeSet;
 

@@ -107,6 +107,11 @@ impl Ownership {
         self.moves.iter().map(|(migration, moving)| (*migration, moving.slot_state))
     }
 
+    /// Whether a migration is between its fence or seal and its end.
+    pub fn is_handing_over(&self) -> bool {
+        self.moves().any(|(_, slot_state)| slot_state != SlotState::Staged)
+    }
+
     /// The slots of a migration in progress.
     pub fn moving(&self, migration: MigrationId) -> Option<&SlotSet> {
         self.moves.get(&migration).map(|moving| &moving.slots)

@@ -14,7 +14,7 @@ use crate::types::database::client_key;
 use crate::types::limits::POPPED_KEYS_BYTES_MAX;
 use crate::types::slot::slot_of;
 use crate::types::wire::{Error, get_u64, get_varint, put_varint};
-use crate::types::{Database, SlotSet};
+use crate::types::{BudgetShare, Database, SlotSet};
 
 /// The tag in snapshots and migrations, from level 3 on.
 pub const RECORD_POPPED_KEY: u8 = 30;
@@ -72,8 +72,9 @@ pub struct PoppedKeys {
     by_key: BTreeMap<Bytes, PoppedKey>,
     /// Invariant: the last version and the key of each of them.
     by_use: BTreeSet<(u64, Bytes)>,
-    /// Invariant: the sum of their bytes, at most `POPPED_KEYS_BYTES_MAX`.
+    /// Invariant: the sum of their bytes, at most the `budget` of `POPPED_KEYS_BYTES_MAX`.
     bytes: usize,
+    budget: BudgetShare,
     /// Invariant: the wrapping sum of their digests.
     digest: u64,
 }
@@ -113,7 +114,16 @@ impl PoppedKeys {
         self.digest = self.digest.wrapping_add(popped.digest());
         self.by_use.insert((popped.last_version, popped.key.clone()));
         self.by_key.insert(popped.key.clone(), popped);
-        while self.bytes > POPPED_KEYS_BYTES_MAX
+        self.trim();
+    }
+
+    pub fn set_budget(&mut self, budget: BudgetShare) {
+        self.budget = budget;
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        while self.bytes > self.budget.scale(POPPED_KEYS_BYTES_MAX)
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
             self.remove(&oldest);

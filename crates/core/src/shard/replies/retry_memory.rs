@@ -15,7 +15,7 @@ use crate::shard::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
-use crate::types::{IdempotencyKey, Origin, Reply, RequestId};
+use crate::types::{BudgetShare, IdempotencyKey, Origin, Reply, RequestId};
 
 /// The session tables of nodes and of callers, and the group's age.
 #[derive(Debug)]
@@ -43,6 +43,18 @@ impl RetryMemory {
     /// `seed` is that of the group's key hash.
     pub fn new(seed: u64) -> Self {
         RetryMemory { age_ms: 0, nodes: Sessions::new(seed), callers: Sessions::new(seed) }
+    }
+
+    /// See `Sessions::set_budget`.
+    pub fn set_budget(&mut self, budget: BudgetShare) {
+        self.nodes.set_budget(budget, self.age_ms);
+        self.callers.set_budget(budget, self.age_ms);
+    }
+
+    /// See `Sessions::remove_slots`.
+    pub fn remove_slots(&mut self, gone: &SlotSet, kept: &SlotSet) {
+        self.nodes.remove_slots(gone, kept);
+        self.callers.remove_slots(gone, kept);
     }
 
     /// Ages the group after a log entry advanced log time.

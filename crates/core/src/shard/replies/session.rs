@@ -231,8 +231,8 @@ pub struct Session {
     heavy: BTreeMap<(u64, u16), Retention>,
     /// Invariant: the sum of `Slots::boxed_bytes` over the replies.
     boxed_bytes: usize,
-    /// Only in a migration, and then the session has nothing else: a piece of the record of a session that is too large
-    /// for one part.
+    /// Only in a migration or a snapshot, and then the session has nothing else: a piece of the record of a session that
+    /// is too large for one part or chunk.
     pub fragment: Bytes,
 }
 
@@ -385,6 +385,15 @@ impl Session {
         }
         self.replies.insert(at, new);
         true
+    }
+
+    /// Removes a reply without marking it as forgotten. Returns it, with its retention if it carries values.
+    pub fn remove(&mut self, name: (u64, u16)) -> Option<(RememberedReply, Option<Retention>)> {
+        let at = self.replies.binary_search_by_key(&name, RememberedReply::name).ok()?;
+        let removed = self.replies.remove(at)?;
+        self.replies.shrink_to(self.replies.len().next_power_of_two());
+        self.boxed_bytes -= removed.slots.boxed_bytes();
+        Some((removed, self.heavy.remove(&name)))
     }
 
     /// Replaces a reply that carries values; returns the old one.

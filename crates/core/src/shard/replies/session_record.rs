@@ -29,8 +29,13 @@ pub fn split_session(origin: Origin, id: u128, session: Session) -> Vec<Session>
     if session.pinned_bytes() <= MIGRATION_PART_BYTES {
         return vec![session];
     }
+    fragments(origin, id, &session)
+}
+
+/// Cuts the record of a session into fragments.
+pub fn fragments(origin: Origin, id: u128, session: &Session) -> Vec<Session> {
     let mut record = BytesMut::new();
-    put_session(&mut record, origin, id, &session);
+    put_session(&mut record, origin, id, session);
     record.chunks(MIGRATION_PART_BYTES).map(of_fragment).collect()
 }
 

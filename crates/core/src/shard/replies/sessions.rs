@@ -10,10 +10,11 @@
 //! Replies that carry values are remembered up to `SESSION_REPLY_BYTES_MAX` bytes. Past that, the oldest of them in
 //! any session is replaced by `SessionExpired`. A retry then learns that the write may have been applied, and it
 //! was. The replies of pops are pinned, and have rules of their own (`pins`). So do large replies
-//! (`sessions/large_replies.rs`).
+//! (`sessions/large_replies.rs`). The bounds on the table grow with the shard's slots (`sessions/shares.rs`).
 
 mod large_replies;
 mod pins;
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher};
@@ -36,7 +37,7 @@ use crate::types::limits::{
 };
 use crate::types::reply::reply_record::put_reply;
 use crate::types::slot_set::SlotSet;
-use crate::types::{IdempotencyKey, Refusal, Reply};
+use crate::types::{BudgetShare, IdempotencyKey, Refusal, Reply};
 
 /// Sessions dropped for idleness by one log entry.
 const EXPIRE_STEP: usize = 64;
@@ -77,6 +78,8 @@ pub struct Sessions {
 /// Sums over all sessions.
 #[derive(Debug, Default)]
 struct Totals {
+    /// Multiplies the bounds.
+    budget: BudgetShare,
     /// Wrapping sum of `Session::digest` over all sessions but the open one, and of `of_reply` over all replies.
     digest: u64,
     /// Sum of `Session::bytes` over all sessions.
@@ -165,7 +168,9 @@ impl Totals {
     /// Whether the bounds hold with further replies of this weight, of which `pinned` is pinned.
     fn fits(&self, weight: usize, pinned: usize) -> bool {
         let (all, pinned) = (self.heavy_bytes + weight, self.pinned_bytes + pinned);
-        all - pinned <= SESSION_REPLY_BYTES_MAX && all <= REMEMBERED_BYTES_MAX
+        // Replies that were pinned under a larger budget stay.
+        all - pinned <= self.budget.scale(SESSION_REPLY_BYTES_MAX)
+            && all <= self.budget.ceiling(REMEMBERED_BYTES_MAX)
     }
 }
 
@@ -357,7 +362,7 @@ impl Sessions {
 
     fn trim_heavy(&mut self, age_ms: u64) {
         // First, or the reply of an admitted pop could be evicted before it is pinned.
-        if self.totals.heavy_bytes > REMEMBERED_BYTES_MAX {
+        if self.totals.heavy_bytes > self.limit(REMEMBERED_BYTES_MAX) {
             self.forget_overdue(age_ms);
         }
         while !self.totals.fits(0, 0) {
@@ -396,7 +401,9 @@ impl Sessions {
                 _ => break,
             }
         }
-        while self.sessions.len() > SESSIONS_MAX || self.totals.bytes > SESSIONS_BYTES_MAX {
+        while self.sessions.len() > self.limit(SESSIONS_MAX)
+            || self.totals.bytes > self.limit(SESSIONS_BYTES_MAX)
+        {
             self.drop_oldest();
         }
     }
@@ -498,8 +505,8 @@ impl Sessions {
             && !distinct.iter().any(|version| self.totals.heavy.contains_key(version))
             && self.totals.fits(values, session.pinned_bytes())
             && session.fragment.is_empty()
-            && self.totals.bytes + session.bytes() <= SESSIONS_BYTES_MAX
-            && self.sessions.len() < SESSIONS_MAX
+            && self.totals.bytes + session.bytes() <= self.limit(SESSIONS_BYTES_MAX)
+            && self.sessions.len() < self.limit(SESSIONS_MAX)
             && !self.sessions.contains(&id);
         if !valid {
             return false;

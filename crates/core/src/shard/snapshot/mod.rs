@@ -28,11 +28,12 @@ use super::migration::staging::Staging;
 use super::removals::Removals;
 use super::replies::popped_keys::PoppedKey;
 use super::replies::session::Session;
+use super::replies::session_record::fragments;
 use super::unfilled::Unfilled;
 use super::uploads::Uploads;
 use crate::collection::Large;
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::limits::TRANSFER_PAGE_BYTES;
+use crate::types::limits::{REMEMBERED_BYTES_MAX, TRANSFER_PAGE_BYTES};
 use crate::types::{MigrationId, Origin};
 
 /// Slab ids looked at in one chunk: bounds the time of a chunk when the slab has many holes.
@@ -305,7 +306,17 @@ impl SnapshotWalk {
             if let Some(piece) = self.reply_pieces.pop_front() {
                 out.reply_piece(&piece);
             } else if let Some((origin, id, session)) = self.sessions.pop_front() {
-                out.session(origin, id, &session);
+                let weight: usize = session.replies().map(|one| one.reply.weight()).sum();
+                if weight <= REMEMBERED_BYTES_MAX {
+                    out.session(origin, id, &session);
+                    continue;
+                }
+                // From level 4 on, a session can exceed a frame. An empty session ends its fragments.
+                let pieces =
+                    fragments(origin, id, &session).into_iter().chain([Session::default()]);
+                for piece in pieces.rev() {
+                    self.sessions.push_front((origin, id, Arc::new(piece)));
+                }
             } else {
                 break;
             }

@@ -17,11 +17,12 @@ use crate::shard::eviction::{VictimOrder, tick_of};
 use crate::shard::follower::CopyState;
 use crate::shard::keyspace::{Entry, EntryId, Keyspace};
 use crate::shard::machine::{Machine, MachineConfig, RestoredParts};
-use crate::shard::migration::staging::{StagedEntry, Staging};
+use crate::shard::migration::staging::{StagedEntry, StagedSession, Staging};
 use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::removals::Removals;
 use crate::shard::replies::popped_keys::PoppedKeys;
 use crate::shard::replies::retry_memory::RetryMemory;
+use crate::shard::replies::session_record::get_session;
 use crate::shard::script_clock::ScriptClock;
 use crate::shard::tiered::{TierUsage, WeakValue};
 use crate::shard::uploads::Uploads;
@@ -50,6 +51,8 @@ struct PartialMachine {
     retries: RetryMemory,
     /// The large replies of the sessions that have not come yet.
     reply_pieces: BytesMut,
+    /// The fragments of a session whose end has not come yet.
+    session_record: BytesMut,
     removals: Removals,
     popped: PoppedKeys,
     assembly: Assembly,
@@ -139,6 +142,7 @@ impl PartialMachine {
             keyspace: Keyspace::new(header.hash_seed),
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             reply_pieces: BytesMut::new(),
+            session_record: BytesMut::new(),
             removals: Removals::new(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
@@ -171,15 +175,10 @@ impl PartialMachine {
                 self.reply_pieces.extend_from_slice(&piece);
                 Ok(())
             }
-            Record::Session(origin, id, mut session) => {
-                match session.fill_large(&mut self.reply_pieces)
-                    && self.retries.import(origin, id, session)
-                {
-                    true => Ok(()),
-                    false => Err(Error::Malformed { what: "snapshot session" }),
-                }
-            }
+            Record::Session(origin, id, session) => self.add_session((origin, id, session)),
             Record::Eviction(record) => {
+                self.retries.set_budget(record.settings.budget);
+                self.popped.set_budget(record.settings.budget);
                 self.order.import_record(record);
                 Ok(())
             }
@@ -216,6 +215,23 @@ impl PartialMachine {
                 }
             }
             Record::Staged(migration, record) => self.add_staged(migration, *record),
+        }
+    }
+
+    fn add_session(&mut self, record: StagedSession) -> Result<(), Error> {
+        let fragment = &record.2.fragment;
+        if !fragment.is_empty() && self.header.level.has_budget_shares() {
+            self.session_record.extend_from_slice(fragment);
+            return Ok(());
+        }
+        let (origin, id, mut session) = match self.session_record.is_empty() {
+            true => record,
+            false => get_session(&mut std::mem::take(&mut self.session_record).freeze())?,
+        };
+        match session.fill_large(&mut self.reply_pieces) && self.retries.import(origin, id, session)
+        {
+            true => Ok(()),
+            false => Err(Error::Malformed { what: "snapshot session" }),
         }
     }
 
@@ -272,6 +288,7 @@ impl PartialMachine {
             && self.retries.len() as u64 == header.sessions
             && self.stagings.len() as u64 == header.stagings
             && self.reply_pieces.is_empty()
+            && self.session_record.is_empty()
             && self.unfinished.is_none();
         let version_in_range = header.version <= VERSION_IMPORTED_MAX;
         if !(distinct && in_range && counted && version_in_range) {

@@ -111,8 +111,9 @@ section! {
         reads_reply_size_max: usize = 320 << 20, 1..=1 << 30;
         /// Keys that one scan call examines per shard.
         scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
-        /// Locks per shard. Locks are also limited to a quarter of the shard's memory limit. The node that receives the
-        /// request applies its own setting. Locks are never evicted.
+        /// Locks per shard, or from level 4 on per sixth of the slots if a shard has more. Locks are also limited to a
+        /// quarter of the shard's memory limit. The node that receives the request applies its own setting. Locks are
+        /// never evicted.
         locks_max: u32 = LOCKS_MAX, 0..=1 << 20;
         /// Longest run of a [Lua script](docs/reference/scripts.md#limits). The other writes of its shard wait
         /// meanwhile.

@@ -5,7 +5,9 @@ use bytes::{Bytes, BytesMut};
 use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
-use crate::types::{Database, EvictionPolicy, Level, RoutingEpoch, SizeLimits, SlotSet, Version};
+use crate::types::{
+    BudgetShare, Database, EvictionPolicy, Level, RoutingEpoch, SizeLimits, SlotSet, Version,
+};
 
 /// Change the byte limit of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +32,7 @@ pub struct SetEviction {
     /// In a command, the most that the shard may keep. In a machine, the overdraft in force.
     pub overdraft: Overdraft,
     pub sizes: SizeLimits,
+    pub budget: BudgetShare,
 }
 
 /// How far a shard may exceed its part of the limits, so that a move evicts nothing (docs/adr/0016-quotas.md).
@@ -51,12 +54,16 @@ impl Overdraft {
 const HAS_SHARD_MEMORY: u64 = 0x40;
 /// Likewise for `SetEviction::overdraft`.
 const HAS_OVERDRAFT: u64 = 0x80;
-/// Likewise for `SetEviction::sizes`, which comes last.
+/// Likewise for `SetEviction::sizes`.
 const HAS_SIZES: u64 = 0x100;
+/// Likewise for `SetEviction::budget`, which comes last.
+const HAS_BUDGET: u64 = 0x200;
 
 impl SetEviction {
     pub fn level(&self) -> Level {
-        if self.overdraft == Overdraft::NONE && self.sizes == SizeLimits::NONE {
+        if self.budget != BudgetShare::NONE {
+            Level::BUDGET_SHARES
+        } else if self.overdraft == Overdraft::NONE && self.sizes == SizeLimits::NONE {
             Level::TWO
         } else {
             Level::THREE
@@ -80,6 +87,10 @@ impl SetEviction {
             numbers[0] |= HAS_SIZES;
             numbers.extend([node_bytes, u64::from(value_bytes), u64::from(request_bytes)]);
         }
+        if self.budget != BudgetShare::NONE {
+            numbers[0] |= HAS_BUDGET;
+            numbers.extend([self.budget.slots, self.budget.gathered_shards].map(u64::from));
+        }
         numbers
     }
 
@@ -90,9 +101,10 @@ impl SetEviction {
     pub fn read(input: &mut Bytes) -> Result<Self, wire::Error> {
         let what = "eviction policy";
         let tag = get_varint(input, what)?;
-        let policy = u8::try_from(tag & !(HAS_SHARD_MEMORY | HAS_OVERDRAFT | HAS_SIZES))
-            .ok()
-            .and_then(EvictionPolicy::from_tag);
+        let policy =
+            u8::try_from(tag & !(HAS_SHARD_MEMORY | HAS_OVERDRAFT | HAS_SIZES | HAS_BUDGET))
+                .ok()
+                .and_then(EvictionPolicy::from_tag);
         Ok(SetEviction {
             policy: policy.ok_or(wire::Error::Tag { what, tag })?,
             entries_max: get_varint(input, what)?,
@@ -114,8 +126,19 @@ impl SetEviction {
                 .ok_or(wire::Error::Malformed { what })?,
             },
             sizes: if tag & HAS_SIZES == 0 { SizeLimits::NONE } else { read_sizes(input)? },
+            budget: if tag & HAS_BUDGET == 0 { BudgetShare::NONE } else { read_budget(input)? },
         })
     }
+}
+
+fn read_budget(input: &mut Bytes) -> Result<BudgetShare, wire::Error> {
+    let what = "budget share";
+    let narrow = |count: u64| u16::try_from(count).map_err(|_| wire::Error::Malformed { what });
+    let budget = BudgetShare {
+        slots: narrow(get_varint(input, what)?)?,
+        gathered_shards: narrow(get_varint(input, what)?)?,
+    };
+    if budget.slots == 0 { Err(wire::Error::Malformed { what }) } else { Ok(budget) }
 }
 
 fn read_sizes(input: &mut Bytes) -> Result<SizeLimits, wire::Error> {

@@ -6,6 +6,8 @@
 //! - **The cluster** sets the limits on one request from level 3 on. They are `RequestLimits` (`request_limits.rs`),
 //!   and the controller takes them from the smallest node. Each shard logs the highest ones so far as `SizeLimits`
 //!   (`size_limits.rs`), so all its replicas refuse the same requests.
+//! - **A shard's slots** multiply its limits on locks, sessions, replies and popped keys from level 4 on
+//!   (`budget_share.rs`).
 //! - **The level** sets them below level 3, to the constant `RequestLimits::SMALL`. `large_shape.rs` recognises a
 //!   command with more steps, keys or arguments than those levels allow.
 //! - **A decoder** knows neither settings nor level. It accepts up to `RequestLimits::CEILING` (`large_shape.rs`).
@@ -16,6 +18,7 @@
 //! This file has the fixed limits and the ceilings of configurable ones, related to each other by const assertions. A
 //! configurable limit is in the section of the layer that enforces it; `config::rules` relates those.
 
+pub(super) mod budget_share;
 pub(super) mod in_force;
 pub(super) mod large_shape;
 pub(super) mod limit_setting;
@@ -390,7 +393,7 @@ const _: () = assert!(
     POP_REPLIES_BYTES_MAX + BATCH_BYTES_MAX + 2 * TRANSACTION_REPLY_BYTES_MAX
         < REMEMBERED_BYTES_MAX
 );
-// A session is one record of a snapshot, and a chunk travels in one frame.
+// A session of up to this size is one record of a snapshot, and a chunk travels in one frame.
 const _: () = assert!(
     SNAPSHOT_CHUNK_BYTES + REMEMBERED_BYTES_MAX + 64 * SESSION_REPLIES_MAX + 4096 < FRAME_BYTES_MAX
 );

@@ -138,7 +138,8 @@ pub(super) fn choose_master(
         return None;
     }
     reports.keys().copied().max_by_key(|node| {
-        let leaders = table.shards.values().filter_map(|shard| shard.replicas.first());
+        let leaders =
+            table.active_shards().filter_map(|shard| table.shards[&shard].replicas.first());
         let led = leaders.filter(|leader| leader.node == *node).count();
         let stays = !table.draining.contains(node) && !table.maintenance.contains(node);
         (reports[node].fitness, stays, led, Reverse(*node))

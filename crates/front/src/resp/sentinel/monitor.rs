@@ -80,13 +80,13 @@ impl SentinelMonitor {
 
     fn report(&self, resp: &Resp, table: &RoutingTable) -> SentinelReport {
         let service = &resp.front.service;
-        let served = table.shards.keys().filter(|shard| service.has_quorum(**shard)).count();
+        let served = table.active_shards().filter(|shard| service.has_quorum(*shard)).count();
         // If most nodes are on this side, no other side serves the missing shards' clients better.
         let is_in_majority = || 2 * live_reports(resp).len() > table.nodes.len();
         let fitness = match served {
             _ if service.is_ready() => Fitness::Ready,
             0 => Fitness::NoQuorum,
-            _ if served == table.shards.len() || is_in_majority() => Fitness::NotReady,
+            _ if served == table.active_shards().count() || is_in_majority() => Fitness::NotReady,
             _ => Fitness::NoQuorum,
         };
         let (host, port) = split_address(&self.address).unwrap_or_default();

@@ -160,11 +160,11 @@ struct Topology {
 impl Topology {
     fn of(resp: &Resp) -> Topology {
         let table = resp.front.table();
-        let leader = |shard: &ShardId| {
-            let leader = master(resp, &table, *shard)?;
-            table.nodes.contains_key(&leader).then_some((*shard, leader))
+        let leader = |shard: ShardId| {
+            let leader = master(resp, &table, shard)?;
+            table.nodes.contains_key(&leader).then_some((shard, leader))
         };
-        let leaders = table.shards.keys().filter_map(leader).collect();
+        let leaders = table.active_shards().filter_map(leader).collect();
         let service = &resp.front.service;
         let shards = table.shards.keys().copied();
         let lost = shards.filter(|shard| !service.has_quorum(*shard)).collect();
@@ -194,7 +194,10 @@ impl Topology {
 
     /// Nodes that can be reached, lead nothing, and are not to lead anything either.
     fn followers(&self) -> BTreeSet<NodeId> {
-        let preferred = self.table.shards.values().filter_map(|shard| shard.replicas.first());
+        let preferred = self
+            .table
+            .active_shards()
+            .filter_map(|shard| self.table.shards[&shard].replicas.first());
         let mut leading: BTreeSet<NodeId> = preferred.map(|replica| replica.node).collect();
         leading.extend(self.leaders.values());
         let nodes = self.table.nodes.keys().copied();

@@ -127,18 +127,18 @@ impl<G: LocalGroup> Dispatcher<G> {
         Ok(answer)
     }
 
-    /// The lowest shard with a leader, or a later one after `misses`.
+    /// The lowest active shard with a leader, or a later one after `misses`.
     fn coordinating_shard(&self, misses: u32) -> Result<Located<G>, Error> {
         let table = self.router.table();
         let mut all =
-            table.shards.keys().filter_map(|shard| self.router.locate(Route::Shard(*shard)).ok());
+            table.active_shards().filter_map(|shard| self.router.locate(Route::Shard(shard)).ok());
         let may_have_leader = |at: &Located<G>| match self.router.leader(at.group) {
             Some(_) => true,
             None if at.local.is_some() => misses >= MISSES_PER_SHARD && !at.has_lost_quorum(),
             None if misses == 0 && self.was_leaderless(at) => false,
             None => !self.status.out_of_reach().contains(&at.group),
         };
-        let skipped = (misses / MISSES_PER_SHARD) as usize % table.shards.len().max(1);
+        let skipped = (misses / MISSES_PER_SHARD) as usize % table.active_shards().count().max(1);
         let found = all.clone().filter(may_have_leader).cycle().nth(skipped);
         found.or_else(|| all.next()).ok_or_else(|| Reason::NotReady.into())
     }

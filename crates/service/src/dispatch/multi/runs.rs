@@ -16,7 +16,7 @@ pub(super) fn border(
     steps: &Indexed<TransactionStep>,
     commands: &[Range<usize>],
 ) -> Option<usize> {
-    if table.shards.len() == 1 {
+    if table.active_shards().count() == 1 {
         return None;
     }
     let Indexed { indices, items } = steps;

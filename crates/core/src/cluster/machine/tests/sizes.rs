@@ -10,7 +10,7 @@ use crate::types::{EvictionPolicy, RequestLimits, SizeLimits};
 
 const MIB: u64 = 1 << 20;
 
-fn offer(node: u64, maxmemory_mib: u64, pressure: u8) -> ClusterCommand {
+pub(super) fn offer(node: u64, maxmemory_mib: u64, pressure: u8) -> ClusterCommand {
     let (maxmemory, request_bytes) = (maxmemory_mib * MIB, (maxmemory_mib * MIB / 8) as u32);
     let memory = NodeMemory {
         process_max: 0,

@@ -11,7 +11,7 @@ use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::shard::machine::Machine;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::RoomCredit;
-use crate::types::{Command, Reply, SetEviction, SizeLimits};
+use crate::types::{BudgetShare, Command, Reply, SetEviction, SizeLimits};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -94,9 +94,28 @@ impl Machine {
         if self.level.has_eviction_settings() {
             let sizes =
                 if self.level.has_large_requests() { settings.sizes } else { SizeLimits::NONE };
-            self.order.configure(SetEviction { sizes, ..settings });
+            let budget =
+                if self.level.has_budget_shares() { settings.budget } else { BudgetShare::NONE };
+            self.order.configure(SetEviction { sizes, budget, ..settings });
+            self.apply_budget(budget);
         }
         self
+    }
+
+    fn apply_budget(&mut self, budget: BudgetShare) {
+        self.retries.set_budget(budget);
+        self.popped.set_budget(budget);
+    }
+
+    /// The part of `staged_bytes` that needs room within the limit. Gathered slots bring their own.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        match self.eviction().budget.quotas_follow_slots() {
+            true => {
+                self.staged_bytes()
+                    - self.stagings.values().map(|staging| staging.bytes()).sum::<u64>()
+            }
+            false => self.staged_bytes(),
+        }
     }
 
     #[inline]
@@ -136,7 +155,7 @@ impl Machine {
         let migrating: u64 =
             self.stagings.values().map(|staging| staging.unspillable_bytes()).sum();
         Footprint {
-            bytes: self.staged_bytes(),
+            bytes: self.reserved_bytes(),
             keys: self.prepared_growth().keys,
             unspillable: migrating + self.uploads.bytes() + self.prepared_growth().unspillable,
         }
@@ -147,7 +166,15 @@ impl Machine {
             if settings.shard_bytes > 0 {
                 self.first_bytes_max = settings.shard_bytes;
             }
-            let settings = SetEviction { overdraft: self.overdraft_under(settings), ..settings };
+            // A leader's table may not show the shard's level yet.
+            let budget = if settings.budget == BudgetShare::NONE {
+                self.eviction().budget
+            } else {
+                settings.budget
+            };
+            let settings =
+                SetEviction { overdraft: self.overdraft_under(settings), budget, ..settings };
+            self.apply_budget(budget);
             self.garbage.histories.extend(self.order.configure(settings));
             self.evict_excess();
         }

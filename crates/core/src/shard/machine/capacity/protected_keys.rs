@@ -138,7 +138,11 @@ impl Machine {
     /// staged ones count: `Own` can neither refuse nor evict them. Prepared ones always count.
     pub fn charged_bytes(&self) -> u64 {
         self.bytes()
-            + if self.charges_staged() { self.staged_bytes() } else { self.prepared_growth().bytes }
+            + if self.charges_staged() {
+                self.reserved_bytes()
+            } else {
+                self.prepared_growth().bytes
+            }
     }
 
     /// The held and reserved amounts beside which a write must fit, in the units of all limits.

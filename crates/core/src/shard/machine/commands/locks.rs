@@ -85,8 +85,9 @@ impl Machine {
         }
         let (locks, bytes) = self.keyspace.locks();
         let bytes_max = self.memory_bytes_max() / LOCKS_BYTES_SHARE;
-        if locks + count > lock.locks_max as usize {
-            return Some(lock.locks_max.into());
+        let locks_max = self.eviction().budget.scale(lock.locks_max as usize);
+        if locks + count > locks_max {
+            return Some(locks_max as u64);
         }
         (bytes + added > bytes_max).then_some(bytes_max)
     }

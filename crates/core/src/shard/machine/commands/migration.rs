@@ -116,6 +116,10 @@ impl Machine {
     fn exceeds_lock_budget(&self, more: u64) -> bool {
         let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
         let held = self.keyspace.locks().1 + staged + more;
+        if self.eviction().budget.quotas_follow_slots() {
+            // Incoming locks bring their quota.
+            return held > self.quota_max().min(self.unspillable_max()) / 2;
+        }
         let counts_memory = self.level.has_overdrafts() && staged + more > 0;
         held > if counts_memory { self.memory_bytes_max() } else { self.bytes_max } / 2
     }
@@ -162,7 +166,7 @@ impl Machine {
             });
         }
         let arriving = entries.iter().map(|staged| Footprint::of(&staged.entry.view()));
-        self.overdraw_for(arriving.fold(Footprint::default(), Footprint::plus));
+        self.make_room_for(arriving.fold(Footprint::default(), Footprint::plus));
         for StagedEntry { entry, mark } in entries {
             let deadline_ms = clock.deadline_ms(entry.deadline_ms);
             let entry = match clock.soft_ms(&entry.view()) {
@@ -206,6 +210,14 @@ impl Machine {
         true
     }
 
+    /// Where quotas follow slots, the limit grows before the routing table shows the quota, so the free room stays.
+    fn make_room_for(&mut self, arriving: Footprint) {
+        self.overdraw_for(arriving);
+        if self.eviction().budget.quotas_follow_slots() {
+            self.bytes_max = self.bytes_max.saturating_add(arriving.bytes);
+        }
+    }
+
     /// Changes when a filled entry becomes stale. For a tiered value, `pin_values` has computed the new hash.
     fn with_soft_ms(&self, entry: Entry, soft_ms: u64) -> Entry {
         let view = entry.view();
@@ -241,9 +253,28 @@ impl Machine {
         }
         if is_last {
             reached(Probe::SlotsGone);
+            let gone = slots.clone();
             self.ownership.freed(migration);
+            self.free_replies(&gone);
         }
+        let before = self.bytes();
         ids.into_iter().for_each(|id: EntryId| self.remove(id));
+        if self.eviction().budget.quotas_follow_slots() {
+            // INV-8: the target has this memory now, so writers must not fill it here.
+            self.bytes_max = self.bytes_max.saturating_sub(before - self.bytes());
+        }
+    }
+
+    /// Drops the replies and popped keys of slots that took their budget with them. The target has copies. Here they would
+    /// displace those of the remaining slots, or stay in an empty shard for ever.
+    fn free_replies(&mut self, gone: &SlotSet) {
+        let budget = self.eviction().budget;
+        if budget.is_enlarged() || budget.quotas_follow_slots() {
+            let mut kept = self.ownership.hidden();
+            kept.insert_all(self.ownership.owned());
+            self.retries.remove_slots(gone, &kept);
+            self.popped.remove_slots(gone, None);
+        }
     }
 }
 

@@ -88,9 +88,8 @@ impl Overlay {
         let received = shard.uploads.incoming.iter().filter(|value| value.next.is_none());
         machine.uploads.incoming.extend(received.cloned());
         machine.budget.shard_collection_bytes_max = Some(shard.collection_bytes_max());
-        machine
-            .order
-            .configure(SetEviction { sizes: shard.eviction().sizes, ..SetEviction::default() });
+        let SetEviction { sizes, budget, .. } = shard.eviction();
+        machine.order.configure(SetEviction { sizes, budget, ..SetEviction::default() });
         machine.advance_log_time(batch);
         // Scripts have their own thread, so they need no first attempt.
         machine.budget.long_limits = shard.may_go_long().then(|| shard.long_limits());
@@ -111,10 +110,11 @@ impl Overlay {
     pub(super) fn for_trial<'a>(shard: &Machine, keys: impl Iterator<Item = &'a Bytes>) -> Self {
         let mut trial = Overlay::new(shard, &Batch::default());
         // The budgets of locks and collections follow from these, and change when a step takes a lock.
-        let SetEviction { shard_memory, sizes, .. } = shard.eviction();
+        let SetEviction { shard_memory, sizes, budget, .. } = shard.eviction();
         trial.machine.order.configure(SetEviction {
             shard_memory,
             sizes,
+            budget,
             ..SetEviction::default()
         });
         trial.machine.bytes_max = shard.bytes_max;

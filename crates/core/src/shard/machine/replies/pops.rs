@@ -18,8 +18,8 @@ impl Machine {
 
     pub(super) fn admit_pop_beside(&self, origin: Origin, reserved: usize) -> Result<(), Refusal> {
         let staged = self.stagings.values().map(|staging| pinned_bytes(staging.sessions(), origin));
-        let fits =
-            self.retries.pins_fit(origin, reserved + staged.sum::<usize>(), POP_REPLIES_BYTES_MAX);
+        let bytes_max = self.eviction().budget.scale(POP_REPLIES_BYTES_MAX);
+        let fits = self.retries.pins_fit(origin, reserved + staged.sum::<usize>(), bytes_max);
         if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
     }
 
@@ -69,7 +69,7 @@ impl Machine {
                     Err(_) => 0,
                 };
             }
-            self.retries.pins_fit(origin, bytes, REMEMBERED_BYTES_MAX)
+            self.retries.pins_fit(origin, bytes, self.eviction().budget.scale(REMEMBERED_BYTES_MAX))
         };
         fit(Origin::Node) && fit(Origin::Caller)
     }

@@ -28,7 +28,7 @@ impl Sessions {
 
     /// Forgets overdue replies while the pinned ones exceed their limit.
     pub(super) fn forget_overdue(&mut self, age_ms: u64) {
-        while self.totals.pinned_bytes > POP_REPLIES_BYTES_MAX {
+        while self.totals.pinned_bytes > self.limit(POP_REPLIES_BYTES_MAX) {
             let Some((oldest, _)) = self.overdue(age_ms).next() else { break };
             self.forget_heavy(oldest);
         }

@@ -11,8 +11,8 @@ use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Batch, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry, Flush,
-    IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch, SetEviction,
+    Answer, Batch, BudgetShare, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry,
+    Flush, IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch, SetEviction,
     SetLevel, SetLimit, Size, Version, Write,
 };
 
@@ -511,4 +511,41 @@ fn the_time_of_scripts_moves_with_the_slots() {
     pair.begin();
     assert_eq!(pair.finish(), Reply::Done);
     assert_eq!(pair.target.script_clock.assign(4_960_000), 5_000_008);
+}
+
+#[test]
+fn gathered_slots_take_their_memory_and_their_replies_along() {
+    let mut pair = Pair::new(&["moves"]);
+    let budget = BudgetShare { slots: 8_000, gathered_shards: 6 };
+    let settings =
+        SetEviction { policy: EvictionPolicy::NoEviction, budget, ..SetEviction::default() };
+    for (machine, bytes_max) in [(&mut pair.source, 100_000), (&mut pair.target, 100)] {
+        let commands = [
+            Command::SetLevel(SetLevel { level: Level::FOUR }),
+            Command::SetEviction(settings),
+            Command::SetLimit(SetLimit { bytes_max }),
+        ];
+        apply(machine, &at(0, commands.map(write).into()));
+    }
+    let lock = Lock { key: "moves".into(), owner: "o".into(), ttl_ms: 9_000, locks_max: 9 };
+    let id = |session| Some(RequestId { session, sequence: 1 }.into());
+    let requests = at(
+        1_000,
+        vec![
+            Write { request_id: id(1), command: Command::Lock(lock) },
+            Write { request_id: id(2), ..put("stays", "v") },
+        ],
+    );
+    let first = apply(&mut pair.source, &requests);
+    let room =
+        |pair: &Pair| [&pair.source, &pair.target].map(|of| of.bytes_max() - of.charged_bytes());
+    let before = room(&pair);
+    pair.begin();
+    assert_eq!((pair.finish(), room(&pair)), (Reply::Done, before));
+    pair.commit();
+    assert_eq!((room(&pair), pair.source.retries.len()), (before, 1));
+    let sent_on = Reply::Refused(Refusal::NotOwner { epoch: RoutingEpoch(9) });
+    assert_eq!(apply(&mut pair.source, &requests), [sent_on, first[1].clone()]);
+    assert_eq!(apply(&mut pair.target, &requests)[0], first[0], "INV-6");
+    check_restored(pair.source, &[requests], 0);
 }
