@@ -111,7 +111,7 @@ fn a_script_deletes_ten_thousand_named_keys_within_two_seconds() {
 }
 
 /// The round trips that each of 16 clients waits for one request, on average.
-async fn rounds_of(cluster: &Cluster, request: impl AsyncFn(usize)) -> f64 {
+async fn rounds_of(request: impl AsyncFn(usize)) -> f64 {
     const REQUESTS: usize = 12;
     let began = now();
     let client = async |number: usize| {
@@ -139,11 +139,7 @@ async fn rounds_of_shapes(cluster: &Cluster) -> [f64; 3] {
         };
         assert_eq!(results.iter().flatten().count(), 8, "all steps, and the end: {results:?}");
     };
-    [
-        rounds_of(cluster, script).await,
-        rounds_of(cluster, multi).await,
-        rounds_of(cluster, sequence).await,
-    ]
+    [rounds_of(script).await, rounds_of(multi).await, rounds_of(sequence).await]
 }
 
 #[test]
