@@ -28,7 +28,7 @@ const PLAN: LimitPlan = LimitPlan {
     step: LIMIT / 16,
     may_grow: false,
     keeps_limit: false,
-    epoch: Default::default(),
+    epoch: raftcache_core::types::RoutingEpoch(0),
 };
 
 fn stats(group: &ShardGroup) -> MachineStats {
