@@ -108,7 +108,7 @@ fn a_prebuilt_value_is_used_only_where_apply_would_build_the_same() {
             let wall_offset_ms = source.wall_offset_ms.map(|ms| ms + slew_ms);
             let mut machine = Machine { shared_values, wall_offset_ms, ..level_three() };
             let reply = run_at(&mut machine, later_ms, &[b"restore", b"k", b"0", &payload]);
-            assert_eq!(reply, RespValue::OK);
+            assert_eq!(reply, RespValue::Status("OK".into()));
             machine.digest()
         });
         assert_eq!(with, without, "INV-3: {key} after {later_ms} ms");

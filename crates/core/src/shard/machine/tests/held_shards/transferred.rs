@@ -14,6 +14,10 @@ fn with_large(template: &str) -> ThreeShards {
         ThreeShards { transfers: Some(BTreeMap::new()), ..ThreeShards::at_level_four([0; 3]) };
     let shared = Arc::<SharedValues>::default();
     three.machines[..2].iter_mut().for_each(|machine| machine.share_values(Arc::clone(&shared)));
+    for machine in &mut three.machines {
+        let sizes = SizeLimits { value_bytes: 8 << 20, ..machine.eviction().sizes };
+        machine.order.configure(SetEviction { sizes, ..machine.eviction() });
+    }
     fill(&mut three.machines[0], template);
     three
 }
