@@ -205,7 +205,7 @@ async fn the_commands_of_the_manual_work_on_gathered_slots() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gathered_slots_are_mapped_backed_up_and_restored() {
+async fn gathered_slots_are_mapped_tracked_backed_up_and_restored() {
     let _turn = turn().await;
     let cluster = default_cluster().await;
     let producers = Producers::start(&cluster);
@@ -220,6 +220,20 @@ async fn gathered_slots_are_mapped_backed_up_and_restored() {
     .await;
     let nodes: Vec<Vec<redis::Value>> = call(&cluster, 1, &["CLUSTER", "SHARDS"]).await.unwrap();
     assert_eq!(nodes.iter().filter(|node| node[1] != redis::Value::Array(Vec::new())).count(), 1);
+
+    let url = format!("redis://{}?protocol=resp3", cluster.members[2].resp);
+    let mut tracker = redis::Client::open(url).unwrap().get_connection().unwrap();
+    let (sender, pushes) = std::sync::mpsc::channel();
+    tracker.set_push_sender(sender);
+    redis::cmd("CLIENT").arg(("TRACKING", "on")).exec(&mut tracker).unwrap();
+    redis::cmd("GET").arg("queue0").exec(&mut tracker).unwrap();
+    let () = call(&cluster, 0, &["SET", "queue0", "changed"]).await.unwrap();
+    let push = until("the key is invalidated", FORMS, async || {
+        redis::cmd("PING").exec(&mut tracker).unwrap();
+        pushes.try_recv().ok()
+    })
+    .await;
+    assert_eq!(push.kind, redis::PushKind::Invalidate);
 
     let backup = cluster.dir.path().join("backup");
     let backup = backup.to_str().unwrap();

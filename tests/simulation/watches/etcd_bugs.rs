@@ -246,13 +246,14 @@ fn no_event_is_lost_or_repeated_while_slots_gather_and_spread() {
         let mut client = run.client(1);
         let (mut resident, mut resumed) = (run.watcher(0, 1, false), run.watcher(1, 2, false));
         tokio::join!(resident.catch_up(), resumed.catch_up());
-        for (change, number) in GATHER_AND_SPREAD.into_iter().zip(2..) {
+        // It begins once the slots are gathered.
+        let mut listing = run.watcher(2, 3, true);
+        for change in GATHER_AND_SPREAD {
             tokio::join!(
                 Box::pin(change_layout(&run.cluster, change)),
                 run.write_all(&mut client),
                 resident.read_for(SECOND)
             );
-            let mut listing = run.watcher(number, 3, true);
             listing.catch_up().await;
             run.write_all(&mut client).await;
             resumed.move_on();
