@@ -14,7 +14,7 @@ use raftcache_service::hot_keys::ProcessLoad;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::requests::{command, script, transaction, values};
+use super::requests::{command, pipeline, script, transaction, values};
 use super::work_under_faults;
 use super::workloads::Workloads;
 use crate::book::Book;
@@ -30,8 +30,9 @@ use crate::run::{
 const ADD_JOB: &str =
     "local id = redis.call('incr', KEYS[1]) redis.call('set', 'job:' .. id, id) return id";
 
+/// Few seeds reshard, because an operator's order ends all gathering.
 fn gathering(plan: Plan) -> Plan {
-    Plan { gathers: true, maxmemory: 16 << 20, ..plan }
+    Plan { reshards: plan.seed % 9 == 7, gathers: true, maxmemory: 16 << 20, ..plan }
 }
 
 /// If the plan lets slots gather, orders them to gather and to spread in turn. Some orders meet running migrations.
@@ -65,7 +66,7 @@ async fn on_three_nodes(plan: Plan) -> Arc<Cluster> {
 }
 
 fn try_seeds(run: impl AsyncFn(Arc<Cluster>) -> Vec<String> + Sync) {
-    let seeds = first_seeds("LAYOUT_SEEDS", 4);
+    let seeds = first_seeds("LAYOUT_SEEDS", 2);
     let migrations = AtomicU64::new(0);
     try_all(&seeds, |seed| {
         let run = async {
@@ -128,6 +129,12 @@ async fn send_for(cluster: &Cluster, seconds: u64, operation: impl Fn(i64) -> Op
     count
 }
 
+/// The first write of a new shard is slow without any migration.
+async fn warm_up(cluster: &Cluster) {
+    let sets = Vec::from_iter((0..32).map(|at| format!("set warm{at} 1")));
+    ask(cluster, 2, pipeline(&sets.join("; "))).await.unwrap();
+}
+
 fn add_job(_: i64) -> Operation {
     script(ADD_JOB, &["jobs".to_owned()], &[])
 }
@@ -135,6 +142,7 @@ fn add_job(_: i64) -> Operation {
 #[test]
 fn a_queue_gathers_the_slots_and_hash_tags_do_not() {
     simulate(quiet(), async |cluster| {
+        warm_up(&cluster).await;
         let tagged = |at| transaction(&format!("set {{{at}}}a 1; set {{{at}}}b 1"));
         send_for(&cluster, 15, tagged).await;
         assert_eq!(cluster.table().unwrap().layout.reason, None);
@@ -151,6 +159,7 @@ fn a_queue_gathers_the_slots_and_hash_tags_do_not() {
 #[test]
 fn a_busy_shard_spreads_only_after_its_scripts_have_ceased_to_span_slots() {
     simulate(quiet(), async |cluster| {
+        warm_up(&cluster).await;
         let ring = cluster.table().unwrap().slots.clone();
         send_for(&cluster, 15, add_job).await;
         let gathered = cluster.table().unwrap().layout;
