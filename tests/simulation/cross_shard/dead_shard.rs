@@ -1,4 +1,4 @@
-//! Two of five nodes die during a transaction, and one of six shards loses its quorum. The other shards keep their rate.
+//! Two of five nodes die during a transaction, and one shard loses its quorum. The other shards keep their rate.
 
 use std::time::Duration;
 
@@ -151,23 +151,25 @@ async fn compare_rates(cluster: &Cluster, is_lowest: bool) {
     let read = async |keys: &[String]| {
         values(&ask(cluster, 1, on_each("get", keys)).await.unwrap()).concat()
     };
-    assert_eq!(read(&free).await, [i64::from(before[0] + after[0]); 5]);
+    assert_eq!(read(&free).await, vec![i64::from(before[0] + after[0]); free.len()]);
     let decided = read(&locked).await;
     assert!(decided.iter().all(|value| *value == decided[0]), "INV-9: {decided:?}");
     assert_eq!(cluster.digest_mismatches(), 0);
 }
 
-fn play(is_lowest: bool) {
-    let plan = Plan { nodes: 5, delay: ONE_WAY..ONE_WAY, reorder: false, ..Plan::steady(2, 6) };
+fn play(shards: u16, is_lowest: bool) {
+    let plan =
+        Plan { nodes: 5, delay: ONE_WAY..ONE_WAY, reorder: false, ..Plan::steady(2, shards) };
     simulate(plan, async |cluster| Box::pin(compare_rates(&cluster, is_lowest)).await);
 }
 
 #[test]
 fn the_other_shards_keep_their_rate() {
-    play(false);
+    play(6, false);
 }
 
 #[test]
 fn the_other_shards_keep_their_rate_without_the_coordinators() {
-    play(true);
+    // A sixth shard would have the nodes of the lowest, and die with it.
+    play(5, true);
 }
