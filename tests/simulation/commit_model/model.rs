@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache_core::shard::batch_ledger::{CommitLedger, decide};
+use raftcache_core::shard::batch_ledger::{CommitLedger, decide, retry_waits};
 use raftcache_core::testing::mutant::{Safeguard, disable, is_disabled};
 use raftcache_core::types::batch_commit::{
     CommitDecision, CommitId, CommitVote, NoCause, OverdueBatches, Participant, ShardMask,
@@ -120,7 +120,7 @@ impl Commits {
         let mask = |batch| ShardMask::of(&self.participants(batch));
         self.overlap == Overlap::Retry && batch == 1 && {
             let batches = beside(shards, batch).into_iter().map(|of| (id(of), mask(of))).collect();
-            OverdueBatches { batches, locked: SlotSet::empty() }.may_include(mask(0))
+            retry_waits(mask(0), &OverdueBatches { batches, locked: SlotSet::empty() })
         }
     }
 

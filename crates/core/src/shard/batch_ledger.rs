@@ -8,8 +8,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::ShardId;
 use crate::types::batch_commit::{
-    CommitDecision, CommitId, CommitVote, NoCause, PREPARED_MAX, Participant, get_commit_ids,
-    get_participants, get_shards, put_commit_ids, put_participants, put_shards,
+    CommitDecision, CommitId, CommitVote, NoCause, OverdueBatches, PREPARED_MAX, Participant,
+    ShardMask, get_commit_ids, get_participants, get_shards, put_commit_ids, put_participants,
+    put_shards,
 };
 use crate::types::commands::fields::get_count;
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
@@ -52,6 +53,12 @@ pub fn decide(votes: &[(ShardId, Option<CommitVote>)], lost: &[ShardId]) -> Opti
         return Some(CommitDecision::Abort);
     }
     are_prepared.then_some(CommitDecision::Commit { witness: None })
+}
+
+/// Whether a retry must wait, because its first run with these shards may be among the `overdue` batches.
+pub fn retry_waits(first_run: ShardMask, overdue: &OverdueBatches) -> bool {
+    overdue.batches.iter().any(|(_, shards)| *shards == first_run)
+        && !is_disabled(Safeguard::RetryWaitsForFirstRun)
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -9,7 +9,6 @@ use super::commands::fields::get_count;
 use super::limits::SHARDS_MAX;
 use super::wire::{Error, get_u8, get_u64, get_varint, put_varint};
 use super::{Generation, ShardId, SlotSet};
-use crate::testing::mutant::{Safeguard, is_disabled};
 
 const WHAT: &str = "commit over shards";
 /// Emptied shards take part until they are removed.
@@ -91,12 +90,6 @@ pub struct OverdueBatches {
 }
 
 impl OverdueBatches {
-    /// Whether one of them may be the first run of a request that was committed with these shards.
-    pub fn may_include(&self, first_run: ShardMask) -> bool {
-        self.batches.iter().any(|(_, shards)| *shards == first_run)
-            && !is_disabled(Safeguard::RetryWaitsForFirstRun)
-    }
-
     pub fn encode(&self, out: &mut BytesMut) {
         put_varint(out, self.batches.len() as u64);
         for (batch, shards) in &self.batches {

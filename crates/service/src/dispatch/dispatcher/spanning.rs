@@ -108,8 +108,12 @@ impl<G: LocalGroup> Dispatcher<G> {
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
                 awaited = group.shard().unwrap_or(awaited);
             }
-            let is_miss = matches!(error.reason, Reason::NotLeader { .. } | Reason::Stopping);
-            misses = if is_miss { misses + 1 } else { 0 };
+            misses = match error.reason {
+                Reason::NotLeader { .. } | Reason::Stopping => misses + 1,
+                // The misses of a new search would keep these errors from ending the request.
+                Reason::NoQuorum { .. } => misses,
+                _ => 0,
+            };
             match retry.attempts.failed(error) {
                 RetryDecision::Fail(error) => break Err(error),
                 RetryDecision::Follow(leader) => retry.hint = Some(leader),

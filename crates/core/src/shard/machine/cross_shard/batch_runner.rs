@@ -15,6 +15,7 @@ use super::room_balance::credits;
 use super::transfer_state::NeededTransfer;
 use crate::redis::pops::is_revocable;
 use crate::redis::pubsub::without_messages;
+use crate::shard::batch_ledger::retry_waits;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::budgets::call_budget::limit_error;
 use crate::shard::machine::capacity::protected_keys::declared_keys;
@@ -456,7 +457,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         let waits = slots.iter().any(|(shard, slots)| {
             self.links.env.overdue(*shard).is_some_and(|overdue| {
                 overdue.locked.intersects(slots)
-                    || first_run.is_some_and(|run| overdue.may_include(run))
+                    || first_run.is_some_and(|run| retry_waits(run, &overdue))
             })
         });
         if waits { Err(Refusal::SlotLocked) } else { Ok(()) }

@@ -66,8 +66,9 @@ fn without_disjoint_locks_two_batches_share_a_slot() {
     needs(Safeguard::DisjointLocks, || {
         let machine = &mut at_level_four(locked_shard());
         let same_anchor = with_reply(next_batch(machine, "set c 1"), false, Reply::Done);
-        let batches =
-            [next_batch(machine, "set b 2"), next_batch(machine, "set read 2"), same_anchor];
+        let mut same_read = next_batch(machine, "set c 1");
+        same_read.body.slots.insert(slot_of(b"read"));
+        let batches = [next_batch(machine, "set b 2"), same_read, same_anchor];
         batches.iter().all(|batch| offer(machine, batch) == REFUSED)
     });
 }
