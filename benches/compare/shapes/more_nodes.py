@@ -47,6 +47,11 @@ def rate(work: Shape | Library, side: Side, seconds: float) -> float:
     return work.run(side, seconds).per_second
 
 
+def counts(cluster: Raftcache) -> list[float]:
+    names = ["raftcache_cross_shard_remote_rounds_total", "raftcache_cross_shard_batches_total"]
+    return [sum(sum(cluster.metric(node, name).values()) for node in range(cluster.size)) for name in names]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
@@ -67,10 +72,13 @@ def main() -> None:
             sides = [Side(f"{cluster.size} nodes", stack.enter_context(cluster)) for cluster in clusters]
             print(f"A round trip of {delay_ms:g} ms:")
             for name in options.shapes.split(","):
+                before = counts(clusters[1])
                 turns = [[rate(known[name], side, options.seconds) for side in sides] for _ in range(options.turns)]
                 three, five = map(statistics.median, zip(*turns, strict=True))
                 led = [cluster.led() for cluster in clusters]
-                print(f"  {name}: {three:.0f} a second on three nodes, {five:.0f} on five: {five / three:.2f}; leaders {led}", flush=True)
+                rounds, batches = (now - then for now, then in zip(counts(clusters[1]), before, strict=True))
+                print(f"  {name}: {three:.0f} a second on three nodes, {five:.0f} on five: {five / three:.2f}")
+                print(f"    {rounds / max(batches, 1):.1f} remote round trips a batch; leaders by node: {led}", flush=True)
             delete_named_keys(sides[1])
 
 

@@ -93,6 +93,7 @@ impl RunnerThread {
             let is_delivered = match self.next_call(&mut calls, &called).await {
                 Some(RunnerCall::Hold(shards, to)) => to.send(holds.hold(shards).await).is_ok(),
                 Some(RunnerCall::Ask(requests, to)) => {
+                    holds.coordinator.metrics().remote_rounds.inc();
                     let asks =
                         requests.into_iter().map(|(shard, one)| holds.ask(shard, one, deadline));
                     to.send(join_all(asks).await).is_ok()

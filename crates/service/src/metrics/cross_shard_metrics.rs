@@ -18,6 +18,10 @@ metric_set! {
         /// Time from the start of such a batch to its answers.
         #[metric(Section::Requests, "seconds")]
         pub batch_seconds: Histogram = r.latency("cross_shard_batch_duration_seconds", "Duration of a cross-shard batch");
+        /// Round trips that those batches made to run commands on shards that this node cannot read itself. A few for each batch
+        /// are normal with more nodes than replicas.
+        #[metric(Section::Requests, "round trips")]
+        pub remote_rounds: IntCounter = r.counter("cross_shard_remote_rounds_total", "Round trips to run commands on other nodes");
         /// Large values that this node has sent to another shard for `RENAME` or `COPY`: `sent` or `failed`. The batch that
         /// finds such a value may count as `not_run`.
         #[metric(Section::Requests, "values")]

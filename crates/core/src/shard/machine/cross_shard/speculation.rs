@@ -53,6 +53,8 @@ pub(super) struct Speculation<'a> {
 #[derive(Default)]
 struct BatchPass {
     began_us: u64,
+    /// Time spent waiting for holds, which does not end a batch.
+    waited_us: u64,
     is_inexact: bool,
     is_abandoned: bool,
     admits: GuessCount,
@@ -267,7 +269,8 @@ impl<'a> Speculation<'a> {
         let OverlayTask::Admit { reply, .. } = task else { return false };
         self.is_exact()
             && ((reply.is_some() && self.pass.is_at_last_request)
-                || self.env.now_us() >= self.pass.began_us + SCRIPT_BUSY_MS * 1_000)
+                || self.env.now_us()
+                    >= self.pass.began_us + self.pass.waited_us + SCRIPT_BUSY_MS * 1_000)
     }
 
     /// With `None`, the pass takes the journal's `last_answer`, and waits for it unless the overlay is lost.
@@ -314,7 +317,10 @@ impl<'a> Speculation<'a> {
             return false;
         }
         let env = self.env;
+        let holds = shards.iter().any(|shard| !self.shards[shard].is_held);
+        let asked_us = holds.then(|| env.now_us());
         let mut answers = env.ask(requests).into_iter();
+        self.pass.waited_us += asked_us.map_or(0, |us| env.now_us().saturating_sub(us));
         for shard in shards {
             let own = self.journal(*shard);
             if own.lacks_answers() {

@@ -238,7 +238,7 @@ fn a_loop_on_a_guess_ends() {
         }
         Ok(RespValue::OK)
     });
-    assert_eq!((popping, computing), (4, 3));
+    assert_eq!((popping, computing), (3, 3));
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_chain_of_replies_falls_back_to_a_serial_run() {
         }
         Ok(RespValue::Bulk(name.into()))
     });
-    assert_eq!(rounds, 2 + 35 + 60);
+    assert_eq!(rounds, 2 + 60, "the serial run begins with the answers of the passes");
 }
 
 #[test]

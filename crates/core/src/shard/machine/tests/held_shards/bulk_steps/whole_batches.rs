@@ -103,15 +103,25 @@ fn requests_and_items_share_their_rounds() {
     assert!(rounds.as_flattened().iter().all(|rounds| *rounds <= 5), "{rounds:?}");
 }
 
+fn limit_room(three: &mut ThreeShards, policy: EvictionPolicy, free_bytes: u64) {
+    three.exec(&Vec::from_iter((0..60).map(|at| format!("set old{at} {at:05000}"))).join("; "));
+    for machine in &mut three.machines {
+        machine.order.configure(SetEviction { policy, ..machine.eviction() });
+        machine.bytes_max = machine.bytes() + free_bytes;
+    }
+}
+
 #[test]
 fn full_shards_share_their_rounds_too() {
-    let fill = |three: &mut ThreeShards| {
-        fill_queue(three);
-        (0..300).for_each(|at| drop(three.exec(&format!("set old{at} {at:01000}"))));
-        three.machines.iter_mut().for_each(|machine| machine.bytes_max = machine.bytes());
-    };
-    let rounds = [queue_scripts(), transactions()].map(|commands| batch_rounds(&fill, &commands));
-    assert!(rounds.iter().all(|rounds| *rounds <= 10), "{rounds:?}");
+    for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction] {
+        let fill = |three: &mut ThreeShards| {
+            fill_queue(three);
+            limit_room(three, policy, 0);
+        };
+        let rounds =
+            [queue_scripts(), transactions()].map(|commands| batch_rounds(&fill, &commands));
+        assert!(rounds.iter().all(|rounds| *rounds <= 10), "{policy:?}: {rounds:?}");
+    }
 }
 
 #[test]
@@ -215,7 +225,15 @@ fn any_request() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn batches_equal_their_serial_run(commands in prop::collection::vec(any_request(), 1..8)) {
-        batch_rounds(&|three| drop(three.exec("rpush {a}L x y; set {c}T 7; zadd {a}Z 1 x")), &commands);
+    fn batches_equal_their_serial_run(
+        commands in prop::collection::vec(any_request(), 1..8),
+        policy in select(vec![None, Some(EvictionPolicy::Lru), Some(EvictionPolicy::NoEviction)]),
+        free_bytes in 0..400u64,
+    ) {
+        let setup = |three: &mut ThreeShards| {
+            three.exec("rpush {a}L x y; set {c}T 7; zadd {a}Z 1 x");
+            policy.into_iter().for_each(|policy| limit_room(three, policy, free_bytes));
+        };
+        batch_rounds(&setup, &commands);
     }
 }
