@@ -2,13 +2,13 @@
 
 import argparse
 import itertools
-import math
 import socket
 import tempfile
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from .clusters import Raftcache
@@ -59,17 +59,14 @@ def cost(cluster: Raftcache, work: Callable[[], object]) -> str:
 
 
 def probe(port: int, command: tuple[str, ...], stop: threading.Event) -> list[float]:
-    """A delay counts from the time at which its request was due, so one stall shows in all requests behind it."""
-    connection, due = Connection(port), time.monotonic()
+    """A stall also counts for the requests that were due during it, as in HdrHistogram's correction."""
+    connection = Connection(port)
     delays: list[float] = []
-    ended = math.inf
-    while due < ended:
-        time.sleep(max(0, due - time.monotonic()))
+    while not delays or not stop.wait(PROBE_INTERVAL_S):
+        began = time.monotonic()
         connection.call(*command)
-        delays.append(time.monotonic() - due)
-        due += PROBE_INTERVAL_S
-        if stop.is_set():
-            ended = min(ended, time.monotonic())
+        delay = time.monotonic() - began
+        delays.extend(delay - missed * PROBE_INTERVAL_S for missed in range(1 + int(delay / PROBE_INTERVAL_S)))
     return delays
 
 
@@ -103,6 +100,8 @@ def measure(cluster: Raftcache, members: int) -> None:
         print(f"{members:>9,} {name:8}{used}  {delays}", flush=True)
 
     print(f"{members:>9,} {'ZADD':8}{cost(cluster, build)}", flush=True)
+    idle = partial(time.sleep, 1)
+    print(f"{members:>9,} {'idle':8}{cost(cluster, idle)}  {delays_beside(cluster, [source, target], idle)}", flush=True)
     payload = call("DUMP", source)
     report("RENAME", ("RENAME", source, target), ("RENAME", target, source))
     report("COPY", ("COPY", source, target), ("COPY", target, source, "REPLACE"))
