@@ -15,6 +15,8 @@ const RATE_MIN: u64 = 500;
 /// The share of a shard's operations that attracts its leader, and the share that holds it.
 const ATTRACTING_SHARE: f64 = 2.0 / 3.0;
 const HOLDING_SHARE: f64 = 0.5;
+/// Up to this share of the operations, the coordinator attracts no leader.
+const COORDINATED_SHARE: f64 = 0.1;
 /// The CPU use from which a node attracts no leader, and from which it holds none.
 const BUSY_PERCENT: u16 = 80;
 const OVERLOADED_PERCENT: u16 = 90;
@@ -85,11 +87,13 @@ impl LeaderGatherer {
 }
 
 /// The load as the leaders receive it: an operation that spans shards comes from the coordinator's node. The lowest shard
-/// keeps its clients' load, because its leader is the coordinator. `None` if no operation spans shards.
+/// keeps its clients' load, because its leader is the coordinator. `None` if few operations span shards.
 pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Option<HotView> {
     let coordinated =
         view.nodes.values().map(|of| of.spans.coordinated).fold(0, u64::saturating_add);
-    if coordinated == 0 || !table.level.has_slot_gathering() || table.layout.home.is_some() {
+    let operations = view.nodes.values().map(|of| of.spans.operations).fold(0, u64::saturating_add);
+    let is_rare = coordinated as f64 <= operations as f64 * COORDINATED_SHARE;
+    if is_rare || !table.level.has_slot_gathering() || table.layout.home.is_some() {
         return None;
     }
     let (&lowest, placement) = table.shards.first_key_value()?;

@@ -143,6 +143,10 @@ impl LoadSpreader {
             self.held_until
                 .extend(held.map(|shard| (shard, now + READING_INTERVAL * WINDOW_READINGS)));
         }
+        // Moving the coordinator spreads no load, because the other leaders would follow it.
+        if let Some(lowest) = table.shards.keys().next().filter(|_| coordinated.is_some()) {
+            self.held_until.insert(*lowest, now + READING_INTERVAL * WINDOW_READINGS);
+        }
         let may_move = |shard| !self.cooling_until.contains_key(&shard);
         let due = match self.gatherer.observe(table, view, may_move) {
             Some((shard, from, to)) => {
