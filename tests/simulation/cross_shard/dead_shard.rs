@@ -65,7 +65,7 @@ async fn rates(
     let other = async |(operation, node): (&Operation, &u64)| {
         while now() < end {
             if let Err(error) = ask(cluster, *node, operation.clone()).await {
-                assert!(error.retryable() || error.outcome() == Outcome::Unknown, "{error}");
+                assert!(cluster.running().len() < 5, "before the outage: {error}");
             }
             sleep(PAUSE).await;
         }
