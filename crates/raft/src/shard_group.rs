@@ -137,8 +137,7 @@ impl ShardGroup {
         let key_watches = Arc::<KeyWatches>::default();
         machine.watch(Arc::new(ShardWatchers(Arc::clone(&fill_tokens), Arc::clone(&key_watches))));
         // Boxed: about 20 kB.
-        let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));
-        let replica = start.await?;
+        let replica = Box::pin(Replica::start(key, node, machine, ran_before, deps)).await?;
         let (touches, quota) = (Arc::<Touches>::default(), Arc::<QuotaLink>::default());
         let scripts = ScriptRunner::new(replica.clone(), is_simulated, &metrics);
         let script_control = scripts.control();

@@ -10,6 +10,11 @@ use crate::testing::tiny;
 use crate::types::commands::ValuePage;
 use crate::types::limits::BATCH_BYTES_MAX;
 
+/// A larger tree is sent or built ahead of the entry that stores it. Logical bytes; no rule of apply.
+pub(super) fn inline_value_bytes_max() -> u64 {
+    tiny::or(1 << 20, 0)
+}
+
 /// One for each node.
 #[derive(Debug, Default)]
 pub struct SharedValues {

@@ -329,11 +329,6 @@ pub const UPLOAD_IDLE_MS_MAX: u64 = 120_000;
 pub const VALUE_TRANSFERS_MAX: usize = 64;
 /// A shard drops such a value unless its coordinator renews it within this time.
 pub const VALUE_TRANSFER_IDLE_MS_MAX: u64 = 30_000;
-
-/// A larger tree is sent or built ahead of the entry that stores it. Logical bytes; no rule of apply.
-pub fn inline_value_bytes_max() -> u64 {
-    crate::testing::tiny::or(1 << 20, 0)
-}
 /// Unpinned replies with more bytes of values do not move with their slot: a retry is told that they are forgotten.
 pub const MIGRATION_REPLY_BYTES_MAX: usize = 64 * 1024;
 /// Unfinished migrations: each shard sends slots to one other at a time, and a few more wait for their groups to clean

@@ -19,11 +19,12 @@ use crate::shard::machine::overlay::request_steps::RequestSteps;
 use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::replies::session::{RetryStatus, Slots};
+use crate::shard::shared_values::inline_value_bytes_max;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{
     AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit, ValueOrigin,
 };
-use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, inline_value_bytes_max};
+use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX};
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Lock, Refusal, Reply, Scan,
     SlotSet, Transaction, TransactionStep,
