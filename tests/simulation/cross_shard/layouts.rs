@@ -146,7 +146,12 @@ fn a_queue_gathers_the_slots_and_hash_tags_do_not() {
         let tagged = |at| transaction(&format!("set {{{at}}}a 1; set {{{at}}}b 1"));
         send_for(&cluster, 15, tagged).await;
         assert_eq!(cluster.table().unwrap().layout.reason, None);
-        let jobs = send_for(&cluster, 15, add_job).await;
+        // Every migration fences some of its slots.
+        let wide = |_| script("for i = 1, 32 do redis.call('get', i) end", &["0".to_owned()], &[]);
+        let (jobs, _) = tokio::join!(
+            Box::pin(send_for(&cluster, 15, add_job)),
+            Box::pin(send_for(&cluster, 15, wide))
+        );
         assert!(cluster.table().unwrap().gathered_in().is_some());
         for id in 1..=jobs + 1 {
             let job = ask(&cluster, 1, command(&format!("get job:{id}"))).await.unwrap();

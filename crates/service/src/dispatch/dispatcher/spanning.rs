@@ -27,6 +27,8 @@ use crate::routing::router::{Located, Route, Target};
 
 /// The shortest pauses. The coordinator refuses a request at once while one of its shards grants no hold.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(64));
+/// For so long, a migrating slot does not lengthen them. A request with many slots must find the gap between two migrations.
+const MIGRATION_PATIENCE: Duration = Duration::from_millis(250);
 /// Nodes that turn out not to lead a shard, before the leader of the next shard is asked to coordinate.
 const MISSES_PER_SHARD: u32 = 4;
 
