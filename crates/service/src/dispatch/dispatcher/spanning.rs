@@ -110,6 +110,10 @@ impl<G: LocalGroup> Dispatcher<G> {
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
                 awaited = group.shard().unwrap_or(awaited);
             }
+            let is_migrating = matches!(error.reason, Reason::NotOwner { .. });
+            if is_migrating && began.elapsed() < MIGRATION_PATIENCE {
+                backoff.reset();
+            }
             misses = match error.reason {
                 Reason::NotLeader { .. } | Reason::Stopping => misses + 1,
                 // The misses of a new search would keep these errors from ending the request.
