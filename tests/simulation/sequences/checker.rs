@@ -38,7 +38,7 @@ pub fn verdict(item: Item, reply: Option<&[String]>) -> Verdict {
     let only_if = |is_own: bool, verdict| if is_own { verdict } else { Verdict::Wrong };
     match values.iter().find(|value| is_error(value)) {
         Some(error) if error.starts_with("-UNKNOWN") => Verdict::Unknown,
-        Some(error) if error.starts_with("-DELIBERATE ") => {
+        Some(error) if error.split_whitespace().next() == Some("-DELIBERATE") => {
             only_if(matches!(item, Item::Failing(_)), Verdict::Acknowledged)
         }
         Some(error) if stop_in_message(error).is_some() => {
