@@ -182,7 +182,7 @@ pub(super) const ROWS: &[Row] = &[
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
         .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
-            deleted again. `EXEC` can return nil although a key stayed absent: after a flush, or a deletion of \
+            deleted again. `EXEC` can return nil although a key stayed absent: after a flush, a move of its slot, or a deletion of \
             that key or of another in the same of 16,384 hash buckets. \
             From level 4 on, it can also return nil if a deposed leader answered the `WATCH`. \
             If `WATCH` fails with a rate limit, \
