@@ -53,6 +53,16 @@ pub async fn until(what: &str, met: impl Fn() -> bool) {
 }
 
 pub async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Response, Error> {
+    ask_extensible(cluster, id, operation, 0).await
+}
+
+/// Long work may extend the deadline by `extension_s`, as it extends a default one.
+pub async fn ask_extensible(
+    cluster: &Cluster,
+    id: u64,
+    operation: Operation,
+    extension_s: u16,
+) -> Result<Response, Error> {
     let service = cluster.life(id).unwrap().service.clone();
     let (arrived, deadline) = (now(), now() + DEADLINE);
     let request = Request {
@@ -60,7 +70,7 @@ pub async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Res
         request_id: None,
         arrived,
         deadline,
-        extension_s: 0,
+        extension_s,
         span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),

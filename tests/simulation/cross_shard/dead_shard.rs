@@ -13,7 +13,7 @@ use super::requests::{command, script, steps, transaction, values};
 use super::stage::keys_of;
 use super::unlocked;
 use crate::cluster::Cluster;
-use crate::disks::{ask, until};
+use crate::disks::{ask, ask_extensible, until};
 use crate::plan::Plan;
 use crate::run::{formed, simulate};
 
@@ -23,6 +23,7 @@ const MEASURED: Duration = Duration::from_secs(4);
 const SETTLED: Duration = Duration::from_secs(4);
 /// Between two requests of a client whose keys become unavailable.
 const PAUSE: Duration = Duration::from_millis(100);
+const EXTENSION_S: u16 = 55;
 const INCREMENT: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}";
 
 /// The pairs of nodes that hold the majority of exactly one shard, each with that shard.
@@ -89,7 +90,13 @@ async fn kill_during_commit(cluster: &Cluster, victims: [u64; 2], through: u64, 
         cluster.network.set_filter(Box::new(|_, _, _| true));
         sleep(SETTLED).await;
     };
-    let (result, ()) = tokio::join!(ask(cluster, through, on_each("incr", keys)), kill);
+    let groups = cluster.groups().into_iter().filter(|(node, _)| *node == through);
+    let _busy = Vec::from_iter(groups.map(|(_, group)| group.replica().begin_long_work()));
+    let began = now();
+    let request = ask_extensible(cluster, through, on_each("incr", keys), EXTENSION_S);
+    let (result, ()) = tokio::join!(request, kill);
+    let waited_s = began.elapsed().as_secs();
+    assert!(waited_s < u64::from(EXTENSION_S) / 2, "other work has prolonged a wait for a quorum");
     assert_eq!(result.unwrap_err().outcome(), Outcome::Unknown);
 }
 

@@ -120,8 +120,13 @@ impl<G: LocalGroup> Dispatcher<G> {
                 Reason::NoQuorum { .. } => misses,
                 _ => 0,
             };
+            let lacks_quorum = matches!(error.reason, Reason::NoQuorum { .. });
             match retry.attempts.failed(error) {
                 RetryDecision::Fail(error) => break Err(error),
+                // The work of healthy shards has extended the deadline, but is not what the request waits for.
+                _ if lacks_quorum && retry.extended.is_some() => {
+                    break Err(retry.attempts.expired(Some(awaited)));
+                }
                 RetryDecision::Follow(leader) => retry.hint = Some(leader),
                 RetryDecision::Pause => {
                     let pause = retry.attempts.pause().max(backoff.pause());
