@@ -8,6 +8,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
@@ -198,6 +199,9 @@ pub async fn run<M: StateMachine>(
     let mut trim_points = pin!(trim_points(&raft, &context, reserve(log_bytes)));
     loop {
         let live = machine.read().machine.live_bytes();
+        if log.bytes() <= kept_max(log_bytes, live) {
+            builds.compacted_for_bytes.store(live, Ordering::Relaxed);
+        }
         let due = budget(log.base_budget(log_bytes), log.budgeted_bytes(live));
         let due = due.min(log.early_purge_bytes().unwrap_or(due));
         // Polls too: a full log grows no more, and its entries may be applied only later.
@@ -285,9 +289,11 @@ async fn snapshot_past<M: StateMachine>(
 mod tests {
     use std::collections::BTreeSet;
 
+    use raftcache_core::types::{Command, Flush};
+
     use super::*;
     use crate::settings::RaftSettings;
-    use crate::testing::kit::{Cluster, Options, put};
+    use crate::testing::kit::{Cluster, Options, put, soon};
 
     #[tokio::test(start_paused = true)]
     async fn the_log_of_an_outage_is_trimmed_in_steps() {
@@ -332,6 +338,30 @@ mod tests {
             }
             cluster.network.heal();
             cluster.wait_equal().await;
+            cluster.shutdown().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_write_waits_for_the_compaction_of_a_shard_that_has_shrunk() {
+        const LOG_BYTES: u64 = 64 << 10;
+        for wal in [false, true] {
+            let settings = RaftSettings { snapshot_log_size: LOG_BYTES, ..RaftSettings::default() };
+            let options = Options { settings, wal, bytes_max: 8 << 20, ..Options::default() };
+            let cluster = Cluster::with(options).await;
+            let (_, leader) = cluster.leader(&[]).await;
+            for key in 0..128 {
+                put(&leader, &key.to_string(), &"v".repeat(16 << 10)).await.unwrap();
+            }
+            leader.write(vec![Command::Flush(Flush::all()).into()], soon()).await.unwrap();
+            let bytes = || leader.replica().progress().log_bytes;
+            assert!(bytes() > follower_max(LOG_BYTES, 0), "{} bytes of log", bytes());
+            for _ in 0..3 {
+                let written =
+                    tokio::time::timeout(POLL_INTERVAL / 10, put(&leader, "key", "v")).await;
+                assert_eq!(written, Ok(Ok(())), "wal: {wal}");
+            }
+            cluster.until("the log is compacted", |_| bytes() <= LOG_BYTES).await;
             cluster.shutdown().await;
         }
     }

@@ -236,7 +236,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn budgeted_bytes(&self) -> u64 {
-        self.inner.log.budgeted_bytes(self.live_bytes())
+        let earlier = self.inner.builds.compacted_for_bytes.load(Ordering::Relaxed);
+        self.inner.log.budgeted_bytes(self.live_bytes().max(earlier))
     }
 
     /// Waits until more than `index` entries are applied; returns the applied index.
