@@ -20,16 +20,12 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::backup_state::BackupRestoreState;
 use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
-use super::keyspace_events::KeyspaceEvents;
 use super::resize::Resize;
-use super::sizing::MemoryReports;
-use super::slot_layout::SlotLayout;
 use super::stored_users::StoredUsers;
-use super::table::{Balancing, RoutingTable};
+use super::table::RoutingTable;
 use crate::types::libraries::Libraries;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
 use crate::types::{GroupId, Level, RoutingEpoch, ShardRole};
@@ -119,46 +115,24 @@ fn decode_roles<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8
     is_valid.then_some(rest)
 }
 
-fn encode_keyspace_events(events: KeyspaceEvents, out: &mut Vec<u8>) {
-    if events != KeyspaceEvents::default() {
-        out.extend(KEYSPACE_EVENTS_TAG);
-        out.extend(postcard::to_stdvec(&events).expect("plain data into a vector cannot fail"));
+/// Encodes a field after its tag, unless it has its default.
+fn encode_field<T: Serialize + Default + PartialEq>(tag: [u8; 3], field: &T, out: &mut Vec<u8>) {
+    if *field != T::default() {
+        out.extend(tag);
+        out.extend(postcard::to_stdvec(field).expect("plain data into a vector cannot fail"));
     }
 }
 
-/// Decodes the setting for keyspace events, if present. Returns the rest of the input; `None` if it is malformed.
-fn decode_keyspace_events<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
-    let Some(mut rest) = input.strip_prefix(&KEYSPACE_EVENTS_TAG) else { return Some(input) };
-    (table.keyspace_events, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.keyspace_events != KeyspaceEvents::default()).then_some(rest)
-}
-
-fn encode_memory(reports: &MemoryReports, out: &mut Vec<u8>) {
-    if *reports != MemoryReports::default() {
-        out.extend(MEMORY_TAG);
-        out.extend(postcard::to_stdvec(reports).expect("plain data into a vector cannot fail"));
-    }
-}
-
-/// Decodes the memory reports, if present. Returns the rest of the input; `None` if it is malformed.
-fn decode_memory<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
-    let Some(mut rest) = input.strip_prefix(&MEMORY_TAG) else { return Some(input) };
-    (table.memory, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level.has_node_sizes() && table.memory != MemoryReports::default()).then_some(rest)
-}
-
-fn encode_balancing(balancing: Balancing, out: &mut Vec<u8>) {
-    if balancing != Balancing::default() {
-        out.extend(BALANCING_TAG);
-        out.extend(postcard::to_stdvec(&balancing).expect("plain data into a vector cannot fail"));
-    }
-}
-
-/// Decodes the record of balancing, if present. Returns the rest of the input; `None` if it is malformed.
-fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
-    let Some(mut rest) = input.strip_prefix(&BALANCING_TAG) else { return Some(input) };
-    (table.balancing, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level.has_leader_gathering() && table.balancing != Balancing::default()).then_some(rest)
+/// Decodes a tagged field, if present. Returns the rest of the input; `None` if it is malformed.
+fn decode_field<'a, T: DeserializeOwned + Default + PartialEq>(
+    tag: [u8; 3],
+    field: &mut T,
+    is_in_level: bool,
+    input: &'a [u8],
+) -> Option<&'a [u8]> {
+    let Some(mut rest) = input.strip_prefix(&tag) else { return Some(input) };
+    (*field, rest) = postcard::take_from_bytes(rest).ok()?;
+    (is_in_level && *field != T::default()).then_some(rest)
 }
 
 fn encode_resizes(table: &RoutingTable, out: &mut Vec<u8>) {
@@ -202,33 +176,17 @@ fn decode_libraries<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
     (table.level.has_functions() && is_ordered).then_some(rest)
 }
 
-fn encode_backups(state: &BackupRestoreState, out: &mut Vec<u8>) {
-    if *state != BackupRestoreState::default() {
-        out.extend(BACKUPS_TAG);
-        out.extend(postcard::to_stdvec(state).expect("plain data into a vector cannot fail"));
-    }
-}
-
-/// Decodes the state of backups and restores, if present. Returns the rest of the input; `None` if it is malformed.
-fn decode_backups<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
-    let Some(mut rest) = input.strip_prefix(&BACKUPS_TAG) else { return Some(input) };
-    (table.backups, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level.has_backup_state() && table.backups != BackupRestoreState::default())
-        .then_some(rest)
-}
-
-fn encode_layout(layout: SlotLayout, out: &mut Vec<u8>) {
-    if layout != SlotLayout::default() {
-        out.extend(LAYOUT_TAG);
-        out.extend(postcard::to_stdvec(&layout).expect("plain data into a vector cannot fail"));
-    }
-}
-
-/// Decodes the layout of the slots, if present. Returns the rest of the input; `None` if it is malformed.
-fn decode_layout<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
-    let Some(mut rest) = input.strip_prefix(&LAYOUT_TAG) else { return Some(input) };
-    (table.layout, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level.has_slot_gathering() && table.layout != SlotLayout::default()).then_some(rest)
+/// Decodes all that stands between the script flush epoch and the users. Returns the rest; `None` if it is malformed.
+fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a [u8]> {
+    let level = table.level;
+    rest = decode_field(KEYSPACE_EVENTS_TAG, &mut table.keyspace_events, true, rest)?;
+    rest = decode_field(MEMORY_TAG, &mut table.memory, level.has_node_sizes(), rest)?;
+    rest = decode_field(BALANCING_TAG, &mut table.balancing, level.has_leader_gathering(), rest)?;
+    rest = decode_resizes(table, rest)?;
+    rest = decode_libraries(table, rest)?;
+    rest = decode_field(BACKUPS_TAG, &mut table.backups, level.has_backup_state(), rest)?;
+    rest = decode_field(LAYOUT_TAG, &mut table.layout, level.has_slot_gathering(), rest)?;
+    decode_settings(table, rest)
 }
 
 /// Encodes a record and the extension of the table within it.
@@ -241,13 +199,13 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
             out.extend([placement.genesis.level.0, placement.level.0]);
         }
         put_varint(&mut out, table.script_flush_epoch.0);
-        encode_keyspace_events(table.keyspace_events, &mut out);
-        encode_memory(&table.memory, &mut out);
-        encode_balancing(table.balancing, &mut out);
+        encode_field(KEYSPACE_EVENTS_TAG, &table.keyspace_events, &mut out);
+        encode_field(MEMORY_TAG, &table.memory, &mut out);
+        encode_field(BALANCING_TAG, &table.balancing, &mut out);
         encode_resizes(table, &mut out);
         encode_libraries(table, &mut out);
-        encode_backups(&table.backups, &mut out);
-        encode_layout(table.layout, &mut out);
+        encode_field(BACKUPS_TAG, &table.backups, &mut out);
+        encode_field(LAYOUT_TAG, &table.layout, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
@@ -276,14 +234,7 @@ pub fn decode<T: DeserializeOwned>(
             (placement.genesis.level, placement.level) = (next()?, next()?);
         }
         table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
-        let rest = decode_keyspace_events(table, &input).ok_or(Error::Malformed { what })?;
-        input = input.slice_ref(decode_memory(table, rest).ok_or(Error::Malformed { what })?);
-        input = input.slice_ref(decode_balancing(table, &input).ok_or(Error::Malformed { what })?);
-        input = input.slice_ref(decode_resizes(table, &input).ok_or(Error::Malformed { what })?);
-        input = input.slice_ref(decode_libraries(table, &input).ok_or(Error::Malformed { what })?);
-        input = input.slice_ref(decode_backups(table, &input).ok_or(Error::Malformed { what })?);
-        input = input.slice_ref(decode_layout(table, &input).ok_or(Error::Malformed { what })?);
-        input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
+        input = input.slice_ref(decode_tagged(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();
             if !(1..=table.epoch.0).contains(&table.users.epoch.0) {
