@@ -3,12 +3,9 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use raftcache_admin_model::GatherAdvice;
 use raftcache_base::auth::KnownUsers;
-use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::{task, watch};
@@ -17,7 +14,7 @@ use raftcache_base::transport::relay::RelayTransport;
 use raftcache_base::transport::{Handler, SharedTransport};
 use raftcache_controller::{Controller, ControllerSettings, Driver, MoveAlarm, ReplicaHost};
 use raftcache_core::cluster::table::NodeInfo;
-use raftcache_core::types::{Level, NodeId, RoutingEpoch};
+use raftcache_core::types::{NodeId, RoutingEpoch};
 use raftcache_front::front_handle::Shutdown;
 use raftcache_front::resp::sentinel::{Sentinel, SentinelMonitor};
 use raftcache_raft::election::heartbeat::Heartbeats;
@@ -26,12 +23,9 @@ use raftcache_raft::replication::lost_replicas::{LostReplica, LostReplicas, WHAT
 use raftcache_raft::replication::send_rate::SendRate;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
-use raftcache_service::follow::{FeederStatus, Feeders, SourceDialer};
+use raftcache_service::follow::{Feeders, SourceDialer};
 use raftcache_service::metrics::ServiceMetrics;
-use raftcache_service::{
-    FatalEntry, NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService,
-    ShutdownPhase, StatusSource, Verified,
-};
+use raftcache_service::{Options, Registry, ServiceParts, SharedService, ShutdownPhase};
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
@@ -51,139 +45,14 @@ use crate::host::roles::ControlHost;
 use crate::host::{Host, held_replicas, leftovers, lost};
 use crate::memory::feed_rings::RingBudget;
 use crate::memory::shares::MemoryShares;
-use crate::memory::{page_cache, spill_storage};
+use crate::memory::{page_cache, replica_shares, spill_storage};
 use crate::node_control::NodeControl;
 use crate::shard_tasks::{announce_long_work, balance_shards, connect_service};
-use crate::{above_quota, last_majority, local_users, timeline};
+use crate::status_source::NodeStatusSource;
+use crate::{last_majority, local_users, timeline};
 
 /// Heartbeats after which every leader has received the status of this node's replicas.
 const PROPAGATION_HEARTBEATS: u32 = 2;
-
-/// The host's status, extended by the controller's view and the shutdown phase.
-struct NodeStatusSource {
-    checkup: Checkup,
-    host: Arc<Host>,
-    controller: Controller,
-    stops: Arc<Mutex<ShutdownPhase>>,
-    move_alarm: MoveAlarm,
-    feeders: Arc<Feeders>,
-    tier_bytes_max: Option<u64>,
-}
-
-impl StatusSource for NodeStatusSource {
-    fn replicas(&self) -> Vec<ReplicaStatus> {
-        self.host.replicas()
-    }
-
-    fn not_ready_because(&self) -> Vec<String> {
-        let mut reasons = self.host.not_ready_because();
-        // Forming and registering are in the host's reasons.
-        if self.host.is_registered()
-            && let Some(what) = self.controller.waiting_for()
-        {
-            reasons.push(format!("the shards are not placed, waiting for {what}"));
-        }
-        if self.host.is_registered() {
-            reasons.extend(self.controller.users_not_ready().map(str::to_owned));
-        }
-        reasons.extend(self.controller.stale_table());
-        if self.stops() != ShutdownPhase::No {
-            reasons.push("the node is leaving".to_owned());
-        }
-        reasons
-    }
-
-    fn out_of_reach(&self) -> std::collections::BTreeSet<raftcache_core::types::GroupId> {
-        self.host.out_of_reach()
-    }
-
-    fn peers(&self) -> (usize, usize) {
-        self.host.peers()
-    }
-
-    fn tier_bytes_max(&self) -> Option<u64> {
-        self.tier_bytes_max
-    }
-
-    fn gather_advice(&self) -> Option<GatherAdvice> {
-        self.controller.gather_advice()
-    }
-
-    fn has_auto_shards(&self) -> bool {
-        self.controller.has_auto_shards()
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.host.warnings();
-        warnings.extend(self.controller.ignored_settings());
-        warnings.extend(self.move_stalled());
-        let table = Arc::clone(&self.controller.table().borrow());
-        warnings.extend(above_quota::warnings(&table, &self.host.registry));
-        warnings.extend(above_quota::eviction_warning(&table, &self.host.registry));
-        warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
-        warnings
-    }
-
-    fn refuses_writes(&self) -> Vec<String> {
-        self.host.refuses_writes()
-    }
-
-    fn transactions_blocked(&self) -> Vec<String> {
-        let groups = self.host.registry.all().into_iter();
-        let locked = groups
-            .flat_map(|(id, group)| group.locked_batches().into_iter().map(move |one| (id, one)));
-        locked.filter_map(|(id, batch)| batch.alarm(id.shard()?)).collect()
-    }
-
-    fn fatal_entries(&self) -> Vec<FatalEntry> {
-        self.host.held_entries()
-    }
-
-    fn feeders(&self) -> Vec<FeederStatus> {
-        self.feeders.status()
-    }
-
-    fn levels(&self) -> NodeLevels {
-        self.controller.levels()
-    }
-
-    fn possible_level(&self) -> Option<Level> {
-        self.controller.possible_level()
-    }
-
-    fn move_stalled(&self) -> Option<String> {
-        self.move_alarm.get()
-    }
-
-    fn durability(&self) -> &'static str {
-        self.host.durability()
-    }
-
-    fn snapshot_rate_max(&self) -> u64 {
-        self.host.snapshot_rate_max()
-    }
-
-    fn stops(&self) -> ShutdownPhase {
-        *self.stops.lock()
-    }
-
-    fn has_lost_store(&self) -> bool {
-        self.host.has_lost_store()
-    }
-
-    fn storage_problem(&self) -> Option<String> {
-        self.host.storage_problem()
-    }
-
-    fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
-        let table = Arc::clone(&self.controller.table().borrow());
-        self.checkup.clone().run(table.budget_of(self.host.node)).boxed()
-    }
-
-    fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {
-        memory_check::verify(Arc::clone(&self.host)).boxed()
-    }
-}
 
 /// A running node.
 pub struct Node {
@@ -422,6 +291,7 @@ fn spawn_guards(
 ) -> Vec<JoinHandle<Option<()>>> {
     let (host, cancel) = (|| Arc::clone(host), || cancel.clone());
     let check = memory_check::run(host(), controller.clone(), config.memory.verify_every, cancel());
+    let shares = replica_shares::run(RingBudget::of(config), host(), controller.clone(), cancel());
     let mut guards = vec![
         task::spawn("storage guard", storage_guard::run(host(), cancel())),
         task::spawn("low disk", low_disk::run(host(), cancel())),
@@ -430,7 +300,7 @@ fn spawn_guards(
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
         task::spawn("memory check", check),
-        task::spawn("feed rings", RingBudget::of(config).run(host(), controller.clone(), cancel())),
+        task::spawn("replica shares", shares),
     ];
     let storage = Arc::clone(&host().storage);
     if !storage.disk.simulated() && page_cache::is_scarce(config) {

@@ -25,6 +25,7 @@ pub mod open_files;
 mod process_load;
 pub mod serve;
 mod shard_tasks;
+mod status_source;
 pub mod store_list;
 pub mod telemetry;
 mod timeline;

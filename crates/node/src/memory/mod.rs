@@ -1,7 +1,8 @@
 //! Divides a node's memory (docs/adr/0037-memory.md).
 //!
 //! `shares.rs` divides the memory limit, and `sizing.rs` finds how much data and how large a request the node can take.
-//! `feed_rings.rs` keeps the change feed within its share. Log entries and cold values that exceed theirs go to the
+//! `replica_shares.rs` gives each replica its part, with a ring of the size that `feed_rings.rs` chooses.
+//! Log entries and cold values that exceed their share go to the
 //! files of `spill_storage.rs`. On a node with a tier or little memory, `page_cache.rs` keeps logs and snapshots out of
 //! the page cache.
 //!
@@ -9,6 +10,7 @@
 
 pub(crate) mod feed_rings;
 pub(crate) mod page_cache;
+pub(crate) mod replica_shares;
 pub(crate) mod shares;
 pub(crate) mod sizing;
 pub(crate) mod spill_storage;

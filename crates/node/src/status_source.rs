@@ -1,0 +1,146 @@
+//! The status that a node gives to its service.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use raftcache_admin_model::GatherAdvice;
+use raftcache_base::diagnostics::finding::Finding;
+use raftcache_controller::{Controller, MoveAlarm};
+use raftcache_core::types::Level;
+use raftcache_service::follow::{FeederStatus, Feeders};
+use raftcache_service::{
+    FatalEntry, NodeLevels, ReplicaStatus, ShutdownPhase, StatusSource, Verified,
+};
+
+use crate::above_quota;
+use crate::doctor::Checkup;
+use crate::guards::memory_check;
+use crate::host::Host;
+
+/// The host's status, extended by the controller's view and the shutdown phase.
+pub(crate) struct NodeStatusSource {
+    pub(crate) checkup: Checkup,
+    pub(crate) host: Arc<Host>,
+    pub(crate) controller: Controller,
+    pub(crate) stops: Arc<Mutex<ShutdownPhase>>,
+    pub(crate) move_alarm: MoveAlarm,
+    pub(crate) feeders: Arc<Feeders>,
+    pub(crate) tier_bytes_max: Option<u64>,
+}
+
+impl StatusSource for NodeStatusSource {
+    fn replicas(&self) -> Vec<ReplicaStatus> {
+        self.host.replicas()
+    }
+
+    fn not_ready_because(&self) -> Vec<String> {
+        let mut reasons = self.host.not_ready_because();
+        // Forming and registering are in the host's reasons.
+        if self.host.is_registered()
+            && let Some(what) = self.controller.waiting_for()
+        {
+            reasons.push(format!("the shards are not placed, waiting for {what}"));
+        }
+        if self.host.is_registered() {
+            reasons.extend(self.controller.users_not_ready().map(str::to_owned));
+        }
+        reasons.extend(self.controller.stale_table());
+        if self.stops() != ShutdownPhase::No {
+            reasons.push("the node is leaving".to_owned());
+        }
+        reasons
+    }
+
+    fn out_of_reach(&self) -> std::collections::BTreeSet<raftcache_core::types::GroupId> {
+        self.host.out_of_reach()
+    }
+
+    fn peers(&self) -> (usize, usize) {
+        self.host.peers()
+    }
+
+    fn tier_bytes_max(&self) -> Option<u64> {
+        self.tier_bytes_max
+    }
+
+    fn gather_advice(&self) -> Option<GatherAdvice> {
+        self.controller.gather_advice()
+    }
+
+    fn has_auto_shards(&self) -> bool {
+        self.controller.has_auto_shards()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.host.warnings();
+        warnings.extend(self.controller.ignored_settings());
+        warnings.extend(self.move_stalled());
+        let table = Arc::clone(&self.controller.table().borrow());
+        warnings.extend(above_quota::warnings(&table, &self.host.registry));
+        warnings.extend(above_quota::eviction_warning(&table, &self.host.registry));
+        warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
+        warnings
+    }
+
+    fn refuses_writes(&self) -> Vec<String> {
+        self.host.refuses_writes()
+    }
+
+    fn transactions_blocked(&self) -> Vec<String> {
+        let groups = self.host.registry.all().into_iter();
+        let locked = groups
+            .flat_map(|(id, group)| group.locked_batches().into_iter().map(move |one| (id, one)));
+        locked.filter_map(|(id, batch)| batch.alarm(id.shard()?)).collect()
+    }
+
+    fn fatal_entries(&self) -> Vec<FatalEntry> {
+        self.host.held_entries()
+    }
+
+    fn feeders(&self) -> Vec<FeederStatus> {
+        self.feeders.status()
+    }
+
+    fn levels(&self) -> NodeLevels {
+        self.controller.levels()
+    }
+
+    fn possible_level(&self) -> Option<Level> {
+        self.controller.possible_level()
+    }
+
+    fn move_stalled(&self) -> Option<String> {
+        self.move_alarm.get()
+    }
+
+    fn durability(&self) -> &'static str {
+        self.host.durability()
+    }
+
+    fn snapshot_rate_max(&self) -> u64 {
+        self.host.snapshot_rate_max()
+    }
+
+    fn stops(&self) -> ShutdownPhase {
+        *self.stops.lock()
+    }
+
+    fn has_lost_store(&self) -> bool {
+        self.host.has_lost_store()
+    }
+
+    fn storage_problem(&self) -> Option<String> {
+        self.host.storage_problem()
+    }
+
+    fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
+        let table = Arc::clone(&self.controller.table().borrow());
+        self.checkup.clone().run(table.budget_of(self.host.node)).boxed()
+    }
+
+    fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {
+        memory_check::verify(Arc::clone(&self.host)).boxed()
+    }
+}
