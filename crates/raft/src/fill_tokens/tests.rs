@@ -129,3 +129,13 @@ async fn the_groups_of_a_node_share_the_memory_for_tokens() {
     groups.iter().for_each(|group| group.all_changed());
     assert_eq!(budget.used(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn gathered_slots_bring_their_tokens() {
+    let issued = [0, 1, 4].map(|shares| {
+        let group = FillTokens::new(limits(), ByteBudget::default());
+        group.shares.set(shares);
+        (0..100).take_while(|hash| group.acquire((*hash, &KEY), 1, || 7).is_ok()).count()
+    });
+    assert_eq!(issued, [3, 3, 12]);
+}

@@ -150,6 +150,13 @@ async fn a_full_queue_refuses_at_once_by_number_and_by_bytes() {
     let (what, limit) = (Resource::ShardBytes, 4_000);
     let refused = burst(&"v".repeat(1_500)).await;
     assert!(refused.contains(&Reason::ResourceExhausted { what, limit }), "{refused:?}");
+
+    // A shard that has gathered the slots of two others has their queues too.
+    leader.set_shares(3);
+    let refused = burst(&"v".repeat(1_500)).await;
+    assert!(refused.contains(&Reason::ResourceExhausted { what, limit: 12_000 }), "{refused:?}");
+    let refused = burst("v").await;
+    assert!((24..=26).contains(&refused.len()), "{}", refused.len());
 }
 
 #[tokio::test(start_paused = true)]

@@ -249,3 +249,17 @@ async fn a_log_that_shrinks_wakes_each_waiter_once() {
     }
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn gathered_slots_bring_their_log_memory() {
+    let disks = Disks::new().await;
+    let tier = LogTier::new(disks.values.clone(), 3_000_000, TIER_BYTES);
+    let logs = [(); 3].map(|()| LogSpill::new(tier.clone(), ReplicaTier::default()));
+    let bytes_with = |shares: [usize; 3]| {
+        logs.iter().zip(shares).for_each(|(log, shares)| log.set_shares(shares));
+        logs.each_ref().map(LogSpill::share)
+    };
+    let gathered = bytes_with([3, 0, 0]);
+    assert!(gathered[0] > 2_900_000 && gathered.iter().sum::<u64>() <= 3_000_000, "{gathered:?}");
+    assert_eq!(bytes_with([1, 1, 1]), [1_000_000; 3]);
+}
