@@ -93,7 +93,8 @@ impl SplitPolicy {
         self.evidence.clear();
     }
 
-    /// Takes one reading, and returns the split that is due. Gathered slots count as one shard, and go to all.
+    /// Takes one reading of a cluster that `is_steady`, and returns the split that is due.
+    /// Gathered slots count as one shard, and go to all.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -101,7 +102,7 @@ impl SplitPolicy {
         usage: &ShardUsage,
         view: &HotView,
     ) -> Option<PlannedSplit> {
-        if !can_split(table) || !is_steady(table, usage, view) {
+        if !can_split(table) {
             self.forget();
             return None;
         }

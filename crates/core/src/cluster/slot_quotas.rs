@@ -55,6 +55,11 @@ impl RoutingTable {
         self.shards.keys().copied().filter(|shard| !self.is_empty_shard(*shard))
     }
 
+    /// Whether exactly one shard is active. It stops at the second, so each pipeline can ask.
+    pub fn has_one_active_shard(&self) -> bool {
+        self.active_shards().take(2).count() == 1
+    }
+
     /// Whether both shards of a migration have logged the settings that its slots need.
     pub fn has_settings_to_migrate(&self, from: ShardId, to: ShardId) -> bool {
         let has_logged = |shard| {

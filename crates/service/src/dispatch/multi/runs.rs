@@ -16,7 +16,7 @@ pub(super) fn border(
     steps: &Indexed<TransactionStep>,
     commands: &[Range<usize>],
 ) -> Option<usize> {
-    if table.active_shards().count() == 1 {
+    if table.has_one_active_shard() {
         return None;
     }
     let Indexed { indices, items } = steps;

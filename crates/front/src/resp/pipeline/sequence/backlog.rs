@@ -202,7 +202,7 @@ impl Backlog {
         if !table.level.has_sequences() || table.follow.phase != FollowPhase::None {
             return 1;
         }
-        if table.active_shards().count() == 1 {
+        if table.has_one_active_shard() {
             return self.joinable(session).count().max(1);
         }
         let may_coordinate =
