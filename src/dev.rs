@@ -1,6 +1,6 @@
 //! `raftcache dev`: a whole cluster on this machine.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -13,7 +13,7 @@ use raftcache_cli::exit::Error;
 use raftcache_core::text::units::size;
 use raftcache_core::types::EvictionPolicy;
 use raftcache_node as node;
-use raftcache_node::config::dev_cluster::DevOptions;
+use raftcache_node::config::dev_cluster::{DevOptions, OptionalPort};
 use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, shard_count};
 
 use crate::signals;
@@ -44,6 +44,9 @@ pub struct Args {
     /// Redis Cluster port of the first node; each further node adds 1; the default is 100 above --resp-port
     #[arg(long, value_name = "PORT")]
     resp_cluster_port: Option<u16>,
+    /// Sentinel port of the first node; each further node adds 1; the default is 26379, and moves with --resp-port
+    #[arg(long, value_name = "PORT")]
+    sentinel_port: Option<u16>,
     /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
@@ -132,6 +135,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         http_port: args.http_port,
         resp_port: args.resp_port,
         resp_cluster_port: args.resp_cluster_port,
+        sentinel_port: args.sentinel_port,
         peer_port: args.peer_port,
         maxmemory: args.maxmemory.unwrap_or(0),
         eviction: args.maxmemory_policy,
@@ -141,7 +145,10 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let mut configs = options.configs()?;
     if options.resp_cluster_port.is_none() {
-        drop_busy_cluster_ports(&mut configs);
+        drop_busy_ports(&mut configs, |listen| &mut listen.resp_cluster);
+    }
+    if options.sentinel_port.is_none() {
+        drop_busy_ports(&mut configs, |listen| &mut listen.sentinel);
     }
     check_ports(&configs)?;
     if let Some(endpoint) = &args.tracing_endpoint {
@@ -191,17 +198,18 @@ fn secure(configs: &mut [Config], data_dir: &Path) -> anyhow::Result<()> {
 }
 
 fn announce(configs: &[Config], options: &DevOptions, tls: bool) {
+    let optional = |addr: Option<SocketAddr>, flag: &str| {
+        addr.map_or_else(|| format!("off (see {flag})"), |addr| addr.to_string())
+    };
     for config in configs {
         println!(
-            "node {}: gRPC {}  HTTP {}  Redis {}  Redis Cluster {}  peers {}",
+            "node {}: gRPC {}  HTTP {}  Redis {}  Redis Cluster {}  Sentinel {}  peers {}",
             config.node.id,
             config.listen.grpc,
             config.listen.http,
             config.listen.resp,
-            config
-                .listen
-                .resp_cluster
-                .map_or("off (see --resp-cluster-port)".to_owned(), |addr| addr.to_string()),
+            optional(config.listen.resp_cluster, "--resp-cluster-port"),
+            optional(config.listen.sentinel, "--sentinel-port"),
             config.listen.peer
         );
     }
@@ -232,13 +240,13 @@ fn replication_notice(options: &DevOptions) -> Option<String> {
     ))
 }
 
-/// Starts without the Redis Cluster ports if a default one is in use: nobody asked for them.
-fn drop_busy_cluster_ports(configs: &mut [Config]) {
-    let is_busy = |config: &Config| {
-        config.listen.resp_cluster.is_some_and(|addr| TcpListener::bind(addr).is_err())
+/// Starts all nodes without `port` if its default is in use for one of them: nobody asked for it.
+fn drop_busy_ports(configs: &mut [Config], port: OptionalPort) {
+    let is_busy = |config: &mut Config| {
+        port(&mut config.listen).is_some_and(|addr| TcpListener::bind(addr).is_err())
     };
-    if configs.iter().any(is_busy) {
-        configs.iter_mut().for_each(|config| config.listen.resp_cluster = None);
+    if configs.iter_mut().any(is_busy) {
+        configs.iter_mut().for_each(|config| *port(&mut config.listen) = None);
     }
 }
 
@@ -254,6 +262,7 @@ fn check_ports(configs: &[Config]) -> Result<(), Error> {
         ]
         .into_iter()
         .chain(listen.resp_cluster.map(|addr| (addr, "--resp-cluster-port", id)))
+        .chain(listen.sentinel.map(|addr| (addr, "--sentinel-port", id)))
     });
     let problems = listens.filter_map(|(addr, flag, id)| {
         let problem = TcpListener::bind(addr).err()?;
@@ -304,7 +313,7 @@ mod tests {
         config.listen.peer = taken[1].local_addr().unwrap();
         config.listen.resp_cluster = Some(taken[2].local_addr().unwrap());
         let mut defaults = [config.clone()];
-        drop_busy_cluster_ports(&mut defaults);
+        drop_busy_ports(&mut defaults, |listen| &mut listen.resp_cluster);
         assert_eq!(defaults[0].listen.resp_cluster, None);
         let message = check_ports(&[config]).unwrap_err().to_string();
         assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");

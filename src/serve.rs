@@ -40,6 +40,9 @@ pub struct Args {
     /// Address for Redis Cluster clients; off by default
     #[arg(long, value_name = "IP:PORT")]
     resp_cluster: Option<String>,
+    /// Address for Redis Sentinel clients; off by default
+    #[arg(long, value_name = "IP:PORT")]
+    sentinel: Option<String>,
     /// Address for other nodes
     #[arg(long, value_name = "IP:PORT")]
     peer: Option<String>,
@@ -126,6 +129,7 @@ impl Args {
             ("--http", "listen.http", &self.http),
             ("--resp", "listen.resp", &self.resp),
             ("--resp-cluster", "listen.resp_cluster", &self.resp_cluster),
+            ("--sentinel", "listen.sentinel", &self.sentinel),
             ("--peer", "listen.peer", &self.peer),
             ("--seeds", "cluster.seeds", &self.seeds),
             ("--expected-nodes", "cluster.expected_nodes", &self.expected_nodes),

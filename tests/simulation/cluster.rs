@@ -295,11 +295,10 @@ impl Cluster {
         let mut config = Config {
             node: config::Node { id, zone: format!("z{id}"), ..config::Node::default() },
             advertise: Addresses {
-                resp_cluster: Default::default(),
                 peer: format!("n{id}"),
                 grpc: format!("n{id}:grpc"),
                 http: format!("n{id}:http"),
-                resp: String::new(),
+                ..Addresses::default()
             },
             cluster: controller::Cluster {
                 seeds: (1..=self.plan.founders()).map(|id| format!("n{id}")).collect(),

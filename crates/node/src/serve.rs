@@ -26,7 +26,7 @@ use raftcache_front::{
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, Listen};
 use crate::core::Node;
 use crate::environment::{DataDir, Environment};
 use crate::guards::{cpu_guard, memory_guard};
@@ -83,9 +83,7 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
     let peer = Port::bind("listen.peer", listen.peer)?.listen()?;
     let grpc = Port::bind("listen.grpc", listen.grpc)?;
     let http = Port::bind("listen.http", listen.http)?;
-    let resp = Port::bind("listen.resp", listen.resp)?;
-    let resp_cluster = listen.resp_cluster.map(|at| Port::bind("listen.resp_cluster", at));
-    let resp_cluster = resp_cluster.transpose()?;
+    let resp = RespPorts::bind(listen)?;
     let metrics = Arc::clone(&environment.metrics);
     let exporter = Exporter::new(&config.tracing, config.node.id, &config.node.zone, &metrics)
         .map_err(|problem| anyhow::anyhow!("tracing.endpoint: {problem}"))?;
@@ -99,11 +97,10 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
     };
     let sentinel = Some(node.sentinel_monitor(config.advertised().resp));
     let ports = || {
-        let cluster = resp_cluster.map(|port| open(port, ClientProtocol::Resp)).transpose()?;
         anyhow::Ok((
             open(grpc, ClientProtocol::Grpc)?,
             open(http, ClientProtocol::Http)?,
-            RespListeners { plain: open(resp, ClientProtocol::Resp)?, cluster, sentinel },
+            RespListeners { sentinel, ..resp.listen(|port| open(port, ClientProtocol::Resp))? },
             peers.secured(Arc::clone(&security)).context(NO_THREAD)?,
         ))
     };
@@ -165,6 +162,7 @@ pub fn run(config: Config, cancel: CancellationToken) -> BoxFuture<'static, anyh
                 http = %config.listen.http,
                 resp = %config.listen.resp,
                 resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
+                sentinel = config.listen.sentinel.map(tracing::field::display),
                 peer = %config.listen.peer,
                 durability = ?config.durability,
                 "node started"
@@ -232,6 +230,36 @@ impl RunningNode {
             join_all(self.tasks).await;
             let data = self.data;
             task::spawn_blocking(move || data.close()).await?
+        })
+    }
+}
+
+/// The bound sockets of the Redis protocol.
+struct RespPorts {
+    plain: Port,
+    cluster: Option<Port>,
+    sentinel: Option<Port>,
+}
+
+impl RespPorts {
+    fn bind(listen: &Listen) -> anyhow::Result<RespPorts> {
+        let optional = |key, at: Option<SocketAddr>| at.map(|at| Port::bind(key, at)).transpose();
+        Ok(RespPorts {
+            plain: Port::bind("listen.resp", listen.resp)?,
+            cluster: optional("listen.resp_cluster", listen.resp_cluster)?,
+            sentinel: optional("listen.sentinel", listen.sentinel)?,
+        })
+    }
+
+    fn listen(
+        self,
+        open: impl Fn(Port) -> anyhow::Result<ClientPort>,
+    ) -> anyhow::Result<RespListeners> {
+        Ok(RespListeners {
+            plain: open(self.plain)?,
+            cluster: self.cluster.map(&open).transpose()?,
+            sentinel_port: self.sentinel.map(&open).transpose()?,
+            sentinel: None,
         })
     }
 }

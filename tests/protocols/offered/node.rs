@@ -23,7 +23,7 @@ pub async fn items() -> Lines {
         [0, 1, 2, 3].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
     let mut config = Config::for_tests();
     config.node.data_dir = dir.path().to_owned();
-    config.listen = raftcache_node::config::Listen { grpc, http, resp, resp_cluster: None, peer };
+    config.listen = raftcache_node::config::Listen { grpc, http, resp, peer, ..Default::default() };
     config.cluster.seeds = vec![peer.to_string()];
     let node = raftcache_node::serve::start(&config).await.expect("the node starts");
     until("the node is ready", TIMEOUT, async || node.readiness().0.then_some(())).await;

@@ -40,7 +40,7 @@ impl Nodes {
                 http: address(p[1]),
                 peer: address(p[2]),
                 resp: address(p[3]),
-                resp_cluster: None,
+                ..Listen::default()
             };
             config.cluster = Cluster {
                 seeds: if nodes == 1 { Vec::new() } else { seeds.clone() },
@@ -66,6 +66,20 @@ impl Nodes {
         let nodes = Nodes { served, resp, listen, _dir: dir };
         nodes.until("all nodes are ready", || nodes.served.iter().all(|n| n.readiness().0)).await;
         nodes
+    }
+
+    /// Like [`Nodes::start`], with `listen.sentinel`.
+    pub async fn with_sentinels(nodes: u16, change: impl Fn(&mut Config)) -> Nodes {
+        Nodes::start(nodes, |config| {
+            config.listen.sentinel = Some(([127, 0, 0, 1], free_ports(1, 1)[0]).into());
+            change(config);
+        })
+        .await
+    }
+
+    /// A client of a node's Sentinel port.
+    pub async fn sentinel(&self, at: usize) -> Client {
+        Client::connect(&self.listen[at].sentinel.unwrap().to_string()).await
     }
 
     /// One node with the defaults of tests.

@@ -50,6 +50,8 @@ pub struct Member {
     pub http: String,
     #[allow(dead_code, reason = "not every test binary speaks to this front end")]
     pub resp: String,
+    /// `listen.sentinel`, from the next launch on.
+    pub sentinel: Option<String>,
     config: PathBuf,
 }
 
@@ -114,7 +116,7 @@ impl ProcessCluster {
             if shape.patient { PATIENT } else { "" }
         );
         std::fs::write(&config, text).unwrap();
-        self.members.push(Member { id, grpc, http, resp, config });
+        self.members.push(Member { id, grpc, http, resp, sentinel: None, config });
         self.running.push(None);
     }
 
@@ -141,6 +143,17 @@ impl ProcessCluster {
         cluster
     }
 
+    /// Like [`ProcessCluster::start`], with a Sentinel port on each node.
+    pub async fn with_sentinels(shape: Shape) -> ProcessCluster {
+        let mut cluster = Self::prepare(shape);
+        for (at, port) in free_ports(shape.nodes, 1).into_iter().enumerate() {
+            cluster.members[at].sentinel = Some(addr(port));
+            cluster.launch(at);
+        }
+        cluster.all_ready().await;
+        cluster
+    }
+
     /// Starts a node, for the first time or again.
     pub fn launch(&mut self, at: usize) {
         self.launch_with(at, &[]);
@@ -153,6 +166,9 @@ impl ProcessCluster {
         let member = &self.members[at];
         let config = member.config.to_str().unwrap();
         let mut args = [&["serve", "--config", config], self.shape.flags, flags].concat();
+        if let Some(sentinel) = &member.sentinel {
+            args.extend(["--sentinel", sentinel.as_str()]);
+        }
         // Or the size would depend on this machine's memory.
         let sizes = ["maxmemory", "shard-size-max", "shard_size_max"];
         let name = |arg: &str| arg.split('=').next().unwrap_or_default().to_owned();

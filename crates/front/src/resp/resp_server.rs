@@ -30,13 +30,15 @@ pub struct RespListeners {
     pub plain: ClientPort,
     /// `listen.resp_cluster`.
     pub cluster: Option<ClientPort>,
+    /// `listen.sentinel`.
+    pub sentinel_port: Option<ClientPort>,
     /// Without it, `SENTINEL` names no master.
     pub sentinel: Option<SentinelMonitor>,
 }
 
 impl From<TcpListener> for RespListeners {
     fn from(plain: TcpListener) -> Self {
-        RespListeners { plain: plain.into(), cluster: None, sentinel: None }
+        RespListeners { plain: plain.into(), cluster: None, sentinel_port: None, sentinel: None }
     }
 }
 
@@ -51,34 +53,43 @@ pub fn serve_resp(
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let RespListeners { plain, cluster, sentinel: monitor } = listeners;
+    let RespListeners { plain, cluster, sentinel_port, sentinel: monitor } = listeners;
     let sentinel =
         monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
     let quiet = quiet_after(&cancel, &limits);
     let clients = Arc::<Clients>::default();
     let budget = BufferBudgets::new(limits.resp.buffers_size_max, metrics);
     let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
-    let state_of = |port: &ClientPort, is_cluster_port: bool| {
-        Arc::new(Resp {
-            front: FrontEnd::new("resp", Arc::clone(&service), limits, metrics),
-            node,
-            clients: Arc::clone(&clients),
-            budget: budget.clone(),
-            relay: Arc::clone(&relay),
-            sentinel: Arc::clone(&sentinel),
-            metrics: Arc::clone(metrics),
-            clock: Arc::new(SystemClock),
-            port: port.socket.local_addr().map_or(0, |address| address.port()),
-            is_cluster_port,
-            cancel: cancel.clone(),
-        })
+    let state_of = |port: &ClientPort| Resp {
+        front: FrontEnd::new("resp", Arc::clone(&service), limits, metrics),
+        node,
+        clients: Arc::clone(&clients),
+        budget: budget.clone(),
+        relay: Arc::clone(&relay),
+        sentinel: Arc::clone(&sentinel),
+        metrics: Arc::clone(metrics),
+        clock: Arc::new(SystemClock),
+        port: port.socket.local_addr().map_or(0, |address| address.port()),
+        is_cluster_port: false,
+        is_sentinel_port: false,
+        cancel: cancel.clone(),
     };
-    let resp = state_of(&plain, false);
+    let resp = Arc::new(state_of(&plain));
     let monitor = monitor.map(|monitor| monitor.run(Arc::clone(&resp)));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
-    let cluster = cluster.map(|socket| (state_of(&socket, true), plain.sharing_limits(socket)));
-    let ports: Vec<_> = std::iter::once((resp, plain)).chain(cluster).collect();
+    let cluster = cluster.map(|socket| {
+        (
+            Arc::new(Resp { is_cluster_port: true, ..state_of(&socket) }),
+            plain.sharing_limits(socket),
+        )
+    });
+    let sentinel_port = sentinel_port.map(|socket| {
+        let resp = Resp { is_sentinel_port: true, ..state_of(&socket) };
+        (Arc::new(resp), plain.sharing_limits(socket))
+    });
+    let ports: Vec<_> =
+        std::iter::once((resp, plain)).chain(cluster).chain(sentinel_port).collect();
     spawn("resp front end", async move {
         let connections = TaskTracker::new();
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));

@@ -1,4 +1,4 @@
-//! The state that the Redis connections of one port share. Both ports have the same clients, budget and relay.
+//! The state that the Redis connections of one port share. All ports have the same clients, budget and relay.
 
 use std::sync::Arc;
 
@@ -25,6 +25,8 @@ pub(super) struct Resp {
     pub(super) port: u16,
     /// The port is `listen.resp_cluster`, where the node acts as a master of Redis Cluster.
     pub(super) is_cluster_port: bool,
+    /// The port is `listen.sentinel`, where the node acts as a Redis Sentinel.
+    pub(super) is_sentinel_port: bool,
     pub(super) cancel: CancellationToken,
 }
 

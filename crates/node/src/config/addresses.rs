@@ -58,6 +58,7 @@ impl Config {
             ("advertise.http", &all.http),
             ("advertise.resp", &all.resp),
             ("advertise.resp_cluster", &all.resp_cluster),
+            ("advertise.sentinel", &all.sentinel),
             ("advertise.peer", &all.peer),
         ];
         let seeds = self.cluster.seeds.iter().map(|seed| ("cluster.seeds", seed));
@@ -81,9 +82,14 @@ impl Config {
             *seeds = split;
         }
         let all = &mut self.advertise;
-        for address in
-            [&mut all.grpc, &mut all.http, &mut all.resp, &mut all.resp_cluster, &mut all.peer]
-        {
+        for address in [
+            &mut all.grpc,
+            &mut all.http,
+            &mut all.resp,
+            &mut all.resp_cluster,
+            &mut all.sentinel,
+            &mut all.peer,
+        ] {
             *address = without_scheme(address).to_owned();
         }
         let advertised = self.advertised();
@@ -94,6 +100,7 @@ impl Config {
             ("advertise.http", Some(self.listen.http), &mut self.advertise.http),
             ("advertise.resp", Some(self.listen.resp), &mut self.advertise.resp),
             ("advertise.resp_cluster", self.listen.resp_cluster, &mut self.advertise.resp_cluster),
+            ("advertise.sentinel", self.listen.sentinel, &mut self.advertise.sentinel),
         ];
         for (key, listen, address) in fronts {
             let Some(listen) = listen else { continue };

@@ -1,5 +1,6 @@
 //! The nodes of `raftcache dev`: a whole cluster on this machine, in one process.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -13,6 +14,8 @@ use super::{Config, Durability, Listen, Node, Problem, Wal};
 
 /// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
 const RESP_CLUSTER_OFFSET: u16 = 100;
+/// The same for the Sentinel port. It gives the first node 26379, where clients expect a Sentinel.
+const SENTINEL_OFFSET: u16 = 26_379 - 7_001;
 
 /// The options of `raftcache dev`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,6 +36,8 @@ pub struct DevOptions {
     /// Port for Redis Cluster clients of the first node; each next one has 1 more. `None` follows `resp_port`, so that
     /// a second cluster with other Redis ports needs no further flag.
     pub resp_cluster_port: Option<u16>,
+    /// Port for Sentinel clients of the first node; each next one has 1 more. `None` follows `resp_port`.
+    pub sentinel_port: Option<u16>,
     /// Peer port of the first node; each next one has 1 more.
     pub peer_port: u16,
     /// Logical bytes of each node; 0 divides the machine among them.
@@ -44,6 +49,13 @@ pub struct DevOptions {
     pub discard_logs: bool,
     /// `tier.memory_max` of a tier in each node's directory; `None` for no tier.
     pub tier_memory: Option<u64>,
+}
+
+/// Selects a port that a node can do without.
+pub type OptionalPort = fn(&mut Listen) -> &mut Option<SocketAddr>;
+
+fn problem(flag: &str, problem: String) -> super::Error {
+    super::Error(vec![Problem { key: flag.to_owned(), problem, from: String::new() }])
 }
 
 impl DevOptions {
@@ -58,6 +70,7 @@ impl DevOptions {
             http_port: 8081,
             resp_port: 7001,
             resp_cluster_port: None,
+            sentinel_port: None,
             peer_port: 9001,
             maxmemory: 0,
             eviction: EvictionPolicy::Lru,
@@ -69,10 +82,6 @@ impl DevOptions {
 
     /// One configuration for each node, validated together.
     pub fn configs(&self) -> Result<Vec<Config>, super::Error> {
-        let problem = |flag: &str, problem| {
-            let (key, from) = (flag.to_owned(), String::new());
-            super::Error(vec![Problem { key, problem, from }])
-        };
         if !(1..=64).contains(&self.nodes) {
             return Err(problem("--nodes", format!("is {}, but 1 to 64 are allowed", self.nodes)));
         }
@@ -84,45 +93,7 @@ impl DevOptions {
                 "is auto, but a tier or a shard size needs a number".to_owned(),
             ));
         }
-        let address = |key, first: u16, step: u16, i: u16| {
-            let port = first.checked_add(step * i).ok_or_else(|| {
-                problem(key, format!("is {first}, which leaves no room for {} ports", self.nodes))
-            })?;
-            Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port))
-        };
-        let resp_cluster_port =
-            self.resp_cluster_port.unwrap_or(self.resp_port.saturating_add(RESP_CLUSTER_OFFSET));
-        let mut listens = Vec::new();
-        for i in 0..self.nodes {
-            listens.push(Listen {
-                grpc: address("--grpc-port", self.grpc_port, 2, i)?,
-                http: address("--http-port", self.http_port, 2, i)?,
-                resp: address("--resp-port", self.resp_port, 1, i)?,
-                resp_cluster: match address("--resp-cluster-port", resp_cluster_port, 1, i) {
-                    Err(_) if self.resp_cluster_port.is_none() => None,
-                    address => Some(address?),
-                },
-                peer: address("--peer-port", self.peer_port, 1, i)?,
-            });
-        }
-        let mut taken = std::collections::BTreeSet::new();
-        for address in listens.iter().flat_map(|l| [l.grpc, l.http, l.resp, l.peer]) {
-            if !taken.insert(address) {
-                return Err(problem("--grpc-port", format!("and others want {address} twice")));
-            }
-        }
-        // The default must not refuse flags that were valid before it existed.
-        let is_usable =
-            |listen: &Listen| listen.resp_cluster.is_some_and(|address| !taken.contains(&address));
-        if self.resp_cluster_port.is_none() && !listens.iter().all(is_usable) {
-            listens.iter_mut().for_each(|listen| listen.resp_cluster = None);
-        }
-        for address in listens.iter().filter_map(|listen| listen.resp_cluster) {
-            if !taken.insert(address) {
-                let twice = format!("and others want {address} twice");
-                return Err(problem("--resp-cluster-port", twice));
-            }
-        }
+        let listens = self.listens()?;
         let seeds: Vec<String> = listens.iter().map(|listen| listen.peer.to_string()).collect();
         let mut configs: Vec<Config> =
             (1..).zip(listens).map(|(id, listen)| self.config(id, listen, &seeds)).collect();
@@ -132,6 +103,66 @@ impl DevOptions {
             config.validate()?;
         }
         Ok(configs)
+    }
+
+    /// The address of the node at position `i`.
+    fn address(
+        &self,
+        flag: &str,
+        first: u16,
+        step: u16,
+        i: u16,
+    ) -> Result<SocketAddr, super::Error> {
+        let port = first.checked_add(step * i).ok_or_else(|| {
+            problem(flag, format!("is {first}, which leaves no room for {} ports", self.nodes))
+        })?;
+        Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port))
+    }
+
+    fn listens(&self) -> Result<Vec<Listen>, super::Error> {
+        let mut listens = Vec::new();
+        for i in 0..self.nodes {
+            listens.push(Listen {
+                grpc: self.address("--grpc-port", self.grpc_port, 2, i)?,
+                http: self.address("--http-port", self.http_port, 2, i)?,
+                resp: self.address("--resp-port", self.resp_port, 1, i)?,
+                peer: self.address("--peer-port", self.peer_port, 1, i)?,
+                ..Listen::default()
+            });
+        }
+        let twice = |flag: &str, address: SocketAddr| {
+            problem(flag, format!("and others want {address} twice"))
+        };
+        let mut taken = BTreeSet::new();
+        for address in listens.iter().flat_map(|l| [l.grpc, l.http, l.resp, l.peer]) {
+            if !taken.insert(address) {
+                return Err(twice("--grpc-port", address));
+            }
+        }
+        let mut optional: [(_, _, _, OptionalPort); 2] = [
+            ("--resp-cluster-port", self.resp_cluster_port, RESP_CLUSTER_OFFSET, |it| {
+                &mut it.resp_cluster
+            }),
+            ("--sentinel-port", self.sentinel_port, SENTINEL_OFFSET, |it| &mut it.sentinel),
+        ];
+        // A default gives way to every flag, so that it refuses none that was valid before it existed.
+        optional.sort_by_key(|(_, given, ..)| given.is_none());
+        for (flag, given, offset, port) in optional {
+            let Some(first) = given.or(self.resp_port.checked_add(offset)) else { continue };
+            let free = |i| {
+                let address = self.address(flag, first, 1, i)?;
+                if taken.contains(&address) { Err(twice(flag, address)) } else { Ok(address) }
+            };
+            let addresses = match (0..self.nodes).map(free).collect::<Result<Vec<_>, _>>() {
+                Err(_) if given.is_none() => continue,
+                addresses => addresses?,
+            };
+            for (listen, address) in listens.iter_mut().zip(addresses) {
+                taken.insert(address);
+                *port(listen) = Some(address);
+            }
+        }
+        Ok(listens)
     }
 
     fn config(&self, id: u64, listen: Listen, seeds: &[String]) -> Config {

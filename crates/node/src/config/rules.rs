@@ -182,13 +182,22 @@ impl Config {
             ("listen.resp", self.listen.resp, "advertise.resp", &self.advertise.resp),
             ("listen.peer", self.listen.peer, "advertise.peer", &self.advertise.peer),
         ];
-        let (listen_key, advertise_key) = ("listen.resp_cluster", "advertise.resp_cluster");
-        let advertise = &self.advertise.resp_cluster;
-        match self.listen.resp_cluster {
-            Some(listen) => fronts.push((listen_key, listen, advertise_key, advertise)),
-            None => check.require(advertise.is_empty(), &[advertise_key, listen_key], || {
-                format!("but {listen_key} is empty, so the node has no such port")
-            }),
+        let (bound, told) = (&self.listen, &self.advertise);
+        for (listen_key, listen, advertise_key, advertise) in [
+            (
+                "listen.resp_cluster",
+                bound.resp_cluster,
+                "advertise.resp_cluster",
+                &told.resp_cluster,
+            ),
+            ("listen.sentinel", bound.sentinel, "advertise.sentinel", &told.sentinel),
+        ] {
+            match listen {
+                Some(listen) => fronts.push((listen_key, listen, advertise_key, advertise)),
+                None => check.require(advertise.is_empty(), &[advertise_key, listen_key], || {
+                    format!("but {listen_key} is empty, so the node has no such port")
+                }),
+            }
         }
         for (i, &(listen_key, listen, advertise_key, advertise)) in fronts.iter().enumerate() {
             if advertise.is_empty() {

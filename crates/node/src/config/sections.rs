@@ -171,6 +171,9 @@ section! {
         /// [Redis Cluster clients](docs/reference/redis.md#use-the-cluster-port). Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         resp_cluster: Option<SocketAddr> = None;
+        /// [Sentinel clients](docs/guide/sentinel.md), usually on port 26379. Empty means no such port.
+        #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
+        sentinel: Option<SocketAddr> = None;
         /// Other nodes. They are authenticated only with [mutual TLS or `cluster.secret`](docs/operate/tls.md). Without
         /// either, keep the port on a private network.
         peer: SocketAddr = local(9001);
@@ -196,11 +199,13 @@ pub struct Addresses {
     pub grpc: String,
     /// HTTP address for operators. Allowed: host:port.
     pub http: String,
-    /// Address for Sentinel clients. Also in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set.
+    /// Address that Sentinel clients are sent to. Also in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set.
     /// Allowed: host:port.
     pub resp: String,
     /// Address in `CLUSTER SLOTS` and `MOVED`. Needs `listen.resp_cluster`. Allowed: host:port.
     pub resp_cluster: String,
+    /// Address of this node in `SENTINEL SENTINELS`. Needs `listen.sentinel`. Allowed: host:port.
+    pub sentinel: String,
     /// Address for other nodes. The node keeps a wildcard here, which only nodes on the same machine can reach.
     /// Allowed: host:port.
     pub peer: String,
@@ -329,8 +334,8 @@ impl Config {
                 grpc: local(0),
                 http: local(0),
                 resp: local(0),
-                resp_cluster: None,
                 peer: local(0),
+                ..Listen::default()
             },
             cluster: Cluster {
                 expected_nodes: 1,
@@ -355,14 +360,15 @@ impl Config {
         let or_listen = |advertised: &str, listen: SocketAddr| {
             if advertised.is_empty() { listen.to_string() } else { advertised.to_owned() }
         };
+        let if_open = |advertised: &str, listen: Option<SocketAddr>| {
+            listen.map_or_else(String::new, |listen| or_listen(advertised, listen))
+        };
         Addresses {
             grpc: or_listen(&self.advertise.grpc, self.listen.grpc),
             http: or_listen(&self.advertise.http, self.listen.http),
             resp: or_listen(&self.advertise.resp, self.listen.resp),
-            resp_cluster: self
-                .listen
-                .resp_cluster
-                .map_or_else(String::new, |listen| or_listen(&self.advertise.resp_cluster, listen)),
+            resp_cluster: if_open(&self.advertise.resp_cluster, self.listen.resp_cluster),
+            sentinel: if_open(&self.advertise.sentinel, self.listen.sentinel),
             peer: or_listen(&self.advertise.peer, self.listen.peer),
         }
     }

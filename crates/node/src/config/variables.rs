@@ -21,12 +21,13 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 22] = [
+const LATER_KEYS: &[&str] = &[
     "admission.address_",
     "admission.burst",
     "admission.cpu_",
     "admission.rate",
     "admission.user_",
+    "advertise.sentinel",
     "cache.compression",
     "cluster.entries_max",
     "cluster.eviction",
@@ -37,6 +38,8 @@ const LATER_KEYS: [&str; 22] = [
     "auth.",
     "debug.",
     "feed.",
+    "listen.sentinel",
+    "listen.unix_",
     "raft.feed_",
     "tls.",
     "cluster.secret",
@@ -128,7 +131,8 @@ pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> VariableKin
 /// `Some` for a variable of `docker-compose.yml`, with its key.
 fn of_compose(rest: &str) -> Option<Option<&'static str>> {
     let is_port = rest.split_once("_PORT_").is_some_and(|(protocol, node)| {
-        ["GRPC", "HTTP", "RESP", "RESP_CLUSTER"].contains(&protocol) && node.parse::<u16>().is_ok()
+        ["GRPC", "HTTP", "RESP", "RESP_CLUSTER", "SENTINEL"].contains(&protocol)
+            && node.parse::<u16>().is_ok()
     });
     let known = OF_COMPOSE.iter().find(|(name, _)| *name == rest).map(|(_, key)| *key);
     known.or(is_port.then_some(None))
