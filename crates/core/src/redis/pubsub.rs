@@ -35,7 +35,7 @@ const NOT_KEY: &[KeyAccess] = &[&["not_key"]];
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::server("psubscribe", -2, Subscribe(ChannelKind::Pattern)).flags(SUBSCRIBES)
-        .about("pubsub", "Receive the messages of channels that match patterns").not_in_multi().needs(Level::TWO),
+        .about("pubsub", "Receive the messages of channels that match patterns").needs(Level::TWO),
     Row::server("publish", 3, Publish(ChannelKind::Plain)).flags(PUBLISHES)
         .about("pubsub", "Send a message to the subscribers of a channel").needs(Level::TWO)
         .note("A [message](../guide/pubsub.md) reaches the subscribers of the whole cluster, at most once."),
@@ -43,34 +43,34 @@ pub(super) const ROWS: &[Row] = &[
         .about("pubsub", "A container for commands that inspect subscriptions")
         .categories(&[]).subcommands(PUBSUB),
     Row::server("punsubscribe", -1, Unsubscribe(ChannelKind::Pattern)).flags(SUBSCRIBES)
-        .about("pubsub", "End subscriptions to patterns").not_in_multi(),
+        .about("pubsub", "End subscriptions to patterns"),
     Row::server("spublish", 3, Publish(ChannelKind::Sharded)).flags(PUBLISHES).key(NOT_KEY)
         .about("pubsub", "Send a message to the subscribers of a sharded channel").needs(Level::TWO)
         .note("A [message](../guide/pubsub.md) reaches the subscribers of the whole cluster, at most once."),
     Row::server("ssubscribe", -2, Subscribe(ChannelKind::Sharded)).flags(SUBSCRIBES).keys(1, -1, 1, NOT_KEY)
-        .about("pubsub", "Receive the messages of sharded channels").not_in_multi().needs(Level::TWO),
+        .about("pubsub", "Receive the messages of sharded channels").needs(Level::TWO),
     Row::server("subscribe", -2, Subscribe(ChannelKind::Plain)).flags(SUBSCRIBES)
-        .about("pubsub", "Receive the messages of channels").not_in_multi().needs(Level::TWO),
+        .about("pubsub", "Receive the messages of channels").needs(Level::TWO),
     Row::server("sunsubscribe", -1, Unsubscribe(ChannelKind::Sharded)).flags(SUBSCRIBES).keys(1, -1, 1, NOT_KEY)
-        .about("pubsub", "End subscriptions to sharded channels").not_in_multi(),
+        .about("pubsub", "End subscriptions to sharded channels"),
     Row::server("unsubscribe", -1, Unsubscribe(ChannelKind::Plain)).flags(SUBSCRIBES)
-        .about("pubsub", "End subscriptions to channels").not_in_multi(),
+        .about("pubsub", "End subscriptions to channels"),
 ];
 
 #[rustfmt::skip]
 const PUBSUB: &[Row] = &[
     Row::server("pubsub|channels", -2, PubSub).flags(INSPECTS)
-        .about("pubsub", "List the channels that have subscribers").not_in_multi(),
+        .about("pubsub", "List the channels that have subscribers"),
     Row::server("pubsub|help", 2, Help).flags(&["loading", "stale"])
         .about("pubsub", "Show helpful text about the different subcommands").categories(&[]),
     Row::server("pubsub|numpat", 2, PubSub).flags(INSPECTS)
-        .about("pubsub", "Count the patterns that have subscribers").not_in_multi(),
+        .about("pubsub", "Count the patterns that have subscribers"),
     Row::server("pubsub|numsub", -2, PubSub).flags(INSPECTS)
-        .about("pubsub", "Count the subscribers of channels").not_in_multi(),
+        .about("pubsub", "Count the subscribers of channels"),
     Row::server("pubsub|shardchannels", -2, PubSub).flags(INSPECTS)
-        .about("pubsub", "List the sharded channels that have subscribers").not_in_multi(),
+        .about("pubsub", "List the sharded channels that have subscribers"),
     Row::server("pubsub|shardnumsub", -2, PubSub).flags(INSPECTS)
-        .about("pubsub", "Count the subscribers of sharded channels").not_in_multi(),
+        .about("pubsub", "Count the subscribers of sharded channels"),
 ];
 
 /// A published message.

@@ -64,7 +64,6 @@ pub(super) const ROWS: &[Row] = &[
         .note("Accepted, but not needed: a slot changes its shard in one step."),
     Row::server("auth", -2, Auth).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Authenticate to the server")
-        .not_in_multi()
         .note("Users belong to the whole cluster. [Security](../operate/security.md#differences-from-redis) lists the \
             differences."),
     Row::server("client", -2, Client)
@@ -79,11 +78,11 @@ pub(super) const ROWS: &[Row] = &[
             brackets, here and in `MOVED`."),
     Row::server("clusterscan", -2, ClusterScan).flags(&["readonly"])
         .about("cluster", "Iterate over the keys of the whole cluster, or of one slot")
-        .categories(&["@keyspace"]).not_in_multi()
+        .categories(&["@keyspace"])
         .note("As in Valkey 9.1, with the cursors of `SCAN`. Every node takes every cursor, on both ports."),
     Row::server("command", -1, Command).flags(&["loading", "stale"])
         .about("server", "Get array of Redis command details")
-        .categories(&["@connection"]).not_in_multi().subcommands(COMMAND),
+        .categories(&["@connection"]).subcommands(COMMAND),
     Row::server("commandlog", -2, CommandLog)
         .about("server", "A container for Valkey's form of the slow log")
         .subcommands(COMMANDLOG)
@@ -93,7 +92,6 @@ pub(super) const ROWS: &[Row] = &[
         .subcommands(CONFIG),
     Row::server("debug", -2, Debug).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "A container for debugging commands")
-        .not_in_multi()
         .note("Only `SLEEP`, and only with `resp.debug_commands`."),
     Row::server("discard", 1, Discard).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Discard all commands issued after MULTI"),
@@ -105,11 +103,10 @@ pub(super) const ROWS: &[Row] = &[
             replies or work; a `GET` behind the last write may fail alone instead."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
-        .not_in_multi()
         .note("Reports version 7.4.0 in RESP3, for [client-side caching](../guide/client-caching.md)."),
     Row::server("info", -1, Info).flags(&["loading", "stale"])
         .about("server", "Get information and statistics about the server")
-        .categories(&["@dangerous"]).not_in_multi()
+        .categories(&["@dangerous"])
         .note("Returns the fields that apply to raftcache. `db0` to `db15`, `expired_keys`, `evicted_keys`, \
             `keyspace_hits` and `keyspace_misses` cover the shards that this node leads, over all protocols, so \
             the nodes add up to the cluster's total. `used_memory` counts the keys and values of all replicas on \
@@ -128,7 +125,7 @@ pub(super) const ROWS: &[Row] = &[
         .note("Shows [this node's clients](redis.md#monitor-commands), within the user's rights."),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Mark the start of a transaction block")
-        .note("Commands with large replies cannot be queued. Their rows say so."),
+        .note("Server commands [run after the commit](redis.md#server-commands-in-multi)."),
     Row::server("ping", -1, Ping).flags(&["fast"])
         .about("connection", "Ping the server"),
     Row::server("quit", -1, Quit).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
@@ -193,31 +190,31 @@ pub(super) const ROWS: &[Row] = &[
 #[rustfmt::skip]
 const ACL: &[Row] = &[
     Row::server("acl|cat", -2, Acl).flags(&["noscript", "loading", "stale"])
-        .about("server", "List the categories, or the commands of one").not_in_multi(),
+        .about("server", "List the categories, or the commands of one"),
     Row::server("acl|deluser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Remove users from the cluster").not_in_multi().needs(Level::TWO),
+        .about("server", "Remove users from the cluster").needs(Level::TWO),
     Row::server("acl|dryrun", -4, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Tell whether a user may run a command").not_in_multi(),
+        .about("server", "Tell whether a user may run a command"),
     Row::server("acl|genpass", -2, Acl).flags(&["noscript", "loading", "stale"])
-        .about("server", "Make a random password").not_in_multi(),
+        .about("server", "Make a random password"),
     Row::server("acl|getuser", 3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Show the rules of a user").not_in_multi(),
+        .about("server", "Show the rules of a user"),
     Row::server("acl|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("acl|list", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "List the users with their rules").not_in_multi(),
+        .about("server", "List the users with their rules"),
     Row::server("acl|load", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Refused: a node reads its ACL file when it starts").not_in_multi(),
+        .about("server", "Refused: a node reads its ACL file when it starts"),
     Row::server("acl|log", -2, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "List the requests that this node has denied").not_in_multi(),
+        .about("server", "List the requests that this node has denied"),
     Row::server("acl|save", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Confirm that the users are stored, as they are after every change").not_in_multi(),
+        .about("server", "Confirm that the users are stored, as they are after every change"),
     Row::server("acl|setuser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Create or change a user of the cluster").not_in_multi().needs(Level::TWO),
+        .about("server", "Create or change a user of the cluster").needs(Level::TWO),
     Row::server("acl|users", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "List the names of the users").not_in_multi(),
+        .about("server", "List the names of the users"),
     Row::server("acl|whoami", 2, Acl).flags(&["noscript", "loading", "stale"])
-        .about("server", "Return the user of the connection").not_in_multi(),
+        .about("server", "Return the user of the connection"),
 ];
 
 #[rustfmt::skip]
@@ -242,7 +239,6 @@ const CLIENT: &[Row] = &[
         .note("Takes the filters of Valkey 9.1."),
     Row::server("client|list", -2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Get the list of client connections")
-        .not_in_multi()
         .note("Takes the filters of Valkey 9.1. Lists each client once, ordered by id. Never shows the flag `d`."),
     Row::server("client|no-evict", 3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Keep this connection open at the limit of connections")
@@ -282,11 +278,9 @@ const CLIENT: &[Row] = &[
 #[rustfmt::skip]
 const CLUSTER: &[Row] = &[
     Row::server("cluster|countkeysinslot", 3, Cluster).flags(&["stale"])
-        .about("cluster", "Return the number of local keys in the specified hash slot")
-        .not_in_multi(),
+        .about("cluster", "Return the number of local keys in the specified hash slot"),
     Row::server("cluster|getkeysinslot", 4, Cluster).flags(&["stale"])
-        .about("cluster", "Return local key names in the specified hash slot")
-        .not_in_multi(),
+        .about("cluster", "Return local key names in the specified hash slot"),
     Row::server("cluster|help", 2, Help).flags(&["loading", "stale"])
         .about("cluster", "List the subcommands"),
     Row::server("cluster|info", 2, Cluster).flags(&["stale"])
@@ -301,19 +295,16 @@ const CLUSTER: &[Row] = &[
         .note("As in Redis 7.2. Equals `CLUSTER MYID`."),
     Row::server("cluster|nodes", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get Cluster config for the node")
-        .not_in_multi()
         .note("Marks unreachable nodes with `fail?` or `fail`."),
     Row::server("cluster|replicas", 3, Cluster).flags(&["admin", "stale"])
         .about("cluster", "List the replicas of a node").note("Finds none: `CLUSTER NODES` shows every node as a master."),
     Row::server("cluster|shards", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get array of cluster slots to node mappings")
-        .not_in_multi()
         .note("Marks unreachable nodes with `fail?` or `fail`."),
     Row::server("cluster|slaves", 3, Cluster).flags(&["admin", "stale"])
         .about("cluster", "List the replicas of a node").note("Finds none: `CLUSTER NODES` shows every node as a master."),
     Row::server("cluster|slots", 2, Cluster).flags(&["stale"])
-        .about("cluster", "Get array of Cluster slot to node mappings")
-        .not_in_multi(),
+        .about("cluster", "Get array of Cluster slot to node mappings"),
 ];
 
 #[rustfmt::skip]
@@ -323,7 +314,7 @@ const COMMAND: &[Row] = &[
         .categories(&["@connection"]),
     Row::server("command|docs", -2, Command).flags(&["loading", "stale"])
         .about("server", "Get array of specific Redis command documentation")
-        .categories(&["@connection"]).not_in_multi(),
+        .categories(&["@connection"]),
     Row::server("command|getkeys", -4, Command).flags(&["loading", "stale"])
         .about("server", "Extract keys given a full Redis command")
         .categories(&["@connection"]),
@@ -335,17 +326,17 @@ const COMMAND: &[Row] = &[
         .categories(&["@connection"]),
     Row::server("command|info", -2, Command).flags(&["loading", "stale"])
         .about("server", "Get array of specific Redis command details, or all when no argument is given.")
-        .categories(&["@connection"]).not_in_multi(),
+        .categories(&["@connection"]),
     Row::server("command|list", -2, Command).flags(&["loading", "stale"])
         .about("server", "Get an array of Redis command names")
-        .categories(&["@connection"]).not_in_multi()
+        .categories(&["@connection"])
         .note("`FILTERBY MODULE` finds nothing."),
 ];
 
 #[rustfmt::skip]
 const COMMANDLOG: &[Row] = &[
     Row::server("commandlog|get", 4, CommandLog).flags(&["admin", "loading", "stale"])
-        .about("server", "Return the newest entries of a log").not_in_multi(),
+        .about("server", "Return the newest entries of a log"),
     Row::server("commandlog|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("commandlog|len", 3, CommandLog).flags(&["admin", "loading", "stale"])
@@ -368,7 +359,7 @@ const CONFIG: &[Row] = &[
         .about("server", "Set configuration parameters to the given values")
         .note("Changes [`maxmemory` and `maxmemory-policy`](../guide/eviction.md), or \
             [`notify-keyspace-events`](../guide/pubsub.md#receive-keyspace-notifications), for the whole cluster \
-            (without other settings, and not in `MULTI`). On one node it changes \
+            (without other settings). On one node it changes \
             [`loglevel`](../operate/diagnose.md#change-the-log-level) (in a command of its own), \
             `slowlog-log-slower-than` and `slowlog-max-len`. Other settings belong in the [configuration \
             file](configuration.md)."),
@@ -385,7 +376,7 @@ const LATENCY: &[Row] = &[
     Row::server("latency|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("latency|histogram", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Return the latency histograms of commands").not_in_multi()
+        .about("server", "Return the latency histograms of commands")
         .note("Takes at most 1,024 names. Counts time as `usec` of `INFO` does."),
     Row::server("latency|history", 3, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Return no samples: the latency monitor is off")
@@ -427,7 +418,7 @@ const SENTINEL: &[Row] = &[
 #[rustfmt::skip]
 const SLOWLOG: &[Row] = &[
     Row::server("slowlog|get", -2, SlowLog).flags(&["admin", "loading", "stale"])
-        .about("server", "Get the slow log's entries").not_in_multi(),
+        .about("server", "Get the slow log's entries"),
     Row::server("slowlog|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("slowlog|len", 2, SlowLog).flags(&["admin", "loading", "stale"])

@@ -47,6 +47,7 @@ pub(super) struct Session {
     pub(super) asked_slots: bool,
     /// Between `MULTI` and `EXEC`.
     pub(super) queue: Option<MultiState>,
+    pub(super) nested: Nested,
     /// Keys that must not change until `EXEC`.
     pub(super) watches: WatchedKeys,
     /// The running `EXEC` has changed libraries, so its failure is no longer a rejection.
@@ -80,6 +81,14 @@ pub(super) struct Session {
     /// The last command as `CLIENT LIST` shows it: also one that was refused.
     pub(super) last_command: &'static str,
     pub(super) burst: Burst,
+}
+
+/// What the current command is a part of. A part must not block.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Nested {
+    No,
+    Transaction,
+    Script,
 }
 
 /// What is looked up or counted once for commands that are dispatched without a wait between them.
@@ -206,6 +215,7 @@ impl Session {
             redirect_default: redirect,
             asked_slots: false,
             queue: None,
+            nested: Nested::No,
             watches: WatchedKeys::default(),
             has_changed_libraries: false,
             limits: front.limits.commands.within(cluster_limits),

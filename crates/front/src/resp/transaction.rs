@@ -332,15 +332,7 @@ fn pending(
             Lowered::Joined(reply) => reply,
             Lowered::Operation(..) | Lowered::Procedure(_) | Lowered::Script(_) => refused(),
         },
-        Action::Block(..)
-        | Action::LogIn(..)
-        | Action::Acl(..)
-        | Action::SetEviction(_)
-        | Action::Watch(_)
-        | Action::Exec
-        | Action::PubSub(_)
-        | Action::Info(_)
-        | Action::Sleep(_) => refused(),
+        _ => refused(),
     }
 }
 

@@ -76,10 +76,10 @@ const MEMORY: &[Row] = &[
     Row::typed("memory|help", 2, memory).flags(&["loading", "stale"])
         .about("server", "Show helpful text about the different subcommands"),
     Row::server("memory|malloc-stats", 2, Memory).about("server", "Return the allocator's statistics")
-        .not_in_multi().note("The JSON of mimalloc."),
+        .note("The JSON of mimalloc."),
     Row::server("memory|purge", 2, Memory).about("server", "Return free memory to the system"),
     Row::server("memory|stats", 2, Memory).about("server", "Return figures on this node's memory")
-        .not_in_multi().note("Has the totals of the process and of all replicas on this node."),
+        .note("Has the totals of the process and of all replicas on this node."),
     Row::typed("memory|usage", -3, memory).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
         .about("server", "Estimate the memory usage of a key")
         .note("Returns the logical bytes that the key and value count against the shard's limit, after \

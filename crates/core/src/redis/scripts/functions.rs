@@ -39,7 +39,7 @@ const FUNCTION: &[Row] = &[
     Row::typed("function|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "List the subcommands of FUNCTION"),
     Row::typed("function|kill", 2, scripts::kill).flags(&["noscript", "allow_busy"])
-        .about("scripting", "End the functions and scripts that are busy").not_in_multi().needs(Level::TWO)
+        .about("scripting", "End the functions and scripts that are busy").not_in_sequence().needs(Level::TWO)
         .note("The same as `SCRIPT KILL`."),
     Row::typed("function|list", -2, list).flags(&["noscript"]).not_in_sequence()
         .about("scripting", "Describe the libraries and their functions").needs(Level::THREE),

@@ -52,13 +52,13 @@ const SCRIPT: &[Row] = &[
     Row::typed("script|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "Show helpful text about the different subcommands"),
     Row::typed("script|kill", 2, kill).flags(&["noscript", "allow_busy"])
-        .about("scripting", "End the scripts that are busy").not_in_multi().needs(Level::TWO)
+        .about("scripting", "End the scripts that are busy").not_in_sequence().needs(Level::TWO)
         .note("Covers the whole cluster. Also stops a script that has written."),
     Row::typed("script|load", 3, load).flags(&["noscript", "stale"]).not_in_sequence()
         .about("scripting", "Load a script for EVALSHA at every node").needs(Level::TWO)
         .note("Covers the whole cluster."),
     Row::typed("script|show", 3, show).flags(&["noscript"])
-        .about("scripting", "Show the text of a loaded script").not_in_multi().needs(Level::TWO)
+        .about("scripting", "Show the text of a loaded script").not_in_sequence().needs(Level::TWO)
         .note("Not in Redis 7.0."),
 ];
 
