@@ -5,6 +5,7 @@ mod commands;
 mod files;
 mod rig;
 mod round_trip;
+mod sentinels;
 mod source_duties;
 mod source_faults;
 mod tls;

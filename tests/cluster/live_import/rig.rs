@@ -140,8 +140,23 @@ pub struct ReplicatingServer {
 
 impl ReplicatingServer {
     pub async fn start(program: &str, flags: &str) -> Option<Self> {
+        let server = Self::launch(program, None, flags).await?;
+        server.session().until_says("INFO persistence", "\nloading:0").await;
+        Some(server)
+    }
+
+    pub async fn sentinel(program: &str, config: &str) -> Option<Self> {
+        Self::launch(program, Some(config), "--sentinel").await
+    }
+
+    async fn launch(program: &str, config: Option<&str>, flags: &str) -> Option<Self> {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2, 1));
+        let file = dir.path().join("server.conf");
+        if let Some(config) = config {
+            std::fs::write(&file, config).unwrap();
+        }
         let child = Command::new(program)
+            .args(config.and(Some(file)))
             .args(["--port", &ports[0].to_string(), "--cluster-port", &ports[1].to_string()])
             .args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0"])
             .args(flags.split_whitespace())
@@ -152,9 +167,7 @@ impl ReplicatingServer {
             |error: &_| raftcache_test_support::skip::missing(format!("{program}: {error}"));
         let (child, address) =
             (Killed(child.inspect_err(missing).ok()?), format!("127.0.0.1:{}", ports[0]));
-        let mut session =
-            until("the server listens", FORMS, async || RespSession::open(&address).ok()).await;
-        session.until_says("INFO persistence", "\nloading:0").await;
+        until("the server listens", FORMS, async || RespSession::open(&address).ok()).await;
         Some(ReplicatingServer { _child: child, address, ports, dir })
     }
 

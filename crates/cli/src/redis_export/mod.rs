@@ -49,12 +49,15 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 struct DestinationArgs {
-    /// Copy into a server, or a cluster by any node: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]; rediss:// for TLS
+    /// Copy into a server, a Sentinel's master, or a cluster by any node: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]; rediss:// for TLS
     #[arg(long, value_name = "URL")]
     to: Option<Secret>,
     /// Read the server's password from a file. Other processes can see a URL
     #[arg(long, value_name = "FILE")]
     to_password_file: Option<PathBuf>,
+    /// Read the Sentinels' password from a file, if they have their own
+    #[arg(long, value_name = "FILE")]
+    to_sentinel_password_file: Option<PathBuf>,
     /// CA that verifies the server; the default is the system's CAs
     #[arg(long, value_name = "FILE")]
     to_cacert: Option<PathBuf>,
@@ -72,6 +75,7 @@ impl DestinationArgs {
             flag: "--to",
             url: self.to?,
             password_file: self.to_password_file,
+            sentinel_password_file: self.to_sentinel_password_file,
             cacert: self.to_cacert,
             cert: self.to_cert,
             key: self.to_key,
@@ -121,8 +125,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let server = destination.into_flags().map(|flags| flags.load(target.timeout)).transpose()?;
     block_on(async {
         let mut totals = ExportTotals::default();
-        if let Some(server) = &server {
-            let output = Box::pin(ServerOutput::connect(server, &target, replace)).await?;
+        if let Some(server) = server {
+            let server = Box::pin(server.resolve()).await?;
+            let output = Box::pin(ServerOutput::connect(&server, &target, replace)).await?;
             let work = Box::pin(export(&target, &contents, server.database, output, &mut totals));
             let result = unless_interrupted(work).await;
             result.with_context(|| format!("the export stopped after {} keys", totals.exported))?;

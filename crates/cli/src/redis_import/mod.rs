@@ -34,7 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The server, or any node of a cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]; rediss:// for TLS
+    /// The server, its Sentinel, or any node of a cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]; rediss:// for TLS
     #[arg(long, value_name = "URL", required_unless_present = "from_file")]
     from: Option<Secret>,
     /// Read an RDB file, or an append-only file or directory, instead of a server. It may be gzip; - is standard input
@@ -49,6 +49,9 @@ pub struct Args {
     /// Read the source's password from a file. Other processes can see a URL
     #[arg(long, value_name = "FILE")]
     from_password_file: Option<PathBuf>,
+    /// Read the Sentinels' password from a file, if they have their own
+    #[arg(long, value_name = "FILE")]
+    from_sentinel_password_file: Option<PathBuf>,
     /// CA that verifies the source, or its self-signed certificate; the default is the system's CAs
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
@@ -104,16 +107,20 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         flag: "--from",
         url: args.from.context("--from is missing")?,
         password_file: args.from_password_file,
+        sentinel_password_file: args.from_sentinel_password_file,
         cacert: args.from_cacert,
         cert: args.from_cert,
         key: args.from_key,
     };
     let source = flags.load(target.timeout)?;
-    if args.verify.verify {
-        return block_on(verify::run(&source, &target, &options, &args.verify));
-    }
-    if args.follow {
-        return block_on(replication::run(&source, &target, &options, args.delete_existing));
-    }
-    block_on(scan_import::run(&source, &target, &options))
+    block_on(async {
+        let source = Box::pin(source.resolve()).await?;
+        if args.verify.verify {
+            Box::pin(verify::run(&source, &target, &options, &args.verify)).await
+        } else if args.follow {
+            Box::pin(replication::run(&source, &target, &options, args.delete_existing)).await
+        } else {
+            Box::pin(scan_import::run(&source, &target, &options)).await
+        }
+    })
 }

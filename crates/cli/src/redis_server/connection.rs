@@ -119,6 +119,14 @@ impl RedisServer {
     /// # Errors
     /// Also if a scan of these servers could miss keys.
     pub async fn masters(&self) -> anyhow::Result<BTreeMap<String, BTreeSet<(i64, i64)>>> {
+        if let Some(sentinels) = &self.sentinels {
+            let named = Box::pin(sentinels.master()).await?.address;
+            ensure!(
+                named == self.address,
+                "{named} has replaced the master {}; run the command again",
+                self.address
+            );
+        }
         let mut seed = self.connect(&self.address, 0).await?;
         if !seed.info("cluster").await?.contains("cluster_enabled:1") {
             ensure!(

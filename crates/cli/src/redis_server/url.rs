@@ -9,11 +9,13 @@ use raftcache_base::runtime::secret::Secret;
 use raftcache_client::{Security, SecurityBuilder};
 use rustls::ClientConfig;
 
+use super::sentinels::{SentinelAccess, SentinelGroup};
 use super::tls::TlsFiles;
 use crate::connection::security_args::warn_of_password;
 use crate::exit::Error;
 
-const UNKNOWN_PARAMETER: &str = "the query may have only db, protocol and ssl_check_hostname";
+const UNKNOWN_PARAMETER: &str =
+    "the query may have only db, protocol, ssl_check_hostname, master_name and sentinel_username";
 
 #[derive(Debug)]
 pub(crate) struct ServerFlags {
@@ -21,12 +23,13 @@ pub(crate) struct ServerFlags {
     pub flag: &'static str,
     pub url: Secret,
     pub password_file: Option<PathBuf>,
+    pub sentinel_password_file: Option<PathBuf>,
     pub cacert: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
 }
 
-/// A server, or any node of a cluster.
+/// A server, or any node of a cluster. Until `resolve`, it may be a Sentinel.
 #[derive(Clone, Debug)]
 pub(crate) struct RedisServer {
     pub flag: &'static str,
@@ -39,21 +42,45 @@ pub(crate) struct RedisServer {
     /// Holds only the user and the password.
     pub(super) login: Security,
     pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) sentinel_access: SentinelAccess,
+    /// The Sentinels that have named `address`.
+    pub sentinels: Option<Arc<SentinelGroup>>,
 }
 
 impl ServerFlags {
     pub fn load(self, timeout: Duration) -> Result<RedisServer, Error> {
-        let ServerFlags { flag, url, password_file, cacert, cert, key } = self;
+        let ServerFlags { flag, url, password_file, sentinel_password_file, cacert, cert, key } =
+            self;
         // No error quotes the URL: it may hold a password.
         let invalid = |problem: &str| Error::Usage(format!("{flag}: {problem}"));
         let url = ServerUrl::parse(url.expose(), password_file.is_some()).map_err(invalid)?;
         let login = password_file.into_iter().fold(url.login, SecurityBuilder::password_file);
         let login = login.build().map_err(|error| invalid(&error.message))?;
         warn_of_password(&format!("the password of {flag}"), &login);
+        if url.sentinel_user.is_some() && sentinel_password_file.is_none() {
+            return Err(invalid(&format!("sentinel_username needs {flag}-sentinel-password-file")));
+        }
+        let sentinel_user =
+            url.sentinel_user.into_iter().fold(Security::builder(), SecurityBuilder::user);
+        let sentinel_login =
+            sentinel_password_file.map(|file| sentinel_user.password_file(file).build());
+        let sentinel_access = SentinelAccess {
+            master_name: url.master_name,
+            login: sentinel_login.transpose().map_err(|error| invalid(&error.message))?,
+        };
         let has_tls = url.has_tls || cacert.is_some() || cert.is_some() || key.is_some();
         let tls = has_tls.then(|| TlsFiles { cacert, cert, key }.load(url.checks_hostname));
         let tls = tls.transpose().map_err(|error| invalid(&format!("{error:#}")))?.map(Arc::new);
-        Ok(RedisServer { flag, address: url.address, database: url.database, timeout, login, tls })
+        Ok(RedisServer {
+            flag,
+            address: url.address,
+            database: url.database,
+            timeout,
+            login,
+            tls,
+            sentinel_access,
+            sentinels: None,
+        })
     }
 }
 
@@ -63,6 +90,8 @@ struct ServerUrl {
     login: SecurityBuilder,
     has_tls: bool,
     checks_hostname: bool,
+    master_name: Option<String>,
+    sentinel_user: Option<String>,
 }
 
 impl ServerUrl {
@@ -88,7 +117,15 @@ impl ServerUrl {
         }
         let port: u16 = port.parse().map_err(|_| "the port must be a number up to 65535")?;
         let (address, login) = (format!("{host}:{port}"), login(credentials, has_password_file));
-        let mut url = ServerUrl { address, database: None, login, has_tls, checks_hostname: true };
+        let mut url = ServerUrl {
+            address,
+            database: None,
+            login,
+            has_tls,
+            checks_hostname: true,
+            master_name: None,
+            sentinel_user: None,
+        };
         match path.trim_end_matches('/') {
             "" => {}
             number => url.set("db", number)?,
@@ -100,8 +137,9 @@ impl ServerUrl {
         Ok(url)
     }
 
-    /// The names are those of redis-py.
+    /// The names are those of redis-py, and for Sentinels those of go-redis.
     fn set(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
+        let decoded = || percent_decode_str(value).decode_utf8_lossy().into_owned();
         match name {
             "db" => {
                 let number = value.parse().map_err(|_| "the database must be a number")?;
@@ -114,6 +152,8 @@ impl ServerUrl {
                 self.checks_hostname =
                     parsed.map_err(|_| "ssl_check_hostname must be true or false")?;
             }
+            "master_name" => self.master_name = Some(decoded()),
+            "sentinel_username" => self.sentinel_user = Some(decoded()),
             // The data is the same in RESP2 and RESP3.
             "protocol" => {}
             _ => return Err(UNKNOWN_PARAMETER),

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::spool::Spool;
+use crate::redis_server::address_of;
 use crate::redis_server::connection::UNEXPECTED;
 
 /// A place in a master's stream. Offsets compare only within one history, which Redis calls the replication id.
@@ -18,10 +19,6 @@ pub(super) struct ReplicationPoint {
 
 pub(super) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-}
-
-pub(super) fn address_of(host: &str, port: &str) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// A line of a master's `INFO replication`.

@@ -8,14 +8,16 @@ use raftcache_base::runtime::clock::{Instant, now};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::master_link::{ReplicationPoint, address_of, info_field, listed_replicas};
+use super::master_link::{ReplicationPoint, info_field, listed_replicas};
 use super::{LiveImport, Outage, RETRY_PAUSE, SLOTS_MOVE, is_unavailable};
 use crate::exit::Error;
 use crate::progress::Progress;
 use crate::redis_import::PROGRESS_INTERVAL;
+use crate::redis_server::address_of;
 use crate::redis_server::connection::RedisConnection;
+use crate::redis_server::sentinels::{NamedMaster, SentinelGroup};
 
-const SLOTS_INTERVAL: Duration = Duration::from_secs(5);
+const MASTERS_INTERVAL: Duration = Duration::from_secs(5);
 const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The lag in time counts from the oldest sample that was not reached.
 const SAMPLES_MAX: usize = 3_600;
@@ -37,13 +39,22 @@ struct SampledMaster {
 pub(super) struct ImportSupervisor<'a> {
     import: &'a LiveImport<'a>,
     masters: Vec<SampledMaster>,
-    slots_checked: Instant,
+    masters_checked: Instant,
+    /// The latest answer of the source's Sentinels.
+    named_master: Option<NamedMaster>,
+    are_sentinels_silent: bool,
 }
 
 impl<'a> ImportSupervisor<'a> {
     pub fn new(import: &'a LiveImport<'a>) -> Self {
         let masters = import.links.iter().map(|_| SampledMaster::default()).collect();
-        ImportSupervisor { import, masters, slots_checked: now() }
+        ImportSupervisor {
+            import,
+            masters,
+            masters_checked: now(),
+            named_master: None,
+            are_sentinels_silent: false,
+        }
     }
 
     /// Returns once the cluster has every write from before `end`.
@@ -91,10 +102,14 @@ impl<'a> ImportSupervisor<'a> {
         let import = self.import;
         let is_cluster = !import.followed[0].slots.is_empty();
         let has_lost_one = self.masters.iter().any(|master| master.connection.is_none());
-        let is_due = is_ending || has_lost_one || now() - self.slots_checked >= SLOTS_INTERVAL;
-        if is_cluster && is_due {
-            self.find_masters().await?;
-            self.slots_checked = now();
+        let is_due = is_ending || has_lost_one || now() - self.masters_checked >= MASTERS_INTERVAL;
+        if is_due {
+            if is_cluster {
+                self.find_masters().await?;
+            } else if let Some(sentinels) = &import.source.sentinels {
+                self.ask_sentinels(sentinels).await?;
+            }
+            self.masters_checked = now();
         }
         for (at, link) in import.links.iter().enumerate() {
             let point = self.sample(at).await?;
@@ -143,6 +158,26 @@ impl<'a> ImportSupervisor<'a> {
         }
         self.masters[at].connection = None;
         self.import.note(&format!("{address} has replaced the master {old}"))
+    }
+
+    /// Without an answer, the import stays with its master: operators stop the Sentinels before a cut-over.
+    async fn ask_sentinels(&mut self, sentinels: &SentinelGroup) -> anyhow::Result<()> {
+        let answer = Box::pin(sentinels.master()).await;
+        let were_silent = std::mem::replace(&mut self.are_sentinels_silent, answer.is_err());
+        let named = match answer {
+            Ok(named) => named,
+            Err(_) if were_silent => return Ok(()),
+            Err(error) => {
+                return self.import.note(&format!("no Sentinel names a master: {error:#}"));
+            }
+        };
+        // A repeated answer must not undo a failover that the old master has reported first.
+        if self.named_master.as_ref().is_none_or(|last| named != *last && named.epoch >= last.epoch)
+        {
+            self.redirect(0, &named.address)?;
+            self.named_master = Some(named);
+        }
+        Ok(())
     }
 
     /// Asks the first node that can answer. A set of slots may get another master, but must stay the same set.
