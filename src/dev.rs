@@ -47,6 +47,10 @@ pub struct Args {
     /// Sentinel port of the first node; each further node adds 1; the default is 26379, and moves with --resp-port
     #[arg(long, value_name = "PORT")]
     sentinel_port: Option<u16>,
+    /// Data port for Sentinel clients of the first node; each further node adds 1; the default is 26479, and moves with
+    /// --resp-port
+    #[arg(long, value_name = "PORT")]
+    resp_sentinel_port: Option<u16>,
     /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
@@ -135,6 +139,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         http_port: args.http_port,
         resp_port: args.resp_port,
         resp_cluster_port: args.resp_cluster_port,
+        resp_sentinel_port: args.resp_sentinel_port,
         sentinel_port: args.sentinel_port,
         peer_port: args.peer_port,
         maxmemory: args.maxmemory.unwrap_or(0),
@@ -149,6 +154,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     if options.sentinel_port.is_none() {
         drop_busy_ports(&mut configs, |listen| &mut listen.sentinel);
+    }
+    if options.resp_sentinel_port.is_none() {
+        drop_busy_ports(&mut configs, |listen| &mut listen.resp_sentinel);
     }
     check_ports(&configs)?;
     if let Some(endpoint) = &args.tracing_endpoint {
@@ -262,6 +270,7 @@ fn check_ports(configs: &[Config]) -> Result<(), Error> {
         ]
         .into_iter()
         .chain(listen.resp_cluster.map(|addr| (addr, "--resp-cluster-port", id)))
+        .chain(listen.resp_sentinel.map(|addr| (addr, "--resp-sentinel-port", id)))
         .chain(listen.sentinel.map(|addr| (addr, "--sentinel-port", id)))
     });
     let problems = listens.filter_map(|(addr, flag, id)| {

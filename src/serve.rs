@@ -43,6 +43,9 @@ pub struct Args {
     /// Address for Redis Sentinel clients; off by default
     #[arg(long, value_name = "IP:PORT")]
     sentinel: Option<String>,
+    /// Address to which the Sentinel port sends its clients; off by default
+    #[arg(long, value_name = "IP:PORT")]
+    resp_sentinel: Option<String>,
     /// Address for other nodes
     #[arg(long, value_name = "IP:PORT")]
     peer: Option<String>,
@@ -129,6 +132,7 @@ impl Args {
             ("--http", "listen.http", &self.http),
             ("--resp", "listen.resp", &self.resp),
             ("--resp-cluster", "listen.resp_cluster", &self.resp_cluster),
+            ("--resp-sentinel", "listen.resp_sentinel", &self.resp_sentinel),
             ("--sentinel", "listen.sentinel", &self.sentinel),
             ("--peer", "listen.peer", &self.peer),
             ("--seeds", "cluster.seeds", &self.seeds),

@@ -39,6 +39,7 @@ pub(super) async fn examine(file: Option<PathBuf>, timeout: Duration) -> Vec<Fin
         ("peer", listen.peer, &advertised.peer),
     ];
     ports.extend(listen.resp_cluster.map(|at| ("resp_cluster", at, &advertised.resp_cluster)));
+    ports.extend(listen.resp_sentinel.map(|at| ("resp_sentinel", at, &advertised.resp_sentinel)));
     ports.extend(listen.sentinel.map(|at| ("sentinel", at, &advertised.sentinel)));
     findings.extend(ports.iter().map(|(key, listen, _)| port(key, *listen)));
     findings.extend(join_all(ports.iter().map(|port| address(&config, *port, timeout))).await);

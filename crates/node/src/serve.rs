@@ -162,6 +162,7 @@ pub fn run(config: Config, cancel: CancellationToken) -> BoxFuture<'static, anyh
                 http = %config.listen.http,
                 resp = %config.listen.resp,
                 resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
+                resp_sentinel = config.listen.resp_sentinel.map(tracing::field::display),
                 sentinel = config.listen.sentinel.map(tracing::field::display),
                 peer = %config.listen.peer,
                 durability = ?config.durability,
@@ -238,6 +239,7 @@ impl RunningNode {
 struct RespPorts {
     plain: Port,
     cluster: Option<Port>,
+    resp_sentinel: Option<Port>,
     sentinel: Option<Port>,
 }
 
@@ -247,6 +249,7 @@ impl RespPorts {
         Ok(RespPorts {
             plain: Port::bind("listen.resp", listen.resp)?,
             cluster: optional("listen.resp_cluster", listen.resp_cluster)?,
+            resp_sentinel: optional("listen.resp_sentinel", listen.resp_sentinel)?,
             sentinel: optional("listen.sentinel", listen.sentinel)?,
         })
     }
@@ -258,6 +261,7 @@ impl RespPorts {
         Ok(RespListeners {
             plain: open(self.plain)?,
             cluster: self.cluster.map(&open).transpose()?,
+            resp_sentinel: self.resp_sentinel.map(&open).transpose()?,
             sentinel_port: self.sentinel.map(&open).transpose()?,
             sentinel: None,
         })

@@ -71,6 +71,7 @@ impl Nodes {
     /// Like [`Nodes::start`], with `listen.sentinel`.
     pub async fn with_sentinels(nodes: u16, change: impl Fn(&mut Config)) -> Nodes {
         Nodes::start(nodes, |config| {
+            config.listen.resp_sentinel = Some(([127, 0, 0, 1], free_ports(1, 1)[0]).into());
             config.listen.sentinel = Some(([127, 0, 0, 1], free_ports(1, 1)[0]).into());
             change(config);
         })

@@ -15,7 +15,7 @@ use crate::process::{Process, until};
 pub struct Dev {
     /// The one process of all three nodes.
     pub process: Process,
-    /// Three pairs of gRPC and HTTP, then three each for peers, Redis, Redis Cluster and Sentinel.
+    /// Three pairs of gRPC and HTTP, then three each for peers, Redis, Redis Cluster, Sentinel and its data port.
     pub ports: Vec<u16>,
     /// The gRPC address of each node.
     pub grpc: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Dev {
 impl Dev {
     /// Starts `dev` and waits until its cluster is ready.
     pub async fn start(dir: &Path, name: &str, flags: &[&str]) -> Dev {
-        Dev::on_ports(dir, name, flags, free_ports(18, 1)).await
+        Dev::on_ports(dir, name, flags, free_ports(21, 1)).await
     }
 
     /// Like [`Dev::start`], on the ports of an earlier run.
@@ -34,12 +34,12 @@ impl Dev {
         // Two apart, as dev counts them: gRPC on even places, HTTP on odd ones.
         let (grpc, http, peer) = (ports[0].to_string(), ports[1].to_string(), ports[6].to_string());
         let (resp, resp_cluster) = (ports[9].to_string(), ports[12].to_string());
-        let sentinel = ports[15].to_string();
+        let (sentinel, resp_sentinel) = (ports[15].to_string(), ports[18].to_string());
         let fronts = ["--grpc-port", &grpc, "--http-port", &http, "--resp-port", &resp];
         let args = [
             &["dev", "--peer-port", &peer, "--resp-cluster-port", &resp_cluster],
             &fronts[..],
-            &["--sentinel-port", &sentinel],
+            &["--sentinel-port", &sentinel, "--resp-sentinel-port", &resp_sentinel],
             flags,
         ]
         .concat();

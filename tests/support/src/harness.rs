@@ -52,6 +52,8 @@ pub struct Member {
     pub resp: String,
     /// `listen.sentinel`, from the next launch on.
     pub sentinel: Option<String>,
+    /// `listen.resp_sentinel`, from the next launch on.
+    pub resp_sentinel: Option<String>,
     config: PathBuf,
 }
 
@@ -116,7 +118,15 @@ impl ProcessCluster {
             if shape.patient { PATIENT } else { "" }
         );
         std::fs::write(&config, text).unwrap();
-        self.members.push(Member { id, grpc, http, resp, sentinel: None, config });
+        self.members.push(Member {
+            id,
+            grpc,
+            http,
+            resp,
+            sentinel: None,
+            resp_sentinel: None,
+            config,
+        });
         self.running.push(None);
     }
 
@@ -146,8 +156,9 @@ impl ProcessCluster {
     /// Like [`ProcessCluster::start`], with a Sentinel port on each node.
     pub async fn with_sentinels(shape: Shape) -> ProcessCluster {
         let mut cluster = Self::prepare(shape);
-        for (at, port) in free_ports(shape.nodes, 1).into_iter().enumerate() {
-            cluster.members[at].sentinel = Some(addr(port));
+        for (at, ports) in free_ports(2 * shape.nodes, 1).chunks(2).enumerate() {
+            cluster.members[at].sentinel = Some(addr(ports[0]));
+            cluster.members[at].resp_sentinel = Some(addr(ports[1]));
             cluster.launch(at);
         }
         cluster.all_ready().await;
@@ -168,6 +179,9 @@ impl ProcessCluster {
         let mut args = [&["serve", "--config", config], self.shape.flags, flags].concat();
         if let Some(sentinel) = &member.sentinel {
             args.extend(["--sentinel", sentinel.as_str()]);
+        }
+        if let Some(data) = &member.resp_sentinel {
+            args.extend(["--resp-sentinel", data.as_str()]);
         }
         // Or the size would depend on this machine's memory.
         let sizes = ["maxmemory", "shard-size-max", "shard_size_max"];

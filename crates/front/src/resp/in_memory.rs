@@ -40,6 +40,7 @@ pub fn serve(
         clock: Arc::new(SystemClock),
         port: 0,
         is_cluster_port: false,
+        is_resp_sentinel_port: false,
         is_sentinel_port: false,
         cancel: CancellationToken::new(),
     };

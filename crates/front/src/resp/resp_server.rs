@@ -30,6 +30,8 @@ pub struct RespListeners {
     pub plain: ClientPort,
     /// `listen.resp_cluster`.
     pub cluster: Option<ClientPort>,
+    /// `listen.resp_sentinel`.
+    pub resp_sentinel: Option<ClientPort>,
     /// `listen.sentinel`.
     pub sentinel_port: Option<ClientPort>,
     /// Without it, `SENTINEL` names no master.
@@ -38,7 +40,13 @@ pub struct RespListeners {
 
 impl From<TcpListener> for RespListeners {
     fn from(plain: TcpListener) -> Self {
-        RespListeners { plain: plain.into(), cluster: None, sentinel_port: None, sentinel: None }
+        RespListeners {
+            plain: plain.into(),
+            cluster: None,
+            resp_sentinel: None,
+            sentinel_port: None,
+            sentinel: None,
+        }
     }
 }
 
@@ -53,7 +61,8 @@ pub fn serve_resp(
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let RespListeners { plain, cluster, sentinel_port, sentinel: monitor } = listeners;
+    let RespListeners { plain, cluster, resp_sentinel, sentinel_port, sentinel: monitor } =
+        listeners;
     let sentinel =
         monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
     let quiet = quiet_after(&cancel, &limits);
@@ -71,6 +80,7 @@ pub fn serve_resp(
         clock: Arc::new(SystemClock),
         port: port.socket.local_addr().map_or(0, |address| address.port()),
         is_cluster_port: false,
+        is_resp_sentinel_port: false,
         is_sentinel_port: false,
         cancel: cancel.clone(),
     };
@@ -84,18 +94,21 @@ pub fn serve_resp(
             plain.sharing_limits(socket),
         )
     });
-    let sentinel_port = sentinel_port.map(|socket| {
-        let resp = Resp { is_sentinel_port: true, ..state_of(&socket) };
+    let resp_sentinel = resp_sentinel.map(|socket| {
+        let resp = Resp { is_resp_sentinel_port: true, ..state_of(&socket) };
         (Arc::new(resp), plain.sharing_limits(socket))
     });
-    let ports: Vec<_> =
-        std::iter::once((resp, plain)).chain(cluster).chain(sentinel_port).collect();
+    let sentinel_port = sentinel_port.map(|socket| {
+        let resp = Resp { is_sentinel_port: true, clients: Arc::default(), ..state_of(&socket) };
+        (Arc::new(resp), plain.sharing_limits(socket).counting_apart())
+    });
+    let ports = [Some((resp, plain)), cluster, resp_sentinel, sentinel_port];
     spawn("resp front end", async move {
         let connections = TaskTracker::new();
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
         let mut accepting = Vec::new();
-        for (resp, listener) in ports {
+        for (resp, listener) in ports.into_iter().flatten() {
             accepting.push(accept(resp, listener, &connections, &quiet));
         }
         join_all(accepting).await;

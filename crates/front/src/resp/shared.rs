@@ -27,6 +27,8 @@ pub(super) struct Resp {
     pub(super) is_cluster_port: bool,
     /// The port is `listen.sentinel`, where the node acts as a Redis Sentinel.
     pub(super) is_sentinel_port: bool,
+    /// The port is `listen.resp_sentinel`, to which the Sentinel port sends its clients.
+    pub(super) is_resp_sentinel_port: bool,
     pub(super) cancel: CancellationToken,
 }
 

@@ -124,6 +124,7 @@ pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
         clock: Arc::new(SystemClock),
         port: 0,
         is_cluster_port: false,
+        is_resp_sentinel_port: false,
         is_sentinel_port: false,
         cancel: CancellationToken::new(),
     };

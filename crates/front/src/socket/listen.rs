@@ -154,6 +154,13 @@ impl Listener {
         Listener { acceptor, tls, established: None }
     }
 
+    /// Gives this socket its own count of connections, so that its clients take no place of another socket's.
+    #[must_use]
+    pub fn counting_apart(mut self) -> Self {
+        self.acceptor.limiter = Arc::default();
+        self
+    }
+
     /// The next connection within the limits, after its TLS handshake. Cancelling it loses no connection.
     pub async fn next(&mut self) -> (Connection, SocketAddr) {
         if let Some((handshake, thread)) = self.tls.take() {

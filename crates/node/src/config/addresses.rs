@@ -58,6 +58,7 @@ impl Config {
             ("advertise.http", &all.http),
             ("advertise.resp", &all.resp),
             ("advertise.resp_cluster", &all.resp_cluster),
+            ("advertise.resp_sentinel", &all.resp_sentinel),
             ("advertise.sentinel", &all.sentinel),
             ("advertise.peer", &all.peer),
         ];
@@ -87,6 +88,7 @@ impl Config {
             &mut all.http,
             &mut all.resp,
             &mut all.resp_cluster,
+            &mut all.resp_sentinel,
             &mut all.sentinel,
             &mut all.peer,
         ] {
@@ -100,6 +102,11 @@ impl Config {
             ("advertise.http", Some(self.listen.http), &mut self.advertise.http),
             ("advertise.resp", Some(self.listen.resp), &mut self.advertise.resp),
             ("advertise.resp_cluster", self.listen.resp_cluster, &mut self.advertise.resp_cluster),
+            (
+                "advertise.resp_sentinel",
+                self.listen.resp_sentinel,
+                &mut self.advertise.resp_sentinel,
+            ),
             ("advertise.sentinel", self.listen.sentinel, &mut self.advertise.sentinel),
         ];
         for (key, listen, address) in fronts {

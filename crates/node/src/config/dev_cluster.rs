@@ -16,6 +16,8 @@ use super::{Config, Durability, Listen, Node, Problem, Wal};
 const RESP_CLUSTER_OFFSET: u16 = 100;
 /// The same for the Sentinel port. It gives the first node 26379, where clients expect a Sentinel.
 const SENTINEL_OFFSET: u16 = 26_379 - 7_001;
+/// The same for the data port of Sentinel clients. A port near 7001 might be that of a second cluster.
+const RESP_SENTINEL_OFFSET: u16 = SENTINEL_OFFSET + 100;
 
 /// The options of `raftcache dev`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +40,8 @@ pub struct DevOptions {
     pub resp_cluster_port: Option<u16>,
     /// Port for Sentinel clients of the first node; each next one has 1 more. `None` follows `resp_port`.
     pub sentinel_port: Option<u16>,
+    /// Data port for Sentinel clients of the first node; each next one has 1 more. `None` follows `resp_port`.
+    pub resp_sentinel_port: Option<u16>,
     /// Peer port of the first node; each next one has 1 more.
     pub peer_port: u16,
     /// Logical bytes of each node; 0 divides the machine among them.
@@ -70,6 +74,7 @@ impl DevOptions {
             http_port: 8081,
             resp_port: 7001,
             resp_cluster_port: None,
+            resp_sentinel_port: None,
             sentinel_port: None,
             peer_port: 9001,
             maxmemory: 0,
@@ -139,11 +144,14 @@ impl DevOptions {
                 return Err(twice("--grpc-port", address));
             }
         }
-        let mut optional: [(_, _, _, OptionalPort); 2] = [
+        let mut optional: [(_, _, _, OptionalPort); 3] = [
             ("--resp-cluster-port", self.resp_cluster_port, RESP_CLUSTER_OFFSET, |it| {
                 &mut it.resp_cluster
             }),
             ("--sentinel-port", self.sentinel_port, SENTINEL_OFFSET, |it| &mut it.sentinel),
+            ("--resp-sentinel-port", self.resp_sentinel_port, RESP_SENTINEL_OFFSET, |it| {
+                &mut it.resp_sentinel
+            }),
         ];
         // A default gives way to every flag, so that it refuses none that was valid before it existed.
         optional.sort_by_key(|(_, given, ..)| given.is_none());

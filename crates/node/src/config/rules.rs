@@ -190,6 +190,12 @@ impl Config {
                 "advertise.resp_cluster",
                 &told.resp_cluster,
             ),
+            (
+                "listen.resp_sentinel",
+                bound.resp_sentinel,
+                "advertise.resp_sentinel",
+                &told.resp_sentinel,
+            ),
             ("listen.sentinel", bound.sentinel, "advertise.sentinel", &told.sentinel),
         ] {
             match listen {

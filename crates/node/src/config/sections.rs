@@ -174,6 +174,9 @@ section! {
         /// [Sentinel clients](docs/guide/sentinel.md), usually on port 26379. Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         sentinel: Option<SocketAddr> = None;
+        /// The data port to which `listen.sentinel` sends its clients. Empty means no such port.
+        #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
+        resp_sentinel: Option<SocketAddr> = None;
         /// Other nodes. They are authenticated only with [mutual TLS or `cluster.secret`](docs/operate/tls.md). Without
         /// either, keep the port on a private network.
         peer: SocketAddr = local(9001);
@@ -199,13 +202,15 @@ pub struct Addresses {
     pub grpc: String,
     /// HTTP address for operators. Allowed: host:port.
     pub http: String,
-    /// Address that Sentinel clients are sent to. Also in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set.
+    /// Address that `SENTINEL` names on this port. Also in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set.
     /// Allowed: host:port.
     pub resp: String,
     /// Address in `CLUSTER SLOTS` and `MOVED`. Needs `listen.resp_cluster`. Allowed: host:port.
     pub resp_cluster: String,
     /// Address of this node in `SENTINEL SENTINELS`. Needs `listen.sentinel`. Allowed: host:port.
     pub sentinel: String,
+    /// Address of this node as a master or replica. Needs `listen.resp_sentinel`. Allowed: host:port.
+    pub resp_sentinel: String,
     /// Address for other nodes. The node keeps a wildcard here, which only nodes on the same machine can reach.
     /// Allowed: host:port.
     pub peer: String,
@@ -368,6 +373,7 @@ impl Config {
             http: or_listen(&self.advertise.http, self.listen.http),
             resp: or_listen(&self.advertise.resp, self.listen.resp),
             resp_cluster: if_open(&self.advertise.resp_cluster, self.listen.resp_cluster),
+            resp_sentinel: if_open(&self.advertise.resp_sentinel, self.listen.resp_sentinel),
             sentinel: if_open(&self.advertise.sentinel, self.listen.sentinel),
             peer: or_listen(&self.advertise.peer, self.listen.peer),
         }

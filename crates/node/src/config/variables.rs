@@ -27,6 +27,7 @@ const LATER_KEYS: &[&str] = &[
     "admission.cpu_",
     "admission.rate",
     "admission.user_",
+    "advertise.resp_sentinel",
     "advertise.sentinel",
     "cache.compression",
     "cluster.entries_max",
@@ -38,6 +39,7 @@ const LATER_KEYS: &[&str] = &[
     "auth.",
     "debug.",
     "feed.",
+    "listen.resp_sentinel",
     "listen.sentinel",
     "listen.unix_",
     "raft.feed_",
@@ -131,7 +133,7 @@ pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> VariableKin
 /// `Some` for a variable of `docker-compose.yml`, with its key.
 fn of_compose(rest: &str) -> Option<Option<&'static str>> {
     let is_port = rest.split_once("_PORT_").is_some_and(|(protocol, node)| {
-        ["GRPC", "HTTP", "RESP", "RESP_CLUSTER", "SENTINEL"].contains(&protocol)
+        ["GRPC", "HTTP", "RESP", "RESP_CLUSTER", "RESP_SENTINEL", "SENTINEL"].contains(&protocol)
             && node.parse::<u16>().is_ok()
     });
     let known = OF_COMPOSE.iter().find(|(name, _)| *name == rest).map(|(_, key)| *key);

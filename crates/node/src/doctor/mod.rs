@@ -160,6 +160,7 @@ fn certificates(config: &Config, loaded: &Certificates) -> Vec<Finding> {
         (ClientProtocol::Http, "http", advertised.http),
         (ClientProtocol::Resp, "resp", advertised.resp),
         (ClientProtocol::Resp, "resp_cluster", advertised.resp_cluster),
+        (ClientProtocol::Resp, "resp_sentinel", advertised.resp_sentinel),
         (ClientProtocol::Resp, "sentinel", advertised.sentinel),
     ] {
         let Some((host, _)) = address.rsplit_once(':') else { continue };
