@@ -1,5 +1,6 @@
 //! On `listen.resp_cluster`, each node serves and counts only the slots that it leads.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
@@ -8,6 +9,7 @@ use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, RedisResult};
 
 use crate::half_a_turn;
+use crate::orders::raftcache;
 
 const KEYS: usize = 100;
 
@@ -128,4 +130,83 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
         (call::<usize>(&cluster.members[1].resp, &["DBSIZE"]).ok()? == 0).then_some(())
     })
     .await;
+}
+
+/// A client's scan of all masters, in pages of five keys.
+struct MastersScan {
+    /// The ports that have pages left, with their cursors.
+    cursors: Vec<(String, String)>,
+    found: BTreeSet<String>,
+}
+
+impl MastersScan {
+    fn new<'a>(ports: impl Iterator<Item = &'a String>) -> Self {
+        let cursors = ports.map(|port| (port.clone(), "0".to_owned())).collect();
+        MastersScan { cursors, found: BTreeSet::new() }
+    }
+
+    async fn read_page(&mut self, at: usize) {
+        let (port, cursor) = &self.cursors[at];
+        let page = async || call(port, &["SCAN", cursor, "COUNT", "5"]).ok();
+        let (next, keys): (String, Vec<String>) = until("a page", FORMS, page).await;
+        self.found.extend(keys);
+        if next == "0" {
+            self.cursors.remove(at);
+        } else {
+            self.cursors[at].1 = next;
+        }
+    }
+}
+
+/// Unfinished scans: of all masters side by side, and of one after the other in each order.
+async fn begin_scans(ports: &[String]) -> Vec<MastersScan> {
+    let mut side_by_side = MastersScan::new(ports.iter());
+    for _ in 0..5 {
+        for at in (0..side_by_side.cursors.len()).rev() {
+            side_by_side.read_page(at).await;
+        }
+    }
+    let mut scans = vec![side_by_side];
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let mut in_turn = MastersScan::new(order.iter().map(|at| &ports[*at]));
+        while in_turn
+            .cursors
+            .first()
+            .is_some_and(|(port, cursor)| *port == ports[order[0]] || cursor == "0")
+        {
+            in_turn.read_page(0).await;
+        }
+        scans.push(in_turn);
+    }
+    scans
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_of_all_masters_misses_no_key_while_slots_and_leaders_move() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::prepare(Shape { shards: 6, ..Shape::new("memory") });
+    let ports: Vec<String> =
+        free_ports(3, 1).into_iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    for (at, port) in ports.iter().enumerate() {
+        cluster.launch_with(at, &["--resp-cluster", port]);
+    }
+    cluster.all_ready().await;
+    let keys: Vec<String> = (0..200).map(|number| format!("key:{number:03}")).collect();
+    for key in &keys {
+        follow(&ports, 0, &["SET", key, key]).await;
+    }
+    // Leaders then move only by the orders below.
+    raftcache(&cluster, 0, &["rebalance"]);
+    for order in ["leader transfer 0 --to 2", "leader transfer 0 --to 3", "shard remove 1"] {
+        masters_have(&ports, &keys).await;
+        let scans = begin_scans(&ports).await;
+        raftcache(&cluster, 0, &Vec::from_iter(order.split(' ')));
+        masters_have(&ports, &keys).await;
+        for (number, mut scan) in scans.into_iter().enumerate() {
+            while !scan.cursors.is_empty() {
+                scan.read_page(0).await;
+            }
+            assert_eq!(scan.found.len(), keys.len(), "scan {number} around `{order}`");
+        }
+    }
 }

@@ -229,6 +229,8 @@ rules! {
     OVERLAY_SERIES, has_overlay_series;
     /// The controller can gather the slots in one shard, and nodes report their cross-shard load.
     SLOT_GATHERING, has_slot_gathering;
+    /// A cursor of the cluster port names a pass above its 32 bits. Older builds take such a cursor for the end.
+    SCAN_PASSES, has_scan_passes;
     /// A leader reads the versions for a `WATCH` without a barrier.
     UNCONFIRMED_READS, has_unconfirmed_reads;
     /// A watch can state that a node has read its version, so that the leader may abort without a log entry.
@@ -328,6 +330,7 @@ mod tests {
         (4, Level::has_sequences),
         (4, Level::has_overlay_series),
         (4, Level::has_slot_gathering),
+        (4, Level::has_scan_passes),
         (4, Level::has_unconfirmed_reads),
         (4, Level::has_early_aborts),
     ];

@@ -19,7 +19,7 @@ use raftcache_core::types::{Consistency, NamedLimit};
 use super::action::Action;
 use super::session::{Session, detach};
 use super::shared::Resp;
-use super::{monitors, redirect, server};
+use super::{master_scan, monitors, redirect, server};
 
 /// The reply to a large command or transaction that has waited for memory in vain.
 pub(super) const NO_SPARE_MEMORY: &str =
@@ -114,7 +114,7 @@ pub(super) fn call(
             return Action::Reply(error_reply(&error));
         }
         if resp.is_cluster_port {
-            plan.restrict_to_slots(|| redirect::own_slots(resp));
+            master_scan::restrict(resp, plan);
         }
     }
     match planned {

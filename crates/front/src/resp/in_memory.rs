@@ -39,6 +39,7 @@ pub fn serve(
         metrics,
         clock: Arc::new(SystemClock),
         port: 0,
+        scan_passes: Arc::default(),
         is_cluster_port: false,
         is_resp_sentinel_port: false,
         is_sentinel_port: false,

@@ -14,6 +14,7 @@ mod dispatch;
 pub mod in_memory;
 mod invalidations;
 mod login;
+mod master_scan;
 mod monitors;
 mod notifications;
 mod pipeline;

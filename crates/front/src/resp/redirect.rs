@@ -9,6 +9,7 @@ use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
+use raftcache_service::Execute;
 
 use super::session::{Burst, Session};
 use super::shared::Resp;
@@ -82,10 +83,11 @@ fn check_keys<'a>(
         return None;
     }
     let has_replica = || replicas(table, shard).any(|node| node == resp.node);
-    let target = match leader(resp, table, shard) {
+    let service = &*resp.front.service;
+    let target = match leader(service, resp.node, table, shard) {
         Some(leader) => leader,
         // This node would not hear of the next leader. A replica does, and redirects the client again.
-        None if resp.is_cluster_port && !has_replica() => connected_replica(resp, table, shard)?,
+        None if resp.is_cluster_port && !has_replica() => connected_replica(service, table, shard)?,
         // The command waits for a leader and is forwarded, or fails with `CLUSTERDOWN`. Some clients do not retry
         // that error, so it is not sent at once.
         None => return None,
@@ -107,26 +109,45 @@ fn replicas(table: &RoutingTable, shard: ShardId) -> impl Iterator<Item = NodeId
     placed.map(|replica| replica.node)
 }
 
-fn connected_replica(resp: &Resp, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
-    replicas(table, shard).find(|node| resp.front.service.is_connected(*node))
+fn connected_replica(
+    service: &dyn Execute,
+    table: &RoutingTable,
+    shard: ShardId,
+) -> Option<NodeId> {
+    replicas(table, shard).find(|node| service.is_connected(*node))
 }
 
 /// The leader that a client may be sent to. One that is not connected has probably died.
 ///
 /// A node without a replica only remembers who answered it last. That node is not named once it has lost its replica
 /// too: the two could redirect to each other for ever.
-fn leader(resp: &Resp, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
-    let leader = resp.front.service.leader(shard)?;
-    let is_current = || replicas(table, shard).any(|node| node == resp.node || node == leader);
-    let is_named = leader == resp.node || (is_current() && resp.front.service.is_connected(leader));
+fn leader(
+    service: &dyn Execute,
+    own: NodeId,
+    table: &RoutingTable,
+    shard: ShardId,
+) -> Option<NodeId> {
+    let leader = service.leader(shard)?;
+    let is_current = || replicas(table, shard).any(|node| node == own || node == leader);
+    let is_named = leader == own || (is_current() && service.is_connected(leader));
     is_named.then_some(leader)
 }
 
 /// The node that clients see as the master of a shard's slots: its leader, or else the replica that is most likely to
 /// become it.
 pub(super) fn master(resp: &Resp, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
-    leader(resp, table, shard)
-        .or_else(|| connected_replica(resp, table, shard))
+    master_seen_by(&*resp.front.service, resp.node, table, shard)
+}
+
+/// The [`master`] of a shard in the view of node `own`, which runs `service`.
+pub(super) fn master_seen_by(
+    service: &dyn Execute,
+    own: NodeId,
+    table: &RoutingTable,
+    shard: ShardId,
+) -> Option<NodeId> {
+    leader(service, own, table, shard)
+        .or_else(|| connected_replica(service, table, shard))
         .or_else(|| replicas(table, shard).next())
 }
 

@@ -79,6 +79,7 @@ pub fn serve_resp(
         metrics: Arc::clone(metrics),
         clock: Arc::new(SystemClock),
         port: port.socket.local_addr().map_or(0, |address| address.port()),
+        scan_passes: Arc::default(),
         is_cluster_port: false,
         is_resp_sentinel_port: false,
         is_sentinel_port: false,

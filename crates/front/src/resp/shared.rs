@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
+use super::master_scan::ScanPasses;
 use super::sentinel::Sentinel;
 use crate::front_end::FrontEnd;
 
@@ -20,6 +21,7 @@ pub(super) struct Resp {
     pub(super) budget: BufferBudgets,
     pub(super) relay: Arc<ChangeRelay>,
     pub(super) sentinel: Arc<Sentinel>,
+    pub(super) scan_passes: Arc<ScanPasses>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,

@@ -123,6 +123,7 @@ pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
         metrics,
         clock: Arc::new(SystemClock),
         port: 0,
+        scan_passes: Arc::default(),
         is_cluster_port: false,
         is_resp_sentinel_port: false,
         is_sentinel_port: false,
