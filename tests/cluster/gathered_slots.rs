@@ -209,6 +209,11 @@ async fn gathered_slots_are_mapped_tracked_backed_up_and_restored() {
     let _turn = turn().await;
     let cluster = default_cluster().await;
     let producers = Producers::start(&cluster);
+    layout(&cluster, "gather").await;
+    let early = cluster.dir.path().join("early");
+    let created = ask(&cluster, 1, &["backup", "create", early.to_str().unwrap()]);
+    let said = String::from_utf8([created.stdout, created.stderr].concat()).unwrap();
+    assert!(created.status.success() && !said.contains("another backup"), "{said}");
     layout(&cluster, "gathered").await;
     let written = producers.finish();
     until("one range has a master and two replicas", FORMS, async || {

@@ -339,10 +339,23 @@ impl<'a, 'b, 'p> Backup<'a, 'b, 'p> {
         let mut failure = Obstacle::from("after a move of slots".to_owned());
         for (shard, leader) in leaders {
             self.show_next(shard)?;
-            if let Err(obstacle) = self.copy_from(shard, leader, Some(backup_id)).await? {
-                failure = obstacle.of(shard);
-                break;
+            let Err(obstacle) = self.copy_from(shard, leader, Some(backup_id)).await? else {
+                continue;
+            };
+            failure = obstacle.of(shard);
+            // After a move, the node may never have had the snapshot.
+            if self.collisions > collisions
+                && let Ok(current) = self.connections.routing().await
+                && snapshot_node(&current, shard) != snapshot_node(routing, shard)
+            {
+                self.collisions = collisions;
+                failure = Obstacle::from("its slots or its leader have moved".to_owned()).of(shard);
+                // If the shard was empty at the instant, the others have all slots.
+                if snapshot_node(&current, shard).is_none() {
+                    continue;
+                }
             }
+            break;
         }
         if self.directory.missing().is_empty() {
             return Ok(InstantCopy::Complete);
@@ -449,6 +462,13 @@ fn timed<T>(message: T) -> Request<T> {
 fn is_collision(status: &Status) -> bool {
     detail_of(status)
         .is_some_and(|detail| matches!(&*detail.reason, "resource_exhausted" | "read_failed"))
+}
+
+/// The node that a backup's snapshot of the shard would begin on: its leader, or `None` if it has no slots.
+fn snapshot_node(routing: &pb::RoutingResponse, shard: ShardId) -> Option<u64> {
+    let id = u32::from(shard.0);
+    let placement = routing.shards.iter().find(|placement| placement.shard_id == id)?;
+    routing.slots.iter().any(|range| range.shard_id == id).then_some(placement.leader)
 }
 
 /// A new attempt replaces the snapshots of the other backup, so it waits until that one has probably ended.
