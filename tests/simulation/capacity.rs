@@ -8,6 +8,7 @@ mod operator;
 mod overdrafts;
 mod policies;
 pub mod pressure;
+mod renames;
 
 use std::sync::Arc;
 use std::time::Duration;

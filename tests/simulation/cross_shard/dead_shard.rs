@@ -19,8 +19,6 @@ use crate::run::{formed, simulate};
 
 const ONE_WAY: Duration = Duration::from_millis(2);
 const MEASURED: Duration = Duration::from_secs(4);
-/// For the elections.
-const SETTLED: Duration = Duration::from_secs(4);
 /// Between two requests of a client whose keys become unavailable.
 const PAUSE: Duration = Duration::from_millis(100);
 const EXTENSION_S: u16 = 55;
@@ -88,7 +86,6 @@ async fn kill_during_commit(cluster: &Cluster, victims: [u64; 2], through: u64, 
         until("the locks", || locked_shards(cluster) == keys.len() - 1).await;
         victims.into_iter().for_each(|node| cluster.crash(node));
         cluster.network.set_filter(Box::new(|_, _, _| true));
-        sleep(SETTLED).await;
     };
     let groups = cluster.groups().into_iter().filter(|(node, _)| *node == through);
     let _busy = Vec::from_iter(groups.map(|(_, group)| group.replica().begin_long_work()));
@@ -142,6 +139,8 @@ async fn compare_rates(cluster: &Cluster, is_lowest: bool) {
 
     let before = Box::pin(rates(cluster, &nodes, &counted, &others)).await;
     Box::pin(kill_during_commit(cluster, victims, nodes[0], &locked)).await;
+    let has_leader = |shard: &ShardId| cluster.leader_of(GroupId::of_shard(*shard)).is_some();
+    until("the elections", || healthy.iter().all(has_leader)).await;
     let after = Box::pin(rates(cluster, &nodes, &counted, &others)).await;
     println!("without {dead:?} and nodes {victims:?}: {before:?} before, {after:?} after");
     assert_eq!(locked_shards(cluster), prepared.len(), "the transaction is still undecided");

@@ -1,5 +1,6 @@
 //! Slots gather in one shard, and spread again (docs/adr/0055-gathered-slots.md).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::plan::Plan;
 use crate::run::{
     Clients, first_seeds, heals, settled, simulate, started, try_all, with_seeded_sizes,
 };
+use crate::sequences::redis_client::{RedisClient, eval, multi};
 
 /// Declares its counter, and not the key of its job.
 const ADD_JOB: &str =
@@ -157,6 +159,49 @@ fn a_queue_gathers_the_slots_and_hash_tags_do_not() {
             let job = ask(&cluster, 1, command(&format!("get job:{id}"))).await.unwrap();
             assert_eq!(values(&job), [[if id <= jobs { id } else { 0 }]]);
         }
+    });
+}
+
+/// Sends a pipeline about 30 times a second, for three times as long as slots need to gather. Returns the first words of
+/// the replies.
+async fn pipeline_for_long(
+    client: &mut RedisClient,
+    lines: impl Fn(u32) -> Vec<String>,
+) -> BTreeSet<String> {
+    let end = now() + Duration::from_secs(15);
+    let mut words = BTreeSet::new();
+    for round in (0..).take_while(|_| now() < end) {
+        let replies = client.ask(&lines(round)).await.unwrap().concat();
+        words.extend(replies.iter().filter_map(|reply| reply.split(' ').next()).map(str::to_owned));
+        sleep(Duration::from_millis(20)).await;
+    }
+    words
+}
+
+#[test]
+fn single_keys_and_cluster_clients_leave_the_slots_spread() {
+    simulate(quiet(), async |cluster| {
+        let ring = cluster.table().unwrap().slots.clone();
+        let is_spread = || cluster.table().unwrap().slots == ring;
+        let mut plain = RedisClient::to(&cluster, 2);
+        let single_keys =
+            |at| vec![format!("SET a{at} 1"), format!("INCR b{at}"), format!("GET a{at}")];
+        assert_eq!(Vec::from_iter(pipeline_for_long(&mut plain, single_keys).await), ["1", "OK"]);
+        assert!(is_spread());
+
+        let spanning = |at| {
+            let mut lines = multi([format!("INCR a{at}"), format!("INCR b{at}")]);
+            lines.extend([format!("MSET c{at} 1 d{at} 1"), eval(ADD_JOB, &format!("1 jobs{at}"))]);
+            lines
+        };
+        let mut redirected = RedisClient::to(&cluster, 2);
+        redirected.must(&["CLUSTER SLOTS".to_owned()]).await;
+        let words = pipeline_for_long(&mut redirected, spanning).await;
+        assert!(words.contains("QUEUED") && words.contains("-CROSSSLOT"), "{words:?}");
+        assert!(is_spread());
+
+        pipeline_for_long(&mut plain, spanning).await;
+        assert!(!is_spread(), "the same commands of a plain client gather the slots");
     });
 }
 
