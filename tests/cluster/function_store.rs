@@ -46,12 +46,12 @@ async fn a_change_of_libraries_holds_at_once_at_every_node() {
         load(&cluster, n, "f", n).await;
         assert_returns(&cluster, "f", Some(n)).await;
     }
-    for first in ["WATCH a\nMULTI", "MULTI\nFCALL f 0"] {
-        let replies = redis(&cluster, &format!("{first}\nFUNCTION DELETE kept\nEXEC"));
-        assert!(replies.contains("on its own -EXECABORT"), "{replies}");
-    }
-    let beyond_memory = "EVAL \"return ('x'):rep(1e9)\" 0";
-    let replies = redis(&cluster, &format!("MULTI\nFUNCTION DELETE f\n{beyond_memory}\nEXEC"));
+    let replies = redis(&cluster, "MULTI\nFCALL f 0\nFUNCTION DELETE kept\nFCALL f 0\nEXEC");
+    assert!(replies.contains("on its own -EXECABORT"), "{replies}");
+    let fails = "EVAL \"return ('x'):rep(1e9)\" 0\nEXEC";
+    let replies = redis(&cluster, &format!("MULTI\nFUNCTION DELETE kept\n{fails}"));
+    assert!(replies.contains("-ERR the script had no effect"), "{replies}");
+    let replies = redis(&cluster, &format!("MULTI\nFUNCTION DELETE f\nFCALL kept 0\n{fails}"));
     assert!(replies.contains("-UNKNOWN libraries were changed"), "{replies}");
     assert_returns(&cluster, "f", None).await;
     assert_returns(&cluster, "kept", Some(7)).await;

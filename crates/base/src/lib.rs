@@ -8,6 +8,7 @@
 //! metrics                   the registry of a node's metrics
 //! spare_memory              the memory for large requests and replies
 //! script_memory             the memory for scripts
+//! script_calls              the way from a script to the Redis front end
 //! byte_budget               counts the bytes of buffers against their limits
 //! runtime                   clocks, tasks, watches
 //! ```
@@ -22,6 +23,7 @@ pub mod metrics;
 pub mod pubsub;
 pub mod reply_budget;
 pub mod runtime;
+pub mod script_calls;
 pub mod script_memory;
 pub mod spare_memory;
 pub mod tls;

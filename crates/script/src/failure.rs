@@ -7,6 +7,7 @@ use raftcache_core::types::RespValue;
 
 use crate::convert::{error_line, root_cause, text_of};
 use crate::interrupt::{Limits, Stop};
+use crate::wording::in_lua_words;
 
 /// Chunk names. Luau puts them, without the `=`, before its messages.
 pub(crate) const SCRIPT_CHUNK: &str = "=user_script";
@@ -82,10 +83,15 @@ pub(crate) fn normalize(
             let text = text.as_bytes();
             if *text == *OUT_OF_MEMORY.as_bytes() {
                 return Err(limits.stop(Stop::Memory));
-            } else if let Some(message) = strip_prelude_position(&text) {
+            }
+            let reworded = reworded(lua, &text);
+            let text: &[u8] = reworded.as_ref().map_or(&text[..], |text| text.as_bytes());
+            if let Some(message) = strip_prelude_position(text) {
                 position.before(lua, message)
             } else if let Some(prefix) = text.strip_suffix(READ_ONLY_LUAU) {
                 lua.create_string([prefix, READ_ONLY_REDIS].concat()).map(Value::String)
+            } else if reworded.is_some() {
+                lua.create_string(text).map(Value::String)
             } else {
                 return Ok(raised.clone());
             }
@@ -94,6 +100,18 @@ pub(crate) fn normalize(
     };
     // Only an allocation can have failed.
     normal.map_err(|_| limits.stop(Stop::Memory))
+}
+
+/// The text of Lua 5.1 for an error of Luau. A text that the script has raised stays as it is.
+fn reworded(lua: &Lua, text: &[u8]) -> Option<String> {
+    let raiser = lua.inspect_stack(1, |frame| frame.names().name.as_deref().map(str::to_owned))?;
+    if matches!(raiser.as_deref(), Some("error" | "assert")) {
+        return None;
+    }
+    let text = str::from_utf8(text).ok()?;
+    let (position, message) = text.split_at(text.find(": ").map_or(0, |at| at + 2));
+    let message = in_lua_words(message, raiser.as_deref().unwrap_or("?"))?;
+    Some(format!("{position}{message}"))
 }
 
 fn strip_prelude_position(text: &[u8]) -> Option<&[u8]> {

@@ -6,6 +6,7 @@
 //! registration  a library's first line, and `functions.lua`, which collects its functions
 //! libraries     bit, cjson, cmsgpack, struct
 //! failure       errors as a script and its client see them
+//! wording       Luau's runtime errors in the words of Lua 5.1
 //! convert       Lua values <-> commands and replies
 //! interrupt     polls the host, and ends a script for good
 //! copy_limit    bounds what Rust allocates for a script
@@ -32,6 +33,7 @@ mod relay;
 #[cfg(test)]
 mod tests;
 mod vm;
+mod wording;
 
 pub use compile::{SOURCE_BYTES_MAX, STACK_BYTES, check};
 pub use vm::LuaVm;

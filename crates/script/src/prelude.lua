@@ -84,6 +84,56 @@ function env.xpcall(body, handler)
   return after_xpcall(handler, xpcall(body, normalize))
 end
 
+-- Coroutines. `resume` is a protected call too.
+
+env.coroutine = pick(coroutine, "running status yield")
+
+local function after_body(ok, ...)
+  if not ok then
+    error(caught(...), 0)
+  end
+  return ...
+end
+
+local function create(body, name)
+  if type(body) ~= "function" or debug.info(body, "s") == "[C]" then
+    bad_argument(1, name, "Lua function expected")
+  end
+  return coroutine.create(function(...)
+    return after_body(xpcall(body, normalize, ...))
+  end)
+end
+
+local function after_resume(ok, ...)
+  if ok then
+    return true, ...
+  end
+  return false, caught(...)
+end
+
+-- A text gets the position of the call, in front of its own.
+local function after_wrapped(ok, ...)
+  if not ok then
+    error(caught(...))
+  end
+  return ...
+end
+
+function env.coroutine.create(body)
+  return create(body, "create")
+end
+
+function env.coroutine.resume(...)
+  return after_resume(coroutine.resume(...))
+end
+
+function env.coroutine.wrap(body)
+  local thread = create(body, "wrap")
+  return function(...)
+    return after_wrapped(coroutine.resume(thread, ...))
+  end
+end
+
 -- Numbers as text. Lua 5.1 writes 14 digits, Luau as many as the number needs.
 
 local function prints_differently(value)
@@ -445,7 +495,7 @@ setmetatable(env, table.freeze({
 }))
 local string_metatable = getmetatable("")
 string_metatable.__index = env.string
-for _, shared in { string_metatable, env.string, env.table, env.math, env.os, redis, env } do
+for _, shared in { string_metatable, env.string, env.table, env.math, env.os, env.coroutine, redis, env } do
   table.freeze(shared)
 end
 

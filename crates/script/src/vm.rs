@@ -287,7 +287,7 @@ struct State {
 impl State {
     fn new(context: &Rc<Context>) -> mlua::Result<Self> {
         let standard = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::DEBUG | StdLib::OS;
-        let lua = Lua::new_with(standard, LuaOptions::new())?;
+        let lua = Lua::new_with(standard | StdLib::COROUTINE, LuaOptions::new())?;
         let (globals, runner) = environment::build(&lua, context)?;
         let runtime = LibraryRuntime::new(&lua, &globals, &runner)?;
         let context = Rc::clone(context);

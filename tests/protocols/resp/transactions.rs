@@ -119,7 +119,7 @@ async fn a_cluster_clients_transaction_over_shards_is_refused_as_a_whole() {
     let mut client = nodes.client(0).await;
     assert_eq!(client.ask("CLIENT REDIRECT MOVED").await, ok());
     let abort = error("EXECABORT Transaction discarded because of previous errors.");
-    for bad in ["NOPE", "GET", "DBSIZE", "KEYS *", "HELLO 3"] {
+    for bad in ["NOPE", "GET", "DBSIZE", "KEYS *", "CLIENT REPLY OFF"] {
         assert_eq!(client.ask("MULTI").await, ok());
         assert_eq!(client.ask("SET {t}k bad").await, queued());
         let Reply::Error(_) = client.ask(bad).await else { panic!("{bad}") };
@@ -130,6 +130,10 @@ async fn a_cluster_clients_transaction_over_shards_is_refused_as_a_whole() {
     assert_eq!(client.ask("MULTI").await, error("ERR MULTI calls can not be nested"));
     assert_eq!(client.ask("WATCH k").await, error("ERR WATCH inside MULTI is not allowed"));
     assert_eq!(client.ask("DISCARD").await, ok());
+    assert_eq!(client.ask("MULTI").await, ok());
+    assert_eq!(client.ask("MSETNX {t}a 1 {t}b 2").await, queued());
+    assert!(matches!(client.ask("EXEC").await, Reply::Many(..)));
+    assert_eq!(client.ask("GET {t}b").await.text(), "2");
     // Keys of several shards: four shards share the slots, so some of these differ.
     assert_eq!(client.ask("MULTI").await, ok());
     for key in 0..16 {

@@ -18,6 +18,7 @@ mod key_changes;
 mod long;
 mod lua;
 mod lua_functions;
+mod nested;
 mod pair;
 mod parallel;
 mod redis;

@@ -25,7 +25,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
         &[
             &["runtime"],
             &["byte_budget"],
-            &["spare_memory", "script_memory"],
+            &["spare_memory", "script_memory", "script_calls"],
             &["metrics"],
             &["reply_budget", "tls", "auth", "diagnostics", "trace"],
             &["transport"],

@@ -28,6 +28,7 @@ use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
 pub use self::registrar::{Description, MetricDescriptor, Registrar, Section, WithZeros};
 use crate::metric_set;
+use crate::script_calls::ScriptCalls;
 
 /// Prefix of all metric names except the process metrics.
 const PREFIX: &str = "raftcache";
@@ -57,6 +58,7 @@ metric_set! {
         registrar: Registrar = r.clone();
         sets: Arc<[SetSlot; SETS_MAX]> = Arc::default();
         pub events: Arc<EventLog> = Arc::default();
+        pub script_calls: Arc<ScriptCalls> = Arc::default();
         pub history: Arc<CounterHistory> = Arc::default();
         /// The running version.
         #[metric(Section::Process, "1")]

@@ -33,7 +33,11 @@ fn kind_of(error: &Error) -> ErrorKind {
     match error.reason {
         Reason::OutOfMemory => ErrorKind::OutOfMemory,
         Reason::Internal { .. } => ErrorKind::Internal,
-        _ => error.likely_limit().map_or(ErrorKind::Other, ErrorKind::Limit),
+        _ => match error.likely_limit() {
+            Some(setting) => ErrorKind::Limit(setting),
+            None if error.retryable() => ErrorKind::Retryable,
+            None => ErrorKind::Other,
+        },
     }
 }
 

@@ -97,8 +97,7 @@ pub struct Row {
     pub level: Level,
     /// ACL categories besides those that follow from the flags; `None` for that of the group.
     categories: Option<&'static [&'static str]>,
-    /// It may stand between `MULTI` and `EXEC`. Commands with long replies may not: a thousand of them would take too
-    /// much memory.
+    /// It may stand between `MULTI` and `EXEC`.
     pub in_multi: bool,
     /// It may join a sequence. Commands that need the eviction order, which an overlay lacks, may not. Nor may those whose
     /// planning changes or shows the stored code.

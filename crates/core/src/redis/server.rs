@@ -100,7 +100,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("exec", 1, Exec).flags(&["noscript", "loading", "stale", "skip_slowlog"])
         .about("transactions", "Execute all commands issued after MULTI")
         .note("Refused without any change if it exceeds the [limits](../guide/collections.md#limits) on size, \
-            replies or work; a `GET` behind the last write may fail alone instead."),
+            replies or work; a `GET` behind the last write may fail alone instead. The limits exist because \
+            every replica holds a transaction in memory."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
         .note("Reports version 7.4.0 in RESP3, for [client-side caching](../guide/client-caching.md)."),
@@ -121,7 +122,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("module", -2, Module)
         .about("server", "A container for commands on modules").subcommands(MODULE),
     Row::server("monitor", 1, Monitor).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Stream the commands of this node's Redis clients").not_in_multi().needs(Level::TWO)
+        .about("server", "Stream the commands of this node's Redis clients").needs(Level::TWO)
         .note("Shows [this node's clients](redis.md#monitor-commands), within the user's rights."),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Mark the start of a transaction block")
@@ -180,7 +181,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
         .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
             deleted again. `EXEC` can return nil although a key stayed absent: after a flush, a move of its slot, or a deletion of \
-            that key or of another in the same of 16,384 hash buckets. \
+            that key or of another in the same of 16,384 hash buckets, because shards keep no list of watchers. \
             From level 4 on, it can also return nil if a deposed leader answered the `WATCH`. \
             If `WATCH` fails with a rate limit, \
             overload or time-out, the next `EXEC` answers `EXECABORT`. `UNWATCH`, `DISCARD` or a successful \

@@ -48,7 +48,7 @@ pub use read::late_answer::LateAnswer;
 pub use read::refill::{Refillable, Refilled};
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
 pub use scripts::batch::{ScriptBatch, ScriptMessages, ScriptsRun};
-pub use scripts::host::{ScriptEnvironment, ScriptOutcome};
+pub use scripts::host::{NoServerReply, ScriptEnvironment, ScriptOutcome, ServerCall};
 
 use self::budgets::call_budget::CallBudget;
 use self::budgets::trial::Fit;

@@ -19,6 +19,7 @@ use raftcache_core::types::{Consistency, NamedLimit};
 use super::action::Action;
 use super::session::{Session, detach};
 use super::shared::Resp;
+use super::transaction::phases::{ExecPhase, QueueOrder};
 use super::{master_scan, monitors, redirect, server};
 
 /// The reply to a large command or transaction that has waited for memory in vain.
@@ -77,7 +78,7 @@ pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> 
 }
 
 #[inline]
-fn record_call(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) {
+pub(super) fn record_call(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) {
     session.usage.of(command.name).calls += 1;
     // `EXEC` is shown after its commands, so it waits unless it has none to run.
     if resp.clients.monitors.has_any()
@@ -254,9 +255,10 @@ fn limit_reply(problem: &str, limit: NamedLimit) -> RespValue {
 
 /// Whether a command that is its own operation, such as `KEYS` or `MSETNX`, can be a step of a transaction.
 pub(super) fn may_become_step(resp: &Resp, session: &Session, command: &Row) -> bool {
-    command.in_multi
-        && !matches!(command.run, Run::Server(_))
-        && redirect::may_span_shards(resp, session)
+    match command.key_positions {
+        KeyPositions::None => redirect::may_span_shards(resp, session),
+        _ => resp.front.service.level().has_cross_shard_commits(),
+    }
 }
 
 /// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
@@ -266,6 +268,7 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
     let detached = Vec::from_iter(args.iter().cloned().map(detach));
     let plan = command.plan(&detached, &context(resp, session, command.writes));
     let runs_alone = matches!(plan, Ok(Plan::Operation { .. } | Plan::Procedure(_)))
+        && QueueOrder::default().phase(0, command) == ExecPhase::Commit
         && !may_become_step(resp, session, command);
     let limits = &session.limits;
     let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
@@ -300,7 +303,10 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
                 limits.transaction_size_setting(),
             ))
         }
-        _ => queue.functions.add(command, session.watches.bytes() > 0).map(RespValue::error),
+        _ => {
+            let refusal = queue.order.add(queue.requests.len(), command, args);
+            refusal.or_else(|| queue.functions.add(command)).map(RespValue::error)
+        }
     };
     if let Some(error) = refused {
         session.command = "";

@@ -117,6 +117,12 @@ impl Login {
         Ok(())
     }
 
+    /// For the session of a script, whose user has logged in at another connection. `None` has all rights.
+    pub(super) fn act_as(&mut self, auth: &Authenticator, user: Option<User>) {
+        self.users_version = auth.version();
+        self.user = Ok(user.map(Arc::new));
+    }
+
     fn set(&mut self, version: u64, user: Result<Arc<User>, Error>) {
         self.client.update(|state| state.user = user.as_ref().ok().cloned());
         (self.users_version, self.user) =

@@ -6,16 +6,19 @@
 //! (`WATCH`), waits for the commands before it. Replies keep the order of the commands.
 //! `crate::cross_shard` decides which requests also keep their order over shards.
 
+mod after_commit;
 mod block;
 mod channels;
 mod exec;
 mod feed_commands;
 mod flush;
+mod nested;
 mod parts;
 mod pop_delivery;
 mod procedure;
 pub(super) mod reply_sink;
 mod request;
+pub(super) mod script_calls;
 mod scripts;
 mod sequence;
 
@@ -215,7 +218,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
             Action::Exec => match self.may_defer_exec(requests.is_empty()) {
                 true => Box::pin(self.defer_exec()).await,
-                false => PendingReply::Ready(Box::pin(self.exec_now()).await),
+                false => return Box::pin(self.exec_now()).await,
             },
             Action::PubSub(action) => return Box::pin(self.pubsub(action, requests)).await,
             Action::Info(args) => {

@@ -16,6 +16,7 @@ use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::connection::RespConnection;
+use super::pipeline::script_calls;
 use super::sentinel::SentinelMonitor;
 use super::shared::Resp;
 use crate::front_end::FrontEnd;
@@ -86,6 +87,7 @@ pub fn serve_resp(
         cancel: cancel.clone(),
     };
     let resp = Arc::new(state_of(&plain));
+    let script_calls = script_calls::serve(Arc::clone(&resp));
     let monitor = monitor.map(|monitor| monitor.run(Arc::clone(&resp)));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
@@ -105,6 +107,7 @@ pub fn serve_resp(
     });
     let ports = [Some((resp, plain)), cluster, resp_sentinel, sentinel_port];
     spawn("resp front end", async move {
+        let _until_drained = script_calls;
         let connections = TaskTracker::new();
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));

@@ -26,6 +26,7 @@ use super::statistics::ErrorCounts;
 use super::statistics::usage::Usage;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
+use super::transaction::phases::QueueOrder;
 use super::watched_keys::WatchedKeys;
 use crate::front_end::FrontEnd;
 
@@ -114,6 +115,7 @@ pub(super) struct MultiState {
     /// A command was refused, so `EXEC` will abort.
     pub(super) dirty: bool,
     pub(super) functions: QueuedFunctions,
+    pub(super) order: QueueOrder,
     /// One of them writes.
     pub(super) writes: bool,
     /// The node had no spare memory, and has dropped the commands.

@@ -6,6 +6,10 @@
 //! the versions of later removals. A cluster client's keys must belong to one shard.
 //!
 //! From level 4 on, the leader answers `WATCH` without a barrier, and a doomed `EXEC` without a log entry.
+//!
+//! Most server commands run only after the commit: see [`phases`].
+
+pub(super) mod phases;
 
 use bytes::Bytes;
 use raftcache_base::auth::User;
@@ -20,16 +24,17 @@ use raftcache_core::redis::scripts::{as_step, runs_script, time_step};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
-    Answer, Consistency, Error, ErrorText, Inspect, LimitSetting, Query, Reason, Reply,
+    Answer, Consistency, Database, Error, ErrorText, Inspect, LimitSetting, Query, Reason, Reply,
     ShardAnswer, TransactionStep, Watch,
 };
 use raftcache_service::{Multi, Operation, Response};
 
+use self::phases::ExecPhase;
 use super::action::{Action, PubSubAction};
 use super::dispatch::{self, NO_SPARE_MEMORY};
 use super::monitors;
 use super::server::enable_tracking;
-use super::session::Session;
+use super::session::{MultiState, Session};
 use super::shared::Resp;
 use crate::front_end::FrontEnd;
 use crate::publishing::count_reply;
@@ -85,7 +90,18 @@ pub(super) fn watched(
     RespValue::OK
 }
 
+/// A command that runs after the commit.
+pub(super) struct LateCommand {
+    /// Its place in the transaction.
+    pub(super) place: usize,
+    pub(super) row: &'static Row,
+    pub(super) args: Vec<Bytes>,
+    /// The selected database at that place.
+    pub(super) database: Database,
+}
+
 /// A transaction that is ready to execute.
+#[derive(Default)]
 pub(super) struct Exec {
     /// One atomic request; `None` if no key is asked for or watched.
     pub(super) operation: Option<Operation>,
@@ -97,9 +113,19 @@ pub(super) struct Exec {
     publishers: Vec<usize>,
     /// The node's reply to `TIME`, for a shard that does not know the wall time.
     node_time: Option<RespValue>,
+    pub(super) late: Vec<LateCommand>,
 }
 
 impl Exec {
+    /// A transaction of only the watches, if a queued command takes effect before the commit.
+    pub(super) fn early_check(resp: &Resp, session: &Session) -> Option<Box<Self>> {
+        let queue = session.queue.as_ref().filter(|it| !it.dirty && !session.watches.is_empty())?;
+        let mut phases = queue.rows().enumerate().map(|(place, row)| queue.order.phase(place, row));
+        phases.find(|phase| *phase == ExecPhase::BeforeCommit)?;
+        let operation = atomic_request(resp, Vec::new(), session.watches.clone().into_watches()?);
+        Some(Box::new(Exec { operation, ..Exec::default() }))
+    }
+
     /// Takes what was queued and watched.
     ///
     /// # Errors
@@ -109,29 +135,22 @@ impl Exec {
         session: &mut Session,
         deadline: Instant,
     ) -> Result<Self, RespValue> {
-        let Some(queue) = session.queue.take() else {
-            return Err(RespValue::error("ERR EXEC without MULTI"));
-        };
-        let watches = std::mem::take(&mut session.watches).into_watches();
-        let Some(watches) = watches.filter(|_| !queue.dirty) else {
-            session.publish_queued();
-            let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Err(RespValue::error(if queue.is_abandoned { NO_SPARE_MEMORY } else { text }));
-        };
-        // The user's rights may have changed since the commands were queued.
-        let auth = resp.front.service.auth();
-        if let Some(denied) =
-            queue.requests.iter().find_map(|(row, args)| session.login.check(auth, row, args, true))
-        {
-            session.publish_queued();
-            return Err(denied);
-        }
+        let (queue, watches) =
+            take_queue(resp, session).inspect_err(|_| session.publish_queued())?;
         let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
         let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         let mut node_time = None;
+        let mut late = Vec::new();
         let reads_shard_clock = reads_shard_clock(resp, session, &queue.requests);
         let database = session.database;
         for ((row, args), kept) in queue.requests.into_iter().zip(queue.plans.by_place()) {
+            let place = commands.len();
+            if queue.order.phase(place, row) == ExecPhase::AfterCommit {
+                dispatch::record_call(resp, session, row, &args);
+                late.push(LateCommand { place, row, args, database: session.database });
+                commands.push(("", PendingReply::Ready(RespValue::Null)));
+                continue;
+            }
             // A queued `SELECT` runs only now.
             let kept = kept.filter(|_| session.database == database);
             let action = match dispatch::call_queued(resp, session, (row, &args), kept) {
@@ -142,7 +161,7 @@ impl Exec {
                 }
                 Action::PubSub(PubSubAction::Publish(message)) => {
                     messages.push(*message);
-                    publishers.push(commands.len());
+                    publishers.push(place);
                     // `finish` puts the number of receivers here.
                     Action::Reply(RespValue::Null)
                 }
@@ -164,10 +183,9 @@ impl Exec {
             let exec = command_table::find(b"exec").expect("EXEC has a row");
             monitors::show(resp, session, exec, &["EXEC".into()]);
         }
-        // Not before: `CLIENT INFO` among them tells of the transaction.
         session.publish_queued();
         let operation = atomic_request(resp, steps, watches);
-        Ok(Exec { operation, commands, messages, publishers, node_time })
+        Ok(Exec { operation, commands, messages, publishers, node_time, late })
     }
 
     /// Renders the reply of `EXEC`, and counts the commands that failed. Publishes the messages of a transaction that
@@ -235,6 +253,23 @@ impl Exec {
     }
 }
 
+/// Ends the connection's transaction, and returns it if it may run.
+fn take_queue(resp: &Resp, session: &mut Session) -> Result<(MultiState, Vec<Watch>), RespValue> {
+    let Some(queue) = session.queue.take() else {
+        return Err(RespValue::error("ERR EXEC without MULTI"));
+    };
+    let watches = std::mem::take(&mut session.watches).into_watches();
+    let Some(watches) = watches.filter(|_| !queue.dirty) else {
+        let text = "EXECABORT Transaction discarded because of previous errors.";
+        return Err(RespValue::error(if queue.is_abandoned { NO_SPARE_MEMORY } else { text }));
+    };
+    // The user's rights may have changed since the commands were queued.
+    let auth = resp.front.service.auth();
+    let denied =
+        queue.requests.iter().find_map(|(row, args)| session.login.check(auth, row, args, true));
+    denied.map_or(Ok((queue, watches)), Err)
+}
+
 /// The request of an `EXEC`; `None` if no key is asked for or watched.
 fn atomic_request(
     resp: &Resp,
@@ -274,6 +309,9 @@ pub(super) fn with_outcome(session: &mut Session, reply: RespValue) -> RespValue
         (true, RespValue::Error(text)) => {
             let unknown = format!("UNKNOWN libraries were changed; {text}");
             RespValue::Error(ErrorText::new(unknown, text.kind()))
+        }
+        (true, RespValue::NullArray) => {
+            RespValue::error("UNKNOWN libraries were changed; then a watched key changed")
         }
         (_, reply) => reply,
     }
@@ -319,7 +357,7 @@ fn pending(
     action: Action,
     steps: &mut Vec<TransactionStep>,
 ) -> PendingReply {
-    // Such a command is not queued in the first place.
+    // Such a command runs after the commit, or is not queued.
     let refused = || {
         PendingReply::Ready(RespValue::error(
             "ERR the command cannot be part of a transaction here",

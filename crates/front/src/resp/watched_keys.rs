@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raftcache_core::types::Watch;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct WatchedKeys {
     watches: Vec<Watch>,
     /// Invariant: the keys of `watches`.

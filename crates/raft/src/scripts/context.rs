@@ -12,16 +12,17 @@ use raftcache_base::metrics::denials::{DenialLog, Requester};
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
+use raftcache_base::script_calls::ScriptCalls;
 use raftcache_base::script_memory::ScriptMemory;
 use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
-use raftcache_core::shard::machine::{ScriptEnvironment, ScriptOutcome};
+use raftcache_core::shard::machine::{NoServerReply, ScriptEnvironment, ScriptOutcome, ServerCall};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
-use raftcache_core::types::{Error, GroupId};
+use raftcache_core::types::{Error, GroupId, RespValue};
 use raftcache_script::STACK_BYTES;
 
 use crate::metrics::RaftMetrics;
@@ -85,6 +86,7 @@ pub struct ScriptContext<S = ()> {
     multi_slot: IntCounter,
     denials: Arc<DenialLog>,
     memory: Arc<ScriptMemory>,
+    calls: Arc<ScriptCalls>,
     /// parking_lot: the scripts and their task take turns.
     receivers: Mutex<ScriptReceivers>,
 }
@@ -113,6 +115,7 @@ impl<S> ScriptContext<S> {
             multi_slot: own.multi_slot_scripts.clone(),
             denials: Arc::clone(&metrics.denials),
             memory: Arc::clone(&metrics.budgets.scripts),
+            calls: Arc::clone(&metrics.script_calls),
             receivers: Mutex::default(),
         }
     }
@@ -163,6 +166,14 @@ impl<S> ScriptContext<S> {
 impl<S> ScriptEnvironment for ScriptContext<S> {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         self.receivers.lock().last_known(message)
+    }
+
+    fn server_call(
+        &self,
+        call: ServerCall,
+        may_wait: &mut dyn FnMut() -> bool,
+    ) -> Result<RespValue, NoServerReply> {
+        self.calls.run(call, may_wait)
     }
 
     fn functions(&self) -> Option<Arc<dyn FunctionSource>> {

@@ -114,7 +114,7 @@ fn errors_that_redis_words_differently_name_the_line_too() {
     expect(
         "
         error({}) => -ERR unknown error @1
-        ¶string.gsub() => -ERR user_script:2: invalid argument #1 to 'gsub' (string expected, got nil) @2
+        ¶string.gsub() => -ERR user_script:2: bad argument #1 to 'gsub' (string expected, got nil) @2
         local function f() f() end f() => -ERR user_script:1: stack overflow @1
         ",
     );

@@ -45,10 +45,24 @@ fn a_failed_command_raises_a_plain_table() {
 fn the_globals_are_these() {
     let list =
         "local t={} for k in pairs(_G) do t[#t+1]=k end table.sort(t) return table.concat(t,' ')";
-    let names = "ARGV KEYS _G _VERSION assert bit cjson cmsgpack collectgarbage error gcinfo \
+    let names = "ARGV KEYS _G _VERSION assert bit cjson cmsgpack collectgarbage coroutine error gcinfo \
         getmetatable ipairs math next os pairs pcall rawequal rawget rawset redis select server \
         setmetatable string struct table tonumber tostring type unpack xpcall";
     assert_eq!(run(&mut LuaVm::new(), list), Ok(RespValue::text(names)));
+}
+
+#[test]
+fn a_coroutine_cannot_catch_a_limit() {
+    for (body, abort) in [
+        ("while true do end", Abort::Halted),
+        ("redis.call('halt')", Abort::Halted),
+        ("return ('x'):rep(1e8)", Abort::Memory),
+    ] {
+        let script =
+            source(&format!("coroutine.resume(coroutine.create(function() {body} end)) return 1"));
+        let mut host = Host { halt_at: Some(100), ..Host::default() };
+        assert_eq!(LuaVm::new().run(invocation(&script), &mut host), Err(abort), "{body}");
+    }
 }
 
 #[test]

@@ -15,15 +15,16 @@ use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
-    CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, OverlayAnswer, OverlayRequest,
-    ReplyHistory, ScriptEnvironment, ScriptOutcome, TransferRoute, TransferState,
+    CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, NoServerReply, OverlayAnswer,
+    OverlayRequest, ReplyHistory, ScriptEnvironment, ScriptOutcome, ServerCall, TransferRoute,
+    TransferState,
 };
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::batch_commit::OverdueBatches;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Error, ShardId, Slot};
+use raftcache_core::types::{Error, RespValue, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
 use raftcache_raft::scripts::context::{
     RERUNS_MAX, ScriptContext, interpreter_failed, script_thread,
@@ -284,6 +285,14 @@ impl HeldShards for BatchEnvironment {
 impl ScriptEnvironment for BatchEnvironment {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         self.scripts.receivers(message)
+    }
+
+    fn server_call(
+        &self,
+        call: ServerCall,
+        may_wait: &mut dyn FnMut() -> bool,
+    ) -> Result<RespValue, NoServerReply> {
+        self.scripts.server_call(call, may_wait)
     }
 
     fn functions(&self) -> Option<Arc<dyn FunctionSource>> {

@@ -151,24 +151,26 @@ fn list(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespVa
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueuedFunctions {
     has_call: bool,
+    has_change_after_call: bool,
     subcommands: usize,
     listings: usize,
 }
 
 impl QueuedFunctions {
-    /// Counts the next command, and returns its error if it cannot be queued. `EXEC` changes libraries before it runs
-    /// the other commands, which neither a watch nor an earlier `FCALL` would allow.
-    pub fn add(&mut self, row: &Row, has_watches: bool) -> Option<String> {
+    /// Counts the next command, and returns its error if it cannot be queued. All calls of a transaction run at one
+    /// moment, so libraries cannot change between two of them.
+    pub fn add(&mut self, row: &Row) -> Option<String> {
         let name = row.name;
-        self.has_call |= name.starts_with("fcall");
+        if name.starts_with("fcall") {
+            self.has_call = true;
+            let text = "ERR a transaction cannot change libraries between two FCALLs; send the change on its own";
+            return self.has_change_after_call.then(|| text.to_owned());
+        }
         let subcommand = name.strip_prefix("function|")?;
         self.subcommands += 1;
         self.listings += usize::from(matches!(subcommand, "list" | "dump"));
-        if row.writes && (has_watches || self.has_call) {
-            Some(format!(
-                "ERR '{name}' cannot follow WATCH or FCALL in a transaction; send it on its own"
-            ))
-        } else if self.subcommands > QUEUED_MAX || self.listings > QUEUED_LISTINGS_MAX {
+        self.has_change_after_call |= row.writes && self.has_call;
+        if self.subcommands > QUEUED_MAX || self.listings > QUEUED_LISTINGS_MAX {
             Some(format!(
                 "ERR a transaction has at most {QUEUED_MAX} FUNCTION commands, and {QUEUED_LISTINGS_MAX} of LIST and DUMP"
             ))

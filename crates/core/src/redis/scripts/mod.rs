@@ -27,16 +27,16 @@ pub(super) const EVAL_RO_FLAGS: &[&str] =
 pub(super) const ROWS: &[Row] = &[
     Row::typed("eval", -3, eval).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
         .about("scripting", "Run a Lua script").needs(Level::TWO)
-        .note("The interpreter is Luau, so the wording of Lua syntax and runtime errors differs. A script \
+        .note("The interpreter is Luau, so the wording of Lua syntax errors differs, and runtime errors name no variable. A script \
             that meets a limit has no effect. [Lua scripts](scripts.md) has the limits and all differences."),
     Row::typed("eval_ro", -3, eval).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
         .about("scripting", "Run a Lua script that only reads").needs(Level::TWO)
-        .note("As `EVAL`. Goes through the leader's log, even after `READONLY`."),
+        .note("As `EVAL`. Goes through the leader's log, even after `READONLY`: a replica could not apply writes while it runs."),
     Row::typed("evalsha", -3, eval_sha).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
         .about("scripting", "Run a loaded Lua script").needs(Level::TWO).note("As `EVAL`."),
     Row::typed("evalsha_ro", -3, eval_sha).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
         .about("scripting", "Run a loaded Lua script that only reads").needs(Level::TWO)
-        .note("As `EVAL`. Goes through the leader's log, even after `READONLY`."),
+        .note("As `EVAL_RO`."),
     Row::typed("script", -2, help).about("scripting", "A container for script management commands")
         .categories(&[]).subcommands(SCRIPT),
 ];
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Row] = &[
 #[rustfmt::skip]
 const SCRIPT: &[Row] = &[
     Row::typed("script|debug", 3, debug).flags(&["noscript"])
-        .about("scripting", "Confirm that scripts run without a debugger").note("`YES` and `SYNC` are refused."),
+        .about("scripting", "Confirm that scripts run without a debugger").note("`YES` and `SYNC` are refused, because a halted script would hold up its shard."),
     Row::typed("script|exists", -3, exists).flags(&["noscript"]).not_in_sequence()
         .about("scripting", "Tell which of these scripts are loaded").needs(Level::TWO),
     Row::typed("script|flush", -2, flush).flags(&["noscript"]).not_in_sequence()
@@ -53,7 +53,7 @@ const SCRIPT: &[Row] = &[
         .about("scripting", "Show helpful text about the different subcommands"),
     Row::typed("script|kill", 2, kill).flags(&["noscript", "allow_busy"])
         .about("scripting", "End the scripts that are busy").not_in_sequence().needs(Level::TWO)
-        .note("Covers the whole cluster. Also stops a script that has written."),
+        .note("Covers the whole cluster. Also stops a script that has written, because its writes can be dropped."),
     Row::typed("script|load", 3, load).flags(&["noscript", "stale"]).not_in_sequence()
         .about("scripting", "Load a script for EVALSHA at every node").needs(Level::TWO)
         .note("Covers the whole cluster."),

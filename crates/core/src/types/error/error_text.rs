@@ -19,6 +19,8 @@ pub enum ErrorKind {
     OutOfMemory,
     /// The node has found a fault of its own.
     Internal,
+    /// A retry may succeed.
+    Retryable,
 }
 
 /// An error code and its message. Two are equal if a client cannot tell them apart.
@@ -41,7 +43,10 @@ impl ErrorText {
     pub fn exceeded_limit(&self) -> Option<LimitSetting> {
         match self.kind {
             ErrorKind::Limit(setting) => Some(setting),
-            ErrorKind::Other | ErrorKind::OutOfMemory | ErrorKind::Internal => None,
+            ErrorKind::Other
+            | ErrorKind::OutOfMemory
+            | ErrorKind::Internal
+            | ErrorKind::Retryable => None,
         }
     }
 }

@@ -15,7 +15,7 @@ use super::Pipeline;
 use super::reply_sink::ReplySink;
 use super::sequence::ItemKind;
 use crate::heavy_polls;
-use crate::resp::transaction::{self, Exec};
+use crate::resp::transaction::{self, Exec, LateCommand};
 
 /// Whether a queued command may join a sequence, and its planning neither changes nor shows the connection or the node.
 fn may_be_deferred(row: &Row) -> bool {
@@ -66,7 +66,18 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     /// Runs the transaction after the earlier commands, and before any later one is dispatched.
-    pub(super) async fn exec_now(&mut self) -> RespValue {
+    pub(super) async fn exec_now(&mut self) {
+        let mut late = Vec::new();
+        match self.commit(&mut late).await {
+            RespValue::Array(replies) if !late.is_empty() => {
+                Box::pin(self.run_after_commit(late, replies)).await;
+            }
+            reply => self.enqueue(PendingReply::Ready(reply)),
+        }
+    }
+
+    /// Runs the transaction without the commands that follow its commit, and leaves those in `late`.
+    async fn commit(&mut self, late: &mut Vec<LateCommand>) -> RespValue {
         if !self.steps.is_empty() {
             Box::pin(self.flush()).await;
         }
@@ -78,9 +89,19 @@ impl<O: ReplySink> Pipeline<'_, O> {
         if self.session.held_bytes() > HEAVY_BYTES_MIN {
             heavy_polls::enter().await;
         }
+        if let Some(check) = Exec::early_check(self.resp, self.session) {
+            let reply = Box::pin(self.run_exec(*check)).await;
+            if !matches!(reply, RespValue::Array(_)) {
+                self.session.discard();
+                return reply;
+            }
+        }
         let database = self.session.database;
         let reply = match self.plan_exec().await {
-            Ok(exec) => self.run_exec(exec).await,
+            Ok(mut exec) => {
+                *late = std::mem::take(&mut exec.late);
+                self.run_exec(exec).await
+            }
             Err(refused) => refused,
         };
         let reply = transaction::with_outcome(self.session, reply);

@@ -25,7 +25,7 @@ use raftcache_core::redis::syntax;
 use raftcache_core::types::RespValue;
 
 use super::action::{Action, PubSubAction};
-use super::session::Session;
+use super::session::{Nested, Session};
 use super::shared::Resp;
 
 /// Runs a connection, server or cluster command.
@@ -90,6 +90,9 @@ pub(super) fn run(
         ServerCommand::Lolwut => Action::Reply(info::version(resp)),
         ServerCommand::Memory => Action::Reply(memory::run(resp, command)),
         ServerCommand::Module => Action::Reply(RespValue::Array(Vec::new())),
+        ServerCommand::Monitor if session.nested != Nested::No => {
+            Action::error("ERR MONITOR isn't allowed for DENY BLOCKING client")
+        }
         ServerCommand::Monitor => Action::PubSub(PubSubAction::Monitor),
         ServerCommand::WaitAof => Action::Reply(time::wait_aof(resp, &args).unwrap_or_else(|e| e)),
         ServerCommand::Time => Action::Reply(time::time(resp)),

@@ -4,6 +4,7 @@ mod function_calls;
 mod hosted_commands;
 mod key_listing;
 mod script_limits;
+mod server_calls;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,17 +12,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::server_calls::{NoServerReply, ServerCall};
 use super::keys::{ScriptKeys, ShardRules};
 use crate::acl::{Denial, Rights};
 use crate::redis::call::drop_newer_options;
-use crate::redis::error_reply::error_reply;
+use crate::redis::command_table;
 use crate::redis::plan::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
 use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
 use crate::redis::row::{Row, Run};
 use crate::redis::scripts::script_reads::ScriptReads;
 use crate::redis::server::ServerCommand;
-use crate::redis::{command_table, parse};
 use crate::shard::machine::overlay::request_steps::{stopped, unless_too_large, within_shard};
 use crate::shard::machine::step_runner::{AtLimit, run_steps};
 use crate::shard::script_clock::ScriptClock;
@@ -33,8 +34,8 @@ use crate::types::script::{
     Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, ScriptSource,
 };
 use crate::types::{
-    Command, Consistency, Database, Error, Level, PackedResp, Reason, Refusal, Reply,
-    RequestLimits, RespValue, RoutingEpoch, Script, ShardAnswer, Transaction, TransactionStep,
+    Command, Consistency, Database, Error, Level, PackedResp, Refusal, Reply, RequestLimits,
+    RespValue, RoutingEpoch, Script, ShardAnswer, Transaction, TransactionStep,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -49,6 +50,15 @@ pub trait ScriptEnvironment {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         let _ = message;
         0
+    }
+
+    /// Runs a server command at this node. Waits for its reply while `may_wait` returns true.
+    fn server_call(
+        &self,
+        _call: ServerCall,
+        _may_wait: &mut dyn FnMut() -> bool,
+    ) -> Result<RespValue, NoServerReply> {
+        Err(NoServerReply::NoServer)
     }
 
     /// The node's routing table, which has the code of functions.
@@ -387,7 +397,7 @@ impl<'a> ScriptRun<'a> {
         self.check_argument_sizes(args)?;
         match row.run {
             Run::Server(ServerCommand::Publish(kind)) => return self.publish(kind, args),
-            Run::Server(command) => return Ok(self.server_command(command, row, args)),
+            Run::Server(command) => return self.server_command(command, row, args),
             _ if !row.writes => self.reads.add(row.keys_of(args)),
             _ => {}
         }
@@ -442,26 +452,6 @@ impl<'a> ScriptRun<'a> {
         let receivers = i64::try_from(receivers).unwrap_or(i64::MAX);
         self.messages.push(message);
         Ok(RespValue::Integer(receivers))
-    }
-
-    fn server_command(&mut self, command: ServerCommand, row: &Row, args: &[Bytes]) -> RespValue {
-        match (command, args) {
-            (ServerCommand::Ping, [_]) => RespValue::Simple("PONG"),
-            (ServerCommand::Ping | ServerCommand::Echo, [_, text]) => RespValue::Bulk(text.clone()),
-            (ServerCommand::Ping, _) => row.wrong_arity(),
-            (ServerCommand::Select, [_, number]) => match parse::database(number) {
-                Ok(database) => {
-                    self.database = database;
-                    RespValue::OK
-                }
-                Err(error) => error,
-            },
-            (ServerCommand::Time, _) => match self.wall_ms {
-                Some(now_ms) => RespValue::time(self.current_time_us(now_ms)),
-                None => error_reply(&Reason::NoWallTime.into()),
-            },
-            _ => not_of_one_shard(row),
-        }
     }
 
     /// The time stands still within a script, as in Redis.
@@ -531,9 +521,11 @@ impl ScriptHost for ScriptRun<'_> {
 fn resolve(args: &[Bytes], read_only: bool) -> Result<&'static Row, &'static str> {
     let row = args.first().and_then(|name| command_table::find(name)?.named(args).ok());
     let row = row.ok_or("ERR Unknown Redis command called from script")?;
+    // Their flags are those of Redis 7.0. Later versions serve them, without waiting.
+    let is_wait = matches!(row.run, Run::Server(ServerCommand::Wait | ServerCommand::WaitAof));
     if !row.has_arity(args.len()) {
         Err("ERR Wrong number of args calling Redis command from script")
-    } else if row.has_flag("noscript") {
+    } else if row.has_flag("noscript") && !is_wait {
         Err("ERR This Redis command is not allowed from script")
     } else if read_only && (row.writes || matches!(row.run, Run::Server(ServerCommand::Publish(_))))
     {
