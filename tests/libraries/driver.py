@@ -25,6 +25,7 @@ import sentinels
 import sizes
 from checks import Skip, node_redis
 from cluster import Cluster
+from failover import scenario
 
 from benches.local_cluster import PATIENCE_S, Node, unused_ports
 
@@ -34,11 +35,12 @@ SHARDS = (1, 6)
 REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
 # Their versions are those of the machine.
-DEBIAN_PACKAGES = ("phpredis", "node-redis", "Laravel", "Symfony", "Sidekiq")
+DEBIAN_PACKAGES = ("phpredis", "node-redis", "Laravel", "Symfony", "Sidekiq", "redis-rb", "Predis")
 # A waiter fails after redis-py's 5 s in one BLPOP. On a saturated machine, the three holders before it take that long.
 LOCK_ROW = "python-redis-lock: Lock"
 BULK_ROW = "bullmq: addBulk"
 ROWS = [*CHECKS, *probes.PROBES, BULK_ROW, *sentinels.USES]
+FAILOVER_ROWS = [*scenario.CLIENTS, scenario.COMPARISON]
 
 
 @dataclass
@@ -238,8 +240,10 @@ def check_page():
         cells = [cell.strip().replace("`", "") for cell in line.strip("|").split("|")]
         if len(cells) == 5 and cells[1][0].isdigit():
             found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[4].startswith("works"))
-    expected = {}
-    for name in ROWS:
+        elif len(cells) == 5 and cells[4].startswith("replayed"):
+            found[f"{cells[0]}: {cells[2]}"] = "replayed"
+    expected = dict.fromkeys(scenario.REPLAYS, "replayed")
+    for name in [*ROWS, *scenario.LIBRARIES]:
         package = name.split(":")[0]
         version = None if package in DEBIAN_PACKAGES else importlib.metadata.version(package)
         expected[name] = (version, True)
@@ -265,8 +269,8 @@ def main():
         parser.error(f"--jobs: needs a count above 0, --binary, and one of {', '.join(queues.APPS)}")
     if args.binary and not shutil.which(args.binary):
         parser.error(f"--binary: {args.binary} is not a program")
-    if not any(map(args.only.search, [*ROWS, *sizes.USES])):
-        parser.error(f"--only: matches none of: {', '.join([*ROWS, *sizes.USES])}")
+    if not any(map(args.only.search, [*ROWS, *FAILOVER_ROWS, *sizes.USES])):
+        parser.error(f"--only: matches none of: {', '.join([*ROWS, *FAILOVER_ROWS, *sizes.USES])}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
     report, started = Report(), time.monotonic()
@@ -276,6 +280,8 @@ def main():
     elif args.binary:
         if not args.scale and any(map(args.only.search, ROWS)):
             run_clusters(report, shutil.which(args.binary), args.only.search, args.kills)
+        if not args.scale and any(map(args.only.search, FAILOVER_ROWS)):
+            scenario.run(report, shutil.which(args.binary), args.only.search, SHARDS)
         run_sizes(report, shutil.which(args.binary), args.only.search, args.scale)
     else:
         target = Target("Redis", args.redis, args.redis_cluster)
