@@ -25,6 +25,8 @@ PEER_PORT ?= 9001
 RESP_PORT ?= 7001
 # The same for clients of Redis Cluster.
 RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
+# The same for Sentinel clients, whose data ports are 100 above. Empty: 20000 above RESP_PORT, or none if those are in use.
+SENTINEL_PORT ?=
 # The tests that `make test` runs: quick, ci or all (tests/long-tier and tests/ci-tier list the differences).
 TIER ?= quick
 # Directory for what `make package` builds.
@@ -110,7 +112,7 @@ run: ## Run a cluster of three nodes in one process, in the foreground (PROFILE=
 
 start-cluster: ## Start three nodes as background processes, wait until each is ready
 	@$(SERVER)
-	$(call with,NODES RUN_DIR WAIT_S DURABILITY SHARDS WORKERS GRPC_PORT HTTP_PORT PEER_PORT RESP_PORT RESP_CLUSTER_PORT) \
+	$(call with,NODES RUN_DIR WAIT_S DURABILITY SHARDS WORKERS GRPC_PORT HTTP_PORT PEER_PORT RESP_PORT RESP_CLUSTER_PORT SENTINEL_PORT) \
 	  scripts/cluster.sh start "$$binary"
 
 stop-cluster: ## Stop the nodes that start-cluster started

@@ -21,10 +21,15 @@ for names in RAFTCACHE_SHARD_BYTES_MAX:RAFTCACHE_SHARD_SIZE_MAX RAFTCACHE_LOG_FI
   echo "warning: $old is deprecated; use $new" >&2
   export "$new=${!old}"
 done
-# A second cluster that moves its Redis ports moves its Redis Cluster ports too.
+# A second cluster that moves its Redis ports moves those for Redis Cluster and Sentinel clients too.
 for id in $NODES 4; do
-  plain="RAFTCACHE_RESP_PORT_$id" cluster="RAFTCACHE_RESP_CLUSTER_PORT_$id"
-  if [[ -n "${!plain:-}" && -z "${!cluster:-}" ]]; then export "$cluster=$((${!plain} + 100))"; fi
+  for offset in RESP_CLUSTER:100 SENTINEL:20000 RESP_SENTINEL:20100; do
+    plain="RAFTCACHE_RESP_PORT_$id" other="RAFTCACHE_${offset%:*}_PORT_$id"
+    [[ -n "${!plain:-}" && -z "${!other:-}" ]] || continue
+    port=$((${!plain} + ${offset#*:}))
+    if (( port > 65535 )); then port=$((${!plain} - ${offset#*:})); fi
+    export "$other=$port"
+  done
 done
 if [[ -n "$WITH_TLS" ]]; then
   deploy/secrets.sh "$IMAGE" "$TLS_DIR"

@@ -21,6 +21,7 @@ for id in $NODES; do
   first=$((PARTITION_PORT + 3 * id - 3))
   export "RAFTCACHE_GRPC_PORT_$id=$first" "RAFTCACHE_HTTP_PORT_$id=$((first + 1))" "RAFTCACHE_RESP_PORT_$id=$((first + 2))"
   export "RAFTCACHE_RESP_CLUSTER_PORT_$id=$((PARTITION_PORT + 8 + id))"
+  export "RAFTCACHE_SENTINEL_PORT_$id=$((PARTITION_PORT + 11 + id))" "RAFTCACHE_RESP_SENTINEL_PORT_$id=$((PARTITION_PORT + 14 + id))"
 done
 secrets="$RUN_DIR/$COMPOSE_PROJECT_NAME-tls"
 make=("${MAKE:-make}" --no-print-directory IMAGE="$COMPOSE_PROJECT_NAME:local" TLS_DIR="$secrets")

@@ -16,6 +16,29 @@ set_addresses() {
   peer="127.0.0.1:$((${PEER_PORT:?} + $1 - 1))"
   resp="127.0.0.1:$((${RESP_PORT:?} + $1 - 1))"
   resp_cluster="127.0.0.1:$((${RESP_CLUSTER_PORT:?} + $1 - 1))"
+  sentinel="${SENTINEL_PORT:+127.0.0.1:$((SENTINEL_PORT + $1 - 1))}"
+  resp_sentinel="${SENTINEL_PORT:+127.0.0.1:$((SENTINEL_PORT + $1 + 99))}"
+}
+
+# in_use ADDRESS
+in_use() {
+  [[ -n "$1" ]] && (: < "/dev/tcp/${1/://}") 2> /dev/null
+}
+
+# default_sentinel_port BINARY: prints nothing if the binary has no such port, or one of the ports cannot be had.
+default_sentinel_port() {
+  local id port others="" first=$((${RESP_PORT:?} + 20000))
+  [[ "$("$1" serve --help)" == *--sentinel* ]] || return 0
+  for id in $NODES; do
+    set_addresses "$id"
+    others+="$grpc $http $peer $resp $resp_cluster "
+  done
+  for id in $NODES; do
+    for port in $((first + id - 1)) $((first + id + 99)); do
+      if (( port > 65535 )) || [[ "$others" == *":$port "* ]] || in_use "127.0.0.1:$port"; then return 0; fi
+    done
+  done
+  echo "$first"
 }
 
 # configuration NODE DATA_DIR. The hand-over is short because all nodes stop together: the last have no successor.
@@ -33,6 +56,8 @@ http = "$http"
 peer = "$peer"
 resp = "$resp"
 resp_cluster = "$resp_cluster"
+${sentinel:+sentinel = \"$sentinel\"}
+${resp_sentinel:+resp_sentinel = \"$resp_sentinel\"}
 [cluster]
 seeds = ["127.0.0.1:$((PEER_PORT))", "127.0.0.1:$((PEER_PORT + 1))", "127.0.0.1:$((PEER_PORT + 2))"]
 expected_nodes = 3
@@ -49,10 +74,10 @@ check_ports() {
   local id address
   for id in $NODES; do
     set_addresses "$id"
-    for address in "$grpc" "$http" "$peer" "$resp" "$resp_cluster"; do
-      if (: < "/dev/tcp/${address/://}") 2> /dev/null; then
+    for address in "$grpc" "$http" "$peer" "$resp" "$resp_cluster" "$sentinel" "$resp_sentinel"; do
+      if in_use "$address"; then
         echo "$address is in use, and node $id needs it; no node was started." \
-          "Stop that server, or set GRPC_PORT, HTTP_PORT, PEER_PORT and RESP_PORT" >&2
+          "Stop that server, or set GRPC_PORT, HTTP_PORT, PEER_PORT, RESP_PORT and SENTINEL_PORT" >&2
         exit 1
       fi
     done
@@ -82,6 +107,7 @@ start() {
       exit 1
     fi
   done
+  SENTINEL_PORT="${SENTINEL_PORT:-$(default_sentinel_port "$binary")}"
   check_ports
   for id in $NODES; do
     data="$RUN_DIR/node$id-$DURABILITY"
@@ -105,7 +131,8 @@ start() {
       sleep 0.2
     done
     check_alive
-    echo "node $id is ready: gRPC $grpc, HTTP $http, Redis $resp, Redis Cluster $resp_cluster, log $RUN_DIR/node$id.log"
+    echo "node $id is ready: gRPC $grpc, HTTP $http, Redis $resp, Redis Cluster $resp_cluster," \
+      "Sentinel ${sentinel:-off (see SENTINEL_PORT)}, log $RUN_DIR/node$id.log"
   done
 }
 

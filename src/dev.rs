@@ -44,11 +44,10 @@ pub struct Args {
     /// Redis Cluster port of the first node; each further node adds 1; the default is 100 above --resp-port
     #[arg(long, value_name = "PORT")]
     resp_cluster_port: Option<u16>,
-    /// Sentinel port of the first node; each further node adds 1; the default is 26379, and moves with --resp-port
+    /// Sentinel port of the first node; each further node adds 1; the default is 20000 above --resp-port
     #[arg(long, value_name = "PORT")]
     sentinel_port: Option<u16>,
-    /// Data port for Sentinel clients of the first node; each further node adds 1; the default is 26479, and moves with
-    /// --resp-port
+    /// Data port for Sentinel clients of the first node; each further node adds 1; the default is 20100 above --resp-port
     #[arg(long, value_name = "PORT")]
     resp_sentinel_port: Option<u16>,
     /// Peer port of the first node; each further node adds 1

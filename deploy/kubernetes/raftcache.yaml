@@ -97,6 +97,8 @@ spec:
     - {name: http, port: 8081, targetPort: http}
     - {name: resp, port: 7001, targetPort: resp}
     - {name: resp-cluster, port: 7101, targetPort: resp-cluster}
+    - {name: resp-sentinel, port: 27101, targetPort: resp-sentinel}
+    - {name: sentinel, port: 27001, targetPort: sentinel}
 ---
 # Source: raftcache/templates/services.yaml
 apiVersion: v1
@@ -122,6 +124,8 @@ spec:
     - {name: peer, port: 9001, targetPort: peer}
     - {name: resp, port: 7001, targetPort: resp}
     - {name: resp-cluster, port: 7101, targetPort: resp-cluster}
+    - {name: resp-sentinel, port: 27101, targetPort: resp-sentinel}
+    - {name: sentinel, port: 27001, targetPort: sentinel}
 ---
 # Source: raftcache/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -256,6 +260,10 @@ spec:
               value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:7001"
             - name: RAFTCACHE_ADVERTISE__RESP_CLUSTER
               value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:7101"
+            - name: RAFTCACHE_ADVERTISE__RESP_SENTINEL
+              value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:27101"
+            - name: RAFTCACHE_ADVERTISE__SENTINEL
+              value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:27001"
             - name: RAFTCACHE_CLUSTER__EXPECTED_NODES
               value: "3"
             - name: RAFTCACHE_CLUSTER__MAXMEMORY
@@ -278,6 +286,10 @@ spec:
               value: "0.0.0.0:7001"
             - name: RAFTCACHE_LISTEN__RESP_CLUSTER
               value: "0.0.0.0:7101"
+            - name: RAFTCACHE_LISTEN__RESP_SENTINEL
+              value: "0.0.0.0:27101"
+            - name: RAFTCACHE_LISTEN__SENTINEL
+              value: "0.0.0.0:27001"
             - name: RAFTCACHE_MEMORY__PROCESS_MAX
               value: "1740Mi"
             - name: RAFTCACHE_NODE__DATA_DIR
@@ -294,6 +306,8 @@ spec:
             - {name: peer, containerPort: 9001}
             - {name: resp, containerPort: 7001}
             - {name: resp-cluster, containerPort: 7101}
+            - {name: resp-sentinel, containerPort: 27101}
+            - {name: sentinel, containerPort: 27001}
           resources:
             limits:
               memory: 2Gi

@@ -11,6 +11,9 @@ imagePullSecrets: []
 # Pods. 0 stops the cluster and drains nothing.
 replicaCount: 3
 
+# Opens the ports for Sentinel clients. Images of version 0.1.0 do not start with them, so that tag turns them off.
+sentinelPorts: true
+
 # wal, wal-async or memory.
 durability: wal
 

@@ -147,7 +147,7 @@ impl Stack {
     pub fn build() -> Stack {
         let project = format!("raftcache-test-{:08x}", rand::random::<u32>());
         let image = format!("{project}:local");
-        let ports = free_ports(16, 1);
+        let ports = free_ports(24, 1);
         // Said here and not left to the defaults: a file .env of the user counts less than these.
         let own = [
             ("COMPOSE_PROJECT_NAME", project.as_str()),
@@ -157,12 +157,16 @@ impl Stack {
         ];
         let mut env: Vec<(String, String)> =
             own.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        for (i, fronts) in ports.chunks(4).enumerate() {
-            for (name, port) in ["GRPC", "HTTP", "RESP", "RESP_CLUSTER"].iter().zip(fronts) {
+        for (i, fronts) in ports.chunks(6).enumerate() {
+            for (name, port) in
+                ["GRPC", "HTTP", "RESP", "RESP_CLUSTER", "SENTINEL", "RESP_SENTINEL"]
+                    .iter()
+                    .zip(fronts)
+            {
                 env.push((format!("RAFTCACHE_{name}_PORT_{}", i + 1), port.to_string()));
             }
         }
-        let grpc = ports.chunks(4).map(|pair| format!("127.0.0.1:{}", pair[0])).collect();
+        let grpc = ports.chunks(6).map(|pair| format!("127.0.0.1:{}", pair[0])).collect();
         let dir = tempfile::tempdir().unwrap();
         let stack = Stack { env, project, image, dir, grpc };
         let run_dir = format!("RUN_DIR={}", stack.dir.path().display());

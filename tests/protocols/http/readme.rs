@@ -126,6 +126,7 @@ impl Terminal {
 
     fn of_dev(dev: &Dev, dir: &Path) -> Terminal {
         let shown = (8080..=8085).chain(7001..=7003).chain(7101..=7103);
+        let shown = shown.chain(27_001..=27_003).chain(27_101..=27_103);
         let without_peers = dev.ports[..6].iter().chain(&dev.ports[9..]).copied();
         Terminal {
             dir: dir.to_owned(),

@@ -14,8 +14,8 @@ use super::{Config, Durability, Listen, Node, Problem, Wal};
 
 /// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
 const RESP_CLUSTER_OFFSET: u16 = 100;
-/// The same for the Sentinel port. It gives the first node 26379, where clients expect a Sentinel.
-const SENTINEL_OFFSET: u16 = 26_379 - 7_001;
+/// The same for the Sentinel port. Redis has this distance too, and its own 26379 stays free.
+const SENTINEL_OFFSET: u16 = 20_000;
 /// The same for the data port of Sentinel clients. A port near 7001 might be that of a second cluster.
 const RESP_SENTINEL_OFFSET: u16 = SENTINEL_OFFSET + 100;
 

@@ -171,7 +171,7 @@ section! {
         /// [Redis Cluster clients](docs/reference/redis.md#use-the-cluster-port). Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         resp_cluster: Option<SocketAddr> = None;
-        /// [Sentinel clients](docs/guide/sentinel.md), usually on port 26379. Empty means no such port.
+        /// [Sentinel clients](docs/guide/sentinel.md). Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         sentinel: Option<SocketAddr> = None;
         /// The data port to which `listen.sentinel` sends its clients. Empty means no such port.
