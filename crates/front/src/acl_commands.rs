@@ -115,7 +115,10 @@ fn read(auth: &Authenticator, row: &Row, args: &[Bytes]) -> Result<RespValue, Re
         ("acl|load", _) => RespValue::error(
             "ERR a node reads auth.acl_file when it starts: restart one node, or use ACL SETUSER",
         ),
-        _ => row.wrong_arity(),
+        _ => RespValue::error(format!(
+            "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
+            row.name.trim_start_matches("acl|").to_ascii_uppercase()
+        )),
     })
 }
 
@@ -148,9 +151,22 @@ fn generate_password(bits: i64) -> RespValue {
     RespValue::text(&to_hex(&rand::random::<[u8; 512]>())[..bits.div_ceil(4)])
 }
 
+/// The `client-info` of a script, or of a client of gRPC or HTTP. Libraries require every field of `CLIENT LIST`.
+fn unlisted_client(from: Requester, user: &str) -> String {
+    let address = from.address.map_or_else(|| "?:0".to_owned(), |address| address.to_string());
+    // After a wrong password, the name is any text.
+    let user = user.replace(|c: char| c.is_whitespace() || c == '=', "?");
+    format!(
+        "id=0 addr={address} laddr=?:0 fd=-1 name= age=0 idle=0 flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
+         qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events= cmd=NULL user={user} \
+         redir=-1 resp=2"
+    )
+}
+
 fn log_entry(entry: DenialEntry) -> RespValue {
-    let DenialEntry { id, count, reason, object, user, from, at, created_ms, updated_ms } = entry;
-    let address = from.address.map(|address| address.to_string()).unwrap_or_default();
+    let DenialEntry { id, count, reason, object, user, from, client, at, created_ms, updated_ms } =
+        entry;
+    let client = client.unwrap_or_else(|| unlisted_client(from, &user));
     map([
         ("count", RespValue::Integer(count as i64)),
         ("reason", RespValue::text(reason)),
@@ -158,7 +174,7 @@ fn log_entry(entry: DenialEntry) -> RespValue {
         ("object", RespValue::text(object)),
         ("username", RespValue::text(user)),
         ("age-seconds", RespValue::Double((now() - at).as_millis() as f64 / 1_000.0)),
-        ("client-info", RespValue::text(format!("addr={address}"))),
+        ("client-info", RespValue::text(client.trim_end())),
         ("entry-id", RespValue::Integer(id.cast_signed())),
         ("timestamp-created", RespValue::Integer(created_ms.cast_signed())),
         ("timestamp-last-updated", RespValue::Integer(updated_ms.cast_signed())),
@@ -174,6 +190,8 @@ fn dry_run(auth: &Authenticator, name: &[u8], command: &[Bytes]) -> Result<RespV
         command_table::resolve(command).ok_or_else(|| not_found("Command", &command[0]))??;
     Ok(match user.rights().check(row, command) {
         Ok(()) => RespValue::OK,
-        Err(denial) => RespValue::text(format!("This user has no permissions to {denial}")),
+        Err(denial) => {
+            RespValue::text(format!("User {} has no permissions to {denial}", user.name()))
+        }
     })
 }

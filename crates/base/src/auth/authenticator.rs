@@ -164,6 +164,19 @@ impl Authenticator {
         credentials: &Credentials,
         from: Requester,
     ) -> Result<Arc<User>, Error> {
+        self.log_in_client(credentials, from, || ("AUTH", None)).await
+    }
+
+    /// Like `log_in`. After a wrong password, `describe` gives the command and `DenialEntry::client`.
+    ///
+    /// # Errors
+    /// Fails as `verify` does.
+    pub async fn log_in_client(
+        &self,
+        credentials: &Credentials,
+        from: Requester,
+        describe: impl FnOnce() -> (&'static str, Option<String>),
+    ) -> Result<Arc<User>, Error> {
         let Credentials::Password { user, .. } = credentials else {
             return self.verify(credentials).await;
         };
@@ -175,7 +188,8 @@ impl Authenticator {
         let verified = self.verify(credentials).await;
         if matches!(verified, Err(Error { reason: Reason::WrongPassword, .. })) {
             self.failures.add(address, user);
-            self.denials.record(user, ("auth", "AUTH"), from);
+            let (command, client) = describe();
+            self.denials.record_client(user, ("auth", command), from, client);
             sleep_until(delayed).await;
         }
         verified

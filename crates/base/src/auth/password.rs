@@ -15,8 +15,20 @@ const PASSES: u32 = 2;
 pub type Salt = [u8; 16];
 
 /// The SHA-256 of a password. It lives only in memory.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Eq)]
 pub struct PasswordDigest([u8; 32]);
+
+impl PartialEq for PasswordDigest {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ct_eq(&other.0).into()
+    }
+}
+
+impl std::hash::Hash for PasswordDigest {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write(&self.0);
+    }
+}
 
 impl PasswordDigest {
     pub fn of(password: &[u8]) -> Self {
@@ -71,7 +83,7 @@ impl PasswordHash {
 
     /// `None` until the right password was seen once.
     pub(super) fn cached_match(&self, digest: PasswordDigest) -> Option<bool> {
-        self.verified.get().map(|known| known.0.ct_eq(&digest.0).into())
+        self.verified.get().map(|known| *known == digest)
     }
 
     /// Blocks as `new` does, unless the cache has the answer.

@@ -33,6 +33,8 @@ pub struct DenialEntry {
     pub object: String,
     pub user: String,
     pub from: Requester,
+    /// The line of a Redis client in `CLIENT LIST`.
+    pub client: Option<String>,
     pub at: Instant,
     /// Unix times of the first and the last denial.
     pub created_ms: u64,
@@ -56,7 +58,18 @@ impl DenialLog {
         DenialLog { entries: Mutex::default(), next_id: AtomicU64::new(0), total }
     }
 
-    pub fn record(&self, user: &str, (reason, object): (&'static str, &str), from: Requester) {
+    pub fn record(&self, user: &str, reason_and_object: (&'static str, &str), from: Requester) {
+        self.record_client(user, reason_and_object, from, None);
+    }
+
+    /// Like `record`, with `DenialEntry::client`.
+    pub fn record_client(
+        &self,
+        user: &str,
+        (reason, object): (&'static str, &str),
+        from: Requester,
+        client: Option<String>,
+    ) {
         self.total.with_label_values(&[reason]).inc();
         let (mut entries, at) = (self.entries.lock(), now());
         let same = entries.iter().position(|entry| {
@@ -76,6 +89,7 @@ impl DenialLog {
             object: object.to_owned(),
             user: user.to_owned(),
             from,
+            client,
             at,
             created_ms,
             updated_ms,
