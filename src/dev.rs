@@ -14,7 +14,9 @@ use raftcache_core::text::units::size;
 use raftcache_core::types::EvictionPolicy;
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::{DevOptions, OptionalPort};
-use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, shard_count};
+use raftcache_node::config::{
+    Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, SocketMode, shard_count,
+};
 
 use crate::signals;
 
@@ -50,6 +52,12 @@ pub struct Args {
     /// Data port for Sentinel clients of the first node; each further node adds 1; the default is 20100 above --resp-port
     #[arg(long, value_name = "PORT")]
     resp_sentinel_port: Option<u16>,
+    /// Unix socket for Redis clients of the first node
+    #[arg(long, value_name = "PATH")]
+    unix_socket: Option<PathBuf>,
+    /// Its permissions, for example 770
+    #[arg(long, value_name = "MODE", default_value = "700", value_parser = str::parse::<SocketMode>)]
+    unix_socket_mode: SocketMode,
     /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
@@ -158,6 +166,11 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         drop_busy_ports(&mut configs, |listen| &mut listen.resp_sentinel);
     }
     check_ports(&configs)?;
+    if let Some(path) = args.unix_socket {
+        let first = &mut configs[0];
+        (first.listen.unix_socket, first.listen.unix_socket_mode) = (path, args.unix_socket_mode);
+        first.validate()?;
+    }
     if let Some(endpoint) = &args.tracing_endpoint {
         for Config { tracing, .. } in &mut configs {
             (tracing.endpoint, tracing.sample_ratio) = (endpoint.clone(), Ratio::percent(100));
@@ -221,6 +234,9 @@ fn announce(configs: &[Config], options: &DevOptions, tls: bool) {
         );
     }
     if let Some(first) = configs.first() {
+        if let Some(path) = first.listen.unix_path() {
+            println!("node 1: Unix socket {}", path.display());
+        }
         let scheme = if tls { "https" } else { "http" };
         println!("console: {scheme}://{}/console", first.listen.http);
     }

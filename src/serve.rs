@@ -46,6 +46,12 @@ pub struct Args {
     /// Address to which the Sentinel port sends its clients; off by default
     #[arg(long, value_name = "IP:PORT")]
     resp_sentinel: Option<String>,
+    /// Unix socket for Redis clients; off by default
+    #[arg(long, value_name = "PATH")]
+    unix_socket: Option<String>,
+    /// Its permissions, for example 770; the default is 700
+    #[arg(long, value_name = "MODE")]
+    unix_socket_mode: Option<String>,
     /// Address for other nodes
     #[arg(long, value_name = "IP:PORT")]
     peer: Option<String>,
@@ -134,6 +140,8 @@ impl Args {
             ("--resp-cluster", "listen.resp_cluster", &self.resp_cluster),
             ("--resp-sentinel", "listen.resp_sentinel", &self.resp_sentinel),
             ("--sentinel", "listen.sentinel", &self.sentinel),
+            ("--unix-socket", "listen.unix_socket", &self.unix_socket),
+            ("--unix-socket-mode", "listen.unix_socket_mode", &self.unix_socket_mode),
             ("--peer", "listen.peer", &self.peer),
             ("--seeds", "cluster.seeds", &self.seeds),
             ("--expected-nodes", "cluster.expected_nodes", &self.expected_nodes),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_node::config::{self, Config, Loaded};
-use raftcache_node::doctor::Checkup;
+use raftcache_node::doctor::{self, Checkup};
 
 use super::reach::{self, is_loopback};
 
@@ -42,6 +42,7 @@ pub(super) async fn examine(file: Option<PathBuf>, timeout: Duration) -> Vec<Fin
     ports.extend(listen.resp_sentinel.map(|at| ("resp_sentinel", at, &advertised.resp_sentinel)));
     ports.extend(listen.sentinel.map(|at| ("sentinel", at, &advertised.sentinel)));
     findings.extend(ports.iter().map(|(key, listen, _)| port(key, *listen)));
+    findings.extend(doctor::unix_socket(&config));
     findings.extend(join_all(ports.iter().map(|port| address(&config, *port, timeout))).await);
     let seeds = config.cluster.seeds.iter().filter(|seed| **seed != advertised.peer);
     findings.extend(join_all(seeds.map(|addr| seed(addr, timeout))).await);

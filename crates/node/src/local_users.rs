@@ -103,8 +103,11 @@ async fn save_changes(
 async fn warn_of_open_ports(config: &Config, users: &KnownUsers) {
     let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
     let listen = &config.listen;
-    let has_public_port =
-        [listen.resp, listen.grpc, listen.http].iter().chain(&listen.resp_cluster).any(is_public);
+    let has_public_port = [listen.resp, listen.grpc, listen.http]
+        .iter()
+        .chain(&listen.resp_cluster)
+        .chain(&listen.resp_sentinel)
+        .any(is_public);
     let has_open_peer_port = is_public(&listen.peer) && !config.authenticates_peers();
     users.wait_confirmed().await;
     let (mut changes, mut warned) = (users.subscribe(), (false, false));

@@ -20,6 +20,7 @@ use raftcache_controller::JoinState;
 use raftcache_core::types::NodeId;
 use raftcache_front::front_handle::Shutdown;
 use raftcache_front::socket::listen::ClientPort;
+use raftcache_front::socket::unix_socket::{self, SocketFile, UnixPort};
 use raftcache_front::{
     FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
 };
@@ -164,6 +165,7 @@ pub fn run(config: Config, cancel: CancellationToken) -> BoxFuture<'static, anyh
                 resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
                 resp_sentinel = config.listen.resp_sentinel.map(tracing::field::display),
                 sentinel = config.listen.sentinel.map(tracing::field::display),
+                unix_socket = config.listen.unix_path().map(tracing::field::debug),
                 peer = %config.listen.peer,
                 durability = ?config.durability,
                 "node started"
@@ -241,12 +243,20 @@ struct RespPorts {
     cluster: Option<Port>,
     resp_sentinel: Option<Port>,
     sentinel: Option<Port>,
+    /// Only checked: another node would take a bound socket that does not listen for a dead one.
+    unix: Option<SocketFile>,
 }
 
 impl RespPorts {
     fn bind(listen: &Listen) -> anyhow::Result<RespPorts> {
         let optional = |key, at: Option<SocketAddr>| at.map(|at| Port::bind(key, at)).transpose();
+        let mode = listen.unix_socket_mode.0;
+        let unix = listen.unix_path().map(|path| SocketFile { path: path.to_owned(), mode });
+        if let Some(file) = &unix {
+            unix_socket::check_free(&file.path).with_context(|| no_socket(file))?;
+        }
         Ok(RespPorts {
+            unix,
             plain: Port::bind("listen.resp", listen.resp)?,
             cluster: optional("listen.resp_cluster", listen.resp_cluster)?,
             resp_sentinel: optional("listen.resp_sentinel", listen.resp_sentinel)?,
@@ -258,14 +268,22 @@ impl RespPorts {
         self,
         open: impl Fn(Port) -> anyhow::Result<ClientPort>,
     ) -> anyhow::Result<RespListeners> {
+        let open_unix = |file: &SocketFile| {
+            UnixPort::listen(file.clone(), BACKLOG).with_context(|| no_socket(file))
+        };
         Ok(RespListeners {
             plain: open(self.plain)?,
             cluster: self.cluster.map(&open).transpose()?,
             resp_sentinel: self.resp_sentinel.map(&open).transpose()?,
             sentinel_port: self.sentinel.map(&open).transpose()?,
+            unix: self.unix.as_ref().map(open_unix).transpose()?,
             sentinel: None,
         })
     }
+}
+
+fn no_socket(file: &SocketFile) -> String {
+    format!("listen.unix_socket: cannot listen on {}", file.path.display())
 }
 
 /// A bound socket that does not listen yet. While the node reads its logs, clients are refused and try another node

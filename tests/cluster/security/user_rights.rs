@@ -397,24 +397,35 @@ async fn a_change_reaches_open_connections_transactions_and_streams() {
     let _turn = half_a_turn().await;
     let (cluster, mut admin) = start("app", "~* +@all").await;
     let node = &cluster.members[2];
-    let (mut open, mut queued) =
-        (Redis::connect(node, "app").await, Redis::connect(node, "app").await);
+    // Waits until the node has the user.
+    Redis::connect(node, "app").await;
     let (requests, stream) = tokio::sync::mpsc::channel(1);
     let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(stream));
     request.metadata_mut().insert("authorization", basic("app").unwrap().parse().unwrap());
     let mut replies = client::client(&node.grpc).pipeline(request).await.unwrap().into_inner();
-    for (change, redis, reason) in [
-        ("SETUSER app resetkeys", "NOPERM", "permission_denied"),
-        ("SETUSER app off", "NOAUTH", "wrong_password"),
-        ("SETUSER app resetpass >other", "NOAUTH", "wrong_password"),
-        ("DELUSER app", "NOAUTH", "wrong_password"),
+    for (change, closes, reason) in [
+        ("SETUSER app resetkeys", false, "permission_denied"),
+        ("SETUSER app off", true, "wrong_password"),
+        ("SETUSER app resetpass >other", true, "wrong_password"),
+        ("DELUSER app", true, "wrong_password"),
     ] {
         admin.expect("ACL SETUSER app on >correct-horse ~* => OK").await;
+        let (mut open, mut queued) =
+            (Redis::connect(node, "app").await, Redis::connect(node, "app").await);
         open.wait_for("GET k", "1").await;
         queued.expect("MULTI => OK\nDEL k => QUEUED").await;
         admin.ask(&format!("ACL {change}")).await;
-        open.wait_for("GET k", redis).await;
-        queued.expect(&format!("EXEC => ...{redis}")).await;
+        if closes {
+            for mut redis in [open, queued] {
+                assert_eq!(
+                    tokio::time::timeout(FORMS, redis.0.read(&mut [0])).await.unwrap().unwrap(),
+                    0
+                );
+            }
+        } else {
+            open.wait_for("GET k", "NOPERM").await;
+            queued.expect("EXEC => ...NOPERM").await;
+        }
         let operation = Some(pb::pipeline_request::Operation::Get(client::get("k")));
         requests.send(pb::PipelineRequest { operation, ..Default::default() }).await.unwrap();
         match replies.message().await.unwrap().unwrap().result {

@@ -17,3 +17,4 @@ mod sequences;
 mod session;
 mod tools;
 mod transactions;
+mod unix_socket;

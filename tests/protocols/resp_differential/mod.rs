@@ -15,6 +15,7 @@ mod full_cache;
 mod generate;
 mod info;
 mod key_changes;
+mod logins;
 mod long;
 mod lua;
 mod lua_functions;

@@ -334,7 +334,14 @@ impl RespConnection {
 
     /// Why the server closes the connection.
     fn exit_reason(&self) -> Exit {
-        if self.resp.cancel.is_cancelled() { Exit::Stopped } else { Exit::Killed }
+        if self.resp.cancel.is_cancelled() {
+            Exit::Stopped
+        } else if self.session.registration.client.inspect(|state| state.is_revoked) {
+            // A client that missed the reply to an applied write would send it again.
+            Exit::Done
+        } else {
+            Exit::Killed
+        }
     }
 
     /// At shutdown, refuses the commands that the client has sent or is sending, so that it knows that none was
@@ -488,7 +495,7 @@ impl RespConnection {
                     self.activity.set_subscribed(false);
                     self.wire.drain().await?;
                 }
-                None => return Ok(Some(Exit::Killed)),
+                None => return Ok(Some(self.exit_reason())),
             }
         }
     }

@@ -57,6 +57,9 @@ pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> 
         session.login.check(resp.front.service.auth(), command, args, session.queue.is_some());
     let denied = denied.or_else(|| session.check_subscribed_mode(command));
     if let Some(error) = denied.or_else(|| redirect::check(resp, session, command, args)) {
+        if session.login.is_revoked() {
+            session.drop_client();
+        }
         session.usage.of(command.name).rejected += 1;
         if redirect::is_exec(command) {
             session.discard();

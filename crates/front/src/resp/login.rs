@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_base::auth::{Authenticator, Credentials, User};
 use raftcache_base::metrics::denials::Requester;
+use raftcache_core::acl::Denial;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::{Error, Reason, RespValue};
@@ -23,14 +24,18 @@ pub(super) struct Login {
     users_version: u64,
     /// `None` if the cluster has no users.
     user: Result<Option<Arc<User>>, Error>,
+    /// The connection has been a user, whether or not it still is.
+    had_user: bool,
 }
 
 impl Login {
     pub(super) fn new(client: Arc<Client>) -> Self {
+        client.update(|state| state.credentials = None);
         Login {
             client,
             credentials: None,
             users_version: STALE,
+            had_user: false,
             user: Err(Reason::Unauthenticated.into()),
         }
     }
@@ -46,6 +51,28 @@ impl Login {
 
     pub(super) fn is_stranger(&self) -> bool {
         self.user.is_err()
+    }
+
+    /// Whether the credentials were valid and no longer are. A command then closes the connection.
+    pub(super) fn is_revoked(&self) -> bool {
+        self.had_user && self.user.as_ref().is_err_and(|error| !error.retryable())
+    }
+
+    /// Awaits a change of the users. If it revokes this connection, that stays open until its next command, which may be
+    /// `AUTH` with the password that it has just set.
+    pub(super) async fn spare_during<T>(
+        &self,
+        auth: &Authenticator,
+        change: impl Future<Output = T>,
+    ) -> T {
+        let mut credentials = None;
+        self.client.update(|state| credentials = state.credentials.take());
+        let result = change.await;
+        // Otherwise `renew` sets them again, if they are still valid.
+        if self.is_current(auth) {
+            self.client.update(|state| state.credentials = credentials);
+        }
+        result
     }
 
     /// Why the connection may run nothing but `AUTH` and its kin.
@@ -97,10 +124,14 @@ impl Login {
 
     async fn verify(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
         let version = auth.version();
-        match auth.verify(&self.credentials(activity)).await {
-            Ok(user) => self.set(version, Ok(user)),
+        let credentials = self.credentials(activity);
+        match auth.verify(&credentials).await {
+            Ok(user) => self.accept(version, user, credentials),
             Err(error) if error.retryable() => self.set(STALE, Err(error)),
-            Err(_) => self.set(version, Err(Reason::Unauthenticated.into())),
+            Err(_) => {
+                self.client.revoke(&credentials);
+                self.set(version, Err(Reason::Unauthenticated.into()));
+            }
         }
     }
 
@@ -111,10 +142,20 @@ impl Login {
         credentials: Credentials,
     ) -> Result<(), Error> {
         let version = auth.version();
-        let user = auth.log_in(&credentials, self.requester(false)).await?;
-        self.credentials = Some(credentials);
-        self.set(version, Ok(user));
+        let describe = || {
+            let is_hello = self.client.inspect(|state| state.last_command == "hello");
+            (if is_hello { "HELLO" } else { "AUTH" }, Some(self.client.line()))
+        };
+        let user = auth.log_in_client(&credentials, self.requester(false), describe).await?;
+        self.credentials = Some(credentials.clone());
+        self.accept(version, user, credentials);
         Ok(())
+    }
+
+    fn accept(&mut self, version: u64, user: Arc<User>, credentials: Credentials) {
+        self.had_user = true;
+        self.client.update(|state| state.credentials = Some(credentials));
+        self.set(version, Ok(user));
     }
 
     /// For the session of a script, whose user has logged in at another connection. `None` has all rights.
@@ -127,6 +168,22 @@ impl Login {
         self.client.update(|state| state.user = user.as_ref().ok().cloned());
         (self.users_version, self.user) =
             (version, user.map(|user| (version != 0).then_some(user)));
+    }
+
+    /// Records a denial in `ACL LOG`, and returns the error reply.
+    #[cold]
+    fn deny(
+        &self,
+        auth: &Authenticator,
+        user: &User,
+        row: &'static Row,
+        denial: &Denial,
+        in_multi: bool,
+    ) -> RespValue {
+        self.client.update(|state| state.last_command = row.name);
+        let (from, line) = (self.requester(in_multi), Some(self.client.line()));
+        auth.denials().record_client(user.name(), denial.reason_and_object(), from, line);
+        error_reply(&denial.error(user.name()))
     }
 
     /// The error reply if the connection may not run this command.
@@ -142,7 +199,7 @@ impl Login {
             Ok(None) => None,
             Ok(Some(user)) => {
                 let denial = user.rights().check(row, args).err()?;
-                Some(error_reply(&auth.deny(user, &denial, self.requester(in_multi))))
+                Some(self.deny(auth, user, row, &denial, in_multi))
             }
             Err(_) if row.has_flag("no_auth") => None,
             Err(error) => {

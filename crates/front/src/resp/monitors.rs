@@ -89,7 +89,7 @@ pub(super) fn show(resp: &Resp, session: &Session, row: &Row, args: &[Bytes]) {
 }
 
 fn line(resp: &Resp, session: &Session, row: &Row, args: &[Bytes]) -> Vec<u8> {
-    let (us, address) = (resp.clock.wall_us(), session.registration.client.address());
+    let (us, address) = (resp.clock.wall_us(), session.registration.client.monitored_address());
     let (seconds, us, database) = (us / 1_000_000, us % 1_000_000, session.database);
     let mut line = format!("+{seconds}.{us:06} [{database} {address}]").into_bytes();
     // After a mistyped option, any argument of `HELLO` may be the password.

@@ -288,7 +288,12 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             deadline,
         );
         self.waited = Duration::ZERO;
-        self.sink.write_during(run).await.unwrap_or_else(|error| error_reply(&error))
+        let run = Box::pin(self.sink.write_during(run));
+        let reply = match row.name {
+            "acl|setuser" => login.spare_during(self.resp.front.service.auth(), run).await,
+            _ => run.await,
+        };
+        reply.unwrap_or_else(|error| error_reply(&error))
     }
 
     async fn set_eviction(&mut self, change: EvictionChange) -> RespValue {

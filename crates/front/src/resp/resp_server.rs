@@ -1,6 +1,7 @@
 //! Runs the server for Redis clients: one task a connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_base::metrics::Metrics;
@@ -22,6 +23,7 @@ use super::shared::Resp;
 use crate::front_end::FrontEnd;
 use crate::front_handle::quiet_after;
 use crate::socket::listen::{ClientPort, Listener};
+use crate::socket::unix_socket::UnixPort;
 use crate::{FrontHandle, FrontLimits, heavy_polls};
 
 /// A node's sockets for Redis clients. They share their limits, budgets and list of clients.
@@ -35,6 +37,8 @@ pub struct RespListeners {
     pub resp_sentinel: Option<ClientPort>,
     /// `listen.sentinel`.
     pub sentinel_port: Option<ClientPort>,
+    /// `listen.unix_socket`, which acts as the plain port.
+    pub unix: Option<UnixPort>,
     /// Without it, `SENTINEL` names no master.
     pub sentinel: Option<SentinelMonitor>,
 }
@@ -46,6 +50,7 @@ impl From<TcpListener> for RespListeners {
             cluster: None,
             resp_sentinel: None,
             sentinel_port: None,
+            unix: None,
             sentinel: None,
         }
     }
@@ -62,7 +67,7 @@ pub fn serve_resp(
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let RespListeners { plain, cluster, resp_sentinel, sentinel_port, sentinel: monitor } =
+    let RespListeners { plain, cluster, resp_sentinel, sentinel_port, unix, sentinel: monitor } =
         listeners;
     let sentinel =
         monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
@@ -91,24 +96,24 @@ pub fn serve_resp(
     let monitor = monitor.map(|monitor| monitor.run(Arc::clone(&resp)));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
-    let cluster = cluster.map(|socket| {
-        (
-            Arc::new(Resp { is_cluster_port: true, ..state_of(&socket) }),
-            plain.sharing_limits(socket),
-        )
-    });
-    let resp_sentinel = resp_sentinel.map(|socket| {
-        let resp = Resp { is_resp_sentinel_port: true, ..state_of(&socket) };
-        (Arc::new(resp), plain.sharing_limits(socket))
-    });
+    let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
+    let cluster = cluster.map(|at| data_port(Resp { is_cluster_port: true, ..state_of(&at) }, at));
+    let resp_sentinel = resp_sentinel
+        .map(|at| data_port(Resp { is_resp_sentinel_port: true, ..state_of(&at) }, at));
     let sentinel_port = sentinel_port.map(|socket| {
         let resp = Resp { is_sentinel_port: true, clients: Arc::default(), ..state_of(&socket) };
         (Arc::new(resp), plain.sharing_limits(socket).counting_apart())
     });
-    let ports = [Some((resp, plain)), cluster, resp_sentinel, sentinel_port];
+    let unix = unix.map(|port| {
+        clients.unix_socket.get_or_init(|| Arc::new(port.file.clone()));
+        (Arc::clone(&resp), plain.sharing_limits_with_unix(port))
+    });
+    let ports = [Some((resp, plain)), unix, cluster, resp_sentinel, sentinel_port];
     spawn("resp front end", async move {
         let _until_drained = script_calls;
         let connections = TaskTracker::new();
+        let revocation = clients.follow_users(Arc::clone(&service), cancel.clone());
+        drop(spawn("resp revocation", connections.track_future(revocation)));
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
         let mut accepting = Vec::new();
@@ -116,18 +121,18 @@ pub fn serve_resp(
             accepting.push(accept(resp, listener, &connections, &quiet));
         }
         join_all(accepting).await;
-        connections.close();
-        let grace = limits.shutdown.drain;
-        if tokio::time::timeout(grace, connections.wait()).await.is_err() {
-            let open = connections.len();
-            tracing::warn!(
-                protocol = "resp",
-                open,
-                "stopped with connections that take no answers"
-            );
-        }
+        drain(&connections, limits.shutdown.drain).await;
         Ok(())
     })
+}
+
+/// Waits for the last connection, or until `grace` has passed.
+async fn drain(connections: &TaskTracker, grace: Duration) {
+    connections.close();
+    if tokio::time::timeout(grace, connections.wait()).await.is_err() {
+        let open = connections.len();
+        tracing::warn!(protocol = "resp", open, "stopped with connections that take no answers");
+    }
 }
 
 /// Accepts the connections of one port, and closes the port when `quiet` is cancelled.

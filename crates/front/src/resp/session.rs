@@ -377,6 +377,11 @@ impl Session {
         self.replies != ReplyMode::All
     }
 
+    /// Closes the connection after the earlier replies. The current command gets none, and later ones are dropped.
+    pub(super) fn drop_client(&mut self) {
+        (self.replies, self.close_after_reply) = (ReplyMode::None, true);
+    }
+
     /// Ends the current command.
     pub(super) fn end(&mut self) {
         if let Some(tracking) = &mut self.tracking {

@@ -23,6 +23,7 @@ use super::client_handshake::ClientHandshake;
 use super::connection::Connection;
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Full};
 use super::tracking::ConnectionHandle;
+use super::unix_socket::{UNIX_PEER, UnixPort};
 use crate::front_limits::ClientLimits;
 use crate::metrics::FrontMetrics;
 
@@ -88,10 +89,15 @@ struct AdmittedClient {
     permit: ConnectionPermit,
 }
 
+enum ListeningSocket {
+    Tcp(TcpListener),
+    Unix(UnixPort),
+}
+
 /// Accepts sockets within the limits.
 #[derive(Clone)]
 struct Acceptor {
-    socket: Arc<TcpListener>,
+    socket: Arc<ListeningSocket>,
     protocol: &'static str,
     limits: ClientLimits,
     timeouts: ConnTimeouts,
@@ -119,7 +125,7 @@ impl Listener {
         cancel: CancellationToken,
     ) -> Self {
         let acceptor = Acceptor {
-            socket: Arc::new(socket),
+            socket: Arc::new(ListeningSocket::Tcp(socket)),
             protocol,
             limits,
             timeouts: ConnTimeouts::new(&limits, greeting_bytes),
@@ -150,8 +156,17 @@ impl Listener {
     /// A listener on another socket. The connections of both count towards the same limits and budgets.
     #[must_use]
     pub fn sharing_limits(&self, ClientPort { socket, tls }: ClientPort) -> Self {
-        let acceptor = Acceptor { socket: Arc::new(socket), ..self.acceptor.clone() };
+        let acceptor =
+            Acceptor { socket: Arc::new(ListeningSocket::Tcp(socket)), ..self.acceptor.clone() };
         Listener { acceptor, tls, established: None }
+    }
+
+    /// Like [`Listener::sharing_limits`], for a Unix socket.
+    #[must_use]
+    pub fn sharing_limits_with_unix(&self, port: UnixPort) -> Self {
+        let socket = Arc::new(ListeningSocket::Unix(port));
+        let acceptor = Acceptor { socket, ..self.acceptor.clone() };
+        Listener { acceptor, tls: None, established: None }
     }
 
     /// Gives this socket its own count of connections, so that its clients take no place of another socket's.
@@ -218,7 +233,11 @@ impl Acceptor {
 
     async fn accept(&self) -> (TcpStream, AdmittedClient) {
         loop {
-            match self.socket.accept().await {
+            let accepted = match &*self.socket {
+                ListeningSocket::Tcp(socket) => socket.accept().await,
+                ListeningSocket::Unix(socket) => socket.accept().await,
+            };
+            match accepted {
                 Ok((socket, peer)) => {
                     if let Some(admitted) = self.admit(socket, peer) {
                         return admitted;
@@ -272,11 +291,13 @@ impl Acceptor {
         if let Err(error) = set_socket_send_buffer_size(&socket, SEND_BUFFER_BYTES) {
             tracing::debug!(protocol = self.protocol, %peer, %error, "no limit of its send buffer");
         }
-        if let Err(error) = socket.set_nodelay(true) {
+        let is_tcp = peer != UNIX_PEER;
+        if is_tcp && let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(protocol = self.protocol, %peer, %error, "peer left while it was accepted");
             return None;
         }
-        if self.keeps_quiet
+        if is_tcp
+            && self.keeps_quiet
             && let Err(error) = enable_keepalive(&socket)
         {
             tracing::debug!(protocol = self.protocol, %peer, %error, "no TCP keepalive");
@@ -320,7 +341,10 @@ impl axum::serve::Listener for Listener {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.acceptor.socket.local_addr()
+        match &*self.acceptor.socket {
+            ListeningSocket::Tcp(socket) => socket.local_addr(),
+            ListeningSocket::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
     }
 }
 

@@ -10,4 +10,5 @@ mod limiter;
 pub mod listen;
 pub mod timeout;
 pub mod tracking;
+pub mod unix_socket;
 mod wrong_transport;

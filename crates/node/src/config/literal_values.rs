@@ -29,6 +29,7 @@ impl Config {
             ("auth.acl_file", &self.auth.acl_file),
             ("auth.password_file", &self.auth.password_file),
             ("cluster.secret_file", &self.cluster.secret_file),
+            ("listen.unix_socket", &self.listen.unix_socket),
             ("tls.ca", &self.tls.ca),
             ("tls.cert", &self.tls.cert),
             ("tls.key", &self.tls.key),

@@ -24,6 +24,7 @@ mod rules;
 mod sections;
 mod security;
 mod short;
+mod socket_mode;
 mod spelling;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub use rules::Problem;
 pub use sections::{
     Addresses, Config, Durability, Listen, Log, LogFormat, Node, Runtime, Wal, WalEngine,
 };
+pub use socket_mode::SocketMode;
 pub use variables::ignored_by_dev;
 
 /// All problems of an invalid configuration. Nothing has been started.

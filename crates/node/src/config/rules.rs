@@ -150,6 +150,7 @@ impl Config {
         self.check_buffers(&mut check);
         self.check_security(&mut check);
         self.check_file_paths(&mut check);
+        self.check_unix_socket(&mut check);
         self.check_tracing(&mut check);
         check.problems
     }
@@ -221,6 +222,17 @@ impl Config {
                 });
             }
         }
+    }
+
+    fn check_unix_socket(&self, check: &mut Validator<'_>) {
+        let Some(path) = self.listen.unix_path() else { return };
+        let keys = ["listen.unix_socket"];
+        check.require(!path.to_string_lossy().contains(char::is_control), &keys, || {
+            "which has control characters".to_owned()
+        });
+        check.require(std::os::unix::net::SocketAddr::from_pathname(path).is_ok(), &keys, || {
+            "which is too long for a socket: Linux allows 107 bytes".to_owned()
+        });
     }
 
     fn check_cluster(&self, check: &mut Validator<'_>) {

@@ -2,7 +2,7 @@
 //! layer that uses it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raftcache_base::auth::AuthSettings;
@@ -27,6 +27,8 @@ use raftcache_service::{AdmissionLimits, ForwardLimits};
 use raftcache_storage::tier::TierSettings;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::socket_mode::SocketMode;
 
 /// The whole configuration of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -177,9 +179,21 @@ section! {
         /// The data port to which `listen.sentinel` sends its clients. Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         resp_sentinel: Option<SocketAddr> = None;
+        /// A [Unix socket](docs/operate/deploy.md#serve-a-unix-socket) for Redis clients, as Redis's `unixsocket`. Empty
+        /// means none.
+        unix_socket: PathBuf = PathBuf::new();
+        /// Its permissions, as `unixsocketperm`. Allowed: octal 600 to 777.
+        unix_socket_mode: SocketMode = SocketMode::OWNER;
         /// Other nodes. They are authenticated only with [mutual TLS or `cluster.secret`](docs/operate/tls.md). Without
         /// either, keep the port on a private network.
         peer: SocketAddr = local(9001);
+    }
+}
+
+impl Listen {
+    /// `None` if the node has no Unix socket.
+    pub fn unix_path(&self) -> Option<&Path> {
+        (!self.unix_socket.as_os_str().is_empty()).then_some(self.unix_socket.as_path())
     }
 }
 

@@ -369,6 +369,8 @@ const KEYS_ADDED_SINCE: &[&str] = &[
     "listen.resp_cluster",
     "listen.resp_sentinel",
     "listen.sentinel",
+    "listen.unix_socket",
+    "listen.unix_socket_mode",
     "memory.process_max",
     "memory.verify_every",
     "metrics.legacy_names",
@@ -573,6 +575,7 @@ fn the_configuration_for_tests_and_of_dev_are_valid() {
     assert!(configs.iter().all(|c| c.warnings().is_empty()));
     assert_eq!(configs[1].node.id, 2);
     assert_eq!(configs[1].advertised().resp_cluster, "127.0.0.1:7102");
+    assert_eq!(configs[1].advertised().sentinel, "127.0.0.1:27002");
     assert_eq!(configs[1].cluster.seeds.len(), 3);
     assert_ne!(configs[0].node.data_dir, configs[1].node.data_dir);
 }
@@ -580,6 +583,13 @@ fn the_configuration_for_tests_and_of_dev_are_valid() {
 #[test]
 fn dev_refuses_shapes_that_cannot_be() {
     let new = || dev_cluster::DevOptions::new(PathBuf::from("/tmp/x"));
+    let sentinel = |options: dev_cluster::DevOptions| {
+        options.configs().unwrap()[0].listen.sentinel.map(|address| address.port())
+    };
+    assert_eq!(sentinel(dev_cluster::DevOptions { resp_port: 7201, ..new() }), Some(27_201));
+    assert_eq!(sentinel(dev_cluster::DevOptions { resp_port: 45_535, ..new() }), None);
+    assert_eq!(sentinel(dev_cluster::DevOptions { peer_port: 27_003, ..new() }), None);
+    assert!(dev_cluster::DevOptions { sentinel_port: Some(7003), ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { nodes: 0, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { nodes: 65, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { grpc_port: 65_534, ..new() }.configs().is_err());

@@ -141,6 +141,21 @@ fn clock() -> Finding {
     )
 }
 
+/// Whether a node that does not run yet can create its Unix socket.
+pub fn unix_socket(config: &Config) -> Option<Finding> {
+    let path = config.listen.unix_path()?;
+    let name = format!("listen.unix_socket {}", path.display());
+    let action = "Choose an unused path in a directory that the node's user can write.";
+    Some(match raftcache_front::socket::unix_socket::check_free(path) {
+        Ok(()) => Finding::ok("ports", format!("{name} is free")),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            let action = "Create the directory, unless systemd does so (RuntimeDirectory).";
+            Finding::warning("ports", format!("{name}: {error}"), action)
+        }
+        Err(error) => Finding::error("ports", format!("{name}: {error}"), action),
+    })
+}
+
 fn certificates(config: &Config, loaded: &Certificates) -> Vec<Finding> {
     let now_s = SystemClock.wall_us() / 1_000_000;
     let mut findings = Vec::from_iter(loaded.expiring().iter().map(|(file, info)| {

@@ -76,10 +76,8 @@ fn test_of(auth: &Authenticator, option: &str, value: Bytes) -> Result<ClientTes
             let kind = client_type(&value)?;
             Box::new(move |_, state| state.kind() == kind)
         }
-        "addr" => Box::new(move |client, _| value == client.address().to_string()),
-        "laddr" => Box::new(move |client, _| {
-            client.local_address().is_some_and(|local| value == local.to_string())
-        }),
+        "addr" => Box::new(move |client, _| value == client.listed_addresses()[0]),
+        "laddr" => Box::new(move |client, _| value == client.listed_addresses()[1]),
         "ip" => Box::new(move |client, _| value == client.address().ip().to_string()),
         "user" if auth.user(&value).is_none() => {
             return Err(RespValue::error(format!("ERR No such user '{}'", printable(&value))));

@@ -4,6 +4,7 @@
 
 pub(super) mod filter;
 mod pause;
+mod revocation;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache_base::auth::{Authenticator, DEFAULT_USER, User};
+use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;
@@ -28,6 +29,7 @@ use super::statistics::rate::Rate;
 use super::statistics::usage::Usage;
 use super::statistics::{ErrorCounts, InfoStatistics, InfoTotals};
 use crate::front_end::NamedClient;
+use crate::socket::unix_socket::{SocketFile, UNIX_PEER};
 
 /// The clients of one front end.
 #[derive(Debug)]
@@ -51,6 +53,8 @@ pub(super) struct Clients {
     started: Instant,
     /// The node's mode, kept for `WAITAOF`: a status takes too long for a command that follows every write.
     pub(super) durability: OnceLock<String>,
+    /// Set before the first client connects, if the node has one.
+    pub(super) unix_socket: OnceLock<Arc<SocketFile>>,
     /// Forty hexadecimal digits, drawn at the start.
     pub(super) run_id: String,
 }
@@ -68,6 +72,8 @@ pub(super) struct Endpoints {
 pub(super) struct Client {
     pub(super) id: u64,
     endpoints: Endpoints,
+    /// Set for a client of the Unix socket.
+    unix_socket: Option<Arc<SocketFile>>,
     since: Instant,
     /// Milliseconds from `since` to its last command.
     active_ms: AtomicU64,
@@ -152,6 +158,10 @@ pub(super) struct ClientState {
     pub(super) name: String,
     /// `None` before the client has authenticated.
     pub(super) user: Option<Arc<User>>,
+    /// The connection is closed once these prove no user.
+    pub(super) credentials: Option<Credentials>,
+    /// It is being closed for that reason.
+    pub(super) is_revoked: bool,
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
@@ -230,6 +240,7 @@ impl Default for Clients {
             departed: Mutex::default(),
             started: now(),
             durability: OnceLock::new(),
+            unix_socket: OnceLock::new(),
             run_id: format!("{high:032x}{low:08x}"),
         }
     }
@@ -246,6 +257,7 @@ impl Clients {
         let client = Arc::new(Client {
             id,
             endpoints,
+            unix_socket: self.unix_socket.get().filter(|_| endpoints.peer == UNIX_PEER).cloned(),
             since: now(),
             active_ms: AtomicU64::new(0),
             closing: stop.child_token(),
@@ -351,8 +363,20 @@ impl Client {
         self.endpoints.peer
     }
 
-    pub(super) fn local_address(&self) -> Option<SocketAddr> {
-        self.endpoints.local
+    /// The fields `addr` and `laddr` of `CLIENT LIST`.
+    pub(super) fn listed_addresses(&self) -> [String; 2] {
+        [Some(self.endpoints.peer), self.endpoints.local].map(|address| match &self.unix_socket {
+            Some(file) => format!("{}:0", file.path.display()),
+            None => address.map(|address| address.to_string()).unwrap_or_default(),
+        })
+    }
+
+    /// The client's address in the lines of `MONITOR`.
+    pub(super) fn monitored_address(&self) -> String {
+        match &self.unix_socket {
+            Some(file) => format!("unix:{}", file.path.display()),
+            None => self.endpoints.peer.to_string(),
+        }
     }
 
     pub(super) fn age_ms(&self) -> u64 {
@@ -423,6 +447,7 @@ impl Client {
             (state.tracking.redirect.is_some(), 't'),
             (state.tracking.has_broken_redirect, 'R'),
             (state.tracking.is_broadcast, 'B'),
+            (self.unix_socket.is_some(), 'U'),
             (state.readonly, 'r'),
             (state.no_evict, 'e'),
             (state.no_touch, 'T'),
@@ -439,8 +464,7 @@ impl Client {
         let flags = self.flags(&state);
         let command = if state.last_command.is_empty() { "NULL" } else { state.last_command };
         let multi = state.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let Endpoints { peer, local, fd } = self.endpoints;
-        let local = local.map(|local| local.to_string()).unwrap_or_default();
+        let ([peer, local], fd) = (self.listed_addresses(), self.endpoints.fd);
         let (age_ms, idle_ms) = (self.age_ms(), self.idle_ms());
         let BufferSizes { input, input_free, arguments, queued, output, output_capacity } =
             state.buffers;

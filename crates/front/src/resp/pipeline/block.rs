@@ -16,7 +16,6 @@ use super::Pipeline;
 use super::request::OverBudget;
 use crate::resp::clients::BlockedClient;
 use crate::resp::pipeline::reply_sink::ReplySink;
-use crate::resp::session::ReplyMode;
 
 impl<O: ReplySink> Pipeline<'_, O> {
     pub(super) async fn block(
@@ -106,6 +105,9 @@ impl<O: ReplySink> Pipeline<'_, O> {
         if let Some(subscriptions) = &session.subscriptions {
             subscriptions.check_rights(&mut session.login, auth, self.activity).await;
         }
+        if session.login.is_revoked() {
+            session.drop_client();
+        }
         session.login.check(auth, row, args, false).map_or(Ok(()), Err)
     }
 
@@ -132,7 +134,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     /// The client has left or was killed. It gets no reply, and its later commands are dropped.
     pub(super) fn drop_client(&mut self) {
-        (self.session.replies, self.session.close_after_reply) = (ReplyMode::None, true);
+        self.session.drop_client();
     }
 
     async fn take_turn(

@@ -74,6 +74,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     };
     // As in Redis, 0 means never.
     let idle_timeout = limits.clients.idle_timeout.explicit().unwrap_or_default();
+    let unix_socket = resp.clients.unix_socket.get().cloned().unwrap_or_default();
     vec![
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
@@ -97,6 +98,8 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         (slowlog::THRESHOLD, resp.front.tracer.slow_log.threshold_us().to_string()),
         (slowlog::ENTRIES_MAX, resp.front.tracer.slow_log.entries_max().to_string()),
         ("timeout", idle_timeout.as_millis().div_ceil(1_000).to_string()),
+        ("unixsocket", unix_socket.path.display().to_string()),
+        ("unixsocketperm", format!("{:o}", unix_socket.mode)),
     ]
 }
 

@@ -33,7 +33,7 @@ fn spellings(key: &str, value: &Value) -> Vec<String> {
             let (s, ms) = (ms / 1_000, ms % 1_000);
             vec![format!("{s}.{ms:03} sec"), format!("{}m{}s{ms}ms", s / 60, s % 60)]
         }
-        Value::String(text) if key.starts_with("listen.") => {
+        Value::String(text) if key.starts_with("listen.") && !key.contains("unix") => {
             vec![text.replace("127.0.0.1", "localhost"), format!("http://{text}/")]
         }
         Value::String(text) if !spelling::is_allowed(key, &"free text".into()) => {
@@ -225,6 +225,28 @@ fn the_cluster_port_is_off_or_follows_the_rules_of_the_other_ports() {
         (listen, "127.0.0.1:7001", "which is taken by listen.resp "),
         (listen, ":7101", "advertise.resp_cluster is empty, but must be set"),
         (advertise, "cache:7101", "but listen.resp_cluster is empty"),
+    ] {
+        let told = told("", &[], vec![set(key, value)]);
+        assert!(told.len() == 1 && told[0].contains(says), "{told:?}");
+    }
+}
+
+#[test]
+fn the_mode_of_the_socket_is_octal_however_it_is_written() {
+    let key = "listen.unix_socket_mode";
+    for text in ["770", "\"770\"", "\"0770\"", "0o770", "504"] {
+        let file = with_file(format!("{key} = {text}").as_bytes(), &[]).unwrap();
+        for loaded in [file, loaded(vec![set(key, text)])] {
+            assert_eq!(loaded.config.listen.unix_socket_mode, SocketMode(0o770), "{text}");
+        }
+    }
+    let long = "s".repeat(108);
+    for (key, value, says) in [
+        (key, "440", "not an octal mode"),
+        (key, "780", "not an octal mode"),
+        (key, "rwx", "not an octal mode"),
+        ("listen.unix_socket", long.as_str(), "too long"),
+        ("listen.unix_socket", "unix:///run/cache.sock", "is a URL"),
     ] {
         let told = told("", &[], vec![set(key, value)]);
         assert!(told.len() == 1 && told[0].contains(says), "{told:?}");
