@@ -45,6 +45,7 @@ mod redis_import;
 mod refusals;
 mod released_levels;
 mod replica_count;
+mod replica_waits;
 mod resp_cluster;
 mod restore_settings;
 mod restored;

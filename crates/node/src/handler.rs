@@ -74,6 +74,10 @@ impl Handler for PeerHandler {
                 let waiters = self.service.waiters().expect("a node's service has waiters");
                 waiters.handle(from, group, kind, payload)
             }
+            FrameKind::Holders => match self.registry.get(group) {
+                Some(shard) => shard.serve_holders(payload),
+                None => absent(group),
+            },
             FrameKind::Feed => self.service.feed_hub().handle(group, payload),
             FrameKind::HotKeys => {
                 Box::pin(std::future::ready(Ok(self.service.hot_keys().report())))
@@ -113,8 +117,10 @@ impl PeerHandler {
         } else {
             self.registry.get(group).map(|shard| shard.serve_frame(from, kind, payload))
         };
-        served.unwrap_or_else(|| {
-            Box::pin(std::future::ready(Err(PeerRefusal(format!("{group} does not run here")))))
-        })
+        served.unwrap_or_else(|| absent(group))
     }
+}
+
+fn absent(group: GroupId) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+    Box::pin(std::future::ready(Err(PeerRefusal(format!("{group} does not run here")))))
 }

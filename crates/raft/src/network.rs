@@ -84,6 +84,8 @@ pub struct NetworkContext {
     /// Held for moments.
     followers: Arc<Mutex<BTreeMap<ReplicaId, Arc<FollowerLock>>>>,
     pub(crate) lease_demand: Arc<LeaseDemand>,
+    /// When the last flush for `WAITAOF` began. A tokio lock: held during the flush, so that callers share the next.
+    pub(crate) flushed_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     /// This replica's promises as a voter. Held for moments.
     pub(crate) promises: Arc<Mutex<Promises<Instant>>>,
 }
@@ -197,6 +199,7 @@ impl NetworkContext {
             quorum: Arc::default(),
             announced_commit: Arc::default(),
             followers: Arc::default(),
+            flushed_at: Arc::default(),
             lease_demand: Arc::default(),
             promises: Arc::new(Mutex::new(Promises::new(now()))),
         }

@@ -5,6 +5,7 @@ mod confirm;
 mod disk_pressure;
 mod early_election;
 mod first_vote;
+pub mod holders;
 mod large_reply;
 mod lead;
 mod leader_view;

@@ -3,6 +3,7 @@
 mod cold_values;
 mod early_aborts;
 mod fills;
+mod holder_counts;
 mod immediate_reads;
 mod leaving;
 mod locked_reads;

@@ -104,6 +104,11 @@ pub(crate) fn quoting(message: &str, quote: &[u8]) -> RespValue {
     RespValue::error(format!("ERR {message}{quote}"))
 }
 
+/// Whether a script's shebang has the flag `no-writes`.
+pub fn declares_no_writes(text: &[u8]) -> bool {
+    matches!(split_shebang(text), Ok((Writes::Forbidden, _)))
+}
+
 /// The body keeps the shebang's line break, so line numbers are those of the text.
 fn split_shebang(text: &[u8]) -> Result<(Writes, &[u8]), RespValue> {
     if !text.starts_with(b"#!") {

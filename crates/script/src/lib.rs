@@ -35,5 +35,5 @@ mod tests;
 mod vm;
 mod wording;
 
-pub use compile::{SOURCE_BYTES_MAX, STACK_BYTES, check};
+pub use compile::{SOURCE_BYTES_MAX, STACK_BYTES, check, declares_no_writes};
 pub use vm::LuaVm;

@@ -57,6 +57,7 @@ use crate::forward::{Forwarder, Links};
 use crate::hot_keys::mitigator::Mitigator;
 use crate::hot_keys::{HotKeys, HotSet};
 use crate::metrics::ServiceMetrics;
+use crate::replica_counts::ReplicaCounter;
 use crate::request::check::{choose_read_mode, compress, stamp_and_check};
 use crate::request::deadlines::split_request;
 use crate::request::{Caller, Operation, Request, Response};
@@ -108,6 +109,7 @@ pub(crate) struct Inner<G> {
     broker: Arc<Broker>,
     waiters: Arc<Waiters>,
     feed: Arc<FeedHub>,
+    replica_counter: ReplicaCounter,
     users: Arc<KnownUsers>,
     oversized: Arc<OversizedRequests>,
     /// Held during a backup, whose snapshot file takes disk space.
@@ -128,6 +130,7 @@ impl<G: LocalGroup> Service<G> {
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let waiters = Waiters::new(node, router.clone(), &transport, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
+        let replica_counter = ReplicaCounter::new(node, router.clone(), &transport);
         let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
         let (learner, busy) = (Arc::clone(&router), Arc::<BusyShards>::default());
         let replicas = router.registry().clone();
@@ -146,12 +149,9 @@ impl<G: LocalGroup> Service<G> {
             waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
         let tracer = Tracer::new(node, &options.tracing, options.slowlog, seed, &metrics);
+        let delay_interval = options.raft.queue_delay_interval;
         let inner = Inner {
-            admission: Admission::new(
-                options.admission,
-                options.raft.queue_delay_interval,
-                &metrics,
-            ),
+            admission: Admission::new(options.admission, delay_interval, &metrics),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
                 baselines: Default::default(),
@@ -181,6 +181,7 @@ impl<G: LocalGroup> Service<G> {
             broker,
             waiters,
             feed,
+            replica_counter,
             oversized: Arc::clone(&metrics.oversized),
             backing_up: Arc::default(),
         };
@@ -289,6 +290,10 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     fn waiters(&self) -> Option<Arc<Waiters>> {
         Some(Arc::clone(&self.inner.waiters))
+    }
+
+    fn replica_counter(&self) -> Option<&ReplicaCounter> {
+        Some(&self.inner.replica_counter)
     }
 }
 

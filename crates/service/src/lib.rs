@@ -5,7 +5,8 @@
 //!
 //! 1. `metrics`, `retries`, `routing`: the metrics, the retry rules, and the way from a key to a replica.
 //! 2. `admission`, `control`, `request`: the limits on load, the controller's interface, and the request type.
-//! 3. `blocking`, `cross_shard`, `feed`, `hot_keys`: blocking commands, the coordinator, watches and hot keys.
+//! 3. `blocking`, `cross_shard`, `feed`, `hot_keys`, `replica_counts`: blocking commands, the coordinator, watches, hot
+//!    keys and `WAIT`.
 //! 4. `api`, `service_options`: the interface for front ends, and the settings.
 //! 5. `follow`, `forward`: the links to a source cluster and to peers.
 //! 6. `dispatch`: splits an operation by shard, and retries its parts.
@@ -30,6 +31,7 @@ mod forward;
 pub mod hot_keys;
 pub mod metrics;
 mod node_service;
+pub mod replica_counts;
 mod request;
 mod retries;
 pub mod routing;

@@ -58,9 +58,13 @@ async fn a_monitor_gets_short_lines_without_passwords_and_is_closed_if_it_falls_
 async fn waitaof_counts_a_disk_only_if_writes_are_flushed() {
     for durability in [Durability::Memory, Durability::WalAsync, Durability::Wal] {
         let nodes = Nodes::start(1, |config| config.durability = durability).await;
-        let reply = nodes.client(0).await.ask("WAITAOF 1 0 0").await;
+        let mut client = nodes.client(0).await;
+        client.ask("SET k v").await;
+        let reply = client.ask("WAITAOF 1 0 0").await;
         match durability {
-            Durability::Wal => assert_eq!(reply.items(), [1, 0].map(Reply::Integer)),
+            Durability::Wal | Durability::WalAsync => {
+                assert_eq!(reply.items(), [1, 0].map(Reply::Integer))
+            }
             _ => assert!(reply.text().starts_with("ERR WAITAOF cannot be used"), "{reply:?}"),
         }
         nodes.stop().await;

@@ -125,7 +125,7 @@ async fn commands_are_told_of_as_redis_does() {
         if !is_known(&theirs) || OF_REDIS_8.contains(&name) {
             theirs = newer.ask(&ask).await;
         }
-        // `WAITAOF` never blocks here, so it is not in `@blocking`.
+        // `WAITAOF` has the categories of `WAIT`, which is not in `@blocking` in Redis 7.0.
         if !is_known(&theirs) || name == "waitaof" {
             continue;
         }

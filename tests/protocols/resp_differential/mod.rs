@@ -27,6 +27,7 @@ mod reply;
 mod scripts;
 mod sharded;
 mod subscribers;
+mod waits_and_caches;
 
 use client::Words;
 use generate::Generator;

@@ -38,7 +38,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
         &[
             &["metrics", "retries", "routing"],
             &["admission", "control", "request"],
-            &["blocking", "cross_shard", "feed", "hot_keys"],
+            &["blocking", "cross_shard", "feed", "hot_keys", "replica_counts"],
             &["api", "service_options"],
             &["follow", "forward"],
             &["dispatch"],

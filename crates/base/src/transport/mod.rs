@@ -102,6 +102,8 @@ pub enum FrameKind {
     EarlyVote = 37,
     /// Read the functions that are busy at a node. Sent from level 3 on.
     BusyFunction = 45,
+    /// Count the replicas that hold an entry, or flush one of them. Sent from level 4 on.
+    Holders = 50,
 }
 
 impl FrameKind {
@@ -139,6 +141,7 @@ impl FrameKind {
             36 => FrameKind::Suspicion,
             37 => FrameKind::EarlyVote,
             45 => FrameKind::BusyFunction,
+            50 => FrameKind::Holders,
             _ => return None,
         })
     }

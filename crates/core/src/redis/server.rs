@@ -169,13 +169,11 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("wait", 3, Wait).flags(&["noscript"])
         .about("generic", "Wait for the synchronous replication of all the write commands sent in the context of the current connection")
         .categories(&["@connection"])
-        .note("Returns at once. The result is the number of followers in a majority: 1 with three replicas."),
+        .note("[Waits for the followers](blocking.md#wait-for-replicas) of the shards that the connection wrote."),
     Row::server("waitaof", 4, WaitAof).flags(&["noscript"])
-        .about("generic", "Count the disks that hold the acknowledged writes")
+        .about("generic", "Wait until the writes of the current connection are on disks")
         .categories(&["@connection"])
-        .note("As in Redis 7.2, but returns at once. In durability `wal`, a majority has flushed each write before its \
-            reply, so the result is 1 and that of `WAIT`. In other modes, asking for a disk is an error. The node \
-            answers by its own mode."),
+        .note("As in Redis 7.2. [Waits for the disks](blocking.md#wait-for-replicas) of the shards that the connection wrote."),
     Row::server("watch", -2, Watch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")

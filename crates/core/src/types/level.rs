@@ -225,6 +225,8 @@ rules! {
     CHECK_MODES, has_check_modes;
     /// One request can carry a sequence of scripts, transactions and other commands.
     SEQUENCES, has_sequences;
+    /// A leader counts the replicas that hold its entries, for `WAIT`.
+    REPLICA_WAITS, has_replica_waits;
     /// One message to an overlay can carry a series of them.
     OVERLAY_SERIES, has_overlay_series;
     /// The controller can gather the slots in one shard, and nodes report their cross-shard load.
@@ -328,6 +330,7 @@ mod tests {
         (4, Level::has_budget_shares),
         (4, Level::has_confirmed_trims),
         (4, Level::has_sequences),
+        (4, Level::has_replica_waits),
         (4, Level::has_overlay_series),
         (4, Level::has_slot_gathering),
         (4, Level::has_scan_passes),

@@ -39,6 +39,8 @@ pub(super) enum Action {
     /// `INFO` with these arguments. It runs after the earlier commands, which it counts.
     Info(Vec<Bytes>),
     PubSub(PubSubAction),
+    /// `WAIT` or `WAITAOF`.
+    Wait(&'static Row, Vec<Bytes>),
     /// `DEBUG SLEEP`.
     Sleep(Duration),
 }

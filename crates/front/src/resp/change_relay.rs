@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::clients::Client;
 use super::notifications::Notifications;
-use super::tracking::TrackingTable;
+use super::tracking::{KeyChange, TrackingTable};
 
 /// Between two progress marks, two checks of their age, and two attempts to open the feed.
 const TICK: Duration = Duration::from_millis(250);
@@ -232,8 +232,9 @@ impl ChangeRelay {
             let mut tracked = self.tracked.lock();
             for event in events {
                 match event {
-                    FeedEvent::Change { effect: Effect::Key(effect), .. } => {
-                        tracked.on_change(client_key(&effect.key), auth);
+                    FeedEvent::Change { effect: Effect::Key(effect), position } => {
+                        let change = KeyChange::new(*position, effect);
+                        tracked.on_change(client_key(&effect.key), change, auth);
                         if let Some(setting) = setting {
                             notifications.add(effect, setting);
                         }

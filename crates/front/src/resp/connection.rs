@@ -281,7 +281,8 @@ impl RespConnection {
 
     /// Waits until `CLIENT PAUSE` lets a command pass. Returns false if the client is gone.
     async fn wait_out_pause(&mut self, client: &Client, request: &Parsed) -> bool {
-        let passed = self.resp.clients.pause.pass(&self.session, request);
+        let passed =
+            self.resp.clients.pause.pass(&*self.resp.front.service, &self.session, request);
         tokio::select! {
             biased;
             _ = client.closing.run_until_cancelled(passed) => true,
@@ -405,6 +406,7 @@ impl RespConnection {
                 | Action::Watch(_)
                 | Action::Exec
                 | Action::PubSub(_)
+                | Action::Wait(..)
                 | Action::Sleep(_) => {
                     refused = true;
                     // Commands after a refused `EXEC` must not be queued.

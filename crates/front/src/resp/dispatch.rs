@@ -177,13 +177,6 @@ pub(super) fn context_under<'a>(
     Context { limits, now_ms, consistency, database }
 }
 
-/// Whether a command writes, publishes, or runs a script that may.
-pub(super) fn may_write(command: &Row) -> bool {
-    command.writes
-        || matches!(command.run, Run::Server(ServerCommand::Publish(_)))
-        || command.runs_writing_script()
-}
-
 /// Commands that a connection between `MULTI` and `EXEC` does not queue.
 fn is_immediate(command: &Row) -> bool {
     use ServerCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
@@ -317,7 +310,6 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
         return refuse(session, error);
     }
     queue.bytes += bytes;
-    queue.writes |= may_write(command);
     if let Ok(plan) = plan {
         queue.plans.keep(queue.requests.len(), args, plan);
     }

@@ -30,6 +30,7 @@ mod subscriptions;
 mod tracking;
 mod transaction;
 mod watched_keys;
+mod written_slots;
 
 #[cfg(test)]
 pub(crate) mod tests;

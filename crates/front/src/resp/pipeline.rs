@@ -16,6 +16,7 @@ mod nested;
 mod parts;
 mod pop_delivery;
 mod procedure;
+mod replica_wait;
 pub(super) mod reply_sink;
 mod request;
 pub(super) mod script_calls;
@@ -143,6 +144,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 self.perform(*action, requests).await;
             }
             self.session.end();
+            if let Some(tracking) = &mut self.session.tracking {
+                self.session.yields |= tracking.ends_batch_before(requests.front());
+            }
             if self.session.close_after_reply {
                 requests.clear();
             }
@@ -225,6 +229,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 self.flush().await;
                 self.session.publish_errors();
                 PendingReply::Ready(server::info(self.resp, &args))
+            }
+            Action::Wait(row, args) => {
+                PendingReply::Ready(Box::pin(self.wait_for_replicas(row, &args)).await)
             }
             Action::Sleep(time) => {
                 self.flush().await;

@@ -28,6 +28,7 @@ use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 use super::transaction::phases::QueueOrder;
 use super::watched_keys::WatchedKeys;
+use super::written_slots::WrittenSlots;
 use crate::front_end::FrontEnd;
 
 pub(super) struct Session {
@@ -60,6 +61,7 @@ pub(super) struct Session {
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     /// `None` unless `CLIENT TRACKING` is on.
     pub(super) tracking: Option<Box<Tracking>>,
+    pub(super) written: WrittenSlots,
     pub(super) replies: ReplyMode,
     /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
     pub(super) close_after_reply: bool,
@@ -116,8 +118,6 @@ pub(super) struct MultiState {
     pub(super) dirty: bool,
     pub(super) functions: QueuedFunctions,
     pub(super) order: QueueOrder,
-    /// One of them writes.
-    pub(super) writes: bool,
     /// The node had no spare memory, and has dropped the commands.
     pub(super) is_abandoned: bool,
     pub(super) plans: QueuedPlans,
@@ -224,6 +224,7 @@ impl Session {
             cluster_limits,
             subscriptions: None,
             tracking: None,
+            written: WrittenSlots::default(),
             replies: ReplyMode::All,
             close_after_reply: false,
             has_unsent_pop: false,

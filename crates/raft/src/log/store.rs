@@ -366,12 +366,23 @@ impl LogStore {
 
     /// Submits a change and waits until it is as durable as the mode makes it.
     async fn submit_awaited(&self, op: WalOp) -> Result<(), wal::Error> {
+        Self::completion(|done| self.submit(op, done)).await
+    }
+
+    /// Waits until the acknowledged entries are on the device, also in `wal-async`.
+    pub(crate) async fn flush(&self) -> Result<(), wal::Error> {
+        let no_disk = || wal::Error::Refused { detail: "the log is only in memory".to_owned() };
+        let wal = self.shared.wal.as_ref().ok_or_else(no_disk)?;
+        Self::completion(|done| wal.flush(self.shared.key, done)).await
+    }
+
+    async fn completion(start: impl FnOnce(wal::FlushCallback)) -> Result<(), wal::Error> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done: wal::FlushCallback = Box::new(move |result| {
             // The receiver is gone only if the replica is being dropped.
             let _ = tx.send(result);
         });
-        self.submit(op, done);
+        start(done);
         rx.await.map_err(|_| wal::Error::Closed)?
     }
 

@@ -147,8 +147,11 @@ where
     async fn wait_for_entries(&mut self, sent: u64) -> Option<AppendOutcome> {
         let log = &self.network.context.log;
         let entries = pin!(log.reaches_past(sent));
-        let hurried =
-            pin!(self.network.context.pacing.hurried(self.network.node, self.commit_sent));
+        let hurried = pin!(self.network.context.pacing.hurried(
+            self.network.node,
+            self.commit_sent,
+            u64::MAX
+        ));
         let more = select(entries, select(self.commit_due.as_mut(), hurried));
         if self.in_flight.is_empty() {
             more.await;
@@ -167,7 +170,7 @@ where
                 return Some(sent);
             }
             let pacing = &self.network.context.pacing;
-            let hurried = pacing.hurried(self.network.node, self.commit_sent);
+            let hurried = pacing.hurried(self.network.node, self.commit_sent, pause.matched);
             if timeout_at(pause.check_at, hurried).await.is_ok() || !pacing.extend(pause) {
                 self.skips_pause = pause.ends_in_contest;
                 self.pause = None;

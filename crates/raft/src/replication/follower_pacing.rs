@@ -41,6 +41,8 @@ pub(crate) struct FollowerPacing {
     handed_over: AtomicU64,
     /// The node that waits for a commit index, and that index. A torn pair only costs a frame or a delay.
     urgent: (AtomicU64, AtomicU64),
+    /// The highest index for which a client has awaited the spare followers.
+    awaited: AtomicU64,
     hurried: Notify,
 }
 
@@ -52,7 +54,7 @@ pub(crate) struct AppendPause {
     pub(crate) ends_in_contest: bool,
     until: Instant,
     /// Index that the follower has acknowledged.
-    matched: u64,
+    pub(crate) matched: u64,
     /// Index that must be committed at the next check.
     expected: u64,
 }
@@ -61,7 +63,7 @@ impl FollowerPacing {
     pub(crate) fn new(key: LogKey, log: LogStore, clock: Arc<LogClock>) -> Self {
         let is_shard = key.group != GroupId::CONTROLLER;
         let lag_us = if is_shard { SHARD_LAG_US } else { CONTROLLER_LAG_US };
-        let (matched, handed_over, urgent, hurried) = Default::default();
+        let (matched, handed_over, urgent, awaited, hurried) = Default::default();
         FollowerPacing {
             own: key.replica,
             lag_us,
@@ -70,6 +72,7 @@ impl FollowerPacing {
             matched,
             handed_over,
             urgent,
+            awaited,
             hurried,
         }
     }
@@ -80,13 +83,21 @@ impl FollowerPacing {
         self.hurried.notify_waiters();
     }
 
-    /// Waits until `node` needs a commit index above `sent`. It misses the group's first `hurry`, so that a group without
-    /// cross-shard batches registers no waiter.
-    pub(crate) async fn hurried(&self, node: NodeId, sent: u64) {
-        while self.urgent.1.load(Ordering::SeqCst) > 0 {
+    /// Ends the pauses of all followers that lack `index`.
+    pub(crate) fn hurry_all(&self, index: u64) {
+        if self.awaited.fetch_max(index, Ordering::SeqCst) < index {
+            self.hurried.notify_waiters();
+        }
+    }
+
+    /// Waits until `node` needs a commit index above `sent`, or an entry above `matched`. It misses the group's first
+    /// hurry, so that a group without cross-shard batches and `WAIT` registers no waiter.
+    pub(crate) async fn hurried(&self, node: NodeId, sent: u64, matched: u64) {
+        while self.urgent.1.load(Ordering::SeqCst) > 0 || self.awaited.load(Ordering::SeqCst) > 0 {
             let hurried = self.hurried.notified();
-            if self.urgent.0.load(Ordering::SeqCst) == node.0
-                && self.urgent.1.load(Ordering::SeqCst) > sent
+            if self.awaited.load(Ordering::SeqCst) > matched
+                || self.urgent.0.load(Ordering::SeqCst) == node.0
+                    && self.urgent.1.load(Ordering::SeqCst) > sent
             {
                 return;
             }

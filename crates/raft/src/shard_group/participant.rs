@@ -169,7 +169,7 @@ impl ShardGroup {
     }
 
     /// A new generation never votes for an old one (INV-7): its "no" could abort a committed batch.
-    fn check_generation(&self, named: Option<Generation>) -> Result<Generation, Error> {
+    pub(super) fn check_generation(&self, named: Option<Generation>) -> Result<Generation, Error> {
         let own = self.inner.queue.link.generation.get().copied();
         let is_meant = named.is_none() || named == own || is_disabled(Safeguard::OwnGeneration);
         own.filter(|_| is_meant).ok_or_else(|| Reason::NotReady.into())

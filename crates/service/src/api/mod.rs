@@ -26,6 +26,7 @@ use crate::admission::Permit;
 use crate::admission::shedder::Shedder;
 use crate::blocking::{WaitOptions, Waiter, Waiters};
 use crate::feed::{FeedWatch, WatchOptions};
+use crate::replica_counts::ReplicaCounter;
 use crate::request::{Request, Response};
 use crate::routing::busy_shards::BusyShards;
 
@@ -55,6 +56,11 @@ pub trait Execute:
 
     /// The blocking commands of this node; `None` if it serves none.
     fn waiters(&self) -> Option<Arc<Waiters>>;
+
+    /// Serves `WAIT`; `None` if the node has no peers to ask.
+    fn replica_counter(&self) -> Option<&ReplicaCounter> {
+        None
+    }
 }
 
 impl std::fmt::Debug for dyn Execute {

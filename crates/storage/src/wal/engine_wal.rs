@@ -253,6 +253,10 @@ impl<E: Engine> Wal for EngineWal<E> {
         self.shared.push(Submission::Change { key, op, done });
     }
 
+    fn flush(&self, key: LogKey, done: FlushCallback) {
+        self.shared.push(Submission::Flush { key, done });
+    }
+
     /// Blocks on the device, behind what is queued.
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         let (sender, receiver) = mpsc::sync_channel(1);

@@ -33,6 +33,7 @@ const LINGER: std::time::Duration = std::time::Duration::from_millis(25);
 pub(crate) enum Submission {
     Change { key: LogKey, op: WalOp, done: FlushCallback },
     Remove { key: LogKey, done: FlushCallback },
+    Flush { key: LogKey, done: FlushCallback },
 }
 
 #[derive(Default)]
@@ -102,7 +103,9 @@ impl FlusherShared {
             }
         };
         let (item, error) = refused;
-        let (Submission::Change { key, done, .. } | Submission::Remove { key, done }) = item;
+        let (Submission::Change { key, done, .. }
+        | Submission::Remove { key, done }
+        | Submission::Flush { key, done }) = item;
         if let Some(log) = self.logs.lock().get_mut(&key) {
             log.poison(error.clone());
         }
@@ -147,7 +150,9 @@ impl FlusherShared {
     fn fail_queued(&self, error: &Error) {
         let rest = std::mem::take(&mut self.queue.lock().items);
         for item in rest {
-            let (Submission::Change { done, .. } | Submission::Remove { done, .. }) = item;
+            let (Submission::Change { done, .. }
+            | Submission::Remove { done, .. }
+            | Submission::Flush { done, .. }) = item;
             done(Err(error.clone()));
         }
     }
@@ -204,7 +209,7 @@ impl Submission {
             Submission::Change { op: WalOp::Append(records), .. } => {
                 records.iter().map(|r| r.payload.len() + 32).sum()
             }
-            Submission::Change { .. } | Submission::Remove { .. } => 64,
+            Submission::Change { .. } | Submission::Remove { .. } | Submission::Flush { .. } => 64,
         }
     }
 }
@@ -342,6 +347,13 @@ impl<E: Engine> Flusher<E> {
                 Submission::Change { key, op, done } => {
                     plan.records += 1;
                     waiting.entry(key).or_default().push(op);
+                    plan.acks.push((key, done, Ok(())));
+                }
+                Submission::Flush { key, done } => {
+                    // A write of this batch needs no flush: it is not acknowledged yet.
+                    if self.dirty {
+                        self.flush_by = Some(now());
+                    }
                     plan.acks.push((key, done, Ok(())));
                 }
                 Submission::Remove { key, done } => {

@@ -198,6 +198,13 @@ pub trait Wal: Send + Sync + Debug + 'static {
     /// over all logs of the node). After an error every later submit of that log fails too.
     fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback);
 
+    /// Calls `done` once the acknowledged changes of a log are on the device, also under `FlushMode::Every`.
+    ///
+    /// The default suits an engine that acknowledges no change before its flush.
+    fn flush(&self, _key: LogKey, done: FlushCallback) {
+        done(Ok(()));
+    }
+
     /// Forgets a log whose replica was removed.
     fn remove(&self, key: LogKey) -> Result<(), Error>;
 

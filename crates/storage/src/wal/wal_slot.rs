@@ -94,6 +94,17 @@ struct WatchedWal {
 }
 
 impl WatchedWal {
+    /// Reports a failure before it calls `done`.
+    fn reporting(&self, done: FlushCallback) -> FlushCallback {
+        let reporter = self.reporter.clone();
+        Box::new(move |result| {
+            if let Err(error) = &result {
+                report_failure(&reporter, error);
+            }
+            done(result);
+        })
+    }
+
     /// Reports read errors of the device. Damage is left to the replica: it is lost, and reopening the store would
     /// find the same damage.
     fn watched<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
@@ -138,14 +149,11 @@ impl Wal for WatchedWal {
     }
 
     fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {
-        let reporter = self.reporter.clone();
-        let done: FlushCallback = Box::new(move |result| {
-            if let Err(error) = &result {
-                report_failure(&reporter, error);
-            }
-            done(result);
-        });
-        self.engine.submit(key, op, done);
+        self.engine.submit(key, op, self.reporting(done));
+    }
+
+    fn flush(&self, key: LogKey, done: FlushCallback) {
+        self.engine.flush(key, self.reporting(done));
     }
 
     fn remove(&self, key: LogKey) -> Result<(), Error> {

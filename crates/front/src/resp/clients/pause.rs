@@ -3,16 +3,24 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::command_table;
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::types::Error;
+use raftcache_core::types::script::ScriptSha;
+use raftcache_script::declares_no_writes;
+use raftcache_service::Execute;
 
-use crate::resp::dispatch::may_write;
 use crate::resp::session::Session;
 
 /// Caps a pause, so that its end is a valid `Instant`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+/// For reading the flags of stored code at the controller.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Paused {
@@ -105,13 +113,24 @@ impl Pause {
     }
 
     /// Waits until no pause blocks `request`.
-    pub(in crate::resp) async fn pass(&self, session: &Session, request: &Parsed) {
+    pub(in crate::resp) async fn pass(
+        &self,
+        service: &dyn Execute,
+        session: &Session,
+        request: &Parsed,
+    ) {
         if !self.is_on() {
             return;
         }
-        let Some((command, writes)) = kind(session, request) else { return };
+        // A malformed command is refused in any case.
+        let Parsed::Arguments(args) = request else { return };
+        let Some(Ok(row)) = command_table::resolve(args) else { return };
+        if row.name == "client|unpause" {
+            return;
+        }
+        let writes = Box::pin(runs_write(service, session, row, args)).await;
         if self.holds_until(writes).is_some() {
-            let _waiting = Waiting::new(&self.waiting, session, command);
+            let _waiting = Waiting::new(&self.waiting, session, row.name);
             self.ended(writes).await;
         }
     }
@@ -136,17 +155,50 @@ impl Pause {
     }
 }
 
-/// The command of a request, and whether it writes, or will once it is executed; `None` if no pause concerns it:
-/// it is refused in any case, or ends the pause.
-fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
-    let Parsed::Arguments(args) = request else { return None };
-    let command = command_table::resolve(args)?.ok()?;
-    let writes = match command.name {
-        "client|unpause" => return None,
-        "exec" => session.queue.as_ref().is_some_and(|queue| queue.writes),
-        _ => may_write(command),
+/// Whether a command, or one that an `EXEC` would run, may write.
+async fn runs_write(service: &dyn Execute, session: &Session, row: &Row, args: &[Bytes]) -> bool {
+    let deadline = now() + LOOKUP_TIMEOUT;
+    let Some(queue) = session.queue.as_ref().filter(|_| row.name == "exec") else {
+        return may_write(service, row, args, deadline).await;
     };
-    Some((command.name, writes))
+    for (row, args) in &queue.requests {
+        if may_write(service, row, args, deadline).await {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether a command writes, publishes, or runs code without the flag `no-writes`.
+async fn may_write(service: &dyn Execute, row: &Row, args: &[Bytes], deadline: Instant) -> bool {
+    if !row.runs_writing_script() {
+        return row.writes || matches!(row.run, Run::Server(ServerCommand::Publish(_)));
+    }
+    let found = has_no_writes_flag(service, row, &args[1], deadline).await;
+    !found
+        .inspect_err(|error| tracing::debug!(%error, "a script with unknown flags is paused"))
+        .unwrap_or(false)
+}
+
+/// `code` is the text, the digest or the name that the command takes. As in Redis, unknown code lacks the flag.
+async fn has_no_writes_flag(
+    service: &dyn Execute,
+    row: &Row,
+    code: &[u8],
+    deadline: Instant,
+) -> Result<bool, Error> {
+    match row.name {
+        "eval" => Ok(declares_no_writes(code)),
+        "evalsha" => {
+            let Some(sha) = ScriptSha::parse(code) else { return Ok(false) };
+            let source = service.find_script(sha, deadline).await?;
+            Ok(source.is_some_and(|source| declares_no_writes(&source.text)))
+        }
+        _ => {
+            let libraries = service.libraries(deadline).await?;
+            Ok(libraries.function(code).is_some_and(|function| function.info.is_read_only()))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -166,21 +218,28 @@ mod tests {
         let (resp, _) = front(FrontLimits::default());
         let (session, pause) = (session(&resp), &resp.clients.pause);
         let (get, set) = (request("GET k"), request("SET k v"));
+        let service = &*resp.front.service;
         let began = now();
-        pause.pass(&session, &set).await;
+        pause.pass(service, &session, &set).await;
         pause.begin(Duration::from_millis(400), false);
         pause.begin(Duration::from_millis(100), false);
-        assert!(pause.pass(&session, &get).now_or_never().is_some(), "it does not write");
-        assert!(pause.pass(&session, &request("SET k")).now_or_never().is_some(), "it is refused");
-        pause.pass(&session, &set).await;
+        assert!(pause.pass(service, &session, &get).now_or_never().is_some(), "it does not write");
+        assert!(
+            pause.pass(service, &session, &request("SET k")).now_or_never().is_some(),
+            "it is refused"
+        );
+        pause.pass(service, &session, &set).await;
         assert_eq!(now() - began, Duration::from_millis(400));
         assert!(!pause.is_on(), "it ran out: commands go together again");
 
         pause.begin(Duration::MAX, true);
-        assert!(pause.pass(&session, &get).now_or_never().is_none());
+        assert!(pause.pass(service, &session, &get).now_or_never().is_none());
         let unpause = request("CLIENT UNPAUSE");
-        assert!(pause.pass(&session, &unpause).now_or_never().is_some(), "it ends the pause");
-        let mut waits = Box::pin(pause.pass(&session, &get));
+        assert!(
+            pause.pass(service, &session, &unpause).now_or_never().is_some(),
+            "it ends the pause"
+        );
+        let mut waits = Box::pin(pause.pass(service, &session, &get));
         assert!(futures_util::poll!(waits.as_mut()).is_pending());
         assert_eq!(pause.waiting(), 1);
         let line = session.registration.client.line();

@@ -92,7 +92,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     /// After a change of the users, checks the command, and the subscriptions whose pushes are held back until then.
-    async fn check_rights_again(
+    pub(super) async fn check_rights_again(
         &mut self,
         row: &'static Row,
         args: &[Bytes],
@@ -112,7 +112,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     /// Awaits `wait`, and writes the earlier replies meanwhile. The error is the reply to an interrupted command.
-    async fn unless_interrupted<T>(
+    pub(super) async fn unless_interrupted<T>(
         &mut self,
         blocked: &mut BlockedClient,
         wait: impl Future<Output = T>,

@@ -90,6 +90,10 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         let client = Some(&*self.session.registration.client as _);
         let mut call = RequestContext { authorization, client, continues, ..self.call() };
         call.deadline = *deadline.get_or_insert(call.deadline);
+        self.session.written.record(&operation, call.span);
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.on_request(&operation, self.resp.front.table());
+        }
         // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
         let pops = delivers_elements(&operation) && !self.has_silent_reply();
         let is_blocking = pops && self.queue.is_empty() && is_blocking(&operation);
@@ -106,6 +110,10 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 None => Some(self.sink.write_during(run).await),
             }
         };
+        if let Some(tracking) = &mut self.session.tracking {
+            let response = result.as_ref().and_then(|result| result.as_ref().ok());
+            tracking.on_response(response, &self.resp.front.table());
+        }
         self.session.has_unsent_pop |= pops;
         // Later commands have waited for this one, not for the node.
         self.waited = Duration::ZERO;

@@ -14,6 +14,7 @@ use raftcache_core::redis::parse::is;
 use raftcache_core::types::{Database, RespValue};
 use raftcache_service::NodeStatus;
 use raftcache_service::metrics::{RaftMetrics, ServiceMetrics};
+use raftcache_service::replica_counts::connected_followers;
 
 use super::hello::REDIS_VERSION;
 use super::replication_role;
@@ -95,7 +96,7 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus) -> Fields {
             ("raftcache_durability", status.durability.clone()),
         ]),
         "stats" => stats(resp),
-        "replication" => replication(status, &resp.front.table()),
+        "replication" => replication(resp, status, &resp.front.table()),
         "cpu" => process::used().map_or_else(Vec::new, |used| {
             named([
                 ("used_cpu_sys", format!("{:.6}", used.system_seconds)),
@@ -162,11 +163,12 @@ fn memory(status: &NodeStatus, table: &RoutingTable) -> Fields {
     fields
 }
 
-fn replication(status: &NodeStatus, table: &RoutingTable) -> Fields {
+fn replication(resp: &Resp, status: &NodeStatus, table: &RoutingTable) -> Fields {
+    let followers = connected_followers(table, |node| resp.front.service.is_connected(node));
     let copies = table.shards.values().map(|shard| shard.replicas.len()).min();
     let mut fields = replication_role::info_fields(status, table);
     fields.extend([
-        ("connected_slaves", status.peers_connected.to_string()),
+        ("connected_slaves", followers.to_string()),
         // Of the shard that has the fewest; a majority of them has a write before its answer.
         ("raftcache_replicas", copies.unwrap_or(0).to_string()),
     ]);

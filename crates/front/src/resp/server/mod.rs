@@ -94,9 +94,8 @@ pub(super) fn run(
             Action::error("ERR MONITOR isn't allowed for DENY BLOCKING client")
         }
         ServerCommand::Monitor => Action::PubSub(PubSubAction::Monitor),
-        ServerCommand::WaitAof => Action::Reply(time::wait_aof(resp, &args).unwrap_or_else(|e| e)),
         ServerCommand::Time => Action::Reply(time::time(resp)),
-        ServerCommand::Wait => Action::Reply(time::wait(resp, &args)),
+        ServerCommand::Wait | ServerCommand::WaitAof => Action::Wait(command, args),
         ServerCommand::Debug => time::debug(resp, &args),
     }
 }

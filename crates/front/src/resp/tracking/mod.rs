@@ -2,12 +2,15 @@
 //!
 //! A connection's [`Tracking`] enters each key into the node's [`TrackingTable`] before the key is read. The change feed
 //! ([`super::change_relay`]) looks changed keys up there, and queues [`super::invalidations`].
+//! The feed lags, so it also reports changes that a read has already seen. `read_state` recognises those.
 
+mod read_state;
 mod recent_changes;
 mod tracked_commands;
 mod tracking_options;
 mod tracking_table;
 
+pub(super) use read_state::KeyChange;
 pub(super) use tracked_commands::Tracking;
 pub(super) use tracking_options::{TrackingMode, TrackingOptions};
 pub(super) use tracking_table::TrackingTable;

@@ -6,11 +6,14 @@ use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::codec::resp::encode::Protocol;
-use raftcache_core::feed::{FeedEvent, ResyncReason};
+use raftcache_core::feed::{FeedEvent, FeedPosition, Point, ResyncReason};
 use raftcache_core::redis::command_table;
-use raftcache_core::types::{Consistency, Level, RespValue, SlotSet};
+use raftcache_core::types::{
+    Consistency, Database, Generation, Level, RespValue, ShardId, SlotSet, Version,
+};
 
-use super::{Tracking, TrackingOptions};
+use super::read_state::ReadState;
+use super::{KeyChange, Tracking, TrackingOptions};
 use crate::FrontLimits;
 use crate::resp::change_relay::ChangeRelay;
 use crate::resp::dispatch;
@@ -27,6 +30,13 @@ struct CachingClient {
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
+}
+
+/// The third word of a step is a log index, which is also the version. The fourth is a shard.
+fn position(step: &str) -> FeedPosition {
+    let word = |at: usize| step.split(' ').nth(at).unwrap_or("0");
+    let point = Point { index: word(2).parse().unwrap(), group: 0 };
+    FeedPosition { shard: ShardId(word(3).parse().unwrap()), generation: Generation(0), point }
 }
 
 impl CachingClient {
@@ -66,7 +76,26 @@ impl CachingClient {
                     assert_eq!(self.messages(), step[1..], "step {at} of {steps}")
                 }
                 _ if step.starts_with("change ") => {
-                    self.relay.tracked.lock().on_change(&words(step)[1], auth)
+                    let position = position(step);
+                    let seen_from = Some((Database::ZERO, Version(position.point.index)));
+                    self.relay.tracked.lock().on_change(
+                        &words(step)[1],
+                        KeyChange { position, seen_from },
+                        auth,
+                    )
+                }
+                _ if step.starts_with("before ") || step.starts_with("version ") => {
+                    let seen = match step.starts_with("before ") {
+                        true => ReadState::Before(position(step)),
+                        false => {
+                            ReadState::Version(Database::ZERO, Version(position(step).point.index))
+                        }
+                    };
+                    self.relay.tracked.lock().end_read(
+                        self.session.registration.client.id,
+                        &words(step)[1],
+                        seen,
+                    )
                 }
                 _ => {
                     let args = words(step);
@@ -103,6 +132,24 @@ async fn an_invalidation_follows_the_reply_of_its_key_and_waits_for_no_other() {
         ] {
             CachingClient::new(options).play(steps);
         }
+    }
+}
+
+#[tokio::test]
+async fn only_changes_that_the_first_read_has_seen_are_skipped() {
+    for steps in [
+        "GET a, before a 5, settle, change a 3, change a 4, =, change a 5, =a",
+        "GET a, change a 4, before a 5, settle, =, change a 5, =a",
+        "GET a, change a 4, change a 5, before a 5, =, settle, =a",
+        "GET a, before a 5, change a 5, =, settle, =a",
+        "GET a, before a 5, settle, change a 4 1, =a",
+        "GET a, before a 5, settle, STRLEN a, before a 9, settle, change a 7, =a",
+        "GET a, settle, GET a, before a 9, settle, change a 7, =a",
+        "SET a 1, GET a, version a 5, settle, change a 5, =, change a 6, =a",
+        "SET a 1, GET a, SET a 2, version a 5, settle, =a",
+        "EVAL text 0, script, SET a 1, read a, settle, =a",
+    ] {
+        CachingClient::new("on").play(steps);
     }
 }
 

@@ -5,14 +5,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::row::{ChangeProof, Row};
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::redis::scripts::script_reads::attached_reads;
-use raftcache_core::types::{Error, Level, RespValue};
+use raftcache_core::types::database::client_key;
+use raftcache_core::types::{Command, Error, Level, Query, RespValue, ShardOp, TransactionStep};
+use raftcache_service::{Operation, Response};
 
+use super::read_state::{ReadState, RequestReads};
 use super::{TrackingMode, TrackingOptions};
 use crate::resp::change_relay::{ChangeRelay, FeedDemand, FeedNeed};
 use crate::resp::clients::{Client, TrackingState};
+
+/// How often `ends_batch_before` divides one pipeline. Each part costs a round trip to the shards.
+const SPLITS_MAX: usize = 8;
 
 /// Tracking ends when this is dropped.
 pub struct Tracking {
@@ -23,8 +32,13 @@ pub struct Tracking {
     pub is_caching_set: bool,
     has_commands_in_flight: bool,
     has_flushed: bool,
-    /// The keys of the writes in flight.
-    written: Vec<Bytes>,
+    /// The keys of the writes in flight, and whether the connection may have read each before a write.
+    written: BTreeMap<Bytes, bool>,
+    /// A script has started since `settle`. It may have read any key before the commands that follow it.
+    has_run_script: bool,
+    request: Option<RequestReads>,
+    /// How often the current pipeline was divided.
+    splits: usize,
     /// `NOLOOP`: the writes whose replies are to come, in order, and those of their keys that the table counts.
     unanswered: VecDeque<(&'static str, ChangeProof, Vec<Bytes>)>,
     /// `NOLOOP`: the changes that replies have proved.
@@ -54,7 +68,10 @@ impl Tracking {
                 is_caching_set: false,
                 has_commands_in_flight: false,
                 has_flushed: false,
-                written: Vec::new(),
+                written: BTreeMap::new(),
+                has_run_script: false,
+                request: None,
+                splits: 0,
                 unanswered: VecDeque::new(),
                 own_changes: BTreeMap::new(),
             })
@@ -110,18 +127,82 @@ impl Tracking {
             return;
         }
         self.has_flushed |= matches!(row.name, "flushdb" | "flushall" | "swapdb");
-        let first = self.written.len();
-        self.written.extend(keys.cloned());
+        let (mut table, keys) = (tracked.lock(), Vec::from_iter(keys.cloned()));
+        for key in &keys {
+            *self.written.entry(key.clone()).or_default() |= table.may_have_read(id, key);
+        }
         if self.options.no_loop {
-            let mut counted = self.written[first..].to_vec();
+            let mut counted = keys;
             counted.sort_unstable();
             counted.dedup();
-            let (mut table, is_ambiguous) = (tracked.lock(), (row.lacks_proof)(args));
+            let is_ambiguous = (row.lacks_proof)(args);
             counted.retain(|key| !is_ambiguous && table.begin_own_write(id, key));
             for key in &counted {
                 self.own_changes.entry(key.clone()).or_default();
             }
             self.unanswered.push_back((row.name, row.change_proof, counted));
+        }
+    }
+
+    /// Whether the next command reads a key that a command in flight writes. In a batch of its own, its reply follows the
+    /// invalidation of that write, as in Redis.
+    #[inline(never)]
+    pub fn ends_batch_before(&mut self, next: Option<&Parsed>) -> bool {
+        let Some(Parsed::Arguments(args)) = next else {
+            self.splits = 0;
+            return false;
+        };
+        if self.written.is_empty()
+            || self.splits == SPLITS_MAX
+            || !self.tracks_reads()
+            || self.options.mode == TrackingMode::Broadcast
+        {
+            return false;
+        }
+        let Some(Ok(row)) = command_table::resolve(args) else { return false };
+        let reads_written =
+            !row.writes && row.keys_of(args).any(|key| self.written.contains_key(key));
+        self.splits += usize::from(reads_written);
+        reads_written
+    }
+
+    /// Call this before each request starts, and `on_response` after it.
+    #[inline(never)]
+    pub fn on_request(&mut self, operation: &Operation, table: Arc<RoutingTable>) {
+        let mut reads = RequestReads { table, keys: Vec::new() };
+        match operation {
+            Operation::Shard(ShardOp::Read { query, .. }) => add_read(&mut reads, 0, query),
+            Operation::Shard(ShardOp::Write(write)) => self.add_write(&mut reads, &write.command),
+            Operation::Multi(multi) => {
+                for (number, step) in multi.steps.iter().enumerate() {
+                    match step {
+                        TransactionStep::Read(query) => add_read(&mut reads, number, query),
+                        TransactionStep::Write(command) => self.add_write(&mut reads, command),
+                    }
+                }
+            }
+            _ => {}
+        }
+        self.request = (!self.has_run_script && !reads.keys.is_empty()).then_some(reads);
+    }
+
+    /// A command without the flag `write` can still run as one. It then reads an unknown state.
+    fn add_write(&mut self, reads: &mut RequestReads, command: &Command) {
+        self.has_run_script |= command.has_script();
+        let is_unread = |key: &[u8]| self.written.get(client_key(key)) == Some(&false);
+        reads
+            .keys
+            .extend(command.keys().filter(|key| !is_unread(key)).map(|key| (key.clone(), None)));
+    }
+
+    /// Records the states that the request's reads have seen. `response` is `None` after a failure.
+    #[inline(never)]
+    pub fn on_response(&mut self, response: Option<&Response>, table: &RoutingTable) {
+        let Some(reads) = self.request.take() else { return };
+        let mut tracked = self.demand.relay.tracked.lock();
+        for (key, step) in &reads.keys {
+            let seen = step.and_then(|step| reads.state_of(key, step, response?, table));
+            tracked.end_read(self.client.id, client_key(key), seen.unwrap_or(ReadState::Unknown));
         }
     }
 
@@ -149,14 +230,22 @@ impl Tracking {
         for (key, changes) in std::mem::take(&mut self.own_changes) {
             table.end_own_writes(id, &key, changes, auth);
         }
-        for key in std::mem::take(&mut self.written) {
-            table.invalidate_readers(&key, |other| other != id || !self.options.no_loop);
+        self.has_run_script = false;
+        for (key, was_read) in std::mem::take(&mut self.written) {
+            table.invalidate_readers(&key, None, |other| {
+                other != id || was_read && !self.options.no_loop
+            });
         }
         table.settle(id);
         if std::mem::take(&mut self.has_flushed) {
             table.reset_all();
         }
     }
+}
+
+fn add_read(reads: &mut RequestReads, step: usize, query: &Query) {
+    let step = query.other_keys().is_empty().then_some(step);
+    reads.keys.extend(query.keys().map(|key| (key.clone(), step)));
 }
 
 impl Drop for Tracking {

@@ -13,12 +13,13 @@ use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{Error, Resource};
 
+use super::read_state::{KeyChange, ReadState};
 use super::recent_changes::RecentChanges;
 use super::{TrackingMode, TrackingOptions};
 use crate::resp::clients::Client;
 
 /// The map entries of a key or a prefix, for one connection.
-const ENTRY_BYTES: usize = 224;
+const ENTRY_BYTES: usize = 272;
 /// Beyond this many keys, `NOLOOP` suppresses nothing.
 const OWN_WRITES_MAX: usize = 4096;
 
@@ -43,7 +44,7 @@ struct Tracker {
     options: TrackingOptions,
     /// Its user at the last check.
     user: Option<Arc<User>>,
-    keys: BTreeSet<Bytes>,
+    keys: BTreeMap<Bytes, ReadState>,
     in_flight: CommandsInFlight,
 }
 
@@ -51,6 +52,8 @@ struct Tracker {
 struct CommandsInFlight {
     /// For each key that they read, whether its invalidation is held.
     reads: BTreeMap<Bytes, bool>,
+    /// The last change of each key whose first read had no answer yet. A read that has seen it has seen the earlier ones.
+    undecided: BTreeMap<Bytes, KeyChange>,
     /// The mark of `RecentChanges` before the first script, which may read any key.
     scripts_since: Option<u64>,
     /// Everything was invalidated meanwhile, and must be again after the replies.
@@ -85,6 +88,18 @@ impl Tracker {
             && old.as_deref().map(User::rules) != self.user.as_deref().map(User::rules)
         {
             self.client.closing.cancel();
+        }
+    }
+
+    /// Whether the change of a tracked key must invalidate it now.
+    fn is_outdated_by(&mut self, key: &[u8], change: KeyChange) -> bool {
+        match self.keys.get_key_value(key) {
+            Some((key, ReadState::Awaited)) => {
+                self.in_flight.undecided.insert(key.clone(), change);
+                self.in_flight.holds_any = true;
+                false
+            }
+            found => found.is_none_or(|(_, state)| !state.has_seen(&change)),
         }
     }
 
@@ -149,7 +164,7 @@ impl TrackingTable {
             client: Arc::clone(client),
             options: TrackingOptions::default(),
             user: None,
-            keys: BTreeSet::new(),
+            keys: BTreeMap::new(),
             in_flight: CommandsInFlight::default(),
         });
         tracker.options = options.clone();
@@ -179,15 +194,30 @@ impl TrackingTable {
     pub(super) fn begin_read(&mut self, id: u64, key: &Bytes) {
         let Some(tracker) = self.trackers.get_mut(&id) else { return };
         tracker.in_flight.reads.entry(key.clone()).or_default();
-        if tracker.is_broadcast() || tracker.keys.contains(key) {
+        if tracker.is_broadcast() || tracker.keys.contains_key(key) {
             return;
         }
         // A copy, so that the key does not pin the connection's read buffer.
         let key = Bytes::copy_from_slice(key);
         self.reserved.grow(ENTRY_BYTES + key.len());
         self.readers.get_or_insert_mut(key.clone(), Vec::new).push(id);
-        tracker.keys.insert(key);
+        tracker.keys.insert(key, ReadState::Awaited);
         self.evict();
+    }
+
+    /// Call this for the answers of a key in order. Only the first counts.
+    pub(super) fn end_read(&mut self, id: u64, key: &[u8], seen: ReadState) {
+        let Some(tracker) = self.trackers.get_mut(&id) else { return };
+        if let Some(state @ ReadState::Awaited) = tracker.keys.get_mut(key) {
+            *state = seen;
+        }
+    }
+
+    /// Whether the connection may have read the key since its last invalidation.
+    pub(super) fn may_have_read(&self, id: u64, key: &[u8]) -> bool {
+        self.trackers
+            .get(&id)
+            .is_some_and(|it| it.keys.contains_key(key) || it.in_flight.scripts_since.is_some())
     }
 
     /// Call this before a script starts.
@@ -209,8 +239,9 @@ impl TrackingTable {
         let Some(keys) = keys else { return self.reset(id) };
         for key in Vec::from_iter(keys.filter(|key| !in_flight.reads.contains_key(*key))) {
             self.begin_read(id, key);
+            self.end_read(id, key, ReadState::Unknown);
             if self.recent.has_changed(key, mark) {
-                self.invalidate(key, auth, |other| other == id);
+                self.invalidate(key, auth, None, |other| other == id);
             }
         }
     }
@@ -219,7 +250,7 @@ impl TrackingTable {
         while !self.reserved.budget().allows(self.reserved.bytes())
             && let Some(oldest) = self.readers.peek_lru().map(|(key, _)| key.clone())
         {
-            self.invalidate_readers(&oldest, |_| true);
+            self.invalidate_readers(&oldest, None, |_| true);
         }
     }
 
@@ -255,12 +286,13 @@ impl TrackingTable {
             self.own_writes.remove(key);
         }
         if balance < 0 {
-            self.invalidate(key, auth, |other| other == id);
+            self.invalidate(key, auth, None, |other| other == id);
         }
     }
 
     /// Sends the invalidations that were held for the connection's replies.
     pub(super) fn settle(&mut self, id: u64) {
+        self.decide_changes(id);
         let Some(tracker) = self.trackers.get_mut(&id) else { return };
         let CommandsInFlight { reads, was_reset, .. } = std::mem::take(&mut tracker.in_flight);
         if was_reset {
@@ -271,8 +303,28 @@ impl TrackingTable {
         }
     }
 
+    /// Invalidates the keys that changed during their first read, unless that read has seen the change.
+    fn decide_changes(&mut self, id: u64) {
+        let Some(tracker) = self.trackers.get_mut(&id) else { return };
+        for key in tracker.in_flight.reads.keys() {
+            if let Some(state @ ReadState::Awaited) = tracker.keys.get_mut(key) {
+                *state = ReadState::Unknown;
+            }
+        }
+        let mut changes = std::mem::take(&mut tracker.in_flight.undecided);
+        changes.retain(|key, change| tracker.is_outdated_by(key, *change));
+        for key in changes.keys() {
+            self.invalidate_readers(key, None, |other| other == id);
+        }
+    }
+
     /// The feed has reported a change of this key.
-    pub(in crate::resp) fn on_change(&mut self, key: &[u8], auth: &Authenticator) {
+    pub(in crate::resp) fn on_change(
+        &mut self,
+        key: &[u8],
+        change: KeyChange,
+        auth: &Authenticator,
+    ) {
         self.recent.record(key);
         let mut skipped = None;
         if let Some(own) = self.own_writes.get_mut(key) {
@@ -284,11 +336,17 @@ impl TrackingTable {
                 self.own_writes.remove(key);
             }
         }
-        self.invalidate(key, auth, |id| Some(id) != skipped);
+        self.invalidate(key, auth, Some(change), |id| Some(id) != skipped);
     }
 
-    fn invalidate(&mut self, key: &[u8], auth: &Authenticator, selects: impl Fn(u64) -> bool) {
-        self.invalidate_readers(key, &selects);
+    fn invalidate(
+        &mut self,
+        key: &[u8],
+        auth: &Authenticator,
+        change: Option<KeyChange>,
+        selects: impl Fn(u64) -> bool,
+    ) {
+        self.invalidate_readers(key, change, &selects);
         let lengths = self.prefixes.range(..=key.len());
         for id in lengths.filter_map(|(length, prefixes)| prefixes.get(&key[..*length])).flatten() {
             let tracker = self.trackers.get_mut(id).expect("`disable` removes the prefixes");
@@ -301,15 +359,25 @@ impl TrackingTable {
         }
     }
 
-    /// Invalidates a key for the selected connections that have read it. They no longer track it.
-    pub(super) fn invalidate_readers(&mut self, key: &[u8], selects: impl Fn(u64) -> bool) {
+    /// Invalidates a key for the selected connections that have read it before `change`. They no longer track it.
+    pub(super) fn invalidate_readers(
+        &mut self,
+        key: &[u8],
+        change: Option<KeyChange>,
+        selects: impl Fn(u64) -> bool,
+    ) {
         let Some(ids) = self.readers.peek_mut(key) else { return };
-        for id in ids.extract_if(.., |id| selects(*id)) {
-            let tracker = self.trackers.get_mut(&id).expect("`disable` removes the keys");
-            tracker.keys.remove(key);
-            tracker.invalidate(key, &self.budget);
-            self.reserved.shrink(ENTRY_BYTES + key.len());
-        }
+        ids.retain(|id| {
+            let tracker = self.trackers.get_mut(id).expect("`disable` removes the keys");
+            let is_outdated =
+                selects(*id) && change.is_none_or(|change| tracker.is_outdated_by(key, change));
+            if is_outdated {
+                tracker.keys.remove(key);
+                tracker.invalidate(key, &self.budget);
+                self.reserved.shrink(ENTRY_BYTES + key.len());
+            }
+            !is_outdated
+        });
         if ids.is_empty() {
             self.readers.pop(key);
         }
@@ -348,8 +416,8 @@ impl TrackingTable {
     /// Returns whether the connection had a write in flight under `NOLOOP`.
     fn forget_keys(&mut self, id: u64) -> bool {
         let Some(tracker) = self.trackers.get_mut(&id) else { return false };
-        self.reserved.shrink(bytes_of(&tracker.keys));
-        for key in std::mem::take(&mut tracker.keys) {
+        self.reserved.shrink(bytes_of(tracker.keys.keys()));
+        for key in std::mem::take(&mut tracker.keys).into_keys() {
             let Some(ids) = self.readers.peek_mut(&key) else { continue };
             ids.retain(|other| *other != id);
             if ids.is_empty() {
