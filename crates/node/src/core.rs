@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use raftcache_base::auth::Authenticator;
 use raftcache_base::auth::KnownUsers;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -156,9 +157,21 @@ impl Node {
         Arc::clone(&self.handler)
     }
 
-    pub(crate) fn sentinel_monitor(&self, address: String) -> SentinelMonitor {
+    pub(crate) fn sentinel_monitor(
+        &self,
+        config: &Config,
+        auth: Option<Authenticator>,
+    ) -> SentinelMonitor {
         let sentinel = Arc::clone(&self.host.sentinel);
-        SentinelMonitor { sentinel, transport: self.host.relay.clone(), address }
+        let advertised = config.advertised();
+        SentinelMonitor {
+            sentinel,
+            transport: self.host.relay.clone(),
+            address: advertised.resp,
+            data_address: advertised.resp_sentinel,
+            sentinel_address: advertised.sentinel,
+            auth,
+        }
     }
 
     pub(crate) fn spawn_timeline(&self, cancel: CancellationToken) -> JoinHandle<Option<()>> {

@@ -88,6 +88,7 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
     let metrics = Arc::clone(&environment.metrics);
     let exporter = Exporter::new(&config.tracing, config.node.id, &config.node.zone, &metrics)
         .map_err(|problem| anyhow::anyhow!("tracing.endpoint: {problem}"))?;
+    let sentinel_auth = config.sentinel.authenticator(&metrics).await?;
     let node = Node::start(config, environment).await?;
     let (fronts_cancel, peers_cancel) = (CancellationToken::new(), CancellationToken::new());
     let (id, options, cancel) = (NodeId(config.node.id), config.peer.clone(), peers_cancel.clone());
@@ -96,7 +97,7 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
         ClientPort::new(port.listen()?, protocol, security.certificates.as_ref(), &metrics)
             .context(NO_THREAD)
     };
-    let sentinel = Some(node.sentinel_monitor(config.advertised().resp));
+    let sentinel = Some(node.sentinel_monitor(config, sentinel_auth));
     let ports = || {
         anyhow::Ok((
             open(grpc, ClientProtocol::Grpc)?,

@@ -13,6 +13,7 @@ mod maxmemory;
 pub mod nodes;
 mod routing;
 mod sentinel;
+mod sentinel_port;
 mod sequences;
 mod session;
 mod tools;

@@ -15,7 +15,7 @@ section! {
         password_file: PathBuf = PathBuf::new();
         /// Users, in the format of a Redis or Valkey ACL file.
         acl_file: PathBuf = PathBuf::new();
-        /// Never serve a client that has not authenticated.
+        /// Never serve a client that has not authenticated. The Sentinel port follows `sentinel.password` instead.
         required: bool = false;
         /// Serve `/metrics` without a user.
         open_metrics: bool = false;

@@ -14,5 +14,5 @@ pub use auth_settings::AuthSettings;
 pub use authenticator::Authenticator;
 pub use credentials::Credentials;
 pub use known_users::{KnownUsers, SavedUsers};
-pub use sources::{SourceError, UserSource};
+pub use sources::{SourceError, UserSource, read_password};
 pub use user::{DEFAULT_USER, User, UserChange, UserError};

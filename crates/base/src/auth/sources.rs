@@ -10,6 +10,7 @@ use raftcache_core::cluster::stored_users::{Fingerprints, StoredUsers, USERS_MAX
 use super::auth_settings::AuthSettings;
 use super::password::{PasswordDigest, PasswordHash, warning_of};
 use super::user::{DEFAULT_USER, User};
+use crate::runtime::secret::Secret;
 
 /// Longest file, with its comments.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -45,7 +46,7 @@ impl AuthSettings {
         imported: &Fingerprints,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<UserSource>, SourceError> {
-        let password = self.read_password()?;
+        let password = read_password("auth.password", &self.password, &self.password_file)?;
         let setting = if self.password.is_empty() { "auth.password_file" } else { "auth.password" };
         warnings.extend(password.as_ref().and_then(|password| warning_of(setting, password)));
         let mut sources = Vec::new();
@@ -72,27 +73,33 @@ impl AuthSettings {
         all.check().map_err(|problem| in_file("auth.acl_file", &self.acl_file, &problem))?;
         Ok(sources)
     }
+}
 
-    fn read_password(&self) -> Result<Option<Vec<u8>>, SourceError> {
-        if !is_set(&self.password_file) {
-            return Ok((!self.password.is_empty()).then(|| self.password.expose().into()));
-        }
-        if !self.password.is_empty() {
-            return Err(SourceError(
-                "auth.password and auth.password_file are both set: keep one".to_owned(),
-            ));
-        }
-        let refused = |problem: &str| in_file("auth.password_file", &self.password_file, problem);
-        let text = read(&self.password_file).map_err(|problem| refused(&problem))?;
-        let password = raftcache_client::shared::password_file::password_of(&text);
-        if password.trim_ascii().is_empty() {
-            return Err(refused("the file is empty"));
-        }
-        if password.iter().any(|byte| b"\r\n".contains(byte)) {
-            return Err(refused("the file has more than one line"));
-        }
-        Ok(Some(password.to_vec()))
+/// The password that `setting` gives, or the file that its sibling with the suffix `_file` names. Blocks on the device.
+///
+/// # Errors
+/// Both are set, or the file is unreadable, empty or malformed.
+pub fn read_password(
+    setting: &str,
+    inline: &Secret,
+    file: &Path,
+) -> Result<Option<Vec<u8>>, SourceError> {
+    if !is_set(file) {
+        return Ok((!inline.is_empty()).then(|| inline.expose().into()));
     }
+    if !inline.is_empty() {
+        return Err(SourceError(format!("{setting} and {setting}_file are both set: keep one")));
+    }
+    let refused = |problem: &str| in_file(&format!("{setting}_file"), file, problem);
+    let text = read(file).map_err(|problem| refused(&problem))?;
+    let password = raftcache_client::shared::password_file::password_of(&text);
+    if password.trim_ascii().is_empty() {
+        return Err(refused("the file is empty"));
+    }
+    if password.iter().any(|byte| b"\r\n".contains(byte)) {
+        return Err(refused("the file has more than one line"));
+    }
+    Ok(Some(password.to_vec()))
 }
 
 fn is_set(path: &Path) -> bool {

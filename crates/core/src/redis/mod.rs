@@ -25,6 +25,7 @@ pub mod pops;
 pub mod pubsub;
 pub mod row;
 pub mod scripts;
+pub mod sentinel_commands;
 pub mod sentinel_events;
 pub mod server;
 mod sets;

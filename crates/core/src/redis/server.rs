@@ -155,7 +155,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("sentinel", -2, Sentinel)
         .about("connection", "A container for the commands of Sentinel clients")
         .categories(&[]).subcommands(SENTINEL)
-        .note("Every node is also a [Sentinel](redis.md#use-sentinel)."),
+        .note("Every node is also a [Sentinel](../guide/sentinel.md)."),
     Row::server("slowlog", -2, SlowLog)
         .about("server", "A container for slow log commands")
         .subcommands(SLOWLOG)

@@ -227,6 +227,8 @@ rules! {
     SEQUENCES, has_sequences;
     /// A leader counts the replicas that hold its entries, for `WAIT`.
     REPLICA_WAITS, has_replica_waits;
+    /// A Sentinel report carries the ports for Sentinel clients, a vote for the master, and its names.
+    SENTINEL_DETAILS, has_sentinel_details;
     /// One message to an overlay can carry a series of them.
     OVERLAY_SERIES, has_overlay_series;
     /// The controller can gather the slots in one shard, and nodes report their cross-shard load.
@@ -331,6 +333,7 @@ mod tests {
         (4, Level::has_confirmed_trims),
         (4, Level::has_sequences),
         (4, Level::has_replica_waits),
+        (4, Level::has_sentinel_details),
         (4, Level::has_overlay_series),
         (4, Level::has_slot_gathering),
         (4, Level::has_scan_passes),

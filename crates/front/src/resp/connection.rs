@@ -10,7 +10,7 @@ mod large_input;
 pub(super) mod push_feed;
 mod read_ahead;
 mod reset_probe;
-mod wire;
+pub(super) mod wire;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -97,6 +97,11 @@ impl RespConnection {
             batch_bytes: 0,
             busy: false,
         }
+    }
+
+    /// For the Sentinel port, which has its own loop.
+    pub(super) fn into_parts(self) -> (Arc<Resp>, Session, Wire, Arc<Activity>) {
+        (self.resp, self.session, self.wire, self.activity)
     }
 
     /// Serves the client until it leaves, breaks the protocol, or the front end closes.

@@ -22,6 +22,7 @@ mod redirect;
 pub mod resp_options;
 pub mod resp_server;
 pub mod sentinel;
+mod sentinel_port;
 mod server;
 mod session;
 mod shared;

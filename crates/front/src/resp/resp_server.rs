@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::SystemClock;
@@ -18,7 +19,9 @@ use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::connection::RespConnection;
 use super::pipeline::script_calls;
+use super::resp_options::Redirect;
 use super::sentinel::SentinelMonitor;
+use super::sentinel_port;
 use super::shared::Resp;
 use crate::front_end::FrontEnd;
 use crate::front_handle::quiet_after;
@@ -84,7 +87,7 @@ pub fn serve_resp(
         sentinel: Arc::clone(&sentinel),
         metrics: Arc::clone(metrics),
         clock: Arc::new(SystemClock),
-        port: port.socket.local_addr().map_or(0, |address| address.port()),
+        port: port_number(port),
         scan_passes: Arc::default(),
         is_cluster_port: false,
         is_resp_sentinel_port: false,
@@ -93,13 +96,13 @@ pub fn serve_resp(
     };
     let resp = Arc::new(state_of(&plain));
     let script_calls = script_calls::serve(Arc::clone(&resp));
-    let monitor = monitor.map(|monitor| monitor.run(Arc::clone(&resp)));
+    let ports = [&resp_sentinel, &sentinel_port].map(|port| port.as_ref().map(port_number));
+    let monitor = monitor.map(|monitor| monitor.start(Arc::clone(&resp), ports));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
     let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
     let cluster = cluster.map(|at| data_port(Resp { is_cluster_port: true, ..state_of(&at) }, at));
-    let resp_sentinel = resp_sentinel
-        .map(|at| data_port(Resp { is_resp_sentinel_port: true, ..state_of(&at) }, at));
+    let resp_sentinel = resp_sentinel.map(|at| data_port(for_sentinel_clients(state_of(&at)), at));
     let sentinel_port = sentinel_port.map(|socket| {
         let resp = Resp { is_sentinel_port: true, clients: Arc::default(), ..state_of(&socket) };
         (Arc::new(resp), plain.sharing_limits(socket).counting_apart())
@@ -135,6 +138,17 @@ async fn drain(connections: &TaskTracker, grace: Duration) {
     }
 }
 
+/// The state of `listen.resp_sentinel`, whose clients know no cluster.
+fn for_sentinel_clients(mut resp: Resp) -> Resp {
+    resp.front.limits.resp.standalone = true;
+    resp.front.limits.resp.redirect = Redirect::Forward;
+    Resp { is_resp_sentinel_port: true, ..resp }
+}
+
+fn port_number(port: &ClientPort) -> u16 {
+    port.socket.local_addr().map_or(0, |address| address.port())
+}
+
 /// Accepts the connections of one port, and closes the port when `quiet` is cancelled.
 async fn accept(
     resp: Arc<Resp>,
@@ -149,7 +163,16 @@ async fn accept(
             accepted = listener.next() => accepted,
         };
         let connected = RespConnection::new(Arc::clone(&resp), socket, address);
-        let serve = heavy_polls::movable(Box::pin(connected.serve()));
+        let serve = if resp.is_sentinel_port {
+            sentinel_port::serve(connected).boxed()
+        } else if resp.is_resp_sentinel_port {
+            // Also ends a command that waits for the lost quorum, so that its client moves at once.
+            let cut_off = resp.sentinel.port.cut_off.lock().clone();
+            cut_off.run_until_cancelled_owned(Box::pin(connected.serve())).map(drop).boxed()
+        } else {
+            connected.serve().boxed()
+        };
+        let serve = heavy_polls::movable(serve);
         drop(spawn("resp connection", connections.track_future(serve)));
     }
 }

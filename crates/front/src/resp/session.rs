@@ -296,13 +296,16 @@ impl Session {
                 command.run,
                 Run::Server(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset)
             );
-        is_forbidden.then(|| {
-            RespValue::error(format!(
-                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+        is_forbidden.then(|| Session::subscribed_mode_error(command))
+    }
+
+    #[cold]
+    pub(super) fn subscribed_mode_error(command: &Row) -> RespValue {
+        RespValue::error(format!(
+            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
                  allowed in this context",
-                command.name
-            ))
-        })
+            command.name
+        ))
     }
 
     /// `SELECT`.

@@ -9,7 +9,8 @@ use toml::{Table, Value};
 use super::Config;
 
 /// The keys whose values no message contains.
-pub(super) const SECRET_KEYS: [&str; 3] = ["auth.password", "cluster.secret", "tracing.headers"];
+pub(super) const SECRET_KEYS: [&str; 4] =
+    ["auth.password", "cluster.secret", "sentinel.password", "tracing.headers"];
 /// Printed instead of a secret.
 pub(super) const HIDDEN: &str = "<hidden>";
 

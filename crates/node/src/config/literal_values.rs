@@ -30,6 +30,7 @@ impl Config {
             ("auth.password_file", &self.auth.password_file),
             ("cluster.secret_file", &self.cluster.secret_file),
             ("listen.unix_socket", &self.listen.unix_socket),
+            ("sentinel.password_file", &self.sentinel.password_file),
             ("tls.ca", &self.tls.ca),
             ("tls.cert", &self.tls.cert),
             ("tls.key", &self.tls.key),
@@ -59,9 +60,11 @@ impl Config {
                 ));
             }
         }
-        for (key, secret) in
-            [("auth.password", &self.auth.password), ("cluster.secret", &self.cluster.secret)]
-        {
+        for (key, secret) in [
+            ("auth.password", &self.auth.password),
+            ("cluster.secret", &self.cluster.secret),
+            ("sentinel.password", &self.sentinel.password),
+        ] {
             if is_placeholder(secret.expose()) {
                 warnings
                     .push(format!("{key} looks like a variable, but the node takes it literally"));

@@ -78,7 +78,7 @@ pub struct Config {
     pub http: HttpOptions,
     /// These keys configure the [Redis protocol](docs/reference/redis.md).
     pub resp: RespOptions,
-    /// See [Sentinel](docs/reference/redis.md#use-sentinel).
+    /// See [Sentinel](docs/guide/sentinel.md).
     pub sentinel: SentinelOptions,
     /// At startup, the node caps other limits at a share of `memory.process_max`, and logs each change. Their
     /// descriptions give the shares.

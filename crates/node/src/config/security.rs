@@ -42,7 +42,7 @@ impl Config {
             || (self.cluster.has_secret() && self.cluster.secret_required)
     }
 
-    /// Reads and checks the certificates and the cluster secret. Blocks on the device.
+    /// Reads and checks the certificates, the cluster secret and the Sentinel's password. Blocks on the device.
     pub fn load_security(&self) -> Result<PeerSecurity, Error> {
         let invalid = |key, problem| Error(vec![Problem::of(key, problem)]);
         let unusable = |tls::Error { key, path, problem }| {
@@ -58,6 +58,9 @@ impl Config {
         } else {
             Vec::new()
         };
+        self.sentinel
+            .read_password()
+            .map_err(|why| invalid("sentinel.password_file", format!("is unusable: {why}")))?;
         let certificates = Certificates::load(&self.tls).map_err(unusable)?;
         Ok(PeerSecurity { certificates, secrets, is_secret_optional: !cluster.secret_required })
     }

@@ -382,6 +382,8 @@ const KEYS_ADDED_SINCE: &[&str] = &[
     "resp.cross_shard",
     "resp.standalone",
     "sentinel.master_names",
+    "sentinel.password",
+    "sentinel.password_file",
     "slowlog.entries_max",
     "slowlog.threshold",
     "tier.dir",

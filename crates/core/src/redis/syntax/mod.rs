@@ -51,10 +51,15 @@ pub fn argument_docs(row: &Row) -> Vec<RespValue> {
 /// The reply of a `HELP` subcommand: the syntax and summary of each subcommand of its container.
 pub fn help(row: &Row) -> RespValue {
     let container = row.name.split('|').next().unwrap_or_default();
+    help_of(container, command_table::find(container.as_bytes()).map_or(&[], |row| row.subcommands))
+}
+
+/// The reply to `HELP` of a container with these subcommands.
+pub fn help_of(container: &str, subcommands: &[Row]) -> RespValue {
     let mut lines = vec![
         container.to_uppercase() + " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     ];
-    for sub in command_table::find(container.as_bytes()).iter().flat_map(|row| row.subcommands) {
+    for sub in subcommands {
         let name = sub.name[container.len() + 1..].to_uppercase();
         lines.push(format!("{name} {}", line_of(sub)).trim_end().to_owned());
         lines.push(format!("    {}.", sub.summary.trim_end_matches('.')));

@@ -69,6 +69,12 @@ const _: () = assert!(CENSUS_BYTES_MAX + 2 * CHANNEL_BYTES_MAX < FRAME_BYTES_MAX
 pub const SENTINEL_NAMES_MAX: usize = 64;
 /// Longest such name, bytes.
 pub const SENTINEL_NAME_BYTES_MAX: usize = 1024;
+/// Longest master name, channel or pattern that the Sentinel port keeps for a client, bytes.
+pub const SENTINEL_WORD_BYTES_MAX: usize = 128;
+/// Channels of one client of the Sentinel port.
+pub const SENTINEL_CHANNELS_MAX: usize = 128;
+/// Patterns of one client of the Sentinel port. Each can repeat every event.
+pub const SENTINEL_PATTERNS_MAX: usize = 16;
 
 /// Longest name of a user, bytes.
 pub const USER_NAME_BYTES_MAX: usize = 128;

@@ -119,7 +119,7 @@ impl Wire {
     }
 
     /// Writes as much as the socket takes now.
-    pub(super) fn write_now(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    pub(in crate::resp) fn write_now(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.socket.uncork();
         self.poll_write(cx).map(drop)
     }

@@ -2,56 +2,52 @@
 //!
 //! Nodes send each other a report, and each chooses the master from the reports by the same rule. The choice needs no
 //! consensus: every node serves every key, so two clients with different masters still see the same data.
+//!
+//! `monitor.rs` sends the reports of `report.rs`. The plain port answers from them directly. For the Sentinel port,
+//! `view.rs` turns them into a master with replicas, `events.rs` describes each change, and `announcer.rs` hands both to
+//! the connections through `port_state.rs`.
 
+mod announcer;
+mod events;
 mod monitor;
+mod options;
+mod port_state;
 mod report;
+pub(super) mod view;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::sentinel_events::is_master_name;
 use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::{SENTINEL_NAME_BYTES_MAX, SENTINEL_NAMES_MAX};
-use serde::{Deserialize, Serialize};
 
+pub(super) use self::events::SentinelEvent;
 pub use self::monitor::SentinelMonitor;
-use self::report::Fitness;
-pub(super) use self::report::SentinelReport;
+pub use self::options::SentinelOptions;
+use self::port_state::SentinelPortState;
+use self::report::{Fitness, best_node};
+pub(super) use self::report::{HostPort, SentinelReport};
+use self::view::Reports;
 use super::shared::Resp;
 
 /// A node that has not repeated its report for this long is paused or cut off.
 const REPORT_LASTS: Duration = Duration::from_secs(2);
 
-/// The answers to Sentinel clients: section `sentinel`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SentinelOptions {
-    /// The names that `SENTINEL MASTERS` lists. redis-py looks for its name there. The other subcommands take any name.
-    /// Allowed: names with commas between them.
-    pub master_names: String,
-}
-
-impl Default for SentinelOptions {
-    fn default() -> Self {
-        SentinelOptions { master_names: "mymaster".to_owned() }
-    }
-}
-
 /// One node's view. Its locks are parking_lot's: held briefly, never across an await.
 #[derive(Debug, Default)]
 pub struct Sentinel {
     pub(super) listed_names: Vec<Bytes>,
-    /// The other names that clients have asked for, the latest last.
+    /// The other names that clients have asked the plain port for, the latest last.
     asked_names: Mutex<VecDeque<Bytes>>,
     /// This node's own is among them.
-    reports: Mutex<BTreeMap<NodeId, (SentinelReport, Instant)>>,
+    reports: Mutex<Reports>,
     /// Host and port of the last announced master, and of those that clients were given since.
     named_masters: Mutex<BTreeSet<String>>,
     /// A client has sent `SENTINEL` to some node.
@@ -60,6 +56,7 @@ pub struct Sentinel {
     chosen_nodes: Mutex<BTreeSet<NodeId>>,
     /// Some node has chosen this one, so Sentinel clients may be connected.
     was_master: AtomicBool,
+    pub(super) port: SentinelPortState,
 }
 
 impl Sentinel {
@@ -75,7 +72,16 @@ impl Sentinel {
     /// The frame is malformed.
     pub fn receive(&self, from: NodeId, frame: &[u8]) -> Result<Bytes, PeerRefusal> {
         let malformed = || PeerRefusal("malformed Sentinel report".to_owned());
-        self.record(from, SentinelReport::decode(frame).ok_or_else(malformed)?);
+        let report = SentinelReport::decode(frame).ok_or_else(malformed)?;
+        for name in report.details.iter().flat_map(|details| &details.names) {
+            self.port.learn_name(name);
+        }
+        let is_news = report.details.is_some()
+            && self.reports.lock().get(&from).is_none_or(|(last, _)| *last != report);
+        self.record(from, report);
+        if is_news {
+            self.port.changed.notify_one();
+        }
         Ok(Bytes::new())
     }
 
@@ -126,9 +132,7 @@ pub(super) fn live_reports(resp: &Resp) -> BTreeMap<NodeId, SentinelReport> {
     live.map(|(node, (report, _))| (*node, report.clone())).collect()
 }
 
-/// The master that node `own` names. Without a quorum it names none, so that its clients ask another node.
-///
-/// Preferred leaders count, not current ones: many clients reconnect at each switch, and elections should cause none.
+/// The master that the plain port of `own` names. Without a quorum it names none, so that its clients ask another node.
 pub(super) fn choose_master(
     own: NodeId,
     reports: &BTreeMap<NodeId, SentinelReport>,
@@ -137,13 +141,7 @@ pub(super) fn choose_master(
     if reports.get(&own)?.fitness == Fitness::NoQuorum {
         return None;
     }
-    reports.keys().copied().max_by_key(|node| {
-        let leaders =
-            table.active_shards().filter_map(|shard| table.shards[&shard].replicas.first());
-        let led = leaders.filter(|leader| leader.node == *node).count();
-        let stays = !table.draining.contains(node) && !table.maintenance.contains(node);
-        (reports[node].fitness, stays, led, Reverse(*node))
-    })
+    best_node(reports.iter().map(|(node, report)| (*node, report.fitness)), table)
 }
 
 #[cfg(test)]
@@ -160,6 +158,7 @@ mod tests {
                 has_named_receiver: false,
                 host: String::new(),
                 port: 1,
+                details: None,
             };
             let reports = (1..).map(NodeId).zip(all.map(report)).collect();
             let draining = draining.iter().copied().map(NodeId).collect();
@@ -175,7 +174,10 @@ mod tests {
 
     #[test]
     fn only_the_latest_names_are_kept() {
-        let sentinel = Sentinel::new(&SentinelOptions { master_names: "a, b,".to_owned() });
+        let sentinel = Sentinel::new(&SentinelOptions {
+            master_names: "a, b,".to_owned(),
+            ..SentinelOptions::default()
+        });
         assert_eq!(sentinel.listed_names, ["a", "b"]);
         let others = ["a".to_owned(), "7".to_owned(), "x".repeat(SENTINEL_NAME_BYTES_MAX + 1)];
         for name in (0..=SENTINEL_NAMES_MAX).map(|n| n.to_string()).chain(others) {
@@ -195,6 +197,7 @@ mod tests {
             has_named_receiver: false,
             host,
             port: 1,
+            details: None,
         };
         asked.on_command(None, Some((NodeId(2), &report)));
         for (node, was_master) in [(2, true), (3, false)] {

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftcache_base::auth::Authenticator;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::types::GroupId;
 
-use super::report::{Fitness, SentinelReport};
+use super::announcer::SentinelAnnouncer;
+use super::report::{Fitness, HostPort, SentinelReport};
 use super::{Sentinel, choose_master, live_reports};
 use crate::resp::redirect::split_address;
 use crate::resp::shared::Resp;
@@ -28,15 +30,48 @@ pub struct SentinelMonitor {
     pub transport: SharedTransport,
     /// `advertise.resp`.
     pub address: String,
+    /// `advertise.resp_sentinel`.
+    pub data_address: String,
+    /// `advertise.sentinel`.
+    pub sentinel_address: String,
+    /// Checks `sentinel.password`, if there is one.
+    pub auth: Option<Authenticator>,
+}
+
+/// An advertised address, in which port 0 stands for the `bound` one.
+fn advertised(address: &str, bound: u16) -> HostPort {
+    let (host, port) = split_address(address).unwrap_or_default();
+    (host.to_owned(), if port == 0 { bound } else { port })
 }
 
 impl SentinelMonitor {
-    /// Runs until the front end closes. `resp` is the plain port.
-    pub(in crate::resp) async fn run(self, resp: Arc<Resp>) {
+    /// Sets the Sentinel port's password, and returns the task, which runs until the front end closes. `resp` is the
+    /// plain port. The numbers are the ports of `listen.resp_sentinel` and `listen.sentinel`.
+    pub(in crate::resp) fn start(
+        mut self,
+        resp: Arc<Resp>,
+        [data_port, sentinel_port]: [Option<u16>; 2],
+    ) -> impl Future<Output = ()> {
+        if let Some(auth) = self.auth.take() {
+            self.sentinel.port.auth.get_or_init(|| auth);
+        }
+        let announcer = SentinelAnnouncer {
+            data_address: data_port.map(|port| advertised(&self.data_address, port)),
+            sentinel_address: sentinel_port.map(|port| advertised(&self.sentinel_address, port)),
+            data_port,
+            last_replica_client: 0,
+        };
+        self.run(resp, announcer)
+    }
+
+    async fn run(self, resp: Arc<Resp>, mut announcer: SentinelAnnouncer) {
         let mut had_quorum = false;
         while !resp.cancel.is_cancelled() {
             let table = resp.front.table();
-            let report = self.report(&resp, &table);
+            let mut report = self.report(&resp, &table);
+            if announcer.is_needed(&resp) {
+                report.details = announcer.update(&resp, &table, &report);
+            }
             self.sentinel.record(resp.node, self.sentinel.report_for(resp.node, &report));
             let has_quorum = report.fitness != Fitness::NoQuorum;
             if self.sentinel.was_master.load(Ordering::Relaxed) && had_quorum && !has_quorum {
@@ -66,7 +101,7 @@ impl SentinelMonitor {
                     }
                 }
             }
-            let is_idle = !report.is_used && report.fitness == Fitness::Ready;
+            let is_idle = !report.is_frequent() && report.fitness == Fitness::Ready;
             let next = now() + if is_idle { IDLE_INTERVAL } else { INTERVAL };
             let pause = async {
                 if table.level.has_sentinel() {
@@ -74,7 +109,12 @@ impl SentinelMonitor {
                 }
                 tokio::time::sleep_until(next).await;
             };
-            resp.cancel.run_until_cancelled(pause).await;
+            tokio::select! {
+                biased;
+                () = resp.cancel.cancelled() => {}
+                () = pause => {}
+                () = self.sentinel.port.changed.notified() => {}
+            }
         }
     }
 
@@ -89,13 +129,14 @@ impl SentinelMonitor {
             _ if served == table.active_shards().count() || is_in_majority() => Fitness::NotReady,
             _ => Fitness::NoQuorum,
         };
-        let (host, port) = split_address(&self.address).unwrap_or_default();
+        let (host, port) = advertised(&self.address, resp.port);
         SentinelReport {
             fitness,
             is_used: self.sentinel.is_used.load(Ordering::Relaxed),
             has_named_receiver: false,
-            host: host.to_owned(),
-            port: if port == 0 { resp.port } else { port },
+            host,
+            port,
+            details: None,
         }
     }
 

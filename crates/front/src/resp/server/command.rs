@@ -1,7 +1,7 @@
-//! `COMMAND`: which commands there are, from the one table.
+//! `COMMAND`: which commands there are, from the table of the port.
 
 use bytes::Bytes;
-use raftcache_core::redis::command_table::{self, commands};
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::redis::row::{KeyPositions, Row};
@@ -11,27 +11,25 @@ use raftcache_core::types::RespValue;
 
 use crate::validate;
 
-pub(super) fn run(command: &Row, args: &[Bytes]) -> RespValue {
+pub(in crate::resp) fn run(table: &[&'static Row], command: &Row, args: &[Bytes]) -> RespValue {
     let names = args.get(2..).unwrap_or_default();
     match command.name {
         // Each name is answered with much more than it takes to ask.
-        "command|info" | "command|docs" if names.len() > commands().len() => {
-            RespValue::error(format!(
-                "ERR {} names are more than the {} commands there are",
-                names.len(),
-                commands().len()
-            ))
-        }
-        "command|count" => RespValue::Integer(i64::try_from(commands().len()).unwrap_or(i64::MAX)),
-        "command|list" => list(names).unwrap_or_else(|error| error),
+        "command|info" | "command|docs" if names.len() > table.len() => RespValue::error(format!(
+            "ERR {} names are more than the {} commands there are",
+            names.len(),
+            table.len()
+        )),
+        "command|count" => RespValue::Integer(i64::try_from(table.len()).unwrap_or(i64::MAX)),
+        "command|list" => list(table, names).unwrap_or_else(|error| error),
         "command|info" if !names.is_empty() => {
-            let info = |name| find(name).map_or(RespValue::Null, info);
+            let info = |name| find(table, name).map_or(RespValue::Null, info);
             RespValue::Array(names.iter().map(info).collect())
         }
         "command|docs" if !names.is_empty() => {
-            RespValue::Map(names.iter().filter_map(|name| find(name)).map(docs).collect())
+            RespValue::Map(names.iter().filter_map(|name| find(table, name)).map(docs).collect())
         }
-        "command|docs" => RespValue::Map(commands().iter().copied().map(docs).collect()),
+        "command|docs" => RespValue::Map(table.iter().copied().map(docs).collect()),
         "command|getkeys" => match keys(names) {
             Ok((_, keys)) => RespValue::Array(keys.into_iter().map(RespValue::Bulk).collect()),
             Err(error) => error,
@@ -46,7 +44,7 @@ pub(super) fn run(command: &Row, args: &[Bytes]) -> RespValue {
             }
             Err(error) => error,
         },
-        _ => RespValue::Array(commands().iter().copied().map(info).collect()),
+        _ => RespValue::Array(table.iter().copied().map(info).collect()),
     }
 }
 
@@ -56,7 +54,7 @@ fn simple(texts: &[&'static str]) -> Vec<RespValue> {
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: subcommands follow their
 /// container. There are no modules.
-fn list(args: &[Bytes]) -> Result<RespValue, RespValue> {
+fn list(table: &[&'static Row], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let matches: Box<dyn Fn(&Row) -> bool> = match args {
         [] => Box::new(|_| true),
         [by, kind, _] if is(by, "filterby") && is(kind, "module") => Box::new(|_| false),
@@ -71,24 +69,17 @@ fn list(args: &[Bytes]) -> Result<RespValue, RespValue> {
         }
         _ => return Err(syntax_error()),
     };
-    let all = commands()
-        .iter()
-        .copied()
-        .flat_map(|command| [command].into_iter().chain(command.subcommands));
+    let all =
+        table.iter().copied().flat_map(|command| [command].into_iter().chain(command.subcommands));
     let names = all.filter(|command| matches(command)).map(|command| RespValue::text(command.name));
     Ok(RespValue::Array(names.collect()))
 }
 
 /// A command, or `container|subcommand`.
-fn find(name: &Bytes) -> Option<&'static Row> {
-    let lower = name.to_ascii_lowercase();
-    match lower.iter().position(|byte| *byte == b'|') {
-        None => command_table::find(&lower),
-        Some(at) => command_table::find(lower.get(..at)?)?
-            .subcommands
-            .iter()
-            .find(|sub| sub.name.as_bytes() == lower.as_slice()),
-    }
+fn find(table: &[&'static Row], name: &Bytes) -> Option<&'static Row> {
+    let first = name.split(|byte| *byte == b'|').next()?;
+    let container = table.iter().copied().find(|row| is(first, row.name))?;
+    [container].into_iter().chain(container.subcommands).find(|row| is(name, row.name))
 }
 
 /// Resolves a full command line and extracts its keys.

@@ -13,13 +13,13 @@ use crate::resp::action::Action;
 use crate::resp::session::Session;
 
 /// The version of Redis whose behaviour clients may expect.
-pub(super) const REDIS_VERSION: &str = "7.0.15";
+pub(in crate::resp) const REDIS_VERSION: &str = "7.0.15";
 /// The version in the reply to `HELLO 3`. redis-py refuses client-side caching with a lower one.
 const RESP3_HELLO_VERSION: &str = "7.4.0";
 
-pub(super) fn ping(session: &Session, args: &[Bytes]) -> RespValue {
+pub(in crate::resp) fn ping(is_in_subscribed_mode: bool, args: &[Bytes]) -> RespValue {
     match args {
-        [_] | [_, _] if session.is_in_subscribed_mode() => {
+        [_] | [_, _] if is_in_subscribed_mode => {
             let text = args.get(1).cloned().unwrap_or_default();
             RespValue::Array(vec![RespValue::text("pong"), RespValue::Bulk(text)])
         }
@@ -32,18 +32,26 @@ pub(super) fn ping(session: &Session, args: &[Bytes]) -> RespValue {
 /// `AUTH [user] password`.
 pub(super) fn auth(auth: &Authenticator, args: &[Bytes]) -> Action {
     let default = DEFAULT_USER.as_bytes();
-    let credentials = match args {
-        [_, _] if auth.user(default).is_some_and(|user| user.is_open()) => {
+    let credentials = match credentials(args) {
+        _ if args.len() == 2 && auth.user(default).is_some_and(|user| user.is_open()) => {
             return Action::error(
                 "ERR AUTH <password> called without any password configured for the default user. Are \
                  you sure your configuration is correct?",
             );
         }
-        [_, password] => Credentials::password(default, password),
-        [_, user, password] => Credentials::password(user, password),
-        _ => return Action::Reply(syntax_error()),
+        Some(credentials) => credentials,
+        None => return Action::Reply(syntax_error()),
     };
     Action::LogIn(Box::new(credentials), Box::new(|_| RespValue::OK))
+}
+
+/// The arguments of `AUTH`.
+pub(in crate::resp) fn credentials(args: &[Bytes]) -> Option<Credentials> {
+    match args {
+        [_, password] => Some(Credentials::password(DEFAULT_USER.as_bytes(), password)),
+        [_, user, password] => Some(Credentials::password(user, password)),
+        _ => None,
+    }
 }
 
 /// `SELECT database`, in a cluster at this level.
@@ -70,6 +78,54 @@ pub(super) fn set_readonly(readonly: bool) -> Action {
     }))
 }
 
+pub(in crate::resp) struct HelloOptions {
+    pub(in crate::resp) protocol: Protocol,
+    pub(in crate::resp) name: Option<Bytes>,
+    pub(in crate::resp) credentials: Option<Box<Credentials>>,
+}
+
+impl HelloOptions {
+    pub(in crate::resp) fn parse(
+        mut protocol: Protocol,
+        args: &[Bytes],
+    ) -> Result<Self, RespValue> {
+        if let Some(version) = args.get(1) {
+            protocol = match parse_i64(version) {
+                Ok(2) => Protocol::Resp2,
+                Ok(3) => Protocol::Resp3,
+                Ok(_) => return Err(RespValue::error("NOPROTO unsupported protocol version")),
+                Err(_) => {
+                    return Err(RespValue::error(
+                        "ERR Protocol version is not an integer or out of range",
+                    ));
+                }
+            };
+        }
+        let mut rest = args.get(2..).unwrap_or_default();
+        let (mut name, mut credentials) = (None, None);
+        loop {
+            rest = match rest {
+                [] => break,
+                [arg, user, password, after @ ..] if is(arg, "auth") => {
+                    credentials = Some(Box::new(Credentials::password(user, password)));
+                    after
+                }
+                [arg, given, after @ ..] if is(arg, "setname") => {
+                    name = Some(given.clone());
+                    after
+                }
+                [arg, ..] => {
+                    let arg = printable(arg);
+                    return Err(RespValue::error(format!(
+                        "ERR Syntax error in HELLO option '{arg}'"
+                    )));
+                }
+            };
+        }
+        Ok(HelloOptions { protocol, name, credentials })
+    }
+}
+
 /// `HELLO [version [AUTH user password] [SETNAME name]]`. After an error, protocol and name are unchanged.
 pub(super) fn hello(
     session: &mut Session,
@@ -77,36 +133,12 @@ pub(super) fn hello(
     mode: &'static str,
     role: &'static str,
 ) -> Action {
-    let mut protocol = session.protocol;
-    if let Some(version) = args.get(1) {
-        protocol = match parse_i64(version) {
-            Ok(2) => Protocol::Resp2,
-            Ok(3) => Protocol::Resp3,
-            Ok(_) => return Action::error("NOPROTO unsupported protocol version"),
-            Err(_) => {
-                return Action::error("ERR Protocol version is not an integer or out of range");
-            }
+    let HelloOptions { protocol, name, credentials } =
+        match HelloOptions::parse(session.protocol, args) {
+            Ok(options) => options,
+            Err(error) => return Action::Reply(error),
         };
-    }
-    let mut rest = args.get(2..).unwrap_or_default();
-    let (mut name, mut credentials) = (None, None);
-    loop {
-        rest = match rest {
-            [] => break,
-            [arg, user, password, after @ ..] if is(arg, "auth") => {
-                credentials = Some(Box::new(Credentials::password(user, password)));
-                after
-            }
-            [arg, given, after @ ..] if is(arg, "setname") => {
-                name = Some(given.clone());
-                after
-            }
-            [arg, ..] => {
-                let arg = printable(arg);
-                return Action::error(format!("ERR Syntax error in HELLO option '{arg}'"));
-            }
-        };
-    }
+    let role = Some(role);
     match credentials {
         Some(credentials) => Action::LogIn(
             credentials,
@@ -118,11 +150,12 @@ pub(super) fn hello(
     }
 }
 
-fn greet(
+/// Applies the options of `HELLO`, and returns its reply. A Sentinel has no role.
+pub(in crate::resp) fn greet(
     session: &mut Session,
     protocol: Protocol,
     name: Option<Bytes>,
-    (mode, role): (&str, &str),
+    (mode, role): (&str, Option<&str>),
 ) -> RespValue {
     if let Some(name) = &name
         && let error @ RespValue::Error(_) = set_name(session, name)
@@ -137,13 +170,14 @@ fn greet(
     let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
     let version = if protocol == Protocol::Resp3 { RESP3_HELLO_VERSION } else { REDIS_VERSION };
     let pair = |key: &str, value| (RespValue::text(key), value);
-    RespValue::Map(vec![
+    let mut fields = vec![
         pair("server", RespValue::text("redis")),
         pair("version", RespValue::text(version)),
         pair("proto", RespValue::Integer(protocol.number())),
         pair("id", RespValue::Integer(id)),
         pair("mode", RespValue::text(mode)),
-        pair("role", RespValue::text(role)),
-        pair("modules", RespValue::Array(Vec::new())),
-    ])
+    ];
+    fields.extend(role.map(|role| pair("role", RespValue::text(role))));
+    fields.push(pair("modules", RespValue::Array(Vec::new())));
+    RespValue::Map(fields)
 }

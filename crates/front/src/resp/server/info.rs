@@ -96,7 +96,10 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus) -> Fields {
             ("raftcache_durability", status.durability.clone()),
         ]),
         "stats" => stats(resp),
-        "replication" => replication(resp, status, &resp.front.table()),
+        "replication" => replication_role::with_sentinel_role(
+            resp,
+            replication(resp, status, &resp.front.table()),
+        ),
         "cpu" => process::used().map_or_else(Vec::new, |used| {
             named([
                 ("used_cpu_sys", format!("{:.6}", used.system_seconds)),

@@ -3,9 +3,9 @@
 mod client;
 mod client_tracking;
 mod cluster;
-mod command;
+pub(super) mod command;
 mod config;
-mod hello;
+pub(super) mod hello;
 mod info;
 mod latency;
 mod maxmemory;
@@ -21,7 +21,7 @@ pub(super) use info::info;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::server::ServerCommand;
-use raftcache_core::redis::syntax;
+use raftcache_core::redis::{command_table, syntax};
 use raftcache_core::types::RespValue;
 
 use super::action::{Action, PubSubAction};
@@ -37,22 +37,21 @@ pub(super) fn run(
 ) -> Action {
     match server_command {
         ServerCommand::Help => Action::Reply(syntax::help(command)),
-        ServerCommand::Ping => Action::Reply(hello::ping(session, &args)),
+        ServerCommand::Ping => Action::Reply(hello::ping(session.is_in_subscribed_mode(), &args)),
         ServerCommand::Echo => Action::Reply(RespValue::Bulk(args[1].clone())),
         ServerCommand::Hello => {
-            let role = replication_role::hello_role(&resp.front.table());
+            let role = replication_role::hello_role(resp);
             hello::hello(session, &args, resp.mode(), role)
         }
-        ServerCommand::Role => {
-            Action::Reply(replication_role::role(&resp.front.service.status(), &resp.front.table()))
-        }
+        ServerCommand::Role => Action::Reply(replication_role::role(resp)),
         ServerCommand::Auth => hello::auth(resp.front.service.auth(), &args),
         ServerCommand::Acl => Action::Acl(command, args),
         ServerCommand::Select => hello::select(&args, resp.front.service.level()),
         ServerCommand::Asking => Action::Reply(RespValue::OK),
         ServerCommand::Quit => Action::Reply(quit(session)),
         ServerCommand::Reset => Action::Switch(Box::new(reset)),
-        ServerCommand::ReadOnly => hello::set_readonly(true),
+        // Some Sentinel clients send it to replicas unasked.
+        ServerCommand::ReadOnly => hello::set_readonly(!resp.is_resp_sentinel_port),
         ServerCommand::ReadWrite => hello::set_readonly(false),
         ServerCommand::Multi => Action::Reply(session.multi()),
         ServerCommand::Exec => Action::Exec,
@@ -78,7 +77,9 @@ pub(super) fn run(
         ServerCommand::Client => client::run(resp, session, command, &args),
         ServerCommand::Sentinel => Action::Reply(sentinel::run(resp, command, &args)),
         ServerCommand::Cluster => cluster::run(resp, session, command, &args),
-        ServerCommand::Command => Action::Reply(command::run(command, &args)),
+        ServerCommand::Command => {
+            Action::Reply(command::run(command_table::commands(), command, &args))
+        }
         ServerCommand::Config => config::run(resp, session, command, &args),
         ServerCommand::Info => Action::Info(args),
         ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),

@@ -1,26 +1,31 @@
-//! The subcommands of `SENTINEL` that clients use to find their master.
+//! The subcommands of `SENTINEL` that clients use to find their master, on the plain port.
 
 use bytes::Bytes;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::{Level, NodeId, RespValue};
 
+use crate::resp::sentinel::view::sentinel_id;
 use crate::resp::sentinel::{choose_master, live_reports};
 use crate::resp::shared::Resp;
 
 pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
+    if resp.is_resp_sentinel_port {
+        // StackExchange.Redis takes a server that answers for a Sentinel.
+        return command_table::unknown(args);
+    }
     if let Err(error) = resp.front.service.level().allows(Level::SENTINEL) {
         return error_reply(&error);
     }
     let (table, reports) = (resp.front.table(), live_reports(resp));
     let master = choose_master(resp.node, &reports, &table);
     resp.sentinel.on_command(args.get(2), master.map(|node| (node, &reports[&node])));
-    let run_id = |node: NodeId| format!("{:040x}", node.0);
     let describe = |node: NodeId, name: Bytes, flags: &str| {
         let mut fields = vec![
             ("ip", reports[&node].host.clone()),
             ("port", reports[&node].port.to_string()),
-            ("runid", run_id(node)),
+            ("runid", sentinel_id(node)),
             ("flags", flags.to_owned()),
         ];
         if flags == "master" {
@@ -53,7 +58,7 @@ pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
         ("sentinel|sentinels", _) => {
             let others = reports.keys().copied().filter(|node| *node != resp.node);
             RespValue::Array(
-                others.map(|node| describe(node, run_id(node).into(), "sentinel")).collect(),
+                others.map(|node| describe(node, sentinel_id(node).into(), "sentinel")).collect(),
             )
         }
         // No node is listed as a replica: clients would check that with `ROLE`.

@@ -24,6 +24,7 @@ fn a_secret_is_taken_as_written_and_is_not_printed() {
 fn no_error_quotes_a_secret() {
     for toml in [
         "auth.password = 471147",
+        "sentinel.password = 471147",
         "auth.password = ['471147']",
         "[auth]\npassword = x471147",
         "[auth]\npasword = \"471147",

@@ -1,0 +1,163 @@
+use raftcache_base::runtime::clock::now;
+use raftcache_core::cluster::table::NodeInfo;
+use raftcache_core::types::limits::SENTINEL_NAMES_MAX;
+
+use super::*;
+use crate::resp::sentinel::events;
+use crate::resp::sentinel::port_state::SentinelPortState;
+
+/// Three nodes that exchange reports in rounds of 250 ms.
+struct ThreeNodes {
+    views: [SentinelView; 3],
+    fitness: [Fitness; 3],
+    /// The position of a node that neither hears nor is heard.
+    isolated: Option<usize>,
+    at: Instant,
+}
+
+fn id(position: usize) -> NodeId {
+    NodeId(position as u64 + 1)
+}
+
+impl ThreeNodes {
+    fn settled() -> Self {
+        let mut nodes = ThreeNodes {
+            views: Default::default(),
+            fitness: [Fitness::Ready; 3],
+            isolated: None,
+            at: now(),
+        };
+        nodes.run(3);
+        assert_eq!(nodes.masters(), [Some(1); 3]);
+        nodes
+    }
+
+    fn masters(&self) -> [Option<u64>; 3] {
+        self.views.each_ref().map(|view| view.master.map(|node| node.0))
+    }
+
+    fn report(&self, from: usize) -> SentinelReport {
+        let (view, host) = (&self.views[from], format!("n{}", from + 1));
+        let details = Some(ReportDetails {
+            data_address: Some((host.clone(), 6380)),
+            sentinel_address: Some((host.clone(), 26379)),
+            candidate: view.candidate(),
+            master: view.master,
+            epoch: view.epoch,
+            is_cut_off: view.is_cut_off,
+            ..ReportDetails::default()
+        });
+        let fitness = self.fitness[from];
+        SentinelReport {
+            fitness,
+            is_used: false,
+            has_named_receiver: false,
+            host,
+            port: 6379,
+            details,
+        }
+    }
+
+    /// Returns the events of node 3.
+    fn run(&mut self, rounds: usize) -> Vec<String> {
+        let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
+        let table = RoutingTable { nodes, ..RoutingTable::default() };
+        let mut published = Vec::new();
+        for _ in 0..rounds {
+            self.at += Duration::from_millis(250);
+            let old = self.views[2].clone();
+            for to in [2, 1, 0] {
+                let hears =
+                    |from: &usize| *from == to || ![Some(*from), Some(to)].contains(&self.isolated);
+                let reports = (0..3)
+                    .filter(hears)
+                    .map(|from| (id(from), (self.report(from), self.at)))
+                    .collect();
+                self.views[to].observe(reports, &table, |_| true, self.at);
+                self.views[to].decide(id(to), &table, self.at);
+            }
+            published.extend(events::between(&old, &self.views[2], id(2), "m"));
+        }
+        published.iter().map(|(channel, message)| format!("{channel} {message}")).collect()
+    }
+}
+
+fn assert_in_order(events: &[String], expected: &[&str]) {
+    let mut rest = events.iter();
+    for event in expected {
+        assert!(rest.any(|it| it == event), "{event} in {events:#?}");
+    }
+}
+
+#[test]
+fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
+    let mut nodes = ThreeNodes::settled();
+    nodes.isolated = Some(0);
+    assert!(nodes.run(3).is_empty());
+    let failover = [
+        "+sdown master m n1 6380",
+        "+odown master m n1 6380 #quorum 2/2",
+        "+promoted-slave slave n2:6380 n2 6380 @ m n1 6380",
+        "+slave-reconf-done slave n3:6380 n3 6380 @ m n1 6380",
+        "+switch-master m n1 6380 n2 6380",
+        "+slave slave n1:6380 n1 6380 @ m n2 6380",
+        "+sdown slave n1:6380 n1 6380 @ m n2 6380",
+    ];
+    assert_in_order(&nodes.run(2), &failover);
+    assert!(nodes.views[1].has_master_role(id(1)) && !nodes.views[2].has_master_role(id(2)));
+    nodes.isolated = None;
+    let back = [
+        "-sdown slave n1:6380 n1 6380 @ m n2 6380",
+        "+convert-to-slave slave n1:6380 n1 6380 @ m n2 6380",
+        "+switch-master m n2 6380 n1 6380",
+    ];
+    assert_in_order(&nodes.run(5), &back);
+    assert_eq!(nodes.views.map(|view| view.epoch), [3; 3]);
+}
+
+#[test]
+fn an_isolated_replica_calls_no_client_to_itself() {
+    let mut nodes = ThreeNodes::settled();
+    nodes.isolated = Some(2);
+    assert!(nodes.run(16).iter().all(|event| event.starts_with("+sdown ")));
+    nodes.fitness[2] = Fitness::NoQuorum;
+    nodes.run(1);
+    assert!(nodes.views[2].is_cut_off);
+    assert_eq!(nodes.masters(), [Some(1), Some(1), None]);
+    (nodes.isolated, nodes.fitness[2]) = (None, Fitness::Ready);
+    nodes.run(1);
+    assert_eq!(nodes.masters(), [Some(1); 3]);
+}
+
+#[test]
+fn survivors_answer_through_a_slow_election_but_not_for_ever() {
+    let mut nodes = ThreeNodes::settled();
+    (nodes.isolated, nodes.fitness) = (Some(0), [Fitness::NoQuorum; 3]);
+    nodes.run(16);
+    assert_eq!(nodes.masters(), [None, Some(2), Some(2)]);
+    nodes.run(8);
+    assert_eq!(nodes.masters(), [None; 3]);
+}
+
+#[test]
+fn reports_of_level_3_give_a_plain_port_and_no_replicas() {
+    let (peers, mut view) = (ThreeNodes::settled(), SentinelView::default());
+    let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
+    let table = RoutingTable { nodes, ..RoutingTable::default() };
+    let old = |from| (id(from), (SentinelReport { details: None, ..peers.report(from) }, peers.at));
+    view.observe((0..3).map(old).collect(), &table, |_| true, peers.at);
+    view.decide(id(2), &table, peers.at);
+    assert_eq!(view.master().unwrap().address(), ("n1".to_owned(), 6379));
+    assert_eq!(view.replicas().count(), 0);
+}
+
+#[test]
+fn no_name_replaces_another() {
+    let port = SentinelPortState::default();
+    port.learn_name("orders");
+    port.learn_name("two words");
+    (0..2 * SENTINEL_NAMES_MAX).for_each(|number| port.learn_name(&number.to_string()));
+    let names = port.names.lock();
+    assert!(names.contains("orders") && !names.contains("two words"));
+    assert_eq!(names.len(), SENTINEL_NAMES_MAX);
+}

@@ -1,0 +1,164 @@
+//! `listen.sentinel`, and the data port that it names.
+
+use std::time::Duration;
+
+use raftcache_test_support::process::until;
+
+use crate::resp::client::{Client, Reply, bulk, command, ok};
+use crate::resp::nodes::Nodes;
+
+const ASK: &str = "SENTINEL get-master-addr-by-name orders";
+const PATIENCE: Duration = Duration::from_secs(60);
+
+async fn data_client(nodes: &Nodes, at: usize) -> Client {
+    Client::connect(&nodes.listen[at].resp_sentinel.unwrap().to_string()).await
+}
+
+async fn assert_refused(client: &mut Client, lines: &[&str], start: &str) {
+    for line in lines {
+        let reply = client.ask(line).await;
+        assert!(
+            matches!(&reply, Reply::Error(text) if text.starts_with(start)),
+            "{line}: {reply:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stranger_finds_the_master_and_reaches_nothing_else() {
+    let nodes =
+        Nodes::with_sentinels(1, |config| config.auth.password = "data".to_owned().into()).await;
+    let mut stranger = nodes.sentinel(0).await;
+    let port = nodes.listen[0].resp_sentinel.unwrap().port().to_string();
+    assert_eq!(stranger.ask(ASK).await.items(), [bulk("127.0.0.1"), bulk(&port)]);
+    let mut user = data_client(&nodes, 0).await;
+    assert_refused(&mut user, &["GET k"], "NOAUTH").await;
+    assert!(
+        user.ask("HELLO 2 AUTH default data SETNAME shop")
+            .await
+            .items()
+            .contains(&bulk("standalone"))
+    );
+    assert_refused(&mut user, &["SENTINEL masters"], "ERR unknown command").await;
+
+    assert_eq!(stranger.ask("AUTH data").await, ok());
+    let data =
+        ["GET k", "FLUSHALL", "EVAL x 0", "MULTI", "MONITOR", "CONFIG GET *", "PUBSUB CHANNELS"];
+    assert_refused(&mut stranger, &data, "ERR unknown command").await;
+    let orders = [
+        "CLIENT KILL TYPE normal",
+        "CLIENT PAUSE 100000",
+        "CLIENT TRACKING ON BCAST",
+        "CLIENT LIST USER default",
+        "ACL LIST",
+        "ACL SETUSER default nopass",
+        "SHUTDOWN",
+        "PUBLISH +switch-master x",
+        "PUBLISH __sentinel__:hello x",
+        "SENTINEL failover mymaster",
+        "SENTINEL remove mymaster",
+        "SENTINEL monitor a 127.0.0.1 1 1",
+        "SENTINEL config set announce-port 1",
+        "PSUBSCRIBE a b c d e f g h i j k l m n o p q",
+    ];
+    assert_refused(&mut stranger, &orders, "ERR").await;
+    assert!(stranger.call(&["PING", &"x".repeat(100_000)]).await.text().contains("too large"));
+    assert_eq!(stranger.ask("CLIENT LIST").await.text().lines().count(), 1);
+    let info = stranger.ask("INFO all").await;
+    assert!(info.text().contains("redis_mode:sentinel") && !info.text().contains("keyspace"));
+    assert_eq!(stranger.ask("COMMAND INFO get").await.items(), [Reply::Nil]);
+    assert_eq!(stranger.ask("ROLE").await.items()[0], bulk("sentinel"));
+
+    stranger.ask("PSUBSCRIBE *").await;
+    assert_eq!(user.ask("PUBLISH news private").await, Reply::Integer(0));
+    assert_eq!(stranger.ask("PING").await.items(), [bulk("pong"), bulk("")]);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_port_has_its_own_password() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "watch\n").unwrap();
+    let nodes = Nodes::with_sentinels(1, |config| {
+        config.auth.password = "data".to_owned().into();
+        config.sentinel.password_file = file.path().into();
+        config.listen.resp_sentinel = None;
+    })
+    .await;
+    let (mut client, mut plain) = (nodes.sentinel(0).await, nodes.client(0).await);
+    assert_refused(&mut plain, &["AUTH watch"], "WRONGPASS").await;
+    for line in ["AUTH data", "ACL SETUSER app on >own", "ACL SETUSER guest on nopass"] {
+        assert_eq!(plain.ask(line).await, ok());
+    }
+    assert_refused(&mut client, &["AUTH data", "HELLO 3 AUTH guest any"], "WRONGPASS").await;
+    assert_refused(&mut client, &[ASK, "PING", "INFO", "HELLO 3", "PSUBSCRIBE *"], "NOAUTH").await;
+    assert!(client.ask("HELLO 3 AUTH default watch").await.items().contains(&bulk("sentinel")));
+    assert_eq!(client.ask(ASK).await.items()[1], bulk(&nodes.resp_port(0).to_string()));
+    assert_eq!(nodes.sentinel(0).await.ask("AUTH app own").await, ok());
+    nodes.stop().await;
+}
+
+/// Waits until all Sentinels name the preferred leader of the only shard, and two replicas. Returns its position.
+async fn settled_master(nodes: &Nodes) -> usize {
+    let table = nodes.served[0].node().service().table();
+    let master = table.shards.values().next().unwrap().replicas[0].node.0 as usize - 1;
+    let address = nodes.listen[master].resp_sentinel.unwrap();
+    let line = format!("status=ok,address={address},slaves=2,sentinels=3");
+    for at in 0..3 {
+        until("it names the master", PATIENCE, async || {
+            nodes.sentinel(at).await.ask("INFO").await.text().contains(&line).then_some(())
+        })
+        .await;
+    }
+    master
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
+    let mut nodes = Nodes::with_sentinels(3, |config| config.cluster.shards = 1).await;
+    let first = settled_master(&nodes).await;
+    nodes.sentinel(first).await.ask(ASK).await;
+    let (mut writer, mut listeners) = (data_client(&nodes, first).await, Vec::new());
+    assert_eq!(writer.ask("ROLE").await.items()[2].items().len(), 2);
+    for at in (0..3).filter(|at| *at != first) {
+        let mut reader = data_client(&nodes, at).await;
+        until("it is a replica", PATIENCE, async || {
+            (data_client(&nodes, at).await.ask("ROLE").await.items()[0] == bulk("slave"))
+                .then_some(())
+        })
+        .await;
+        assert!(reader.ask("INFO replication").await.text().contains("role:slave"));
+        assert!(reader.ask("HELLO").await.items().contains(&bulk("replica")));
+        assert_eq!(nodes.client(at).await.ask("ROLE").await.items()[0], bulk("master"));
+        assert_eq!(reader.ask("READONLY").await, ok());
+        for value in (0..20).map(|number| number.to_string()) {
+            assert_eq!(writer.call(&["SET", "k", &value]).await, ok());
+            assert_eq!(reader.ask("GET k").await, bulk(&value));
+        }
+        let mut listener = nodes.sentinel(at).await;
+        listener.ask("SUBSCRIBE +switch-master").await;
+        listeners.push((listener, reader));
+    }
+
+    nodes.listen.remove(first);
+    nodes.served.remove(first).stop_with_all().await.unwrap();
+    let end = format!(" {}", nodes.listen[0].resp_sentinel.unwrap().port());
+    let is_switch = |text: &str| text.starts_with("orders ") && text.ends_with(&end);
+    for (listener, _) in &mut listeners {
+        while !is_switch(listener.reply().await.items()[2].text()) {}
+    }
+    assert_eq!(listeners[0].1.rest().await, "", "a promotion closes the replica's clients");
+    let (mut writer, mut plain) =
+        (data_client(&nodes, 0).await, Client::connect(&nodes.listen[0].resp.to_string()).await);
+    assert_eq!(writer.ask("ROLE").await.items()[0], bulk("master"));
+
+    nodes.served.remove(1).stop_with_all().await.unwrap();
+    assert_eq!(writer.rest().await, "");
+    listeners[0].0.rest().await;
+    let mut late = nodes.sentinel(0).await;
+    assert_refused(&mut late, &["SENTINEL ckquorum orders"], "NOQUORUM").await;
+    late.send(&command(&["HELLO", "3"])).await;
+    assert_eq!(late.rest().await, "");
+    assert_eq!(plain.ask("PING").await.text(), "PONG");
+    nodes.stop().await;
+}
