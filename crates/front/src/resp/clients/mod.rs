@@ -310,10 +310,7 @@ impl Clients {
     /// Closes the connections to a port, except those that have sent `READONLY`. Returns their number.
     pub(super) fn close_writers(&self, port: u16) -> usize {
         let mut clients = self.matching(|_| true);
-        clients.retain(|client| {
-            client.endpoints.local.is_some_and(|local| local.port() == port)
-                && !client.state.lock().readonly
-        });
+        clients.retain(|client| client.is_at_port(port) && !client.state.lock().readonly);
         clients.iter().for_each(|client| client.closing.cancel());
         clients.len()
     }
@@ -361,6 +358,10 @@ fn millis(time: Duration) -> u64 {
 impl Client {
     pub(super) fn address(&self) -> SocketAddr {
         self.endpoints.peer
+    }
+
+    pub(super) fn is_at_port(&self, port: u16) -> bool {
+        self.endpoints.local.is_some_and(|local| local.port() == port)
     }
 
     /// The fields `addr` and `laddr` of `CLIENT LIST`.

@@ -83,10 +83,8 @@ impl SentinelAnnouncer {
         let leads = |view: &SentinelView| view.master().map(|master| master.id == resp.node);
         if let (Some(false), Some(true), Some(port)) = (leads(old), leads(new), self.data_port) {
             // As Sentinel does at a promotion. StackExchange.Redis reads a server's role when it connects.
-            let is_misinformed = |client: &Client| {
-                client.id <= self.last_replica_client
-                    && client.local_address().is_some_and(|local| local.port() == port)
-            };
+            let is_misinformed =
+                |client: &Client| client.id <= self.last_replica_client && client.is_at_port(port);
             resp.clients.kill(is_misinformed, 0);
         }
     }
