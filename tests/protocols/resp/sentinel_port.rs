@@ -94,7 +94,11 @@ async fn the_port_has_its_own_password() {
     assert_refused(&mut client, &[ASK, "PING", "INFO", "HELLO 3", "PSUBSCRIBE *"], "NOAUTH").await;
     assert!(client.ask("HELLO 3 AUTH default watch").await.items().contains(&bulk("sentinel")));
     assert_eq!(client.ask(ASK).await.items()[1], bulk(&nodes.resp_port(0).to_string()));
-    assert_eq!(nodes.sentinel(0).await.ask("AUTH app own").await, ok());
+    let mut app = nodes.sentinel(0).await;
+    assert_eq!(app.ask("AUTH app own").await, ok());
+    assert_eq!(plain.ask("ACL SETUSER app off").await, ok());
+    assert_eq!(app.rest().await, "");
+    assert_eq!(client.ask("PING").await.text(), "PONG");
     nodes.stop().await;
 }
 

@@ -75,7 +75,7 @@ pub fn serve_resp(
     let sentinel =
         monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
     let quiet = quiet_after(&cancel, &limits);
-    let clients = Arc::<Clients>::default();
+    let [clients, watchers]: [Arc<Clients>; 2] = Default::default();
     let budget = BufferBudgets::new(limits.resp.buffers_size_max, metrics);
     let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
     let state_of = |port: &ClientPort| Resp {
@@ -103,9 +103,9 @@ pub fn serve_resp(
     let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
     let cluster = cluster.map(|at| data_port(Resp { is_cluster_port: true, ..state_of(&at) }, at));
     let resp_sentinel = resp_sentinel.map(|at| data_port(for_sentinel_clients(state_of(&at)), at));
-    let sentinel_port = sentinel_port.map(|socket| {
-        let resp = Resp { is_sentinel_port: true, clients: Arc::default(), ..state_of(&socket) };
-        (Arc::new(resp), plain.sharing_limits(socket).counting_apart())
+    let sentinel_port = sentinel_port.map(|at| {
+        let resp = Resp { is_sentinel_port: true, clients: Arc::clone(&watchers), ..state_of(&at) };
+        (Arc::new(resp), plain.sharing_limits(at).counting_apart())
     });
     let unix = unix.map(|port| {
         clients.unix_socket.get_or_init(|| Arc::new(port.file.clone()));
@@ -115,8 +115,9 @@ pub fn serve_resp(
     spawn("resp front end", async move {
         let _until_drained = script_calls;
         let connections = TaskTracker::new();
-        let revocation = clients.follow_users(Arc::clone(&service), cancel.clone());
-        drop(spawn("resp revocation", connections.track_future(revocation)));
+        let revocation =
+            [clients, watchers].map(|all| all.follow_users(Arc::clone(&service), cancel.clone()));
+        drop(spawn("resp revocation", connections.track_future(join_all(revocation))));
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
         let mut accepting = Vec::new();

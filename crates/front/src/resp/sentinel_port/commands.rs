@@ -143,7 +143,10 @@ impl SentinelSession {
         if user.is_open() {
             return Err(error_reply(&Reason::WrongPassword.into()));
         }
-        self.session.registration.client.update(|state| state.user = Some(user));
+        self.session.registration.client.update(|state| {
+            state.user = Some(user);
+            state.credentials = is_named.then(|| credentials.clone());
+        });
         self.is_authenticated = true;
         Ok(())
     }
