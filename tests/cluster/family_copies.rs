@@ -1,6 +1,7 @@
-//! Consumer groups, geo indexes and HyperLogLogs at a follower cluster, and after a restore.
+//! Consumer groups, geo indexes, HyperLogLogs, and the shortest and longest key at a follower cluster, and after a restore.
 
 use raftcache_client::{CallReply, Client};
+use raftcache_core::types::limits::KEY_BYTES_MAX;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 
 use crate::backup::connect;
@@ -24,6 +25,9 @@ async fn write_round(client: &Client, round: usize) {
     for line in lines.split(',') {
         call(client, line).await;
     }
+    for key in [String::new(), "k".repeat(KEY_BYTES_MAX)] {
+        client.call(["RPUSH", &key, &places, &visitors]).await.unwrap();
+    }
 }
 
 async fn read_all(client: &Client) -> Vec<CallReply> {
@@ -32,6 +36,9 @@ async fn read_all(client: &Client) -> Vec<CallReply> {
     let mut replies = Vec::new();
     for line in lines.split(',') {
         replies.push(call(client, line).await);
+    }
+    for key in [String::new(), "k".repeat(KEY_BYTES_MAX)] {
+        replies.push(client.call(["LRANGE", &key, "0", "-1"]).await.unwrap());
     }
     replies
 }

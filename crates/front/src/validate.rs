@@ -15,7 +15,7 @@ pub const EXPIRE_AT_MS_MAX: u64 = 253_402_300_799_999;
 /// Length of a session id.
 pub const SESSION_BYTES: usize = 16;
 
-/// The stored key, in database 0, of a client's key of 1..=`limits.key_max` bytes. Call it once for a key.
+/// The stored key, in database 0, of a client's key of at most `limits.key_max` bytes. Call it once for a key.
 pub fn key(limits: &FrontLimits, key: Bytes) -> Result<Bytes, Error> {
     validate::key(&limits.commands, key).map(|key| Database::ZERO.stored_key(key))
 }

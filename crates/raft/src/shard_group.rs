@@ -502,7 +502,7 @@ impl ShardGroup {
                     self.touch(keys);
                 }
             };
-            let mut answers = machine.read_all_lazily(queries, began_ms, touch, &mut late.list)?;
+            let mut answers = machine.read_all_lazily(queries, began_ms, !late.skips_touches, touch, &mut late.list)?;
             if is_locked {
                 refuse_locked(machine, queries, &mut answers, late);
             }
@@ -529,10 +529,14 @@ impl ShardGroup {
                 true => self.touch(keys),
                 false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
             };
-            let answers = machine.read_all_lazily(queries, 0, touch, &mut late.list);
+            let answers = machine.read_all_lazily(queries, 0, true, touch, &mut late.list);
             let freshness =
                 Freshness { term, index, age_ms, version: shown_version(machine, queries) };
-            (answers.expect("nothing is due before the beginning of time"), freshness)
+            let answers = answers.expect("nothing is due before the beginning of time");
+            if !leads {
+                inner.read_reports.uses.note(machine, queries, &answers);
+            }
+            (answers, freshness)
         })
     }
 

@@ -495,8 +495,8 @@ impl<G: LocalGroup> Inner<G> {
         let in_force = || dispatcher.router.request_limits();
         stamp_and_check(limits, cache, in_force, &mut request.operation)?;
         // Before it is forwarded: an older build could not decode it.
-        if level < Level::MAX && request.operation.level() > level {
-            Box::pin(self.require_level(request.operation.level(), request.deadline)).await?;
+        if level < Level::MAX {
+            Box::pin(self.fit_level(&mut request.operation, request.deadline)).await?;
         }
         if request.operation.may_increase_size() {
             self.admission.admit_growth()?;

@@ -99,7 +99,7 @@ async fn what_raftcache_lacks_is_read_again_or_named() {
     };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     let import = RunningCommand::follow(&cluster, &source.address, "").await;
-    let long = "k".repeat(5_000);
+    let long = "k".repeat(20_000);
     theirs.run(&format!(
         "XADD x 1 a 1, XADD x 2 a 2, XGROUP CREATE x g 0, XREADGROUP GROUP g c STREAMS x >, XTRIM x MAXLEN 1 DELREF,
         XCFGSET x IDMP-DURATION 9, SET bits a, BITOP ONE one bits bits, VADD vectors VALUES 1 1 e, ARSET array 1 a,

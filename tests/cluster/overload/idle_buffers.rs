@@ -69,8 +69,11 @@ async fn waiting_connections_of_every_protocol_are_small() {
     assert_small(&mut cluster, "HTTP", async || exchange(&node.http, post.as_bytes(), "}").await)
         .await;
 
-    let requests = [Operation::Set(set("", value)), Operation::Get(get("large"))]
-        .map(|operation| pb::PipelineRequest { id: 1, operation: Some(operation), timeout: None });
+    let requests = [
+        Operation::Set(pb::SetRequest { key_form: None, ..set("", value) }),
+        Operation::Get(get("large")),
+    ]
+    .map(|operation| pb::PipelineRequest { id: 1, operation: Some(operation), timeout: None });
     assert_small(&mut cluster, "gRPC", async || {
         let (mut client, input) = (client(&node.grpc), stream::iter(requests.clone()));
         let mut replies =

@@ -310,14 +310,14 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
         result
     });
     assert_eq!(code, 1, "{said}");
-    for key in ["tail", r"long\n", "", "far", "huge", "long-name"] {
+    for key in ["tail", r"long\n", "far", "huge", "long-name"] {
         assert!(said.contains(&format!("key \"{key}\": ")), "{key}: {said}");
     }
     // The writer may have paused for a whole read.
     let turning: BTreeSet<u32> = ask(&mut ours, "LRANGE turning 0 -1");
     assert_eq!(turning.len(), if said.contains("\"turning\": it changed") { 0 } else { 3_000 });
     ask::<()>(&mut ours, "DEL turning");
-    assert_eq!(Vec::from_iter(contents(&mut ours).into_keys()), ["fine"]);
+    assert_eq!(Vec::from_iter(contents(&mut ours).into_keys()), ["", "fine"]);
 }
 
 #[tokio::test]

@@ -171,7 +171,7 @@ async fn refused_as_a_whole(node: &OneNode) {
         (json!({ "op": "set", "key": "k" }), "[1].value "),
         (json!({ "op": "set", "value": 1 }), "[1].key "),
         (json!({ "op": "set", "key": "k", "key_base64": "aw==", "value": 1 }), "[1].key "),
-        (json!({ "op": "set", "key": "", "value": 1 }), "[1].key "),
+        (json!({ "op": "set", "key": "k".repeat(20_000), "value": 1 }), "[1].key "),
         (json!({ "op": "set", "key_base64": "!", "value": 1 }), "[1].key_base64 "),
         (json!({ "op": "set", "key": "k", "value_base64": "!" }), "[1].value_base64 "),
         (json!({ "op": "set", "key": "k", "value": 1, "ttl": 0 }), "[1].ttl "),

@@ -99,9 +99,8 @@ pub async fn lists_follows_and_resumes(http: &Caller) {
     assert_eq!(http.call("HEAD", "/watch", &[], "").await.status, 200);
 
     for (query, field) in [
-        ("key=", "key"),
         ("key=a&prefix=a", "prefix"),
-        (&format!("prefix={}", "p".repeat(5_000)), "prefix"),
+        (&format!("prefix={}", "p".repeat(20_000)), "prefix"),
         ("values=maybe", "values"),
         ("database=16", "database"),
         ("progress_interval=61", "progress_interval"),

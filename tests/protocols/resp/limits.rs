@@ -48,9 +48,9 @@ async fn a_value_that_is_too_long_costs_the_command_and_not_the_connection() {
         refused.text().starts_with("ERR ") && refused.text().contains("1048576"),
         "{refused:?}"
     );
-    let key = "k".repeat(4097);
+    let key = "k".repeat(16_385);
     let refused = client.call(&["SET", &key, "v"]).await;
-    assert!(refused.text().starts_with("ERR ") && refused.text().contains("4096"), "{refused:?}");
+    assert!(refused.text().starts_with("ERR ") && refused.text().contains("16384"), "{refused:?}");
     assert_eq!(client.ask("SET k v").await, ok());
     nodes.stop().await;
 }
@@ -74,7 +74,7 @@ async fn an_over_long_command_is_refused_by_the_name_of_its_limit() {
     let cases: [(&[&str], &str); 6] = [
         (&["SET", "k", &long], value),
         (&["mset", "a", "1", "b", &long, "c", "3"], value),
-        (&["GET", &long], "ERR key: has 5242880 bytes; at most 4096 are allowed (limits.key_max)"),
+        (&["GET", &long], "ERR key: has 5242880 bytes; at most 16384 are allowed (limits.key_max)"),
         (
             &["ECHO", &long],
             "ERR word: has 5242880 bytes; at most 4194304 are allowed (resp.command.bulk_max)",

@@ -21,7 +21,7 @@ pub const EXEMPTIONS: [Exemption; 10] = [
     Exemption { row: "Cursors are other numbers", matches: cursor },
     Exemption { row: "depends on the bytes of the value", matches: encoding_by_bytes },
     Exemption { row: "always 1", matches: refcount },
-    Exemption { row: "an error if the key exists", matches: idle_time },
+    Exemption { row: "lower bound", matches: idle_time },
     Exemption { row: "logical bytes", matches: memory_usage },
     Exemption { row: "bytes that are not UTF-8", matches: error_bytes },
     Exemption { row: "wording of Lua", matches: lua_wording },
@@ -90,8 +90,10 @@ fn refcount(command: &Words, ours: &Reply, theirs: &Reply) -> bool {
 }
 
 fn idle_time(command: &Words, ours: &Reply, theirs: &Reply) -> bool {
-    let not_kept = ours.error().is_some_and(|text| text.starts_with("ERR OBJECT IDLETIME is not"));
-    is_sub(command, "object", "idletime") && not_kept && theirs.integer().is_some()
+    // The servers' seconds do not begin together.
+    let is_bound =
+        ours.integer().zip(theirs.integer()).is_some_and(|(ours, theirs)| ours <= theirs + 1);
+    is_sub(command, "object", "idletime") && is_bound
 }
 
 fn memory_usage(command: &Words, ours: &Reply, theirs: &Reply) -> bool {

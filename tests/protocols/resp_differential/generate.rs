@@ -14,7 +14,8 @@ use raftcache_jepsen::spilling::large_value;
 use crate::resp_differential::client::Words;
 
 /// Keys of one slot, keys of others, and keys that are no text.
-const KEYS: [&[u8]; 12] = [
+const KEYS: [&[u8]; 13] = [
+    b"",
     b"{t}a",
     b"{t}b",
     b"{t}c",
@@ -120,7 +121,7 @@ impl Generator {
             Some(Ok(command)) => command.keys_of(&args).collect(),
             Some(Err(_)) | None => Vec::new(),
         };
-        if keys.iter().any(|key| key.is_empty() || key.len() > KEY_BYTES_MAX) {
+        if keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
             return Vec::new();
         }
         let name = command[0].to_ascii_lowercase();

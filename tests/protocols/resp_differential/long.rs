@@ -79,7 +79,7 @@ async fn a_refused_command_costs_nothing_else() {
         ),
         (
             with("GET", long()),
-            "ERR key: has 5242880 bytes; at most 4096 are allowed (limits.key_max)",
+            "ERR key: has 5242880 bytes; at most 16384 are allowed (limits.key_max)",
         ),
         (
             with("ECHO", long()),

@@ -160,17 +160,3 @@ async fn typical_scripts_are_answered_as_redis_does() {
     differ.extend(differences(port, redis.port, &dialect).await);
     assert!(differ.is_empty(), "{}", differ.join("\n"));
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bit_beyond_our_value_limit_is_refused() {
-    let Some(redis) = Redis::start().await else { return };
-    let (_node, port) = node().await;
-    let mut pair = Pair::connect(port, redis.port).await;
-    for line in ["SETBIT k 10000000 1", "APPEND k x", "BITCOUNT k", "BITPOS k 1", "GET k"] {
-        pair.run(&words(line)).await.unwrap();
-    }
-    let beyond = words("SETBIT k 536870912 1");
-    assert_eq!(pair.theirs.ask(&beyond).await.integer(), Some(0));
-    let expected = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-    assert_eq!(pair.ours.ask(&beyond).await.error(), Some(expected));
-}

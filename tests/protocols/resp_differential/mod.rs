@@ -13,8 +13,10 @@ mod exempt;
 mod families;
 mod full_cache;
 mod generate;
+mod idle_times;
 mod info;
 mod key_changes;
+mod key_sizes;
 mod logins;
 mod long;
 mod lua;
@@ -127,10 +129,9 @@ async fn what_is_left_out_differs_as_the_document_says() {
     let ours = one_shard::serve_with(|limits| limits.commands.value_max = 1 << 20).await;
     let mut pair = Pair::connect(ours.port, redis.port).await;
     let long = "v".repeat((1 << 20) + 1);
-    let (long_key, long_value) = (format!("SET {} v", &long[..5_000]), format!("SET k {long}"));
+    let (long_key, long_value) = (format!("SET {} v", &long[..20_000]), format!("SET k {long}"));
     let cases = [
-        ("SET  v", "ERR key: is empty; 1 to 4096 bytes are allowed"),
-        (long_key.as_str(), "ERR key: has 5000 bytes; at most 4096 are allowed (limits.key_max)"),
+        (long_key.as_str(), "ERR key: has 20000 bytes; at most 16384 are allowed (limits.key_max)"),
         (
             long_value.as_str(),
             "ERR value: has 1048577 bytes; at most 1048576 are allowed (limits.value_max)",

@@ -11,7 +11,9 @@ use raftcache_core::collection::{
 use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, ValueSize};
 use raftcache_core::shard::pieces::{CollectionPiece, PieceSource};
 use raftcache_core::types::database::DATABASES;
-use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, TTL_MS_MAX};
+use raftcache_core::types::limits::{
+    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, TTL_MS_MAX,
+};
 use raftcache_core::types::{Database, Level, RequestLimits, ValueKind};
 
 pub(super) const NEEDS_UPGRADE: &str = "need level 3 (raftcache upgrade finish)";
@@ -106,11 +108,16 @@ impl ImportRules {
             return Ok(None);
         }
         ensure!(Database::new(database).is_some(), "the last database is {}", DATABASES - 1);
-        ensure!(!key.is_empty(), "an empty key is not supported");
         ensure!(
             key.len() <= KEY_BYTES_MAX,
             "the key has {} bytes, at most {KEY_BYTES_MAX}",
             key.len()
+        );
+        ensure!(
+            self.level.has_extended_keys() || (1..=SHORT_KEY_BYTES_MAX).contains(&key.len()),
+            "a key of {} bytes needs {}: run `raftcache upgrade finish`",
+            key.len(),
+            Level::EXTENDED_KEYS
         );
         let source_ms = now_ms.saturating_sub_signed(self.shift_ms);
         let mut prepared = match value {

@@ -99,9 +99,13 @@ impl Rights {
             Query::Get(get) => self.check_stored("get", &get.key, Access::READ),
             Query::GetRange(range) => self.check_stored("getrange", &range.key, Access::READ),
             Query::Inspect(inspect) => self.check_stored("ttl", &inspect.key, Access::READ),
-            Query::Scan(_) | Query::Size(_) | Query::Call(_) | Query::LastChange(_) => {
-                Err(Denial::Command(query.name()))
-            }
+            Query::Length(inspect) => self.check_stored("strlen", &inspect.key, Access::READ),
+            Query::Scan(_)
+            | Query::Size(_)
+            | Query::Call(_)
+            | Query::LastChange(_)
+            | Query::IdleTime(_)
+            | Query::MarkUsed(_) => Err(Denial::Command(query.name())),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::types::Error;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, put_bounded, put_key,
 };
-use crate::types::limits::{CALL_KEYS_MAX, KEY_BYTES_MAX, WAITERS_MAX};
+use crate::types::limits::{CALL_KEYS_MAX, SHORT_KEY_BYTES_MAX, WAITERS_MAX};
 use crate::types::waiting::{
     Awaited, CheckBarrier, CheckMode, GroupReader, KeyReadiness, WaitCheck, WaitNotice, WantedKey,
 };
@@ -29,8 +29,8 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
     }
     out.put_u8(check.awaited as u8);
     if let Some(GroupReader { group, consumer }) = &check.reader {
-        put_bounded(&mut out, group, KEY_BYTES_MAX);
-        put_bounded(&mut out, consumer, KEY_BYTES_MAX);
+        put_bounded(&mut out, group, SHORT_KEY_BYTES_MAX);
+        put_bounded(&mut out, consumer, SHORT_KEY_BYTES_MAX);
     }
     put_varint(&mut out, check.keys.len() as u64);
     for WantedKey { key, wanted } in &check.keys {
@@ -47,7 +47,7 @@ pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
         &mut input,
         [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::ConsumerGroup],
     )?;
-    let mut name = || get_bounded(&mut input, WHAT, KEY_BYTES_MAX);
+    let mut name = || get_bounded(&mut input, WHAT, SHORT_KEY_BYTES_MAX);
     let reader = match awaited {
         Awaited::ConsumerGroup => Some(GroupReader { group: name()?, consumer: name()? }),
         Awaited::List | Awaited::SortedSet | Awaited::Stream => None,

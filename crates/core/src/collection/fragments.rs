@@ -7,12 +7,12 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::types::RequestLimits;
-use crate::types::limits::{KEY_BYTES_MAX, MIGRATION_PART_BYTES, TRANSACTION_BYTES_MAX};
+use crate::types::limits::{MIGRATION_PART_BYTES, SHORT_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 
 /// The largest element that a page holds. No command of level 2 makes a larger one.
 pub const UNSPLIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 1024;
 /// With its key and framing, a fragment fits one part of a migration.
-pub const FRAGMENT_BYTES: usize = MIGRATION_PART_BYTES - 2 * KEY_BYTES_MAX;
+pub const FRAGMENT_BYTES: usize = MIGRATION_PART_BYTES - 2 * SHORT_KEY_BYTES_MAX;
 
 /// The fragments of one edit so far.
 #[derive(Clone, Default)]

@@ -137,6 +137,19 @@ impl PagedString {
         PagedString(tree)
     }
 
+    /// A string of `len` bytes. `fill` writes the chunk at each offset.
+    pub fn build(len: usize, chunk_bytes: u16, seed: u64, fill: &dyn Fn(usize, &mut [u8])) -> Self {
+        let mut string = PagedString::new(&[], chunk_bytes, seed);
+        let size = usize::from(chunk_bytes);
+        let mut buffer = vec![0; size];
+        for offset in (0..len).step_by(size) {
+            let chunk = &mut buffer[..size.min(len - offset)];
+            fill(offset, chunk);
+            string.0.edit().put_at(usize::MAX, chunk, false);
+        }
+        string
+    }
+
     /// The value to store. It has no `Refill`.
     pub fn into_tree(mut self, kind: ValueKind) -> Large {
         let meta = StringMeta { is_text: kind == ValueKind::Text, refill: None, ..self.meta() };

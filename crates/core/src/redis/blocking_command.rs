@@ -16,6 +16,7 @@ use super::streams::arguments;
 use super::streams::group_read::readiness_call;
 use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
+use crate::types::commands::level_with_keys;
 use crate::types::waiting::{Awaited, GroupReader};
 use crate::types::{
     Answer, Call, Command, Consistency, Database, Error, Level, Query, Reason, RespValue,
@@ -107,7 +108,7 @@ impl BlockingCommand {
     }
 
     pub fn level(&self) -> Level {
-        self.call.level
+        level_with_keys(self.call.level, &self.call.keys)
     }
 
     /// Makes a consumer ask for fewer entries. Returns false if it cannot, or the command is no `XREADGROUP`.

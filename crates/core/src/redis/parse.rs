@@ -70,7 +70,7 @@ pub fn parse_i64(arg: &[u8]) -> Result<i64, RespValue> {
 /// The stored key of an argument that is within the limits of the front end.
 ///
 /// # Errors
-/// If the key is empty or too long. The error names the limit.
+/// If the key is too long. The error names the limit.
 pub fn key(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
     let key = validate::key(context.limits, arg.clone()).map_err(|error| error_reply(&error))?;
     Ok(context.database.stored_key(key))

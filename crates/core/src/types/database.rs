@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use super::limits::SHORT_KEY_BYTES_MAX;
 use super::slot::{crc16, slot_of};
 use super::{Level, SLOTS, Slot, SlotSet};
 
@@ -98,6 +99,16 @@ fn split_prefix(stored: &[u8]) -> (Database, &[u8]) {
 #[inline(always)]
 pub fn client_key(stored: &[u8]) -> &[u8] {
     split_stored_key(stored).1
+}
+
+/// The lowest level that has a stored key.
+#[inline(always)]
+pub fn key_level(stored: &[u8]) -> Level {
+    let (database, key) = split_stored_key(stored);
+    match key.len() {
+        1..=SHORT_KEY_BYTES_MAX => database.level(),
+        _ => Level::EXTENDED_KEYS,
+    }
 }
 
 /// The keys that a scan or a count covers. By default, all keys of database 0.

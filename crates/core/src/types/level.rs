@@ -239,6 +239,10 @@ rules! {
     UNCONFIRMED_READS, has_unconfirmed_reads;
     /// A watch can state that a node has read its version, so that the leader may abort without a log entry.
     EARLY_ABORTS, has_early_aborts;
+    /// A key can be empty, or longer than 4 KiB.
+    EXTENDED_KEYS, has_extended_keys;
+    /// A leader knows the idle times of its keys, and followers report their reads for that.
+    IDLE_TIMES, has_idle_times;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -339,6 +343,8 @@ mod tests {
         (4, Level::has_scan_passes),
         (4, Level::has_unconfirmed_reads),
         (4, Level::has_early_aborts),
+        (4, Level::has_extended_keys),
+        (4, Level::has_idle_times),
     ];
 
     #[test]

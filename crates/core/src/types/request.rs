@@ -5,6 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::commands::level_of;
+use super::database::key_level;
+use super::limits::SHORT_KEY_BYTES_MAX;
 use super::{
     Command, Consistency, Database, Error, KeyScope, Level, OperationKind, Query, Reply,
     ShardAnswer, ShardOp, SlotSet, TransactionStep, Watch,
@@ -161,12 +163,38 @@ impl Operation {
             Operation::Shard(ShardOp::Read { query, .. }) => query.level(),
             Operation::Multi(multi) if !multi.item_lengths.is_empty() => Level::SEQUENCES,
             Operation::Multi(multi) => level_of(&multi.watches, &multi.steps),
-            Operation::Shard(ShardOp::GetOrFill(ask)) => Database::of(&ask.key).level(),
+            Operation::Shard(ShardOp::GetOrFill(ask)) => key_level(&ask.key),
             Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. } => {
                 scope.database.level()
             }
             Operation::Flush { database, .. } => database.map_or(Level::ONE, Database::level),
             Operation::KillScripts => Level::TWO,
+        }
+    }
+
+    /// Removes from a stamped operation the additions that an older build at `level` could not decode.
+    #[cold]
+    pub fn fit_level(&mut self, level: Level) {
+        let fit_script = |command: &mut Command| {
+            if !level.has_extended_keys()
+                && let Command::Script(script) = command
+            {
+                let limits = &mut script.settings.limits;
+                limits.key_max = limits.key_max.min(SHORT_KEY_BYTES_MAX);
+            }
+        };
+        match self {
+            Operation::Shard(ShardOp::Write(write)) => fit_script(&mut write.command),
+            Operation::Shard(ShardOp::Read { query, .. }) => query.fit_level(level),
+            Operation::Multi(multi) => {
+                for step in &mut multi.steps {
+                    match step {
+                        TransactionStep::Write(command) => fit_script(command),
+                        TransactionStep::Read(query) => query.fit_level(level),
+                    }
+                }
+            }
+            _ => {}
         }
     }
 

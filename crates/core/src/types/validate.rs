@@ -29,11 +29,10 @@ pub fn too_long(
     over_limit(field, &format!("has {bytes} bytes; at most {bytes_max} are allowed"), limit)
 }
 
-/// A key: 1..=`limits.key_max` bytes.
+/// A key: at most `limits.key_max` bytes.
 pub fn key(limits: &Limits, key: Bytes) -> Result<Bytes, Error> {
     let max = limits.key_max;
     match key.len() {
-        0 => Err(invalid("key", format!("is empty; 1 to {max} bytes are allowed"))),
         n if n > max => Err(too_long("key", n, max, LimitSetting::Key)),
         _ => Ok(key),
     }

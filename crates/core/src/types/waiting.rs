@@ -20,7 +20,7 @@ impl Awaited {
     }
 }
 
-/// The names in an `XREADGROUP`. Invariant: each has at most `KEY_BYTES_MAX` bytes.
+/// The names in an `XREADGROUP`. Invariant: each has at most `SHORT_KEY_BYTES_MAX` bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupReader {
     pub group: Bytes,

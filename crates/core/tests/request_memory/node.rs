@@ -312,7 +312,7 @@ impl Node {
     fn read(&self, query: Query) -> Answer {
         let machine = &self.machines[query.key().map_or(0, |key| shard_of(slot_of(key)))];
         let mut late = Vec::new();
-        let mut answers = machine.read_all_lazily(&[query], 0, |_| {}, &mut late).unwrap();
+        let mut answers = machine.read_all_lazily(&[query], 0, true, |_| {}, &mut late).unwrap();
         late.into_iter().for_each(|late| late.finish_within(&mut answers, REQUEST_BYTES));
         answers.remove(0)
     }

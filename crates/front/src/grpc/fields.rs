@@ -17,7 +17,9 @@ macro_rules! key_of {
         let key = match $form {
             Some(KeyForm::Key(text)) => bytes::Bytes::from(text),
             Some(KeyForm::KeyBytes(bytes)) => bytes,
-            None => bytes::Bytes::new(),
+            None => {
+                return Err($crate::validate::invalid("key", "neither key nor key_bytes is set"));
+            }
         };
         $crate::validate::key($limits, key)?
     }};

@@ -40,7 +40,7 @@ pub(super) async fn run(
     Ok(pb::ImportKeysResponse {
         results: effects.into_iter().map(result).collect(),
         now_unix_ms: SystemClock.wall_ms(),
-        value_bytes_max: front.limits_in_force().value_max as u64,
+        value_bytes_max: front.limits_in_force().string_max() as u64,
     })
 }
 

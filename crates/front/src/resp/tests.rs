@@ -104,7 +104,7 @@ impl FakeService for Noting {
 
 fn read(query: &Query) -> ShardAnswer {
     let answer = match query {
-        Query::Inspect(_) => Answer::Meta(None),
+        Query::Inspect(_) | Query::Length(_) => Answer::Meta(None),
         _ => Answer::Value(None),
     };
     ShardAnswer::Read { answer, freshness: Freshness::default() }

@@ -206,7 +206,7 @@ impl Exec {
             Some(Err(error @ Error { reason: Reason::TooLarge { .. }, .. }))
                 if error.exceeded_limit(&session.limits) == Some(LimitSetting::Value) =>
             {
-                let (max, setting) = (session.limits.value_max, session.limits.value_setting());
+                let (max, setting) = (session.limits.string_max(), session.limits.string_setting());
                 return RespValue::over_limit(
                     format!("ERR value: would exceed {max} bytes ({setting})"),
                     setting,

@@ -76,7 +76,7 @@ async fn metrics_count_requests_connections_and_show_shards() {
     };
     client.set(set("a")).await.unwrap();
     client.set(set("b")).await.unwrap();
-    client.set(set("")).await.unwrap_err();
+    client.set(pb::SetRequest::default()).await.unwrap_err();
     let (code, text) = page(&fronts, "/metrics").await;
     assert_eq!(code, 200);
     // The common names show the same values.

@@ -48,7 +48,7 @@ async fn answers_errors_and_pipelines_carry_the_epoch() {
     assert_eq!(epoch(client.get(get("k")).await.unwrap().metadata()), "5");
     fronts.fake.fail("k", Reason::NotReady);
     assert_eq!(epoch(client.get(get("k")).await.unwrap_err().metadata()), "5");
-    assert_eq!(epoch(client.get(get("")).await.unwrap_err().metadata()), "5");
+    assert_eq!(epoch(client.get(pb::GetRequest::default()).await.unwrap_err().metadata()), "5");
 
     let operation = Some(pb::pipeline_request::Operation::Get(get("x")));
     let request = pb::PipelineRequest { id: 1, operation, timeout: None };

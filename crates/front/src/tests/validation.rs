@@ -59,9 +59,7 @@ fn bad_sets() -> Vec<(pb::SetRequest, &'static str, &'static str)> {
     let value = |form| pb::SetRequest { value_form: form, ..set() };
     let at = |ms| pb::SetRequest { expiry: Some(E::ExpireAtMs(ms)), ..set() };
     vec![
-        (key(None), "key", "1 to 8"),
-        (key(Some(K::Key(String::new()))), "key", "1 to 8"),
-        (key(Some(K::KeyBytes(Bytes::new()))), "key", "1 to 8"),
+        (key(None), "key", "neither key nor key_bytes"),
         (key(Some(K::Key("123456789".to_owned()))), "key", "has 9 bytes; at most 8"),
         (key(Some(K::KeyBytes(Bytes::from_static(&[0; 9])))), "key", "at most 8"),
         (value(None), "value", "neither value nor value_bytes"),
@@ -90,7 +88,7 @@ fn bad_gets() -> Vec<(pb::GetRequest, &'static str, &'static str)> {
     let get_with =
         |consistency, max_staleness| pb::GetRequest { consistency, max_staleness, ..get() };
     vec![
-        (pb::GetRequest::default(), "key", "is empty"),
+        (pb::GetRequest::default(), "key", "neither key nor key_bytes"),
         (get_with(5, None), "consistency", "5 is unknown; 0 to 4"),
         (get_with(-1, None), "consistency", "-1 is unknown"),
         (get_with(bounded, None), "max_staleness", "is required for BOUNDED"),
@@ -118,7 +116,7 @@ fn every_bad_field_is_named_with_its_limit() {
         assert_invalid(request.check(&limits()), field, problem);
     }
     let delete = pb::DeleteRequest::default();
-    assert_invalid(delete.check(&limits()), "key", "is empty");
+    assert_invalid(delete.check(&limits()), "key", "neither key nor key_bytes");
     let delete = pb::DeleteRequest {
         key_form: Some(pb::delete_request::KeyForm::Key("k".to_owned())),
         condition: Some(pb::Condition { kind: Some(pb::condition::Kind::IfAbsent(true)) }),

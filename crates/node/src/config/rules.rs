@@ -8,7 +8,7 @@ use raftcache_admin_model::user_input::is_host_port;
 use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::RequestLimits;
-use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
+use raftcache_core::types::limits::{SHARD_BYTES_MAX_FLOOR, SHORT_KEY_BYTES_MAX};
 use raftcache_storage::tier::TierSettings;
 use toml::Value;
 use tracing_subscriber::EnvFilter;
@@ -266,7 +266,7 @@ impl Config {
                 format!("but {other} needs {}", size::print(needed as u64))
             });
         };
-        let item = limits.key_max.saturating_add(limits.value_max + 1);
+        let item = limits.key_max.min(SHORT_KEY_BYTES_MAX).saturating_add(limits.value_max + 1);
         at_least("clients.message_max", message, item, "limits.value_max");
         at_least(
             "clients.http_bodies_size_max",
@@ -366,7 +366,10 @@ impl Config {
             warnings
                 .push("cluster.maxmemory counts only without cluster.shard_size_max".to_owned());
         }
-        if self.limits.value_max > self.limits.request_max.max(RequestLimits::DEFAULT.value_bytes) {
+        let is_raised = (RequestLimits::DEFAULT.value_bytes + 1
+            ..RequestLimits::CEILING.value_bytes)
+            .contains(&self.limits.value_max);
+        if is_raised && self.limits.value_max > self.limits.string_setting_max() {
             warnings.push("limits.value_max counts only up to limits.request_max".to_owned());
         }
         if !self.tier.is_on() && self.tier != TierSettings::default() {

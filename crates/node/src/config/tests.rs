@@ -141,7 +141,7 @@ fn environment_takes_numbers_for_text_lists_and_our_names_only() {
 fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
     let toml = "durability = \"tape\"\n\
         [raft]\nheartbeat = 100\nelection_min = \"2s\"\nbatches_in_flight = \"many\"\npre_vote = 2\n\
-        [limits]\nkey_max = \"5KiB\"\nvalue_max = \"1 floppy\"\n\
+        [limits]\nkey_max = \"17KiB\"\nvalue_max = \"1 floppy\"\n\
         [listen]\ngrpc = \"here\"\n\
         [node]\nzone = 1.5\n";
     let variables = [
@@ -169,7 +169,7 @@ fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
          environment RAFTCACHE_WAL__RESERVE)",
         "log.filter is a=b=c, error parsing level filter: expected one of \"off\", \"error\", \"warn\", \
          \"info\", \"debug\", \"trace\", or a number 0-5 (from flag --set)",
-        "limits.key_max is 5KiB, but 1B to 4KiB is allowed (from node.toml)",
+        "limits.key_max is 17KiB, but 1B to 16KiB is allowed (from node.toml)",
         "raft.election_max is 1200ms, not above raft.election_min (2s) (from default)",
         "peer.backoff_min is 1s, more than peer.backoff_max (500ms) (from flag --set)",
     ];
@@ -430,6 +430,7 @@ fn old_defaults_are_the_present_ones() {
             // The default is higher, and allows all that the old one did.
             "limits.ttl_max" => "3650d".into(),
             "limits.value_max" => "1MiB".into(),
+            "limits.key_max" => "4KiB".into(),
             "limits.transaction_size_max" => "1536KiB".into(),
             "limits.reads_reply_size_max" => "64MiB".into(),
             "clients.message_max" | "resp.command.bulk_max" => "4MiB".into(),

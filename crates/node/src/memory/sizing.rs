@@ -14,6 +14,8 @@ const BASE_BYTES: u64 = 128 << 20;
 const DATA_FACTOR: u64 = 2;
 /// A request may take one part in this many: a third of the fifth that is spare.
 const REQUEST_SHARE: u64 = 15;
+/// A string may take one part in this many: a reply holds it twice in that fifth.
+const STRING_SHARE: u64 = 10;
 /// The data gets at least one part in this many of a small limit.
 const DATA_SHARE_MIN: u64 = 8;
 
@@ -44,9 +46,13 @@ fn offer(config: &Config, limit: u64, shares_machine: bool) -> NodeMemory {
     let of_node = |bytes: u64| (bytes / u64::from(config.memory.nodes.max(1))) >> 20 << 20;
     let usable = limit.saturating_sub(BASE_BYTES);
     let data = data_bytes(limit) / if shares_machine { 2 } else { 1 };
-    let fitting = if limit == 0 { u64::MAX } else { of_node(usable / REQUEST_SHARE) };
-    let request = config.limits.request_max.min(usize::try_from(fitting).unwrap_or(usize::MAX));
-    let limits = RequestLimits::new(config.limits.value_max.min(request), request);
+    let fitting = |share: u64| match limit {
+        0 => usize::MAX,
+        _ => usize::try_from(of_node(usable / share)).unwrap_or(usize::MAX),
+    };
+    let request = config.limits.request_max.min(fitting(REQUEST_SHARE));
+    let string = config.limits.string_setting_max().min(fitting(STRING_SHARE));
+    let limits = RequestLimits::new(string, request);
     NodeMemory {
         process_max: limit,
         // Beside a tier, the memory does not bound the data.
@@ -80,14 +86,14 @@ mod tests {
     #[test]
     fn the_offer_follows_the_memory() {
         let mut config = Config::default();
-        assert_eq!(offer_mib(&config, 870, false), [371, 49, 49]);
+        assert_eq!(offer_mib(&config, 870, false), [371, 74, 49]);
         assert_eq!(offer_mib(&config, 64, false), [8, 1, 1]);
-        assert_eq!(offer_mib(&config, 0, true), [0, 64, 128]);
-        assert_eq!(offer_mib(&config, 19_328, true), [4_800, 64, 128]);
+        assert_eq!(offer_mib(&config, 0, true), [0, 512, 128]);
+        assert_eq!(offer_mib(&config, 19_328, true), [4_800, 512, 128]);
         config.memory.nodes = 3;
-        assert_eq!(offer_mib(&config, 19_328, true), [1_600, 64, 128]);
+        assert_eq!(offer_mib(&config, 19_328, true), [1_600, 512, 128]);
         config.tier.dir = "/tier".into();
-        assert_eq!(offer_mib(&config, 19_328, true), [0, 64, 128]);
+        assert_eq!(offer_mib(&config, 19_328, true), [0, 512, 128]);
     }
 
     #[test]

@@ -106,6 +106,7 @@ impl StateMachine for Machine {
 
     fn begin_term(&mut self) {
         self.drop_parts();
+        self.mark_all_used();
     }
 
     fn level(&self) -> Level {

@@ -4,6 +4,7 @@
 //! be evicted. Hints lost at a leader change cost a little hit ratio and nothing else.
 
 mod read_reports;
+mod use_reports;
 
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};

@@ -150,6 +150,7 @@ impl ShardGroup {
                 Refillable::WrongKind => return Ok(Err(Reason::WrongKind.into())),
                 Refillable::Absent => (None, RefillNeed::Refill(0)),
                 Refillable::Value(value) => {
+                    machine.mark_used(&request.key);
                     if let Some(hash) = machine.wants_touch(&request.key) {
                         inner.touches.push(hash);
                     }

@@ -25,6 +25,20 @@ impl<G: LocalGroup> Inner<G> {
             && self.level().has_large_requests()
     }
 
+    /// Fits a stamped operation to the routing table's level, and waits for the level that it still needs.
+    pub(super) async fn fit_level(
+        &self,
+        operation: &mut Operation,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let level = self.dispatcher.router.table().level;
+        operation.fit_level(level);
+        match operation.level() {
+            needed if needed > level => self.require_level(needed, deadline).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Waits until the routing table has the level. Fails if the cluster is known to lack it.
     pub(super) async fn require_level(
         &self,

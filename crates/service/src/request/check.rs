@@ -223,7 +223,7 @@ mod tests {
     fn each_limit_names_its_field() {
         let (bytes, never) = (ValueKind::Bytes, Expiry::Never);
         assert_eq!(field(&set(1, vec![], bytes, never)), None);
-        assert_eq!(field(&set(0, vec![], bytes, never)), Some("key"));
+        assert_eq!(field(&set(0, vec![], bytes, never)), None);
         assert_eq!(field(&set(KEY_BYTES_MAX, vec![], bytes, never)), None);
         assert_eq!(field(&set(KEY_BYTES_MAX + 1, vec![], bytes, never)), Some("key"));
         assert_eq!(field(&set(1, vec![0; FLAT_VALUE_BYTES_MAX], bytes, never)), None);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm, Lookup};
 use raftcache_core::types::Resource;
-use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, TTL_MS_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, SHORT_KEY_BYTES_MAX, TTL_MS_MAX};
 use raftcache_core::types::*;
 
 use super::machine_fake::*;
@@ -53,7 +53,7 @@ async fn defaults_and_limits_of_the_node_do_not_apply() {
     (options.limits.key_max, options.limits.value_max) = (8, 8);
     (options.limits.transaction_operations_max, options.limits.transaction_size_max) = (2, 16);
     let pair = Pair::with_options(&options);
-    let longest = "k".repeat(KEY_BYTES_MAX);
+    let longest = "k".repeat(SHORT_KEY_BYTES_MAX);
     let entries = vec![entry("empty", 0, None), entry(&longest, FLAT_VALUE_BYTES_MAX, None)];
     let entries = [entries, vec![entry("other", 100, None)]].concat();
     let imported = import(&pair, entries.clone()).await;

@@ -495,7 +495,7 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
         (multi(vec![write(set("k", vec![0; 800 << 10])); 2]), "operations"),
         (multi(vec![write(nested.clone())]), "command"),
         (multi(vec![TransactionStep::Read(Query::Size(Size::of(SlotSet::all())))]), "operations"),
-        (multi(vec![increment("")]), "key"),
+        (multi(vec![increment(&"k".repeat(20_000))]), "key"),
         (unwatched, "watches"),
         (scan(0, 1), "count"),
         (scan(4_097, 1), "count"),

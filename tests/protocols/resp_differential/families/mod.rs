@@ -103,7 +103,7 @@ impl Family {
             let lines = self.dump.lines().chain(["TYPE $key", "TTL $key"]);
             Vec::from_iter(lines.map(|line| words(&line.replace("$key", key))))
         };
-        KEYS.iter().flat_map(of_key).chain([words("KEYS *")]).collect()
+        KEYS.iter().chain(&[""]).flat_map(of_key).chain([words("KEYS *")]).collect()
     }
 
     /// The rows that a round must cover. Only a transaction keeps every blocking command from waiting.
@@ -137,14 +137,13 @@ fn row_of(command: &Words) -> Option<&'static Row> {
     command_table::resolve(&arguments(command))?.ok()
 }
 
-/// Leaves out commands that could wait, and empty or long keys, which only Redis takes.
+/// Leaves out commands that could wait, and long keys, which only Redis takes.
 fn can_run(command: &Words, wrapping: Wrapping) -> bool {
     let has_block = command.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
     let name = command_table::find(&command[0]);
     let may_wait = name.is_some_and(|row| row.blocks && (row.group != "stream" || has_block));
-    let has_invalid_key = row_of(command).is_some_and(|row| {
-        row.keys_of(&arguments(command)).any(|key| !(1..=KEY_BYTES_MAX).contains(&key.len()))
-    });
+    let has_invalid_key = row_of(command)
+        .is_some_and(|row| row.keys_of(&arguments(command)).any(|key| key.len() > KEY_BYTES_MAX));
     !has_invalid_key
         && !field_ttls::expires_soon(command)
         && !consumer_groups::depends_on_timing(command)

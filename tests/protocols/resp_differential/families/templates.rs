@@ -25,7 +25,7 @@ pub const OTHER_TYPES: [&str; 6] = [
 /// The rules of every family. `$long`, `$numbered` and `$binary` are computed.
 #[rustfmt::skip]
 const RULES: &[(&str, &[&str])] = &[
-    ("key", &["f:a", "f:a", "f:a", "f:b", "f:b", "f:b", "f:c", "f:c", "f:absent", "$other_type"]),
+    ("key", &["f:a", "f:a", "f:a", "f:b", "f:b", "f:b", "f:c", "f:c", "f:absent|", "$other_type"]),
     ("other_type", &["f:string|f:hash|f:list|f:set|f:zset|f:stream"]),
     ("counted", &["1 $key", "2 $key $key", "3 $key $key $key"]),
     ("member", &["m1|m2|m3", "m2|m3|m4", "m4|m5|m6", "m7|m8|m9", "$numbered", "$binary|$long|7|-12|"]),

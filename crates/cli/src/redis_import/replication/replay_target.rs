@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
 use raftcache_core::redis::call::call_errors;
 use raftcache_core::types::LimitSetting;
-use raftcache_core::types::limits::KEY_BYTES_MAX;
+use raftcache_core::types::limits::SHORT_KEY_BYTES_MAX;
 
 use super::OUTAGE_MAX;
 use super::followed_keys::{FollowedKeys, SourceKey};
@@ -225,7 +225,8 @@ fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
         let lexical = write.lexical_set_at.unwrap_or(0);
         write!(counts, "{database} {} {} {} {lexical},", required.len(), fields.len(), args.len())?;
         words.extend(required.iter().chain(fields).chain(args).cloned());
-        let names = write.keys().map(|key| &key.name).filter(|name| name.len() <= KEY_BYTES_MAX);
+        let names =
+            write.keys().map(|key| &key.name).filter(|name| name.len() <= SHORT_KEY_BYTES_MAX);
         declared.extend(names.take(DECLARED_KEYS_MAX - declared.len()));
     }
     let mut call = command!["EVAL", REPLAY_SCRIPT, declared.len().to_string()];

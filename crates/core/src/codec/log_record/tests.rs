@@ -508,7 +508,7 @@ fn lengths_over_their_bounds_are_refused_at_both_ends() {
     // The same, written by nobody: a key of one byte more than the bound.
     for (key, value) in [(KEY_BYTES_MAX + 1, 0), (KEY_BYTES_MAX + 1, 1)] {
         let mut out = BytesMut::from(&[WRITES_FORMAT, 1, 0, 1][..]);
-        put_varint(&mut out, key as u64);
+        put_varint(&mut out, (((key >> 13) << 17) | (key % (1 << 13))) as u64);
         out.put_bytes(b'k', key);
         out.put_u8(0);
         put_varint(&mut out, value as u64);

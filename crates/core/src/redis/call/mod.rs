@@ -21,7 +21,8 @@ use super::pops::IfAbandoned;
 use super::row::{KeyPositions, Row};
 use crate::collection::{Collection, CollectionRef, StringValue};
 use crate::rdb::PrebuiltPayload;
-use crate::types::limits::CALL_KEYS_MAX;
+use crate::types::database::client_key;
+use crate::types::limits::{AWAITED_KEYS_BYTES_MAX, CALL_KEYS_MAX};
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
     TransactionStep,
@@ -147,6 +148,18 @@ pub trait Db: View {
     /// # Errors
     /// `WRONGTYPE`, or as `check_length`. Nothing has changed.
     fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue>;
+
+    /// Replaces a value of any type with a string of `length`, and resets its deadline. `fill` writes the part at each
+    /// offset, so a long string is not in memory twice.
+    ///
+    /// # Errors
+    /// Fails as `set_string` does.
+    fn build_string(
+        &mut self,
+        key: &[u8],
+        length: usize,
+        fill: &dyn Fn(usize, &mut [u8]),
+    ) -> Result<(), RespValue>;
 
     /// Pads the key's string, which is `old`, with zeros to `length`, and replaces `bytes` by their sorted offsets within
     /// that length. Keeps the deadline.
@@ -300,6 +313,9 @@ impl CallRow {
 
 /// Makes a call with options above `level` that of the older release, which may answer before it checks its arguments.
 pub(crate) fn drop_newer_options(step: &mut TransactionStep, level: Level) {
+    if let TransactionStep::Read(query) = step {
+        query.fit_level(level);
+    }
     if step.level() > level
         && let Some(call) = step.call_mut()
         && command_table::call_row(call.id).is_some_and(|row| row.level <= level)
@@ -312,6 +328,19 @@ pub(crate) fn drop_newer_options(step: &mut TransactionStep, level: Level) {
 #[inline(never)]
 fn read_only_form(row: &Row) -> Option<&'static Row> {
     command_table::find(&[row.name.as_bytes(), b"_ro"].concat())
+}
+
+/// All keys of a waiter travel in one frame.
+fn check_awaited(keys: &[Bytes]) -> Result<(), RespValue> {
+    let bytes: usize = keys.iter().map(|key| client_key(key).len()).sum();
+    let problem = if keys.len() > CALL_KEYS_MAX {
+        format!("{} are named, at most {CALL_KEYS_MAX}", keys.len())
+    } else if bytes > AWAITED_KEYS_BYTES_MAX {
+        format!("{bytes} bytes of keys are named, at most {AWAITED_KEYS_BYTES_MAX}")
+    } else {
+        return Ok(());
+    };
+    Err(error_reply(&Reason::InvalidArgument { field: "key", problem }.into()))
 }
 
 /// Separates the keys from the other arguments.
@@ -337,14 +366,14 @@ pub(super) fn plan(
         keys.reverse();
         others = args[2..].to_vec();
     }
-    // All keys of a waiter travel in one small frame.
-    if keys.len() > CALL_KEYS_MAX && call.blocking.is_some() {
-        let problem = format!("{} are named, at most {CALL_KEYS_MAX}", keys.len());
-        return Err(error_reply(&Reason::InvalidArgument { field: "key", problem }.into()));
+    if call.blocking.is_some() {
+        check_awaited(&keys)?;
     }
     // A longer value is refused when the call runs.
-    let length =
-        call.length.map(|length| length(&others)).filter(|n| *n <= context.limits.value_max as u64);
+    let length = call
+        .length
+        .map(|length| length(&others))
+        .filter(|n| *n <= context.limits.string_max() as u64);
     let loaded = call
         .loaded_bytes
         .map(|of| of(&others, context.limits.value_max).min(Call::LENGTH_CEILING as u64));

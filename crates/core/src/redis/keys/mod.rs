@@ -12,9 +12,10 @@ pub(crate) mod swapdb;
 
 use crate::types::RespValue;
 use crate::types::limits::logical_bytes;
+use crate::types::request::{Operation, Response};
 use crate::types::{
-    Answer, Command, Condition, CopyKey, Delete, Error, GetRange, KeyType, Meta, Query, Reply,
-    ShardAnswer, TransactionStep,
+    Answer, Command, Condition, Consistency, CopyKey, Delete, Error, GetRange, Inspect, KeyType,
+    Meta, Query, Reply, ShardAnswer, TransactionStep,
 };
 use bytes::Bytes;
 
@@ -102,7 +103,8 @@ const OBJECT: &[Row] = &[
         .about("generic", "Show helpful text about the different subcommands"),
     Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]]).not_in_sequence()
         .about("generic", "Get the time since a Redis object was last accessed")
-        .note("Returns an error if the key exists, because the LRU order has no timestamps."),
+        .note("A [lower bound](../guide/eviction.md#find-idle-keys) of the idle time, from level 4 on. It restarts at 0 \
+            with a new leader, because reads are not replicated."),
     Row::typed("object|refcount", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
         .about("generic", "Get the number of references to the value of the key").note("The result is always 1."),
 ];
@@ -250,8 +252,7 @@ const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access 
     tracked. Please note that when switching between policies at runtime LRU and LFU data will \
     take some time to adjust.";
 
-const NO_IDLE_TIME: &str = "ERR OBJECT IDLETIME is not supported: keys are kept in the order of \
-    their use, without the time of it";
+const NO_IDLE_TIME: &str = "ERR OBJECT IDLETIME needs level 4: run raftcache upgrade finish";
 
 const OBJECT_HELP: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -273,11 +274,6 @@ const OBJECT_HELP: &[&str] = &[
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`.
 fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    let if_exists = |reply: RespValue| {
-        let step = key(&args[2], context).map(steps::inspect)?;
-        let of_meta = move |meta: Option<&_>| meta.map_or(RespValue::Null, |_| reply);
-        Ok(Plan::one(step, move |result| render::meta(result, of_meta)))
-    };
     match command.name {
         "object|encoding" => {
             // One byte more than the longest embedded string identifies all longer ones.
@@ -294,7 +290,9 @@ fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
                 })
             }))
         }
-        "object|refcount" => if_exists(RespValue::Integer(1)),
+        "object|refcount" => Ok(Plan::one(steps::inspect(key(&args[2], context)?), |result| {
+            render::meta(result, |meta| meta.map_or(RespValue::Null, |_| RespValue::Integer(1)))
+        })),
         "object|freq" => Ok(Plan::one(steps::inspect(key(&args[2], context)?), |result| {
             render::meta(result, |meta| match meta.map(|meta| meta.frequency) {
                 None => RespValue::Null,
@@ -302,8 +300,22 @@ fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
                 Some(Some(frequency)) => RespValue::Integer(frequency.into()),
             })
         })),
-        "object|idletime" => if_exists(RespValue::error(NO_IDLE_TIME)),
+        "object|idletime" => {
+            // An operation of its own: joined with writes, it would run on every replica.
+            let query = Query::IdleTime(Inspect { key: key(&args[2], context)? });
+            Ok(Plan::operation(Operation::read(query, Consistency::Linearizable), idle_time))
+        }
         _ => Ok(render::help(OBJECT_HELP)),
+    }
+}
+
+fn idle_time(result: Result<Response, Error>) -> RespValue {
+    match result.and_then(Response::into_shard) {
+        Ok(ShardAnswer::Read { answer: Answer::Size(seconds), .. }) => render::integer(seconds),
+        Ok(ShardAnswer::Read { answer: Answer::Meta(None), .. }) => RespValue::Null,
+        // See `Query::fit_level`.
+        Ok(ShardAnswer::Read { answer: Answer::Meta(_), .. }) => RespValue::error(NO_IDLE_TIME),
+        other => render::resp(other),
     }
 }
 
@@ -506,7 +518,6 @@ mod tests {
         };
         let of = |words: &[&str]| read(words, Answer::Meta(Some(meta)));
         assert_eq!(of(&["object", "freq", "k"]), RespValue::error(NO_FREQUENCY));
-        assert_eq!(of(&["object", "idletime", "k"]), RespValue::error(NO_IDLE_TIME));
         assert_eq!(of(&["OBJECT", "RefCount", "k"]), RespValue::Integer(1));
         assert_eq!(of(&["memory", "usage", "k", "samples", "0"]), RespValue::Integer(80));
         for words in [&["object", "freq", "k"], &["memory", "usage", "k"]] {

@@ -120,9 +120,8 @@ impl<'a> SortPattern<'a> {
             Self::Nothing => return Ok(vec![None; elements.len()]),
             Self::Key { before, after, field } => (before, after, field),
         };
-        let names_key = |element: &Bytes| {
-            (1..=context.limits.key_max).contains(&(before.len() + element.len() + after.len()))
-        };
+        let names_key =
+            |element: &Bytes| before.len() + element.len() + after.len() <= context.limits.key_max;
         // Each look-up hashes the field.
         host.charge_memory(elements.len().saturating_mul(field.map_or(0, <[u8]>::len)))?;
         let mut values = Vec::with_capacity(elements.len());

@@ -15,6 +15,10 @@ pub fn inspect(key: Bytes) -> TransactionStep {
     TransactionStep::Read(Query::Inspect(Inspect { key }))
 }
 
+pub(in crate::redis) fn length(key: Bytes) -> TransactionStep {
+    TransactionStep::Read(Query::Length(Inspect { key }))
+}
+
 /// Sets a key without expiry.
 pub fn set(key: Bytes, value: Value) -> TransactionStep {
     let (expiry, condition) = (Expiry::Never, Condition::Always);

@@ -218,7 +218,7 @@ pub(super) fn script(
     let declared = declared.ok_or_else(|| {
         RespValue::error("ERR Number of keys can't be greater than number of args")
     })?;
-    // Libraries pass an empty key as a placeholder. It is an error only when a command uses it.
+    // Libraries pass an empty key as a placeholder, so it routes nothing. A script can use it as an undeclared key.
     let keys = declared.iter().filter(|arg| !arg.is_empty()).map(|arg| key(arg, context));
     let keys = keys.collect::<Result<Vec<Bytes>, RespValue>>()?;
     Ok(Box::new(Script { key_count, ..routed_by(keys, row, source, rest, context) }))

@@ -8,7 +8,7 @@ use crate::collection::{StreamId, StreamRef};
 use crate::redis::arguments;
 use crate::redis::parse::{c_string, is, parse_i64, printable, syntax_error};
 use crate::types::RespValue;
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::limits::SHORT_KEY_BYTES_MAX;
 
 /// The longest id that Redis parses.
 const ID_BYTES_MAX: usize = 127;
@@ -258,9 +258,9 @@ impl<'a> StreamRead<'a> {
 /// A blocked consumer sends both names with each check, so they are bounded as keys are.
 pub(super) fn check_name(of: &str, name: &[u8]) -> Result<(), RespValue> {
     match name.len() {
-        ..=KEY_BYTES_MAX => Ok(()),
+        ..=SHORT_KEY_BYTES_MAX => Ok(()),
         len => Err(RespValue::error(format!(
-            "ERR {of}: the name has {len} bytes, at most {KEY_BYTES_MAX}"
+            "ERR {of}: the name has {len} bytes, at most {SHORT_KEY_BYTES_MAX}"
         ))),
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! These are call rows: they run at apply, and check their arguments there, in the order of Redis 7.0.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use crate::collection::StringValue;
-use crate::redis::call::{Db, Ttl, View};
+use crate::redis::call::{Db, View};
 use crate::redis::cause::{Cause, causes};
 use crate::redis::parse::{c_string, is, parse_i64, syntax_error};
 use crate::redis::row::access::{READ, READ_UPDATE};
@@ -193,35 +194,42 @@ fn split(bits: Range<u64>) -> (Range<u64>, Range<usize>, Range<u64>) {
     (bits.start..first, (first / 8) as usize..(last / 8) as usize, last..bits.end)
 }
 
-/// Changes the result of `BITOP` by a source that is no longer than it.
-type AddSource = fn(&mut [u8], &StringValue);
+/// Changes the part of the result of `BITOP` at an offset by a source.
+type AddSource = fn(&mut [u8], usize, &StringValue);
 
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`. Shorter values are padded with zeros.
 fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let (destination, sources) = (&keys[0], &keys[1..]);
     // The result starts as `initial` in every byte.
     let (initial, add): (u8, AddSource) = match &args[0] {
-        name if is(name, "and") => (0xff, |result, source| {
-            combine(result, source, |a, b| a & b);
-            result[source.len()..].fill(0);
+        name if is(name, "and") => (0xff, |result, at, source| {
+            combine(result, at, source, |a, b| a & b);
+            let end = source.len().saturating_sub(at).min(result.len());
+            result[end..].fill(0);
         }),
-        name if is(name, "or") => (0, |result, source| combine(result, source, |a, b| a | b)),
-        name if is(name, "xor") => (0, |result, source| combine(result, source, |a, b| a ^ b)),
+        name if is(name, "or") => {
+            (0, |result, at, source| combine(result, at, source, |a, b| a | b))
+        }
+        name if is(name, "xor") => {
+            (0, |result, at, source| combine(result, at, source, |a, b| a ^ b))
+        }
         name if !is(name, "not") => return Err(syntax_error()),
-        _ if sources.len() == 1 => (0, |result, source| combine(result, source, |_, b| !b)),
+        _ if sources.len() == 1 => (0, |result, at, source| combine(result, at, source, |_, b| !b)),
         _ => {
             return Err(RespValue::error("ERR BITOP NOT must be called with a single source key."));
         }
     };
     let value_of = |key: &Bytes| db.string(key).map(Option::unwrap_or_default);
-    let values = sources.iter().map(value_of).collect::<Result<Vec<_>, RespValue>>()?;
+    let mut values = sources.iter().map(value_of).collect::<Result<Vec<_>, RespValue>>()?;
     let length = values.iter().map(StringValue::len).max().unwrap_or(0);
     if length > 0 {
-        db.check_length(destination, length as u64)?;
-        db.charge_scratch(length)?;
-        let mut result = vec![initial; length];
-        values.iter().for_each(|value| add(&mut result, value));
-        db.set_string(destination, &result, Ttl::Reset)?;
+        // Longest first, so that each part skips the sources that have ended. One of those gives all their zeros.
+        values.sort_by_key(|value| Reverse(value.len()));
+        db.build_string(destination, length, &|at, part| {
+            part.fill(initial);
+            let reaching = values.partition_point(|value| value.len() > at);
+            values.iter().take(reaching + 1).for_each(|value| add(part, at, value));
+        })?;
     } else if db.string(destination)?.is_some() {
         db.delete(destination)?;
     }
@@ -230,9 +238,14 @@ fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
 
 /// Inlined with its `operation`, so that the compiler vectorizes the loop.
 #[inline]
-fn combine(result: &mut [u8], source: &StringValue, operation: impl Fn(u8, u8) -> u8) {
+fn combine(
+    result: &mut [u8],
+    offset: usize,
+    source: &StringValue,
+    operation: impl Fn(u8, u8) -> u8,
+) {
     let mut at = 0;
-    for slice in source.slices(0..source.len()) {
+    for slice in source.slices(offset..offset + result.len()) {
         let pairs = result[at..].iter_mut().zip(slice);
         pairs.for_each(|(byte, other)| *byte = operation(*byte, *other));
         at += slice.len();

@@ -103,7 +103,7 @@ fn digest(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan
 
 /// `STRLEN key`.
 fn strlen(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    Ok(Plan::one(steps::inspect(key(&args[1], context)?), value_bytes))
+    Ok(Plan::one(steps::length(key(&args[1], context)?), value_bytes))
 }
 
 /// `GETRANGE key start end`, and `SUBSTR`, its old name.
@@ -136,10 +136,10 @@ fn set_range(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<P
         .map_err(|_| RespValue::error("ERR offset is out of range"))?;
     let (key, value) = (key(&args[1], context)?, value(&args[3], context)?);
     if value.data.is_empty() {
-        return Ok(Plan::one(steps::inspect(key), value_bytes));
+        return Ok(Plan::one(steps::length(key), value_bytes));
     }
     let bytes = offset.saturating_add(value.data.len() as u64);
-    if bytes > context.limits.value_max as u64 {
+    if bytes > context.limits.string_max() as u64 {
         return Err(RespValue::over_limit(TOO_LONG, LimitSetting::Value));
     }
     Ok(Plan::one(

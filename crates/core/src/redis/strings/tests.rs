@@ -135,7 +135,7 @@ fn what_is_wrong_is_told_as_redis_does() {
 
 #[test]
 fn limits_are_named() {
-    assert_eq!(error(&["set", "", "v"]), "ERR key: is empty; 1 to 4096 bytes are allowed");
+    assert_eq!(step(&["set", "", "v"]).level(), crate::types::Level::EXTENDED_KEYS);
     let long = "ERR value: has 1048577 bytes; at most 1048576 are allowed (limits.value_max)";
     assert_eq!(error_of(&[b"set", b"k", &vec![0; (1 << 20) + 1]]), long);
 }

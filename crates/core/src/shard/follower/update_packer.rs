@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::update_record::{SourceStep, SourceUpdate, chain_after, stored_bytes};
+use super::update_record::{SourceStep, SourceUpdate, chain_after, has_key, stored_bytes};
 use crate::collection::{page_level, validate_page};
 use crate::feed::{Content, Cursor, Effect, FeedEvent, ResyncReason};
 use crate::shard::pieces::CollectionPiece;
@@ -144,7 +144,9 @@ impl UpdatePacker {
             else {
                 continue;
             };
-            if !self.level.has_side_trees() && effect.content.patches_side() {
+            if (!self.level.has_side_trees() && effect.content.patches_side())
+                || !has_key(self.level, &effect.key)
+            {
                 return Err(UpdateError::LevelTooLow);
             }
             growth += match &effect.content {

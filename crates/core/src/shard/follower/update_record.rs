@@ -14,7 +14,8 @@ use crate::feed::{Content, Cursor, Effect, EffectKind, FeedEvent, KeyEffect, Val
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
 use crate::types::database::client_key;
 use crate::types::limits::{
-    FLAT_VALUE_BYTES_MAX, SOURCE_VERSION_EPOCH_MAX, VERSION_EPOCH_BITS, logical_bytes,
+    FLAT_VALUE_BYTES_MAX, SHORT_KEY_BYTES_MAX, SOURCE_VERSION_EPOCH_MAX, VERSION_EPOCH_BITS,
+    logical_bytes,
 };
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{Command, Level, Replicate};
@@ -93,10 +94,16 @@ impl SourceUpdate {
     }
 }
 
+/// Whether every build at `level` decodes the stored key. All of them take the empty key.
+pub(super) fn has_key(level: Level, key: &[u8]) -> bool {
+    level.has_extended_keys() || client_key(key).len() <= SHORT_KEY_BYTES_MAX
+}
+
 /// Pages and edits are checked when they are applied.
 fn is_valid(effect: &KeyEffect, level: Level) -> bool {
     let is_stored = effect.kind == EffectKind::Set && effect.value_type != ValueType::Lock;
     effect.version.0 >> VERSION_EPOCH_BITS <= SOURCE_VERSION_EPOCH_MAX.into()
+        && has_key(level, &effect.key)
         && match &effect.content {
             Content::None => !is_stored,
             Content::String(value) => {

@@ -8,12 +8,13 @@
 //!
 //! A cache entry (`cache_entry.rs`, `shape.rs`) is packed (`packed.rs`) into a cell of the slab (`slab.rs`).
 //! `entry_data.rs` has the data that lies outside the cells. `key_index.rs` is the first index, and `bucket_set.rs` is
-//! a compact ordered set. `entry_sizes.rs` tracks the largest entry.
+//! a compact ordered set. `entry_sizes.rs` tracks the largest entry, and `idle_clock.rs` the last uses.
 
 pub(super) mod bucket_set;
 mod cache_entry;
 mod entry_data;
 mod entry_sizes;
+mod idle_clock;
 mod key_index;
 pub(super) mod packed;
 pub mod shape;
@@ -335,6 +336,25 @@ impl Keyspace {
                 (entry.version, slot_of(entry.key()), entry.key())
             });
         }
+    }
+
+    /// Ends an entry's idle time. A new entry needs no mark.
+    #[inline(always)]
+    pub fn mark_used(&self, id: EntryId) {
+        self.slab.clock.mark(self.slab.stamp(id));
+    }
+
+    pub fn mark_all_used(&self) {
+        self.slab.clock.mark_all();
+    }
+
+    /// A lower bound of the seconds since an entry's last mark.
+    pub fn idle_s(&self, id: EntryId) -> u32 {
+        self.slab.clock.idle_s(self.slab.stamp(id))
+    }
+
+    pub fn tick_idle_clock(&self) {
+        self.slab.tick();
     }
 
     /// Panics if the id is free.

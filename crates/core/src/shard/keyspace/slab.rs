@@ -4,8 +4,10 @@
 //! page goes back to the allocator. When a class has many holes, `next_move` names the cells whose move empties a page.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU16;
 
 use super::entry_data::EntryData;
+use super::idle_clock::{IdleClock, SWEEP_TICKS};
 
 /// Page and cell of a cache entry. It is local to a replica, and changes when the entry moves.
 pub type EntryId = u32;
@@ -46,6 +48,8 @@ struct SlabPage {
     cells: Vec<u8>,
     /// One for each of these cells, if the class has handles.
     handles: Vec<EntryData>,
+    /// The last use of each cell.
+    stamps: Box<[AtomicU16]>,
     class: CellClass,
     room: u16,
     first_free: u16,
@@ -76,6 +80,7 @@ pub struct Slab {
     sparse: BTreeSet<usize>,
     /// The last answer of `next_move`.
     moved: EntryId,
+    pub clock: IdleClock,
 }
 
 #[inline(always)]
@@ -108,6 +113,20 @@ impl Slab {
     #[inline]
     pub fn class_of(&self, id: EntryId) -> CellClass {
         self.pages[split(id).0].class
+    }
+
+    #[inline(always)]
+    pub fn stamp(&self, id: EntryId) -> &AtomicU16 {
+        let (page, cell) = split(id);
+        &self.pages[page].stamps[cell]
+    }
+
+    /// Advances the clock, and sweeps the stamps of some pages.
+    pub fn tick(&self) {
+        let first = self.clock.tick() % SWEEP_TICKS;
+        for page in self.pages.iter().skip(first as usize).step_by(SWEEP_TICKS as usize) {
+            page.stamps.iter().for_each(|stamp| self.clock.sweep(stamp));
+        }
     }
 
     /// All used ids are below this one.
@@ -145,6 +164,7 @@ impl Slab {
         if page.room == 0 {
             pages.with_room.pop_first();
         }
+        self.clock.mark(&page.stamps[cell]);
         number << CELL_BITS | cell as EntryId
     }
 
@@ -157,6 +177,7 @@ impl Slab {
         self.pages[number as usize] = SlabPage {
             cells: Vec::with_capacity(PAGE_BYTES),
             handles: Vec::with_capacity(if class.has_handle { class.per_page() } else { 0 }),
+            stamps: (0..class.per_page()).map(|_| AtomicU16::new(0)).collect(),
             class,
             room: class.per_page() as u16,
             first_free: NO_CELL,
@@ -223,6 +244,7 @@ impl Slab {
         let size = usize::from(class.bytes);
         target.cells[to_cell * size..][..size]
             .copy_from_slice(&source.cells[from_cell * size..][..size]);
+        target.stamps[to_cell] = std::mem::take(&mut source.stamps[from_cell]);
         if class.has_handle {
             target.handles[to_cell] = std::mem::take(&mut source.handles[from_cell]);
         }

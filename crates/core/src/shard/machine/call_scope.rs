@@ -239,6 +239,48 @@ impl CallScope<'_, &mut Machine> {
         }
     }
 
+    /// Checks and charges a string of `length`. `put` then stores it, and gets its entry without the value.
+    fn store_string<'k>(
+        &mut self,
+        key: &'k [u8],
+        length: usize,
+        ttl: Ttl,
+        put: impl FnOnce(&mut Machine, Option<EntryId>, EntryParts<'k>),
+    ) -> Result<(), RespValue> {
+        self.check_length(key, length as u64)?;
+        let found = self.find(key)?;
+        let kept = found.filter(|_| ttl == Ttl::Keep);
+        if self.machine.wrong_kind(kept) {
+            return Err(wrong_type());
+        }
+        let old = found.map(|id| self.machine.keyspace.get(id));
+        let was_paged = old.is_some_and(|old| old.is_paged());
+        let freed = match old {
+            Some(old) if was_paged && self.machine.budget.stored_strings.contains(&old.version) => {
+                old.value_len()
+            }
+            other => freed_at_once(other),
+        };
+        self.meter.charge_memory(length.saturating_sub(freed))?;
+        let (kind, deadline_ms, version) =
+            (ValueKind::Bytes, self.deadline_by(ttl, found), self.take_version());
+        let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
+        let garbage = self.machine.garbage.trees.len();
+        if self.machine.needs_pages(length) {
+            self.machine.budget.stored_strings.push(version);
+        }
+        put(self.machine, found, parts);
+        // The old string is freed now, so that a request can reuse one scratch key.
+        if was_paged {
+            self.machine.garbage.trees.truncate(garbage);
+        }
+        Ok(())
+    }
+
+    pub(super) fn mark_used(&self, key: &[u8]) {
+        self.machine.mark_used(key);
+    }
+
     fn promote_unchanged(&mut self, id: EntryId) {
         let version = self.machine.keyspace.get(id).version;
         self.machine.before_change(id);
@@ -296,36 +338,31 @@ impl Db for CallScope<'_, &mut Machine> {
     }
 
     fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue> {
-        self.check_length(key, value.len() as u64)?;
-        let found = self.find(key)?;
-        let kept = found.filter(|_| ttl == Ttl::Keep);
-        if self.machine.wrong_kind(kept) {
-            return Err(wrong_type());
-        }
-        let old = found.map(|id| self.machine.keyspace.get(id));
-        let was_paged = old.is_some_and(|old| old.is_paged());
-        let freed = match old {
-            Some(old) if was_paged && self.machine.budget.stored_strings.contains(&old.version) => {
-                old.value_len()
+        self.store_string(key, value.len(), ttl, |machine, found, parts| {
+            let parts = EntryParts { value, ..parts };
+            match machine.needs_pages(value.len()) {
+                true => machine.put_paged(found, parts, None),
+                false => machine.put_parts(found, parts),
             }
-            other => freed_at_once(other),
-        };
-        self.meter.charge_memory(value.len().saturating_sub(freed))?;
-        let (kind, deadline_ms, version) =
-            (ValueKind::Bytes, self.deadline_by(ttl, found), self.take_version());
-        let parts = EntryParts { key, value, kind, deadline_ms, version };
-        let garbage = self.machine.garbage.trees.len();
-        if self.machine.needs_pages(value.len()) {
-            self.machine.put_paged(found, parts, None);
-            self.machine.budget.stored_strings.push(version);
-        } else {
-            self.machine.put_parts(found, parts);
+        })
+    }
+
+    fn build_string(
+        &mut self,
+        key: &[u8],
+        length: usize,
+        fill: &dyn Fn(usize, &mut [u8]),
+    ) -> Result<(), RespValue> {
+        if self.machine.needs_pages(length) {
+            return self.store_string(key, length, Ttl::Reset, |machine, found, parts| {
+                machine.build_paged(found, parts, length, fill);
+            });
         }
-        // The old string is freed now, so that a request can reuse one scratch key.
-        if was_paged {
-            self.machine.garbage.trees.truncate(garbage);
-        }
-        Ok(())
+        self.check_length(key, length as u64)?;
+        self.charge_scratch(length)?;
+        let mut value = vec![0; length];
+        fill(0, &mut value);
+        self.set_string(key, &value, Ttl::Reset)
     }
 
     fn edit_string(

@@ -23,11 +23,13 @@ impl Machine {
         self.find_alive_hashed(self.keyspace.hash_of(key), key)
     }
 
-    /// Finds a key that is alive, given its hash. An expired one is reaped on the way (INV-4), except in a follower cluster.
+    /// Finds a key that is alive, given its hash, and ends its idle time. An expired one is reaped on the way (INV-4),
+    /// except in a follower cluster.
     #[inline]
     pub(super) fn find_alive_hashed(&mut self, hash: u32, key: &[u8]) -> Option<EntryId> {
         let id = self.keyspace.find(hash, key)?;
         if self.keyspace.get(id).is_alive(self.log_time_ms) {
+            self.keyspace.mark_used(id);
             return Some(id);
         }
         if self.is_follower() {

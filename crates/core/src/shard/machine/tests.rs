@@ -447,9 +447,11 @@ fn slots_of_others_are_refused_and_not_remembered() {
 
 #[test]
 fn the_largest_value_of_a_default_shard_fits_and_one_more_byte_does_not() {
-    use crate::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHARD_BYTES_MAX_DEFAULT};
+    use crate::types::limits::{
+        FLAT_VALUE_BYTES_MAX, SHARD_BYTES_MAX_DEFAULT, SHORT_KEY_BYTES_MAX,
+    };
     let mut machine = Machine::new(config(SHARD_BYTES_MAX_DEFAULT));
-    let key = "k".repeat(KEY_BYTES_MAX);
+    let key = "k".repeat(SHORT_KEY_BYTES_MAX);
     let value = "v".repeat(FLAT_VALUE_BYTES_MAX);
     let writes =
         vec![put(&key, &value), put("k", &format!("{value}v")), put(&format!("{key}k"), "v")];

@@ -81,7 +81,13 @@ impl<'a> ValuePins<'a> {
             TransactionStep::Read(Query::GetRange(range)) => self.add_key(&range.key),
             TransactionStep::Read(Query::Call(call)) => self.add_call(call),
             TransactionStep::Read(
-                Query::Inspect(_) | Query::Scan(_) | Query::Size(_) | Query::LastChange(_),
+                Query::Inspect(_)
+                | Query::Scan(_)
+                | Query::Size(_)
+                | Query::LastChange(_)
+                | Query::Length(_)
+                | Query::IdleTime(_)
+                | Query::MarkUsed(_),
             ) => {}
         }
     }

@@ -162,9 +162,11 @@ impl CommandBody for Call {
     }
 
     fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
-        (self.value_bytes_max, self.new_ttl_ms) = (limits.value_max, cache.new_ttl_ms());
+        let is_edit = self.effect == CallEffect::Strings;
+        self.value_bytes_max = if is_edit { limits.string_max() } else { limits.value_max };
+        self.new_ttl_ms = cache.new_ttl_ms();
         // It was planned under higher limits, and is refused when it runs.
-        if self.length_max > limits.value_max && self.effect != CallEffect::Loads {
+        if self.length_max > self.value_bytes_max && self.effect != CallEffect::Loads {
             self.length_max = 0;
         }
     }

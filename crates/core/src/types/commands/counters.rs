@@ -11,7 +11,7 @@ use crate::types::wire::{self, get_u64};
 /// Add to an integer; an absent key counts as 0. Keeps the deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Increment {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     pub delta: i64,
     /// Time to live if the key is created, milliseconds: `cache.default_ttl` of the node that receives the request.
@@ -22,7 +22,7 @@ pub struct Increment {
 /// decimals (see `shard::machine::commands::decimal`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IncrementFloat {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     /// The number to add, as text, for example `-1.5e3`. At most `FLOAT_BYTES_MAX` bytes.
     pub delta: Bytes,

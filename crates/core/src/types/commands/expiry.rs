@@ -10,7 +10,7 @@ use crate::types::wire::{self, get_u8};
 /// Change when a key expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expire {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     /// `Never` makes the key persist. `Keep` only updates its recency, not its version. A deadline in the past deletes
     /// the key.

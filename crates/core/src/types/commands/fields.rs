@@ -10,7 +10,7 @@ use crate::section;
 use crate::text::units::{size, time};
 use crate::types::Level;
 use crate::types::compression::{self, Codec};
-use crate::types::database::{client_key, split_stored_key};
+use crate::types::database::{DATABASES, client_key, split_stored_key};
 pub use crate::types::limits::in_force::{GivenLimits, Lowering};
 use crate::types::limits::large_shape::VALUE_BYTES_CEILING;
 use crate::types::limits::{
@@ -87,12 +87,13 @@ section! {
     /// Limits on client requests: section `limits`. `Limits::within` gives those in force.
     #[derive(Copy)]
     pub struct Limits {
-        /// Largest key.
+        /// Largest key. Below level 4, a key has 1 byte to 4 KiB.
         #[serde(with = "size")]
         key_max: usize = KEY_BYTES_MAX, 1..=KEY_BYTES_MAX;
-        /// Largest value, element or published message. A small node lowers it for the whole cluster.
+        /// Largest string, element or published message. One that is sent whole must also fit `limits.request_max`. A small
+        /// node lowers it for the whole cluster, and so does a `limits.request_max` below its default.
         #[serde(with = "size")]
-        value_max: usize = DEFAULT.value_bytes, 1..=CEILING.value_bytes;
+        value_max: usize = CEILING.value_bytes, 1..=CEILING.value_bytes;
         /// Largest command, transaction or script. A small node lowers it for the whole cluster.
         #[serde(with = "size")]
         request_max: usize = DEFAULT.request_bytes, 2 << 20..=CEILING.request_bytes;
@@ -106,7 +107,7 @@ section! {
         #[serde(with = "size")]
         transaction_size_max: usize = DEFAULT.request_bytes, 1..=CEILING.request_bytes;
         /// Total size of the values that one request reads. Further reads in the request fail. The default is 64 MiB and
-        /// twice `limits.request_max`.
+        /// twice `limits.request_max`, and at least the longest string.
         #[serde(with = "size")]
         reads_reply_size_max: usize = 320 << 20, 1..=1 << 30;
         /// Keys that one scan call examines per shard.
@@ -136,6 +137,9 @@ section! {
         /// Keys of one call or script.
         #[serde(skip)]
         keys_max: usize = DEFAULT.steps;
+        /// In force, `value_max` bounds an argument. Edits can grow a string up to this, if it is higher.
+        #[serde(skip)]
+        grown_value_max: usize = 0;
         #[serde(skip)]
         value_lowering: Lowering = Lowering::None;
         #[serde(skip)]
@@ -187,14 +191,13 @@ impl Limits {
         time::millis(self.ttl_max)
     }
 
-    /// Refuses a stored key that is empty or too long.
+    /// Refuses a stored key that is too long.
     ///
     /// # Errors
     /// `InvalidArgument`, like every check of `Limits`.
     pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         let bytes_max = self.key_max;
         match client_key(key).len() {
-            0 => invalid("key", "is empty".to_owned()),
             len if len > bytes_max => Err(over_limit(
                 "key",
                 &format!("{len} bytes, at most {bytes_max}"),
@@ -229,6 +232,16 @@ impl Limits {
         if len > bytes_max as u64 {
             let problem = format!("{len} bytes, at most {bytes_max}");
             return Err(over_limit(field, &problem, self.value_setting()));
+        }
+        Ok(())
+    }
+
+    /// Refuses an edit that makes a string this long.
+    pub(super) fn check_string_bytes(&self, field: &'static str, len: u64) -> Result<(), Error> {
+        let bytes_max = self.string_max();
+        if len > bytes_max as u64 {
+            let problem = format!("{len} bytes, at most {bytes_max}");
+            return Err(over_limit(field, &problem, self.string_setting()));
         }
         Ok(())
     }
@@ -490,7 +503,10 @@ pub(crate) fn get_bounded(
 /// The varint before a key holds the key's length in this many bits, and the database above them. So a key of
 /// database 0 has the bytes of level 1, and a build of level 1 refuses every other key as too long.
 const KEY_LENGTH_BITS: u32 = 13;
-const _: () = assert!(KEY_BYTES_MAX < 1 << KEY_LENGTH_BITS);
+/// The higher bits of the length follow the database, from this bit on.
+const KEY_HIGH_SHIFT: u32 = KEY_LENGTH_BITS + DATABASES.ilog2();
+const _: () = assert!(DATABASES.is_power_of_two());
+const _: () = assert!((KEY_BYTES_MAX >> KEY_LENGTH_BITS) + 1 < 1 << (3 * 7 - KEY_HIGH_SHIFT));
 
 /// Appends a stored key as its database and the client's key, which take at most 3 bytes more than that key.
 ///
@@ -498,21 +514,41 @@ const _: () = assert!(KEY_BYTES_MAX < 1 << KEY_LENGTH_BITS);
 /// If the client's key is longer than `KEY_BYTES_MAX`.
 pub fn put_key(out: &mut BytesMut, stored: &[u8]) {
     let (database, key) = split_stored_key(stored);
-    assert!(key.len() <= KEY_BYTES_MAX, "{} bytes where {KEY_BYTES_MAX} can be read", key.len());
-    put_varint(out, u64::from(database.number()) << KEY_LENGTH_BITS | key.len() as u64);
+    let len = if key.len() < 1 << KEY_LENGTH_BITS { key.len() } else { long_key_head(key.len()) };
+    put_varint(out, u64::from(database.number()) << KEY_LENGTH_BITS | len as u64);
     out.put_slice(key);
+}
+
+#[cold]
+fn long_key_head(len: usize) -> usize {
+    assert!(len <= KEY_BYTES_MAX, "{len} bytes where {KEY_BYTES_MAX} can be read");
+    ((len >> KEY_LENGTH_BITS) << KEY_HIGH_SHIFT) | (len % (1 << KEY_LENGTH_BITS))
 }
 
 /// Reads a stored key. One without a prefix shares the input's buffer.
 ///
 /// # Errors
-/// If the input is truncated, the key is longer than `KEY_BYTES_MAX`, or there is no such database.
+/// If the input is truncated, or the key is longer than `KEY_BYTES_MAX`.
 pub fn get_key(input: &mut Bytes) -> Result<Bytes, wire::Error> {
     let what = "key";
     let head = get_varint(input, what)?;
     let len = head as usize % (1 << KEY_LENGTH_BITS);
-    match Database::new(head >> KEY_LENGTH_BITS).filter(|_| len <= KEY_BYTES_MAX) {
+    match Database::new(head >> KEY_LENGTH_BITS) {
         Some(database) if len <= input.len() => Ok(database.stored_key(input.split_to(len))),
+        Some(_) => Err(wire::Error::Short { what }),
+        None => get_long_key(head, input),
+    }
+}
+
+#[cold]
+fn get_long_key(head: u64, input: &mut Bytes) -> Result<Bytes, wire::Error> {
+    let what = "key";
+    let len = ((head >> KEY_HIGH_SHIFT) << KEY_LENGTH_BITS) | (head % (1 << KEY_LENGTH_BITS));
+    let database = Database::new((head >> KEY_LENGTH_BITS) % DATABASES as u64);
+    match database.filter(|_| len <= KEY_BYTES_MAX as u64) {
+        Some(database) if len <= input.len() as u64 => {
+            Ok(database.stored_key(input.split_to(len as usize)))
+        }
         Some(_) => Err(wire::Error::Short { what }),
         None => Err(wire::Error::Malformed { what }),
     }

@@ -20,7 +20,7 @@ const FILL_BYTES: usize = 11 + 10 + 8 + 11;
 /// token was issued.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fill {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     pub value: Value,
     /// The value becomes stale this many milliseconds after the entry's log time. One caller is then asked to refill
@@ -40,7 +40,7 @@ pub struct Fill {
 /// Read a key, or get a token to fill it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GetOrFill {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     /// How long to wait for another caller's fill, milliseconds.
     pub wait_ms: u64,

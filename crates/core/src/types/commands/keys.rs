@@ -15,7 +15,7 @@ pub struct Inspect {
 /// Delete a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delete {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     pub condition: Condition,
 }
@@ -24,9 +24,9 @@ pub struct Delete {
 /// both keys are the same.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CopyKey {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
-    /// 1..=`limits.key_max` bytes; of the same shard.
+    /// At most `limits.key_max` bytes; of the same shard.
     pub to: Bytes,
     /// Applies to `to`.
     pub condition: Condition,

@@ -12,7 +12,7 @@ use crate::types::{Error, Version};
 /// holder and stays the same while the lock is held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lock {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     /// Chosen by the caller: 1..=`LOCK_OWNER_BYTES_MAX` bytes.
     pub owner: Bytes,
@@ -26,7 +26,7 @@ pub struct Lock {
 /// Extend a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renew {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     pub owner: Bytes,
     /// The token that `Lock` returned.
@@ -38,7 +38,7 @@ pub struct Renew {
 /// Release a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unlock {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     pub owner: Bytes,
     /// The token that `Lock` returned.

@@ -40,6 +40,7 @@ pub use internal::batch_record::{
 pub use internal::feed_lease::{FeedMode, RecordFeed};
 pub use internal::following::{FollowedSource, Replicate, ShardRole};
 pub use internal::last_change::LastChange;
+pub use internal::mark_used::MarkUsed;
 pub use internal::migration::{Manifest, Migrate, MigrationStep, Part};
 pub use internal::put_back::{PopSource, PopStep, PutBack};
 pub use internal::put_value::{PutValue, WholeValue};
@@ -61,8 +62,9 @@ use self::internal::batch_record::BATCH_TAG;
 use self::scripts::{RESULT_TAG as SCRIPT_RESULT, TIMED_RESULT_TAG};
 use self::transaction::TAG as TRANSACTION;
 use crate::types::compression::Codec;
+use crate::types::database::key_level;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{Database, Error, Level};
+use crate::types::{Error, Level};
 
 /// The first byte of an encoded `Command::Call`. The id of its row follows.
 pub(crate) const CALL_TAG: u8 = 33;
@@ -315,6 +317,13 @@ commands! {
         Call(Arc<Call>) = 6, Outcome;
         /// The log index of the last change of some keys.
         LastChange(Arc<LastChange>) = 9, Outcome;
+        /// A key's metadata, for `STRLEN`. Unlike `Inspect`, it ends the key's idle time.
+        Length(Inspect) = 10, Outcome;
+        /// The seconds since a key's last use, as `Answer::Size`; `Answer::Meta(None)` if it is absent. Only a leader
+        /// knows them, so no log holds this query.
+        IdleTime(Inspect) = 11, Outcome;
+        /// Tells the leader which keys a follower has served.
+        MarkUsed(MarkUsed) = 12, Outcome;
     }
 }
 
@@ -349,15 +358,17 @@ impl Command {
             }
             Command::Transaction(transaction) if transaction.is_sequence() => Level::SEQUENCES,
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
-            Command::Call(call) => call_level(call),
-            Command::Script(script) if script.is_command() || script.is_function => Level::THREE,
+            Command::Call(call) => level_with_keys(call.level, &call.keys),
+            Command::Script(script) if script.is_command() || script.is_function => {
+                level_with_keys(Level::THREE, &script.keys)
+            }
+            Command::Script(script) => level_with_keys(Level::TWO, &script.keys),
+            Command::RestorePiece(piece) => key_level(&piece.key).max(Level::TWO),
             Command::ScriptResult(result) if result.time_us.is_some() => Level::FOUR,
             Command::CrossShard(record) if record.body().is_some_and(PrepareBody::is_extended) => {
                 Level::FOUR
             }
-            Command::Script(_)
-            | Command::RestorePiece(_)
-            | Command::ScriptResult(_)
+            Command::ScriptResult(_)
             | Command::KillScript
             | Command::Acknowledge(_)
             | Command::RecordFeed(_)
@@ -512,12 +523,28 @@ impl Query {
         self.check_body(limits)
     }
 
+    /// Whether the query ends the idle time of its keys. As in Redis, `TTL`, `TYPE` and `EXISTS` do not.
+    #[inline]
+    pub fn is_use(&self) -> bool {
+        matches!(self, Query::Get(_) | Query::GetRange(_) | Query::Call(_) | Query::Length(_))
+    }
+
+    /// Asks only for the metadata where a cluster at `level` has no idle times.
+    pub fn fit_level(&mut self, level: Level) {
+        if !level.has_idle_times()
+            && let Query::Length(inspect) | Query::IdleTime(inspect) = self
+        {
+            *self = Query::Inspect(inspect.clone());
+        }
+    }
+
     /// The lowest level at which a group answers the query.
     #[inline]
     pub fn level(&self) -> Level {
         match self {
-            Query::Call(call) => call_level(call),
+            Query::Call(call) => level_with_keys(call.level, &call.keys),
             Query::LastChange(_) => Level::THREE,
+            Query::Length(_) | Query::IdleTime(_) | Query::MarkUsed(_) => Level::IDLE_TIMES,
             Query::Get(Get { key })
             | Query::Inspect(Inspect { key })
             | Query::GetRange(GetRange { key, .. }) => key_level(key),
@@ -529,13 +556,9 @@ impl Query {
     }
 }
 
-#[inline]
-fn key_level(stored: &[u8]) -> Level {
-    Database::of(stored).level()
-}
-
-fn call_level(call: &Call) -> Level {
-    call.keys.iter().map(|key| key_level(key)).fold(call.level, Level::max)
+/// The lowest level from `least` on that has these stored keys.
+pub(crate) fn level_with_keys(least: Level, keys: &[Bytes]) -> Level {
+    keys.iter().map(|key| key_level(key)).fold(least, Level::max)
 }
 
 /// Makes `new_ttl_ms` the extension of these commands.

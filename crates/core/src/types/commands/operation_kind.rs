@@ -66,15 +66,18 @@ kinds! {
     LastChange = "last_change",
     SwapDatabases = "swap_databases",
     TransferValue = "transfer_value",
+    Length = "length",
+    IdleTime = "idle_time",
+    MarkUsed = "mark_used",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, CrossShard, LastChange, Migrate, PutBack, PutValue, RaiseVersions,
-            RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole,
-            SwapDatabases, Tick, TransferValue,
+            Acknowledge, CrossShard, LastChange, MarkUsed, Migrate, PutBack, PutValue,
+            RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit,
+            SetRole, SwapDatabases, Tick, TransferValue,
         };
         !matches!(
             self,
@@ -87,6 +90,7 @@ impl OperationKind {
                 | Acknowledge
                 | PutBack
                 | LastChange
+                | MarkUsed
                 | PutValue
                 | SwapDatabases
                 | TransferValue

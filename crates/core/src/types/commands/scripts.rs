@@ -14,13 +14,14 @@ use crate::text::units::time;
 use crate::types::compression::Codec;
 use crate::types::limits::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
 use crate::types::limits::{
-    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, USER_NAME_BYTES_MAX,
+    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, SHORT_KEY_BYTES_MAX,
+    USER_NAME_BYTES_MAX,
 };
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::script::{ScriptSha, ScriptSource};
 use crate::types::validate::too_long;
 use crate::types::wire::{self, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Database, Error, LimitSetting, Reply, SLOTS, Slot};
+use crate::types::{Database, Error, LimitSetting, Reply, RequestLimits, SLOTS, Slot};
 
 /// Tag of a script's result among the commands.
 pub(super) const RESULT_TAG: u8 = 35;
@@ -78,10 +79,22 @@ pub struct ScriptUser {
 }
 
 /// The settings of the node that took the request, as far as a script depends on them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScriptSettings {
     pub limits: Limits,
     pub cache: CacheSettings,
+}
+
+/// The settings of a script before its stamp. HTTP's request ids hash them, so they keep the defaults of level 3.
+impl Default for ScriptSettings {
+    fn default() -> Self {
+        let limits = Limits {
+            key_max: SHORT_KEY_BYTES_MAX,
+            value_max: RequestLimits::DEFAULT.value_bytes,
+            ..Limits::default()
+        };
+        ScriptSettings { limits, cache: CacheSettings::default() }
+    }
 }
 
 impl ScriptSettings {
@@ -151,17 +164,11 @@ impl CommandBody for Script {
     fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
         // Only what is encoded, so that a script behaves the same whether or not it is forwarded.
         let Limits {
-            key_max,
-            value_max,
-            ttl_max,
-            script_time_max,
-            script_memory_max,
-            script_writes_max,
-            ..
+            key_max, ttl_max, script_time_max, script_memory_max, script_writes_max, ..
         } = *limits;
         let limits = Limits {
             key_max,
-            value_max,
+            value_max: limits.string_max(),
             ttl_max,
             script_time_max,
             script_memory_max,

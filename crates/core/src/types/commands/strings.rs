@@ -27,7 +27,7 @@ pub struct GetRange {
 /// Set a key to a value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Set {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     pub value: Value,
     pub expiry: Expiry,
@@ -37,7 +37,7 @@ pub struct Set {
 /// Append to a value; an absent key is created. Keeps the deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     /// The result is text only if both the old value and this one are.
     pub value: Value,
@@ -49,7 +49,7 @@ pub struct Append {
 /// `value` changes nothing. Keeps the deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetRange {
-    /// 1..=`limits.key_max` bytes.
+    /// At most `limits.key_max` bytes.
     pub key: Bytes,
     /// In bytes from the start of the value.
     pub offset: u64,
@@ -168,7 +168,7 @@ impl CommandBody for SetRange {
     fn check(&self, limits: &Limits) -> Result<(), Error> {
         limits.check_value(&self.value)?;
         let value_bytes = self.offset.saturating_add(self.value.data.len() as u64);
-        limits.check_value_bytes("offset", value_bytes)
+        limits.check_string_bytes("offset", value_bytes)
     }
 
     fn stamp(&mut self, _limits: &Limits, cache: &CacheSettings) {

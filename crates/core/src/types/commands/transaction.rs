@@ -11,11 +11,11 @@ use super::scripts::{RESULT_TAG, TIMED_RESULT_TAG};
 use super::sequence::{get_item_lengths, put_item_lengths};
 use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;
-use crate::types::database::client_key;
+use crate::types::database::{client_key, key_level};
 use crate::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use crate::types::limits::large_shape::STEPS_CEILING;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{Database, Error, Version};
+use crate::types::{Error, Version};
 
 /// Tag of a transaction among the commands.
 pub(super) const TAG: u8 = 13;
@@ -117,7 +117,7 @@ impl Watch {
 
     fn level(&self) -> Level {
         let least = if self.is_observed { Level::EARLY_ABORTS } else { Level::ONE };
-        least.max(self.condition.level()).max(Database::of(&self.key).level())
+        least.max(self.condition.level()).max(key_level(&self.key))
     }
 
     /// Bytes of the key and of the condition's value.

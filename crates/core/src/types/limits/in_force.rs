@@ -69,8 +69,10 @@ impl Limits {
             (true, false) => Lowering::SmallestNode,
         };
         let writes = if is_small { SMALL_SCRIPT_WRITES } else { steps };
+        let string_max = self.string_setting_max().min(cluster.value_bytes);
         Limits {
-            value_max: self.value_max.min(cluster.value_bytes).min(request_max),
+            value_max: string_max.min(request_max),
+            grown_value_max: if string_max > request_max { string_max } else { 0 },
             request_max,
             transaction_operations_max: or_following(
                 TransactionOperations,
@@ -87,7 +89,7 @@ impl Limits {
             reads_reply_size_max: or_following(
                 ReadsReplySize,
                 |of| of.reads_reply_size_max,
-                grown(READS_REPLY_BYTES_MAX, 2),
+                grown(READS_REPLY_BYTES_MAX, 2).max(string_max),
             ),
             script_memory_max: or_following(
                 ScriptMemory,
@@ -100,6 +102,29 @@ impl Limits {
             value_lowering: lowering(cluster.value_bytes < self.value_max),
             request_lowering: lowering(cluster.request_bytes < self.request_max),
             ..*self
+        }
+    }
+
+    /// The longest string that these settings allow. An operator who lowers `request_max` limits strings too.
+    pub fn string_setting_max(&self) -> usize {
+        match self.request_max < RequestLimits::DEFAULT.request_bytes {
+            true => self.string_max().min(self.request_max),
+            false => self.string_max(),
+        }
+    }
+
+    /// The longest string that edits such as `SETBIT` can build.
+    #[inline]
+    pub fn string_max(&self) -> usize {
+        self.value_max.max(self.grown_value_max)
+    }
+
+    /// What an error says about `string_max`.
+    #[cold]
+    pub fn string_setting(&self) -> NamedLimit {
+        match self.grown_value_max > self.value_max {
+            true => NamedLimit { setting: LimitSetting::Value, lowering: self.value_lowering },
+            false => self.value_setting(),
         }
     }
 
@@ -173,11 +198,20 @@ mod tests {
 
     #[test]
     fn defaults_follow_the_request_limit_and_explicit_sizes_stay() {
-        assert_eq!(Limits::default().within(RequestLimits::DEFAULT), Limits::default());
+        let in_force = Limits::default().within(RequestLimits::CEILING);
+        let expected = Limits {
+            value_max: 128 << 20,
+            grown_value_max: 512 << 20,
+            reads_reply_size_max: 512 << 20,
+            ..Limits::default()
+        };
+        assert_eq!(in_force, expected);
+        let short = Limits { request_max: 4 << 20, ..Limits::default() };
+        assert_eq!(short.within(RequestLimits::CEILING).string_max(), 4 << 20);
         let raised = Limits { request_max: 256 << 20, ..Limits::default() };
         assert_eq!(
             sizes(raised.within(RequestLimits::CEILING)),
-            [64 << 10, 256 << 10, 832 << 10, 2048, 2048, 2048]
+            [256 << 10, 256 << 10, 832 << 10, 2048, 2048, 2048]
         );
         let explicit = Limits { value_max: 2048, transaction_size_max: 4096, ..raised };
         let lowered = explicit.within(RequestLimits::new(4 << 20, 8 << 20));

@@ -120,7 +120,7 @@ impl Error {
                     (value_max as u64..=logical_bytes(KEY_BYTES_MAX + value_max))
                         .contains(bytes_max)
                 };
-                let is_value = is_bound(limits.value_max) || is_bound(FLAT_VALUE_BYTES_MAX);
+                let is_value = is_bound(limits.string_max()) || is_bound(FLAT_VALUE_BYTES_MAX);
                 Some(if is_value { LimitSetting::Value } else { LimitSetting::Maxmemory })
             }
             Reason::ReplyTooLarge { bytes_max, .. } => [

@@ -36,7 +36,9 @@ pub use raftcache_common::limits::{
 pub const FLAT_VALUE_BYTES_MAX: usize = raftcache_common::limits::VALUE_BYTES_MAX;
 
 /// Longest key, bytes.
-pub const KEY_BYTES_MAX: usize = 4 * 1024;
+pub const KEY_BYTES_MAX: usize = 16 * 1024;
+/// Longest key below level 4, and longest name of a consumer or its group, bytes.
+pub const SHORT_KEY_BYTES_MAX: usize = 4 * 1024;
 /// Bits of the versions that one epoch of them has.
 pub const VERSION_EPOCH_BITS: u32 = 50;
 /// The last epoch of versions.
@@ -272,6 +274,8 @@ pub const FORWARD_WAITING_MAX: usize = 4 * 1024;
 pub const WAITERS_MAX: usize = 16 * 1024;
 /// Bytes of those commands; and bytes of the places that waiters have at the leaders of one node.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes of the keys of one blocking command. They travel in one frame.
+pub const AWAITED_KEYS_BYTES_MAX: usize = CALL_KEYS_MAX * SHORT_KEY_BYTES_MAX;
 /// Checks of waiters in flight to one node.
 pub const WAIT_CHECKS_IN_FLIGHT_MAX: usize = PEER_QUEUE_MAX / 16;
 
@@ -308,7 +312,7 @@ pub const MIGRATION_PART_BYTES: usize = 256 * 1024;
 /// Bytes of one page of a large collection in a snapshot, a migration or a restore, unless one element is larger.
 pub const TRANSFER_PAGE_BYTES: usize = 64 * 1024;
 /// Most bytes of such a page with its key and framing, and so of a part: one element may fill a whole command.
-pub const TRANSFER_RECORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 2 * KEY_BYTES_MAX;
+pub const TRANSFER_RECORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + KEY_BYTES_MAX + 4 * 1024;
 
 /// How long a shard records its change feed after the last renewal, milliseconds of log time.
 pub const FEED_LEASE_MS: u64 = 300_000;
@@ -360,7 +364,7 @@ const _: () = assert!(BATCH_WORK_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
 const _: () = assert!(4 * FLAT_VALUE_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
 /// Largest unit of a batch, with the framing of its operations.
-const UNIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ORDINARY_ENTRY_STEPS_MAX * 64;
+const UNIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ORDINARY_ENTRY_STEPS_MAX * 64 + KEY_BYTES_MAX;
 const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX + UNIT_BYTES_MAX < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + BATCH_BYTES_MAX + UNIT_BYTES_MAX < FRAME_BYTES_MAX);
@@ -386,7 +390,7 @@ const _: () = assert!(
 const _: () = assert!(8 * MIGRATION_POSITIONS_MAX + 3 * (super::ids::SLOTS as usize) < 64 * 1024);
 const _: () = assert!(TRANSACTION_REPLY_BYTES_MAX < SESSION_REPLY_BYTES_MAX);
 const _: () = assert!(2 * TRANSACTION_REPLY_BYTES_MAX < FRAME_BYTES_MAX);
-const _: () = assert!(SCAN_BYTES_MAX + 64 * KEY_BYTES_MAX < APPEND_BYTES_MAX);
+const _: () = assert!(SCAN_BYTES_MAX + 64 * KEY_BYTES_MAX <= APPEND_BYTES_MAX);
 const _: () = assert!(MESSAGE_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(DEADLINE_MS_DEFAULT <= DEADLINE_MS_MAX);
 // The pinned replies fit with an entry of scripts, the largest pop, and the largest other reply.

@@ -19,7 +19,7 @@ const MEMORY_FACTOR: usize = 2;
 /// The limits on one command, transaction or script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestLimits {
-    /// Longest string value.
+    /// Longest string value. Only edits can build one above `request_bytes`.
     pub value_bytes: usize,
     /// Keys, values and arguments together; also the writes of a script.
     pub request_bytes: usize,
@@ -44,6 +44,7 @@ impl RequestLimits {
         // No limit. Sums cannot overflow.
         memory_bytes: usize::MAX / 4,
     };
+    /// The limits from level 3 on, until the nodes have reported theirs. Part of the rules of apply.
     pub const DEFAULT: Self = Self::new(64 << 20, 128 << 20);
     pub const CEILING: Self = Self::new(512 << 20, 1 << 30);
 
@@ -56,8 +57,7 @@ impl RequestLimits {
             reply_bytes: larger(request_bytes, Self::SMALL.reply_bytes),
             steps: request_bytes / BYTES_PER_STEP,
             work_bytes: larger(request_bytes.saturating_mul(WORK_FACTOR), Self::SMALL.work_bytes),
-            memory_bytes: request_bytes
-                .saturating_mul(MEMORY_FACTOR)
+            memory_bytes: larger(request_bytes.saturating_mul(MEMORY_FACTOR), value_bytes)
                 .saturating_add(ORDINARY_MEMORY_BYTES_MAX),
         }
     }

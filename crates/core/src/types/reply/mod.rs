@@ -360,7 +360,7 @@ pub enum Answer {
     Meta(Option<Meta>),
     /// The keys that a `Scan` found.
     Keys(Keys),
-    /// The number of keys for `Size`, or the log index for `LastChange`.
+    /// The number of keys for `Size`, the log index for `LastChange`, or the seconds for `IdleTime`.
     Size(u64),
     /// The key of a `Get` or a `GetRange` is a lock or a collection.
     WrongKind,

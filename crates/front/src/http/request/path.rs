@@ -16,6 +16,9 @@ pub(in crate::http) fn key(limits: &FrontLimits, uri: &Uri) -> Result<Bytes, Err
     let path = uri.path();
     let segment = path.strip_prefix("/cache/").unwrap_or(path);
     let segment = segment.split_once('/').map_or(segment, |(key, _)| key);
+    if segment.is_empty() {
+        return Err(validate::invalid("key", "is missing; /cache/batch takes the empty key"));
+    }
     let key = decoded(segment.as_bytes(), false)
         .ok_or_else(|| validate::invalid("key", "has a % without two hexadecimal digits"))?;
     validate::key(limits, key)

@@ -10,12 +10,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::{FrameKind, SharedTransport};
-use raftcache_core::codec::forward::{Operations, Request};
+use raftcache_core::codec::forward::{Operations, Request, Response, Results};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{Consistency, Inspect, Query, RoutingEpoch};
 use tokio::sync::Notify;
 
+use super::use_reports::UseReports;
 use crate::replica::Replica;
 
 /// Keys in one report, and their bytes. More are not reported until they are read again.
@@ -32,6 +33,7 @@ pub struct ReadReports {
     /// Held for moments.
     next: Mutex<Report>,
     has_keys: Notify,
+    pub uses: UseReports,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +61,10 @@ impl ReadReports {
 
     /// Sends reports to the leader until dropped.
     pub async fn run(&self, replica: &Replica<Machine>, transport: &SharedTransport) {
+        tokio::join!(self.report_touches(replica, transport), self.uses.run(replica, transport));
+    }
+
+    async fn report_touches(&self, replica: &Replica<Machine>, transport: &SharedTransport) {
         let version = || replica.with_machine(Machine::version);
         loop {
             let (version_before, idle_until) = (version(), now() + IDLE_INTERVAL);
@@ -68,24 +74,38 @@ impl ReadReports {
                 tokio::time::sleep(INTERVAL).await;
             }
             let Report { queries, .. } = std::mem::take(&mut *self.next.lock());
-            let Some(leader) = replica.leader().filter(|_| !replica.is_leader()) else { continue };
-            let request = Request {
-                epoch: RoutingEpoch::default(),
-                batch: 0,
-                deadline_ms: millis(IDLE_INTERVAL),
-                reply_budget_bytes: 0,
-                operations: Operations::Reads { consistency: Consistency::Stale, queries },
-                traces: Vec::new(),
-                timing: None,
-                waits_for_disk: false,
-                confirmation: None,
-            };
-            let (group, deadline) = (replica.key().group, now() + IDLE_INTERVAL);
-            let sent =
-                transport.call(leader.node, group, FrameKind::Forward, request.encode(), deadline);
-            if let Err(error) = sent.await {
-                tracing::debug!(%group, %error, "the leader got no report of reads");
-            }
+            send(replica, transport, queries).await;
+        }
+    }
+}
+
+/// Sends a report to the leader, unless this replica leads. Returns whether the leader has run it.
+pub(super) async fn send(
+    replica: &Replica<Machine>,
+    transport: &SharedTransport,
+    queries: Vec<Query>,
+) -> bool {
+    let Some(leader) = replica.leader().filter(|_| !replica.is_leader()) else { return false };
+    let request = Request {
+        epoch: RoutingEpoch::default(),
+        batch: 0,
+        deadline_ms: millis(IDLE_INTERVAL),
+        reply_budget_bytes: 0,
+        operations: Operations::Reads { consistency: Consistency::Stale, queries },
+        traces: Vec::new(),
+        timing: None,
+        waits_for_disk: false,
+        confirmation: None,
+    };
+    let (group, deadline) = (replica.key().group, now() + IDLE_INTERVAL);
+    let sent = transport.call(leader.node, group, FrameKind::Forward, request.encode(), deadline);
+    match sent.await {
+        Ok(frame) => {
+            matches!(Response::decode(frame), Ok(Response { results: Results::Reads { .. }, .. }))
+        }
+        Err(error) => {
+            tracing::debug!(%group, %error, "the leader got no report of reads");
+            false
         }
     }
 }

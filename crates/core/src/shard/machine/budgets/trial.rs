@@ -10,7 +10,7 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::overlay::Overlay;
 use crate::types::limits::{
-    FLOAT_BYTES_MAX, KEY_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    FLOAT_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, SHORT_KEY_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX,
     TRANSACTION_WORK_BYTES_MAX,
 };
 use crate::types::{Call, CallEffect, Command, Query, Refusal, TransactionStep};
@@ -126,7 +126,7 @@ impl Machine {
                     added += elements_bytes_max(call.args.len(), bytes);
                 }
                 TransactionStep::Read(Query::Call(call)) if self.is_bounded(call) => {}
-                TransactionStep::Read(Query::Get(_) | Query::Inspect(_))
+                TransactionStep::Read(Query::Get(_) | Query::Inspect(_) | Query::Length(_))
                 | TransactionStep::Write(
                     Command::Set(_)
                     | Command::Delete(_)
@@ -142,7 +142,7 @@ impl Machine {
 
     fn is_bounded(&self, call: &Call) -> bool {
         call_row(call.id).and_then(|row| row.bounded_from).is_some_and(|from| from <= self.level)
-            && matches!(&call.keys[..], [key] if key.len() <= KEY_BYTES_MAX)
+            && matches!(&call.keys[..], [key] if key.len() <= SHORT_KEY_BYTES_MAX)
     }
 
     /// Upper bound of the logical bytes of the key's collection, or of an empty one, also after it becomes a tree.

@@ -7,7 +7,9 @@
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::Machine;
 use crate::types::database::client_key;
-use crate::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, collection_share_of};
+use crate::types::limits::{
+    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, collection_share_of,
+};
 use crate::types::{Refusal, RequestLimits};
 
 /// Longest value whose exact size a refusal reports.
@@ -21,7 +23,7 @@ const HEADROOM_SHARE: u64 = 64;
 /// 1/64 of the limit, under the longest key. Half of the limit at most, so that an insert always fits.
 pub fn entry_bytes_max(limit: u64) -> u64 {
     let value_len = FLAT_VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
-    logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
+    logical_bytes(SHORT_KEY_BYTES_MAX + value_len).min(limit / 2)
 }
 
 impl Machine {

@@ -10,7 +10,7 @@ use crate::shard::keyspace::{EntryRef, NEVER, logical_bytes};
 use crate::shard::machine::Machine;
 use crate::shard::machine::budgets::trial::Fit;
 use crate::shard::tiered::SPILLED_BYTES_MIN;
-use crate::types::limits::{DRAIN_RESERVE_SHARE, KEY_BYTES_MAX};
+use crate::types::limits::{DRAIN_RESERVE_SHARE, SHORT_KEY_BYTES_MAX};
 use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
@@ -171,7 +171,7 @@ impl Machine {
         let room = limit.saturating_sub(used);
         if room.keys == 0 {
             Some("entries (the policy evicts no more keys)")
-        } else if room.unspillable < logical_bytes(KEY_BYTES_MAX + SPILLED_BYTES_MIN) {
+        } else if room.unspillable < logical_bytes(SHORT_KEY_BYTES_MAX + SPILLED_BYTES_MIN) {
             Some("shard memory (the policy evicts no more keys)")
         } else if room.bytes < self.small_entry_max() && !quota_may_grow {
             Some("cache size (the policy evicts no more keys)")

@@ -81,7 +81,11 @@ impl Machine {
         match packed {
             Ok(packed) if may_write => Reply::Resp(packed),
             Ok(packed) => {
-                let is_hit = call.keys.iter().any(|key| self.live_entry(key).is_some());
+                let mut is_hit = false;
+                for id in call.keys.iter().filter_map(|key| self.id_of(key)) {
+                    self.keyspace.mark_used(id);
+                    is_hit |= self.keyspace.get(id).is_alive(self.log_time_ms);
+                }
                 Reply::Read(Box::new(Answer::Resp(packed, is_hit)))
             }
             Err(refusal) => Reply::Refused(refusal),
@@ -102,7 +106,13 @@ impl Machine {
         let written = if is_string { call.keys.first() } else { call.target() };
         self.evicting_others_after(written.map(|key| &key[..]), |machine| {
             let mut scope = CallScope::new(machine, call, meter, version);
-            (run(&mut scope, &call.keys, &call.args), scope.has_written)
+            let (result, has_written) =
+                (run(&mut scope, &call.keys, &call.args), scope.has_written);
+            // A write has marked its own key.
+            if !has_written || call.keys.len() > 1 {
+                call.keys.iter().for_each(|key| scope.mark_used(key));
+            }
+            (result, has_written)
         })
     }
 
@@ -225,6 +235,7 @@ impl Machine {
         &self,
         call: &Arc<Call>,
         leader_now_ms: u64,
+        are_uses: bool,
         work: &mut usize,
         touch: &mut impl FnMut(&[(u32, &[u8])]),
         sink: LateSink<'_>,
@@ -244,6 +255,9 @@ impl Machine {
             is_hit = true;
             has_tiered |= entry.tiered().is_some();
             *work += entry.saved_bytes();
+            if are_uses {
+                self.keyspace.mark_used(id);
+            }
             if self.entry_wants_touch(id) {
                 touch(&[(hash, key)]);
             }

@@ -263,7 +263,7 @@ impl Machine {
     fn copy_key(&mut self, effect: &KeyEffect, is_listed: bool) -> Option<()> {
         let (key, version) = (&effect.key[..], effect.version.0);
         let (hash, slot) = (self.keyspace.hash_of(key), slot_of(key));
-        let found = self.keyspace.find(hash, key);
+        let found = self.keyspace.find(hash, key).inspect(|id| self.keyspace.mark_used(*id));
         self.version = self.version.max(version);
         self.feed_cause(effect.cause);
         if effect.content == Content::None {

@@ -103,7 +103,7 @@ fn usual_reply(step: &TransactionStep) -> Reply {
     let read = |answer| Reply::Read(Box::new(answer));
     match step {
         Read(Query::Call(call)) => read(Answer::Resp(usual_value(call.id), true)),
-        Read(Query::Inspect(_)) => read(Answer::Meta(None)),
+        Read(Query::Inspect(_) | Query::Length(_) | Query::IdleTime(_)) => read(Answer::Meta(None)),
         Read(_) => read(Answer::Value(None)),
         Write(Command::Call(call)) => Reply::Resp(usual_value(call.id)),
         Write(Command::Set(_)) => Reply::Set { version, created: true },

@@ -43,6 +43,20 @@ impl Machine {
         self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
     }
 
+    /// Replaces the entry at `found`, or inserts a new one, with a string that `needs_pages`. `parts` has no value.
+    pub(in crate::shard::machine) fn build_paged(
+        &mut self,
+        found: Option<EntryId>,
+        parts: EntryParts<'_>,
+        length: usize,
+        fill: &dyn Fn(usize, &mut [u8]),
+    ) {
+        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
+        let seed = self.keyspace.seed();
+        let tree = PagedString::build(length, paging().1, seed, fill).into_tree(kind);
+        self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
+    }
+
     /// Changes the string at `found`, or an empty one, and stores it as a tree. `parts` has no value, and the deadline of
     /// the key.
     pub(in crate::shard::machine) fn edit_paged(

@@ -27,8 +27,8 @@ use crate::types::database::client_key;
 use crate::types::limits::{TOUCHES_PENDING_MAX, VERSION_IMPORTED_MAX};
 use crate::types::slot::slot_of;
 use crate::types::{
-    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, RoutingEpoch, Scan,
-    SetEviction, SlotSet,
+    Answer, Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Query, Refusal,
+    RoutingEpoch, Scan, SetEviction, SlotSet,
 };
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
@@ -65,6 +65,8 @@ pub(super) struct Overlay {
     pub(super) touches: Vec<u32>,
     /// Whether a loaded key has a tiered value.
     has_tiered: bool,
+    /// Whether the shard counts the uses of its keys.
+    is_lfu: bool,
     /// For each database that was swapped or flushed, the shard's database that has its unloaded keys, if any.
     origins: BTreeMap<Database, Option<Database>>,
 }
@@ -101,6 +103,7 @@ impl Overlay {
             undo: BTreeMap::new(),
             touches: Vec::new(),
             has_tiered: false,
+            is_lfu: shard.eviction().policy.is_lfu(),
             origins: BTreeMap::new(),
         }
     }
@@ -224,6 +227,7 @@ impl Overlay {
                 if self.touches.len() < TOUCHES_PENDING_MAX {
                     self.touches.extend(shard.wants_touch(key));
                 }
+                shard.mark_used(key);
                 shard.entry(key)
             }
         };
@@ -234,6 +238,30 @@ impl Overlay {
         let Some(field) = field else { return entry.is_string().then(|| entry.value()) };
         let hash = entry.collection()?.hash()?;
         hash.live_at(self.machine.log_time_ms).get(field).map(Bytes::copy_from_slice)
+    }
+
+    /// Tells the shard of a read, or adds to its answer what only the shard knows: how the key was used.
+    fn share_uses(&self, source: &impl ShardSource, query: &Query, answer: &mut Answer) {
+        match (query, answer) {
+            (Query::IdleTime(inspect), answer @ Answer::Size(_)) => {
+                let entry = self.machine.entry(&inspect.key);
+                let is_unchanged = self.origins.is_empty()
+                    && entry.is_some_and(|entry| entry.version <= VERSIONS_FROM);
+                *answer = source.with_machine(|shard| {
+                    shard.idle_time(shard.id_of(&inspect.key).filter(|_| is_unchanged))
+                });
+            }
+            (Query::Inspect(inspect), Answer::Meta(Some(meta))) if self.is_lfu => {
+                let frequency = source.with_machine(|shard| {
+                    shard.order.frequency(&shard.keyspace, shard.id_of(&inspect.key)?)
+                });
+                meta.frequency = frequency.or(Some(0));
+            }
+            (_, answer) if query.is_use() && answer.hit() != Some(false) => {
+                mark_used(source, query.keys())
+            }
+            _ => {}
+        }
     }
 
     fn origin(&self, database: Database) -> Option<Database> {
@@ -386,6 +414,11 @@ impl Overlay {
         // INV-8: the next request has the whole limit on memory again.
         drop(self.machine.take_garbage());
     }
+}
+
+/// Ends the idle times of the shard's keys, for a step that apply will not repeat.
+pub(super) fn mark_used<'a>(source: &impl ShardSource, keys: impl Iterator<Item = &'a Bytes>) {
+    source.with_machine(|shard| keys.for_each(|key| shard.mark_used(key)));
 }
 
 fn fill_pins(source: &impl ShardSource, pins: &[PinnedValue]) -> Result<(), Refusal> {

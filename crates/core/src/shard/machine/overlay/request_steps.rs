@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Overlay, ShardSource};
+use super::{Overlay, ShardSource, mark_used};
 use crate::shard::digest::fold;
 use crate::shard::machine::Machine;
 use crate::shard::machine::budgets::request_memory::{OverlayMemory, rewritten_key};
@@ -127,7 +127,14 @@ impl RequestSteps {
         }
         match step {
             TransactionStep::Write(command) => self.write(overlay, source, command, reply_bytes),
-            read => self.unlogged(&mut overlay.machine, source, &read, 0, reply_bytes),
+            read => {
+                let mut reply =
+                    self.unlogged(&mut overlay.machine, source, &read, 0, reply_bytes)?;
+                if let (TransactionStep::Read(query), Reply::Read(answer)) = (&read, &mut reply) {
+                    overlay.share_uses(source, query, answer);
+                }
+                Ok(reply)
+            }
         }
     }
 
@@ -192,6 +199,9 @@ impl RequestSteps {
             }
             _ => true,
         };
+        if !has_effect || !step.other_keys().is_empty() {
+            mark_used(source, step.keys());
+        }
         if let (TransactionStep::Write(command), true) = (step, has_effect) {
             if self.script.is_some() && !is_computed {
                 self.memory.allocated += held_bytes;

@@ -1,8 +1,9 @@
 //! Read-only access to the machine: reads, metrics, and digests for comparing replicas.
 //!
 //! `scan.rs` lists and counts keys, and `refill.rs` answers a caller that may fill a key. `late_answer.rs` lets the
-//! caller finish an answer outside the machine's lock.
+//! caller finish an answer outside the machine's lock. `idle_times.rs` knows when a key was last used.
 
+mod idle_times;
 pub(super) mod late_answer;
 pub(super) mod refill;
 mod scan;
@@ -124,6 +125,14 @@ impl Machine {
     /// `Due` if a deadline that decides the answer lies between log time and the leader's clock.
     pub fn read(&self, query: &Query, leader_now_ms: u64) -> Result<Answer, Due> {
         let id = query.key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
+        if let Some(id) = id.filter(|_| query.is_use()) {
+            self.keyspace.mark_used(id);
+        }
+        // INV-3: apply reads here too, and replicas have different idle times.
+        if matches!(query, Query::IdleTime(_)) {
+            let entry = self.entry_if_alive(id, leader_now_ms)?;
+            return Ok(entry.map_or(Answer::Meta(None), |_| Answer::Size(0)));
+        }
         self.answer_query(query, id, leader_now_ms, |entry, range| match (entry.paged(), range) {
             (Some(string), Some(range)) => string.copy(range),
             (_, range) => part_of(entry.value(), range),
@@ -143,13 +152,13 @@ impl Machine {
         touch: impl FnMut(&[(u32, &[u8])]),
     ) -> Result<Vec<Answer>, Due> {
         let mut late = Vec::new();
-        let mut answers = self.read_all_lazily(queries, leader_now_ms, touch, &mut late)?;
+        let mut answers = self.read_all_lazily(queries, leader_now_ms, true, touch, &mut late)?;
         late.into_iter().for_each(|late| late.finish(&mut answers));
         Ok(answers)
     }
 
     /// Answers each query (see `read_all`), but leaves out cold and compressed values. `late` is set to the answers that the
-    /// caller must finish.
+    /// caller must finish. Without `are_uses`, the keys stay idle.
     ///
     /// # Errors
     /// `Due` if a deadline that decides an answer lies between log time and the leader's clock.
@@ -157,6 +166,7 @@ impl Machine {
         &self,
         queries: &[Query],
         leader_now_ms: u64,
+        are_uses: bool,
         mut touch: impl FnMut(&[(u32, &[u8])]),
         late: &mut Vec<LateAnswer>,
     ) -> Result<Vec<Answer>, Due> {
@@ -180,6 +190,7 @@ impl Machine {
                     answers.push(self.read_call_among(
                         call,
                         leader_now_ms,
+                        are_uses,
                         &mut work,
                         &mut touch,
                         sink,
@@ -187,6 +198,9 @@ impl Machine {
                     continue;
                 }
                 let id = query.key().and_then(|key| self.keyspace.find(hash, key));
+                if let Some(id) = id.filter(|_| are_uses && query.is_use()) {
+                    self.keyspace.mark_used(id);
+                }
                 let answer = self.answer_query(query, id, leader_now_ms, |entry, range| {
                     if range.is_some() || entry.shared.is_some() || entry.kind.is_compressed() {
                         return sink.value_of(entry, range);
@@ -242,7 +256,7 @@ impl Machine {
                     self.to_found(&entry, value_of(&entry, Some(range)), leader_now_ms)
                 })))
             }
-            Query::Inspect(_) => {
+            Query::Inspect(_) | Query::Length(_) => {
                 let entry = self.entry_if_alive(id, leader_now_ms)?;
                 let behind = leader_now_ms > self.log_time_ms.saturating_add(TTL_LAG_MS_MAX);
                 if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
@@ -263,6 +277,11 @@ impl Machine {
                     saved_bytes: entry.saved_bytes() as u32,
                 })))
             }
+            Query::IdleTime(_) => {
+                let entry = self.entry_if_alive(id, leader_now_ms)?;
+                Ok(entry.map_or(Answer::Meta(None), |_| self.idle_time(id)))
+            }
+            Query::MarkUsed(report) => Ok(self.mark_reported(report)),
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
             Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
             Query::Call(call) => self.read_call(call, leader_now_ms),

@@ -35,7 +35,7 @@ use crate::types::script::{
 };
 use crate::types::{
     Command, Consistency, Database, Error, Level, PackedResp, Refusal, Reply, RequestLimits,
-    RespValue, RoutingEpoch, Script, ShardAnswer, Transaction, TransactionStep,
+    RespValue, RoutingEpoch, Script, ShardAnswer, ShardOp, Transaction, TransactionStep,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -422,6 +422,9 @@ impl<'a> ScriptRun<'a> {
         match lowered {
             Lowered::Joined(reply) => Ok(reply.render(&mut self.planned_steps(steps)?.into_iter())),
             Lowered::Operation(Operation::Multi(multi), render) => self.atomic(multi).map(render),
+            Lowered::Operation(Operation::Shard(ShardOp::Read { query, .. }), render) => {
+                Ok(render(self.planned_step(TransactionStep::Read(query))?.map(Response::Shard)))
+            }
             Lowered::Operation(Operation::Scan(request), render) => self.scan(row, request, render),
             Lowered::Operation(Operation::Size { .. }, render) => self.size(row, render),
             Lowered::Operation(Operation::Flush { database, .. }, render) => {

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::level_change::through_snapshot;
 use super::*;
 use crate::types::commands::fields::{Limits, get_key, put_key};
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::limits::SHORT_KEY_BYTES_MAX;
 use crate::types::wire::hex;
 use crate::types::{Flush, FlushTarget, Get, IdempotencyKey, Origin};
 
@@ -94,8 +94,9 @@ fn databases_have_these_bytes() {
         assert_eq!((hex(&out).as_str(), command.level()), (golden, Level::TWO));
         assert_eq!(Command::decode(&mut out.freeze()), Ok(command));
     }
-    // Database 16, a key of 4097 bytes, a truncated key.
-    for bad in [&b"\x81\x80\x08k"[..], &[&b"\x81\x20"[..], &[0; 4097]].concat(), b"\x82\x40k"] {
+    // A truncated long key, a key of 16,385 bytes, a truncated short key.
+    for bad in [&b"\x81\x80\x08k"[..], &[&b"\x81\x80\x10"[..], &[0; 16_385]].concat(), b"\x82\x40k"]
+    {
         assert!(get_key(&mut Bytes::copy_from_slice(bad)).is_err());
     }
     assert!(Query::decode(&mut Bytes::from_static(b"\x08\x00\x01\x00\xff\x7f")).is_err());
@@ -104,10 +105,10 @@ fn databases_have_these_bytes() {
 
 #[test]
 fn a_key_that_begins_like_the_prefix_is_an_ordinary_key_of_level_1() {
-    let key = database(1).stored_key(vec![b'k'; KEY_BYTES_MAX - 8].into());
+    let key = database(1).stored_key(vec![b'k'; SHORT_KEY_BYTES_MAX - 8].into());
     let set = set_in(0, key.clone(), Expiry::Never);
     assert_eq!((set.level(), set.check(&Limits::default())), (Level::ONE, Ok(())));
-    assert_eq!(set.payload_bytes(), KEY_BYTES_MAX + 1);
+    assert_eq!(set.payload_bytes(), SHORT_KEY_BYTES_MAX + 1);
     let mut out = BytesMut::new();
     put_key(&mut out, set.key().unwrap());
     assert_eq!(out, [&b"\x80\x20"[..], &key].concat());
@@ -118,7 +119,7 @@ fn a_key_that_begins_like_the_prefix_is_an_ordinary_key_of_level_1() {
     let entry = machine.entries().next().unwrap();
     assert_eq!(entry.hash(), xxh3_64_with_seed(&key, SEED) as u32);
     assert_eq!(entry.data_hash(), xxh3_64_with_seed(&[&key[..], b"v"].concat(), SEED));
-    assert_eq!(machine.bytes(), logical_bytes(KEY_BYTES_MAX + 1));
+    assert_eq!(machine.bytes(), logical_bytes(SHORT_KEY_BYTES_MAX + 1));
     assert_eq!((keys(&machine, 0), sizes(&machine)), (vec![key], [1, 0, 0]));
     assert_eq!(through_snapshot(&mut machine).1.digest(), machine.digest());
     let refused = run(&mut machine, set_in(1, "k", Expiry::Never));
@@ -175,4 +176,17 @@ fn a_database_beside_others_is_flushed_in_one_entry_and_once() {
     assert_eq!((run(&mut machine, flush()), sizes(&machine)), (Reply::Done, [0, 5_000, 0]));
     run(&mut machine, set_in(0, "later", Expiry::Never));
     assert_eq!((run(&mut machine, flush()), sizes(&machine)), (Reply::Done, [1, 5_000, 0]));
+}
+
+#[test]
+fn empty_and_long_keys_keep_their_database_and_need_level_4() {
+    for (number, len) in [(0, 0), (15, 0), (0, 4_097), (1, 8_191), (0, 8_192), (15, 16_384)] {
+        let set = set_in(number, Bytes::from(vec![b'k'; len]), Expiry::Never);
+        let mut out = BytesMut::new();
+        put_key(&mut out, set.key().unwrap());
+        assert!(out.len() <= len + 3);
+        assert_eq!(get_key(&mut out.freeze()).ok().as_ref(), set.key());
+        assert!(matches!(run(&mut machine(Level::THREE), set.clone()), Reply::Refused(_)));
+        assert!(matches!(run(&mut machine(Level::FOUR), set), Reply::Set { .. }));
+    }
 }

@@ -113,7 +113,7 @@ impl Twins {
 
     fn read(&self, queries: &[Query], seed: u64) {
         let mut late = Vec::new();
-        let mut answers = self.tiered.read_all_lazily(queries, 0, |_| {}, &mut late).unwrap();
+        let mut answers = self.tiered.read_all_lazily(queries, 0, true, |_| {}, &mut late).unwrap();
         self.shuffle(seed);
         finish(late, &mut answers);
         assert_eq!(Ok(answers), queries.iter().map(|query| self.plain.read(query, 0)).collect());
@@ -285,7 +285,7 @@ fn a_late_answer_is_that_of_the_time_of_its_read() {
     let mut twins = Twins::with_cold_keys(&["k"]);
     let queries = ["get k", "getrange k 2 5", "bitcount k"].map(query_of);
     let (expected, mut late) = (twins.plain.read_all(&queries, 0, |_| {}), Vec::new());
-    let mut answers = twins.tiered.read_all_lazily(&queries, 0, |_| {}, &mut late).unwrap();
+    let mut answers = twins.tiered.read_all_lazily(&queries, 0, true, |_| {}, &mut late).unwrap();
     assert_eq!(Vec::from_iter(late.iter().map(LateAnswer::reply_bytes)), [1_280, 4, 0]);
     twins.apply(&at(0, vec![put("k", "new")]));
     finish(late, &mut answers);

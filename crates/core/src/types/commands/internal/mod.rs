@@ -5,6 +5,7 @@
 //! - **Requests over several shards.** `batch_record.rs` has the log records of the commit. `put_value.rs` and
 //!   `swap_databases.rs` are writes inside such a commit. `last_change.rs` validates a read over several shards.
 //!   `value_transfer.rs` sends a large value ahead of its commit.
+//! - **Idle times.** A follower reports its reads with `mark_used.rs`.
 //! - **Migrations.** `migration.rs` has the steps that the source and the target log.
 //! - **The change feed.** `feed_lease.rs` makes a group record its changes. A follower cluster logs the changes of its
 //!   source with `following.rs`.
@@ -14,6 +15,7 @@ pub(super) mod batch_record;
 pub(super) mod feed_lease;
 pub(super) mod following;
 pub(super) mod last_change;
+pub(super) mod mark_used;
 pub(super) mod migration;
 pub(super) mod put_back;
 pub(super) mod put_value;

@@ -64,7 +64,7 @@ const start = (database, pattern) => {
 };
 
 /** @type {(name: Uint8Array, onclick: () => unknown) => View} */
-const nameButton = (name, onclick) => h("button.link", { type: "button", title: keyText(name), onclick }, h("code.clipped", {}, keyText(name)));
+const nameButton = (name, onclick) => h("button.link", { type: "button", title: keyText(name), onclick }, h("code.clipped", {}, keyText(name) || "(empty key)"));
 
 /** @type {(scan: Scan, rows: import("./key_tally.js").KeyRow[]) => {key: number, cells: View[]}[]} */
 const keyRows = (scan, rows) => rows.map((row, key) => ({

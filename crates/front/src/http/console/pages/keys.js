@@ -95,7 +95,7 @@ const result = (key) => {
   const { entry, readAt } = lookup, slot = slotOf(key);
   const range = store.placement && store.placement.ranges.find((it) => it.last >= slot);
   const place = range ? `${slot}, in shard ${range.shard}` : String(slot);
-  return card(h("code", {}, keyText(key)), readAt, !entry
+  return card(h("code", {}, keyText(key) || "(empty key)"), readAt, !entry
     ? empty("No such key", `Its slot is ${place}.`)
     : h("div.body.stack", {}, facts([
       ...typeFacts(entry),
@@ -113,7 +113,7 @@ const result = (key) => {
 const form = ({ key, encoding, database }) =>
   card("Look up a key", h("a", { href: "#browse" }, "Browse by pattern"), h("form.body.stack", { onsubmit: submitted(lookUp) },
     h("div.row.lookup", {},
-      field("Key", h("input", { name: "key", value: key, required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false", placeholder: "user:42" })),
+      field("Key", h("input", { name: "key", value: key, autocomplete: "off", autocapitalize: "off", spellcheck: "false", placeholder: "user:42" })),
       field("Written as", h("select", { name: "encoding" }, ["Text", "Hex", "Base64"].map((it) => h("option", { selected: it === encoding }, it)))),
       databaseField(Number(database)),
       h("button.primary", {}, "Look up")),

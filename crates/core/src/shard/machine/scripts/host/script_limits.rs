@@ -50,7 +50,7 @@ impl ScriptRun<'_> {
     ) -> Result<RespValue, Refusal> {
         let is_too_long = matches!(&reply, RespValue::Error(text) if text.exceeded_limit() == Some(LimitSetting::Value));
         match is_too_long && !is_too_long_for_redis(args) && self.level.has_atomic_size_refusals() {
-            true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
+            true => Err(stopped(StopCause::ValueSize, self.settings.limits.string_max())),
             false => Ok(reply),
         }
     }

@@ -145,7 +145,7 @@ fn a_long_request_has_a_few_trims_of_any_size() {
 fn a_large_read_finishes_later_on_the_state_that_it_met() {
     let (mut machine, mut late) = (shard(), Vec::new());
     let queries = [read("lrange k 0 -1"), read("llen k")];
-    let mut answers = machine.read_all_lazily(&queries, 0, |_| {}, &mut late).unwrap();
+    let mut answers = machine.read_all_lazily(&queries, 0, true, |_| {}, &mut late).unwrap();
     assert!(late.len() == 1 && late[0].is_long());
     redis(&mut machine, "ltrim k 0 0");
     late.remove(0).finish(&mut answers);
@@ -165,7 +165,8 @@ fn a_read_above_the_request_limit_needs_the_memory_of_its_node() {
         ("lrange k 0 24", 2_600_000, true),
     ] {
         let mut late = Vec::new();
-        let mut answers = machine.read_all_lazily(&[read(line)], 0, |_| {}, &mut late).unwrap();
+        let mut answers =
+            machine.read_all_lazily(&[read(line)], 0, true, |_| {}, &mut late).unwrap();
         late.remove(0).finish_within(&mut answers, bytes_max);
         assert_eq!(answers[0].payload_bytes() > 2_000_000, fits, "{line} within {bytes_max}");
     }

@@ -141,7 +141,7 @@ fn a_read_copies_its_range_outside_the_lock() {
     let (mut machine, mut late) = (level_three(), Vec::new());
     fill_long(&mut machine, "k");
     let query = Query::GetRange(GetRange { key: "k".into(), start: -4, end: -1 });
-    let mut answers = machine.read_all_lazily(&[query], 0, |_| {}, &mut late).unwrap();
+    let mut answers = machine.read_all_lazily(&[query], 0, true, |_| {}, &mut late).unwrap();
     run(&mut machine, set_range(LONG_BYTES - 4, "late"));
     assert_eq!(late[0].work_bytes(), 4);
     late.remove(0).finish(&mut answers);

@@ -154,7 +154,8 @@ impl Model {
                 found.value.data = if both_negative { Vec::new().into() } else { data.into() };
                 found
             })),
-            Query::Inspect(_) => Answer::Meta(entry.map(|e| Meta {
+            Query::IdleTime(_) | Query::MarkUsed(_) => unreachable!("the model has no idle times"),
+            Query::Inspect(_) | Query::Length(_) => Answer::Meta(entry.map(|e| Meta {
                 version: Version(e.version),
                 value_bytes: e.value.data.len() as u64,
                 kind: e.value.kind,

@@ -146,10 +146,10 @@ fn restart(machine: &mut Machine) {
 
 /// Stores a stream whose one entry fills a whole command, under the longest key.
 fn add_largest_element(machine: &mut Machine) {
-    use crate::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
+    use crate::types::limits::{SHORT_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
     let half = "v".repeat(TRANSACTION_BYTES_MAX / 2 - 32);
     must(machine, &format!("xadd {{t}}w 1-1 {half} {half}"));
-    must(machine, &format!("rename {{t}}w {{t}}{}", "w".repeat(KEY_BYTES_MAX - 3)));
+    must(machine, &format!("rename {{t}}w {{t}}{}", "w".repeat(SHORT_KEY_BYTES_MAX - 3)));
 }
 
 fn level_3() -> MachineConfig {
