@@ -119,7 +119,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("ltrim", 4, 217, Level::TWO, ltrim).flags(&["write"]).key(&[DELETE])
         .about("list", "Keep only a range of a list")
         .effect(Removes).cause(Cause::LTRIM)
-        .note("If it removes nothing, it does not abort a `WATCH`."),
+        .note("If it removes nothing, it does not abort a `WATCH`, because the key keeps its version."),
     Row::read("llen", 2, 218, Level::TWO, llen).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("list", "Count the elements of a list").bounded(Level::FOUR),
     Row::read("lindex", 3, 219, Level::TWO, lindex).flags(&["readonly"]).key(&[READ])

@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("smembers", 2, 307, Level::TWO, smembers).flags(&["readonly"]).key(&[READ])
         .about("set", "Get a whole set")
         .note("The members come in another order, here and in the other commands on sets. A small set of integers \
-            ascends."),
+            ascends. Redis promises no order."),
     Row::read("srandmember", -2, 308, Level::TWO, srandmember).flags(&["readonly"]).key(&[READ])
         .about("set", "Pick random members of a set")
         .note("Picks other random elements. The picks follow from replicated state, so do not use them as secrets."),

@@ -43,7 +43,8 @@ pub(super) const ROWS: &[Row] = &[
         .about(GROUP, "Get the geohashes of members"),
     Row::read("geopos", -2, 623, Level::THREE, positions).flags(&["readonly"]).key(&[READ])
         .about(GROUP, "Get the coordinates of members")
-        .note("A coordinate is printed like a score, not with 17 decimals. A negative score from `ZADD` counts as 0."),
+        .note("A coordinate is printed like a score, as in Redis 8, and not with 17 decimals. \
+            A negative score from `ZADD` counts as 0."),
     Row::write("georadius", -6, 624, Level::THREE, |db, keys, args| search::store(db, keys, args, Radius))
         .flags(&["write", "denyoom", "movablekeys"]).source_and_store(&STORE)
         .about(GROUP, "Get or store the members around a point")

@@ -44,7 +44,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::read("hpttl", -5, 122, Level::THREE, |db, keys, args| times(db, PX, &keys[0], args))
         .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::Duration)
         .about("hash", "Get the milliseconds that fields have left")
-        .note("Up to 500 ms too high on an idle shard."),
+        .note("Up to 500 ms too high on an idle shard, so that it never rises after a failover."),
     Row::read("hexpiretime", -5, 123, Level::THREE, |db, keys, args| times(db, EXAT, &keys[0], args))
         .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::NamedFields)
         .about("hash", "Get the deadlines of fields in Unix seconds"),

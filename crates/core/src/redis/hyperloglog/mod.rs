@@ -43,11 +43,12 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("pfadd", -2, 600, Level::THREE, add).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
         .makes_length(|_| DENSE_BYTES as u64).about(GROUP, "Add elements to a HyperLogLog")
         .effect(Strings).cause(Cause::PFADD).proof(ChangeProof::Positive)
-        .note("Refuses every damaged sparse value. `hll-sparse-max-bytes` is always 3000."),
+        .note("Refuses every damaged sparse value. `hll-sparse-max-bytes` is always 3000, so that replicas agree."),
     Row::read("pfcount", -2, 601, Level::THREE, count).flags(&["readonly"]).keys(1, -1, 1, &[&["RW", "access"]])
         .about(GROUP, "Estimate the number of distinct elements in HyperLogLogs")
         .effect(Dumps)
-        .note("Only reads: it does not cache the count in the value, and does not abort a `WATCH`."),
+        .note("Only reads, so that it needs no log entry: \
+            it does not cache the count in the value, and does not abort a `WATCH`."),
     Row::write("pfmerge", -2, 602, Level::THREE, merge).flags(&["write", "denyoom"])
         .keys(1, -1, 1, &[&["RW", "access", "insert"], READ])
         .makes_length(|_| DENSE_BYTES as u64).about(GROUP, "Add HyperLogLogs to another one")

@@ -24,7 +24,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .about("generic", "Store a value that DUMP encoded").categories(&["@keyspace", "@dangerous"])
         .loads(restored_bytes).cause(Cause::RESTORE)
         .note("Reads [payloads](../guide/migrating.md#copy-single-keys) of Redis 6 to 8 and Valkey. `FREQ` is capped at \
-            31. `IDLETIME` has no effect, because the LRU order has no timestamps."),
+            31. `IDLETIME` has no effect, because idle times are not replicated."),
 ];
 
 /// Only a value with times needs the group to know the wall time.

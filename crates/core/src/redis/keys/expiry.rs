@@ -17,7 +17,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("expireat", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
         .about("generic", "Set the expiration for a key as a UNIX timestamp")
         .note("Returns `TRYAGAIN` while no majority of the nodes agrees on the wall-clock time. So do the options \
-            `EXAT` and `PXAT`."),
+            `EXAT` and `PXAT`. Otherwise one wrong clock could expire keys early."),
     Row::typed("expiretime", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
         .about("generic", "Get the expiration Unix timestamp for a key").note("As `EXPIREAT`."),
     Row::typed("getex", -2, get_ex).flags(&["write", "fast"]).key(&[&["RW", "access", "update"]])

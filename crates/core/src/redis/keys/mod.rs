@@ -98,7 +98,8 @@ const OBJECT: &[Row] = &[
             stream is always a tree."),
     Row::typed("object|freq", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]]).not_in_sequence()
         .about("generic", "Get the logarithmic access frequency counter of a Redis object")
-        .note("Under an [LFU policy](../guide/eviction.md), a counter from 0 to 31. A new key has 0."),
+        .note("Under an [LFU policy](../guide/eviction.md), a counter from 0 to 31. A new key has 0. The counter is \
+            the rank in the replicated eviction order, so it ranks keys as in Redis, on another scale."),
     Row::typed("object|help", 2, object).flags(&["loading", "stale"])
         .about("generic", "Show helpful text about the different subcommands"),
     Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]]).not_in_sequence()
@@ -106,7 +107,7 @@ const OBJECT: &[Row] = &[
         .note("A [lower bound](../guide/eviction.md#find-idle-keys) of the idle time, from level 4 on. It restarts at 0 \
             with a new leader, because reads are not replicated."),
     Row::typed("object|refcount", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
-        .about("generic", "Get the number of references to the value of the key").note("The result is always 1."),
+        .about("generic", "Get the number of references to the value of the key").note("The result is always 1: keys share no objects."),
 ];
 
 /// Redis's text, but for the digests.

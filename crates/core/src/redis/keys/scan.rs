@@ -34,7 +34,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .about("generic", "Find all keys matching the given pattern")
         .categories(&["@keyspace", "@dangerous"])
         .note("Alone, it is no snapshot: it returns every key that exists during the whole call. The keys are sorted by bytes. \
-            The reply has at most `resp.keys_size_max` (32 MiB)."),
+            The reply has at most `resp.keys_size_max` (32 MiB), because the node builds it in memory."),
     Row::typed("randomkey", 1, random_key).flags(&["readonly"])
         .about("generic", "Return a random key from the keyspace")
         .note("Returns any key of the cluster."),
@@ -42,7 +42,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .about("generic", "Incrementally iterate the keys space")
         .note("Cursors are other numbers than in Redis, and every number is a valid cursor. `COUNT` defaults to \
             100. It is capped at 4,096, or at 100 while the node runs another long scan. \
-            A pattern has at most 1,024 bytes."),
+            A pattern has at most 1,024 bytes. These limits bound the wait of other clients."),
 ];
 
 /// Keys a call of `SCAN` looks at without `COUNT`. Redis takes 10, but here each call costs a round trip between nodes.

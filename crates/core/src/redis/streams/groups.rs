@@ -39,7 +39,7 @@ const XGROUP: &[Row] = &[
         .about("stream", "Add a group that reads the entries after an id")
         .effect(Adds).cause(Cause::XGROUP_CREATE).makes_length(|_| SIDE_TREE_BYTES)
         .note("The name of a group or a consumer has at most 4,096 bytes. Any change to a group aborts a transaction \
-            that watches the stream."),
+            that watches the stream, because the groups are part of its replicated value."),
     Row::write("xgroup|createconsumer", 5, 518, Level::THREE, create_consumer).flags(&["write", "denyoom"])
         .keys(2, 2, 1, &[INSERT])
         .about("stream", "Add a consumer to a group")

@@ -29,7 +29,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
 const XINFO: &[Row] = &[
     Row::read("xinfo|consumers", 4, 523, Level::THREE, consumers).flags(&["readonly"]).keys(2, 2, 1, &[READ])
         .about("stream", "Describe the consumers of a group")
-        .note("`idle` can be up to 1 s too high for a consumer that blocks on an empty stream."),
+        .note("`idle` can be up to 1 s too high for a consumer that blocks on an empty stream, because its wait is not logged."),
     Row::read("xinfo|groups", 3, 524, Level::THREE, groups).flags(&["readonly"]).keys(2, 2, 1, &[READ])
         .about("stream", "Describe the groups of a stream")
         .note("`lag` and `entries-read` follow Redis 8, which accounts for trimmed entries."),
@@ -37,7 +37,7 @@ const XINFO: &[Row] = &[
         .about("stream", "List the subcommands"),
     Row::read("xinfo|stream", -3, 508, Level::TWO, info).flags(&["readonly"]).keys(2, 2, 1, &[READ])
         .about("stream", "Describe a stream")
-        .note("`radix-tree-keys` and `radix-tree-nodes` are 0."),
+        .note("`radix-tree-keys` and `radix-tree-nodes` are 0: a stream is no radix tree here."),
 ];
 
 /// Entries that `XINFO STREAM FULL` lists without `COUNT`.

@@ -75,7 +75,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("xtrim", -4, 507, Level::TWO, trim).flags(&["write"]).key(&[DELETE])
         .about("stream", "Remove the oldest entries")
         .effect(Removes).cause(Cause::XTRIM)
-        .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more. \
+        .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more, \
+            by the layout of its memory. \
             It lacks `KEEPREF`, `DELREF` and `ACKED` of Redis 8: use `XDELEX`."),
 ];
 

@@ -27,7 +27,8 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .makes_length(length_of_set_bit).about("bitmap", "Set or clear one bit of a string")
         .effect(Strings).cause(Cause::SETBIT)
         .note("A write beyond the value size limit returns `ERR string exceeds maximum allowed size \
-            (proto-max-bulk-len)`. With 64 MiB, the highest offset is 536,870,911. A change copies a value of up to \
+            (proto-max-bulk-len)`. A node with [enough memory](../guide/collections.md#keep-large-bitmaps) takes every \
+            32-bit offset. A change copies a value of up to \
             1 MiB, and 16 KiB of a longer one. A `SETBIT` that changes nothing does not abort a `WATCH`."),
     Row::read("getbit", 3, 2, Level::TWO, get_bit).flags(&["readonly", "fast"]).key(&[READ])
         .about("bitmap", "Get one bit of a string")
@@ -42,7 +43,8 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::write("bitop", -4, 5, Level::TWO, bit_op).flags(&["write", "denyoom"])
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result")
-        .effect(Strings).cause(Cause::SET),
+        .effect(Strings).cause(Cause::SET)
+        .note("[Large bitmaps](../guide/collections.md#keep-large-bitmaps) need a common hash tag."),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")
