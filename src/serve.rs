@@ -188,6 +188,10 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     raftcache_base::runtime::task::only_node(loaded.config.node.id);
     raftcache_node::telemetry::warn_of_settings(&loaded.warnings);
     raftcache_node::open_files::raise();
+    if let Some(file) = &args.config {
+        let file = std::path::absolute(file).context("cannot resolve the path of --config")?;
+        raftcache_base::metrics::process::CONFIG_FILE.get_or_init(|| file);
+    }
     raftcache_node::open_files::check(&loaded.config);
     let runtime = loaded.config.runtime.clone();
     signals::run_until_signal(&runtime, |cancel| node::serve::run(loaded.config, cancel))?;

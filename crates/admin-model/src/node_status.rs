@@ -175,7 +175,7 @@ pub struct ReplicaStatus {
     /// Average time to live of those entries.
     #[serde(default)]
     pub ttl_average_ms: u64,
-    /// Entries, those with an expiry, and their average TTL, for each database that has keys. Only for this node's `INFO`.
+    /// Entries, those with an expiry, and their average TTL, for each database that has keys. Only for `INFO`.
     #[serde(skip)]
     pub databases: Vec<DatabaseStats>,
     /// Logical bytes held.

@@ -122,6 +122,11 @@ impl ScriptMemory {
         &self.small
     }
 
+    /// The memory of the interpreters that wait for their next script.
+    pub fn idle_bytes(&self) -> usize {
+        self.idle.used()
+    }
+
     pub(crate) fn set_limits(&self, small_bytes_max: usize, large_bytes_max: usize) {
         self.small.set_bytes_max(small_bytes_max);
         self.idle.set_bytes_max(small_bytes_max / IDLE_DIVISOR);

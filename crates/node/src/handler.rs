@@ -8,7 +8,8 @@ use raftcache_core::types::{GroupId, NodeId};
 use raftcache_front::metrics::status_counters;
 use raftcache_raft::cross_shard;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::{NodeStatus, Registry, SharedService};
+use raftcache_service::routing::key_census::KeyReport;
+use raftcache_service::{NodeStatus, Registry, SharedService, StatusSource};
 
 use crate::host::Host;
 use crate::timeline::exchange;
@@ -98,6 +99,11 @@ impl PeerHandler {
     fn status(&self, payload: &[u8]) -> Result<Bytes, PeerRefusal> {
         if let Some(payload) = payload.strip_prefix(exchange::TAG) {
             return exchange::serve(&self.host, payload);
+        }
+        if payload == KeyReport::REQUEST {
+            let report = KeyReport::new(&StatusSource::replicas(&*self.host), &self.host.metrics);
+            let json = serde_json::to_vec(&report);
+            return json.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()));
         }
         let counters = (payload == NodeStatus::WITH_COUNTERS)
             .then(|| status_counters::read(&self.host.metrics));

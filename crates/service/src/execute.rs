@@ -23,7 +23,6 @@ use futures_util::future::BoxFuture;
 use raftcache_admin_model::NodeStatus;
 use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
-use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
@@ -63,6 +62,7 @@ use crate::request::deadlines::split_request;
 use crate::request::{Caller, Operation, Request, Response};
 use crate::retries::request_ids::RequestIds;
 use crate::routing::busy_shards::BusyShards;
+use crate::routing::key_census::{KeyCensus, KeyReport, KeyStatistics};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::registry::Registry;
 use crate::routing::router::Router;
@@ -111,7 +111,8 @@ pub(crate) struct Inner<G> {
     feed: Arc<FeedHub>,
     replica_counter: ReplicaCounter,
     users: Arc<KnownUsers>,
-    oversized: Arc<OversizedRequests>,
+    metrics: Arc<Metrics>,
+    key_census: KeyCensus,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(crate) backing_up: Arc<tokio::sync::Mutex<()>>,
 }
@@ -182,7 +183,8 @@ impl<G: LocalGroup> Service<G> {
             waiters,
             feed,
             replica_counter,
-            oversized: Arc::clone(&metrics.oversized),
+            metrics: Arc::clone(&metrics),
+            key_census: KeyCensus::default(),
             backing_up: Arc::default(),
         };
         Service { inner: Arc::new(inner) }
@@ -313,7 +315,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         }
         status.warnings.extend_from_slice(&status.refuses_writes);
         status.warnings.extend_from_slice(&status.transactions_blocked);
-        status.advisories.extend(self.inner.oversized.warnings());
+        status.advisories.extend(self.inner.metrics.oversized.warnings());
         if dispatcher.options.cache.compression != Codec::Off
             && status.ready
             && self.level() == Level::ONE
@@ -329,6 +331,22 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         }
         status.warnings.extend_from_slice(&status.advisories);
         status
+    }
+
+    fn key_statistics(&self) -> BoxFuture<'_, KeyStatistics> {
+        let (inner, table) = (&*self.inner, self.table());
+        let Dispatcher { node: own, router, status, .. } = &*inner.dispatcher;
+        let nodes = table.nodes.keys().filter(|node| *node != own).chain([own]).copied().collect();
+        let ask = move |node: NodeId, deadline: Instant| async move {
+            if node == *own {
+                Some(KeyReport::new(&status.replicas(), &inner.metrics))
+            } else if router.is_connected(node) {
+                router.peer_report(node, KeyReport::REQUEST, deadline).await.ok()
+            } else {
+                None
+            }
+        };
+        Box::pin(async move { inner.key_census.count(&table, nodes, ask).await })
     }
 
     fn is_ready(&self) -> bool {

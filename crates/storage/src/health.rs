@@ -17,6 +17,7 @@ use raftcache_core::text::units::size;
 use crate::disk::{self, Disk};
 use crate::identity::Identity;
 use crate::metrics::StorageMetrics;
+use crate::metrics::snapshot_saves::RunningSave;
 use crate::snapshot::files::SnapshotFiles;
 use crate::wal::wal_slot::WalSlot;
 
@@ -207,6 +208,11 @@ impl Reporter {
             state.stall = Some(Stall { what, why: error.to_string(), lost });
             true
         });
+    }
+
+    /// Reports that a snapshot is being written.
+    pub fn begin_save(&self) -> RunningSave<'_> {
+        self.health.metrics.of::<StorageMetrics>().saves.begin()
     }
 
     /// Reports a failed write that can be retried later.

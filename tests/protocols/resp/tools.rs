@@ -39,10 +39,10 @@ async fn a_monitor_gets_short_lines_without_passwords_and_is_closed_if_it_falls_
     client.ask("HELLO 2 AUHT app secret").await;
     let line = monitor.reply().await;
     assert!(line.text().contains("HELLO") && !line.text().contains("secret"), "{line:?}");
-    let long = "\0".repeat(5_000);
-    let words = ["PING", &long, &long, &long];
+    let long = "\0".repeat(140_000);
+    let words = ["PING", &long, "next"];
     client.call(&words).await;
-    let end = r#"... (904 more bytes)" "... (1 more arguments)""#;
+    let end = r#" more bytes)" "... (1 more arguments)""#;
     assert!(monitor.reply().await.text().ends_with(end));
     let mut lines = 0;
     while !client.ask("CLIENT LIST FLAGS O").await.text().is_empty() {

@@ -6,7 +6,7 @@ use crate::resp_differential::reply::Reply;
 
 /// Fields of `CLIENT LIST` whose values are each server's own: the numbers it gives, times, and what its
 /// buffers hold. Redis gives a client that was idle a smaller buffer, and lists what does not fit there.
-const OWN: [&str; 17] = [
+pub const OWN: [&str; 17] = [
     "id",
     "addr",
     "laddr",
@@ -26,13 +26,19 @@ const OWN: [&str; 17] = [
     "events",
 ];
 
+/// Fields that Redis 7.0 lacks. `tools.rs` compares them with Valkey's.
+const NEWER: [&str; 7] =
+    ["capa=", "watch=", "lib-name=", "lib-ver=", "tot-net-in=", "tot-net-out=", "tot-cmds="];
+
 /// A text without the values of those fields.
 fn without_own(text: &str) -> String {
     let field = |field: &str| match field.split_once('=') {
         Some((name, _)) if OWN.contains(&name) => format!("{name}="),
         _ => field.to_owned(),
     };
-    let line = |line: &str| line.split(' ').map(field).collect::<Vec<String>>().join(" ");
+    let is_old = |field: &&str| !NEWER.iter().any(|name| field.starts_with(name));
+    let line =
+        |line: &str| line.split(' ').filter(is_old).map(field).collect::<Vec<String>>().join(" ");
     text.split('\n').map(line).collect::<Vec<String>>().join("\n")
 }
 

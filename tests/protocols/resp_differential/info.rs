@@ -6,8 +6,15 @@ use crate::resp_differential::client::{Client, Words, words};
 use crate::resp_differential::redis::Redis;
 
 /// How fields begin that ours has alone, and those of single commands, which are compared by themselves.
-const LEFT_OUT: [&str; 5] =
-    ["expired_subkeys:", "latency_percentiles_", "raftcache_", "node_id:", "cmdstat_"];
+const LEFT_OUT: [&str; 7] = [
+    "expired_subkeys:",
+    "pubsub_clients:",
+    "watching_clients:",
+    "latency_percentiles_",
+    "raftcache_",
+    "node_id:",
+    "cmdstat_",
+];
 /// Fields that have the same value after the same commands.
 const SAME: [&str; 11] = [
     "redis_version",
@@ -35,6 +42,8 @@ fn kind(value: &str) -> &'static str {
 /// Titles, and names of fields with the kinds of their values, in their order.
 fn outline(info: &str) -> Vec<String> {
     let line = |line: &str| match line.split_once(':') {
+        // A hexadecimal id can look like a number.
+        Some((name @ ("redis_build_id" | "master_replid"), _)) => name.to_owned(),
         Some((name, value)) => format!("{name} is {}", kind(value)),
         None => line.to_owned(),
     };
@@ -47,7 +56,7 @@ fn titles(outline: &[String]) -> Vec<&str> {
     lines.filter(|line| line.starts_with('#')).collect()
 }
 
-fn value<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+pub fn value<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
@@ -65,6 +74,14 @@ async fn sections_and_fields_are_those_of_redis() {
     for name in SAME {
         assert!(value(&own, name).is_some(), "{name} is not in {own}");
         assert_eq!(value(&own, name), value(&other, name), "{name}");
+    }
+    let manual = raftcache_tidy::pages::read("docs/reference/redis-tools.md");
+    let absent = manual.split_once("| absent fields |").unwrap().1.split("\n\n").next().unwrap();
+    let default = theirs.ask(&words("INFO")).await.text();
+    for (name, _) in default.lines().filter_map(|line| line.split_once(':')) {
+        let mut listed = absent.split('`').skip(1).step_by(2);
+        let is_listed = listed.any(|start| name.starts_with(start.trim_end_matches('*')));
+        assert_eq!(value(&own, name).is_none(), is_listed, "{name} is absent, or listed as absent");
     }
     let sections = "server clients memory persistence stats replication cpu modules commandstats errorstats \
                     latencystats cluster keyspace";

@@ -29,6 +29,7 @@ mod reply;
 mod scripts;
 mod sharded;
 mod subscribers;
+mod tools;
 mod waits_and_caches;
 
 use client::Words;

@@ -125,6 +125,7 @@ impl Metrics {
     /// A fresh registry with the metrics of this crate.
     pub fn new() -> Arc<Self> {
         process::started();
+        process::startup_bytes();
         let metrics = Metrics::register(&mut Registrar::new());
         metrics.build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         Arc::new(metrics)

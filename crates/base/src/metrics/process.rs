@@ -4,6 +4,7 @@
 //! The `process` feature of `prometheus` is not used: it brings a second, older `rustix`, and counts CPU time in
 //! whole seconds.
 
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use prometheus::core::Collector;
@@ -21,6 +22,15 @@ static STARTED: OnceLock<f64> = OnceLock::new();
 /// The start time of the process. The first call records it.
 pub fn started() -> f64 {
     *STARTED.get_or_init(|| SystemClock.wall_us() as f64 / 1e6)
+}
+
+/// The file that the program has read its configuration from.
+pub static CONFIG_FILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// The resident memory before any data was loaded; 0 if unknown. The first call records it.
+pub fn startup_bytes() -> u64 {
+    static BYTES: OnceLock<u64> = OnceLock::new();
+    *BYTES.get_or_init(|| used().map_or(0, |used| used.resident_bytes))
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]

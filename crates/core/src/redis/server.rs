@@ -25,6 +25,7 @@ pub enum ServerCommand {
     Hello,
     Help,
     Info,
+    LastSave,
     Latency,
     Lolwut,
     Memory,
@@ -60,8 +61,7 @@ pub(super) const ROWS: &[Row] = &[
             differences."),
     Row::server("asking", 1, Asking).flags(&["fast"])
         .about("cluster", "Sent by cluster clients after an -ASK redirect")
-        .categories(&["@connection"])
-        .note("Accepted, but not needed: a slot changes its shard in one step."),
+        .categories(&["@connection"]),
     Row::server("auth", -2, Auth).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Authenticate to the server")
         .note("Users belong to the whole cluster. [Security](../operate/security.md#differences-from-redis) lists the \
@@ -69,7 +69,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("client", -2, Client)
         .about("connection", "A container for client connection commands")
         .categories(&[]).subcommands(CLIENT)
-        .note("Covers the connections of this node."),
+        .note("Covers the connections of this node, as in Redis Cluster. A name has at most 256 bytes, which bounds \
+            the memory of a connection."),
     Row::server("cluster", -2, Cluster)
         .about("cluster", "A container for cluster commands")
         .subcommands(CLUSTER)
@@ -92,7 +93,7 @@ pub(super) const ROWS: &[Row] = &[
         .subcommands(CONFIG),
     Row::server("debug", -2, Debug).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "A container for debugging commands")
-        .note("Only `SLEEP`, and only with `resp.debug_commands`."),
+        .note("Only `SLEEP`, and only with `resp.debug_commands`. Redis also refuses `DEBUG` by default."),
     Row::server("discard", 1, Discard).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Discard all commands issued after MULTI"),
     Row::server("echo", 2, Echo).flags(&["loading", "stale", "fast"])
@@ -104,16 +105,17 @@ pub(super) const ROWS: &[Row] = &[
             every replica holds a transaction in memory."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
-        .note("Reports version 7.4.0 in RESP3, for [client-side caching](../guide/client-caching.md)."),
+        .note("Reports version 7.4.0 in RESP3, because redis-py refuses [client-side \
+            caching](../guide/client-caching.md) below that."),
     Row::server("info", -1, Info).flags(&["loading", "stale"])
         .about("server", "Get information and statistics about the server")
         .categories(&["@dangerous"])
-        .note("Returns the fields that apply to raftcache. `db0` to `db15`, `expired_keys`, `evicted_keys`, \
-            `keyspace_hits` and `keyspace_misses` cover the shards that this node leads, over all protocols, so \
-            the nodes add up to the cluster's total. `used_memory` counts the keys and values of all replicas on \
-            this node, and `used_memory_rss` the process. `loading` is 1 until the node has its first routing \
-            table. `usec` in `commandstats` is the time until the reply; pipelined commands share their time \
-            equally. `latencystats` rounds up to a power of two. `errorstats` has at most 128 codes."),
+        .note("Lacks [a few fields](redis-tools.md#read-info) on the internals of Redis, because they have no true \
+            value here."),
+    Row::server("lastsave", 1, LastSave).flags(&["loading", "stale", "fast"])
+        .about("server", "Return the time of this node's last snapshot")
+        .categories(&["@admin", "@dangerous"])
+        .note("A save is a [snapshot of one replica](redis-tools.md#read-info), because each shard has its own log."),
     Row::server("latency", -2, Latency)
         .about("server", "A container for latency diagnostics commands")
         .subcommands(LATENCY),
@@ -123,16 +125,15 @@ pub(super) const ROWS: &[Row] = &[
         .about("server", "A container for commands on modules").subcommands(MODULE),
     Row::server("monitor", 1, Monitor).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Stream the commands of this node's Redis clients").needs(Level::TWO)
-        .note("Shows [this node's clients](redis.md#monitor-commands), within the user's rights."),
+        .note("Shows [this node's clients](redis-tools.md#monitor-commands) without the data commands of their \
+            scripts, because those may run on another node."),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Mark the start of a transaction block")
         .note("Server commands [run after the commit](redis.md#server-commands-in-multi)."),
     Row::server("ping", -1, Ping).flags(&["fast"])
         .about("connection", "Ping the server"),
     Row::server("quit", -1, Quit).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
-        .about("connection", "Close the connection")
-        .note("The node ignores further input. It waits up to `clients.stall_timeout` for the client to close the \
-            connection."),
+        .about("connection", "Close the connection"),
     Row::server("readonly", 1, ReadOnly).flags(&["loading", "stale", "fast"])
         .about("cluster", "Enables read queries for a connection to a cluster replica node")
         .categories(&["@connection"])
@@ -150,8 +151,8 @@ pub(super) const ROWS: &[Row] = &[
             cluster](../operate/follower.md#what-a-follower-serves). The offset is 0."),
     Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
         .about("connection", "Change the selected database for the current connection")
-        .note("Databases 0 to 15. All but 0 need cluster level 2. They share the memory limits. gRPC and `/cache` see \
-            database 0."),
+        .note("As in Redis, there are 16 databases with common memory limits. All but 0 need cluster level 2. gRPC \
+            and `/cache` see database 0."),
     Row::server("sentinel", -2, Sentinel)
         .about("connection", "A container for the commands of Sentinel clients")
         .categories(&[]).subcommands(SENTINEL)
@@ -159,8 +160,9 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("slowlog", -2, SlowLog)
         .about("server", "A container for slow log commands")
         .subcommands(SLOWLOG)
-        .note("This node's [slow requests](../operate/tracing.md#read-the-slow-log) of all protocols, with their \
-            stages and without values."),
+        .note("An [entry](../operate/tracing.md#read-the-slow-log) is a request of any protocol, because a pipeline \
+            or transaction runs as one. It has the first key and the stages instead of the arguments, so that no \
+            value is copied or disclosed."),
     Row::server("time", 1, Time).flags(&["loading", "stale", "fast"])
         .about("server", "Return the current server time")
         .note("Returns the clock of this node. Scripts, and transactions with keys, read [the clock of their shard](scripts.md#time-and-random-numbers)."),
@@ -232,21 +234,24 @@ const CLIENT: &[Row] = &[
     Row::server("client|id", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Returns the client ID for the current connection"),
     Row::server("client|info", 2, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Returns information about the current client connection."),
+        .about("connection", "Returns information about the current client connection.")
+        .note("Has the fields of Redis 7.2, because go-redis refuses fields that it does not know."),
     Row::server("client|kill", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Kill the connection of a client")
         .note("Takes the filters of Valkey 9.1."),
     Row::server("client|list", -2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Get the list of client connections")
-        .note("Takes the filters of Valkey 9.1. Lists each client once, ordered by id. Never shows the flag `d`."),
+        .note("Has the fields and filters of Valkey 9.1. Never shows the flag `d`, because only `EXEC` compares the \
+            watched keys."),
     Row::server("client|no-evict", 3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Keep this connection open at the limit of connections")
-        .note("At `clients.connections_max`, no new connection replaces this one."),
+        .note("At `clients.connections_max`, no new connection replaces this one. That is the only eviction of \
+            clients."),
     Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
-        .note("As in Redis 7.2, for reads outside transactions and scripts. They are confirmed by a quorum, also after \
-            `READONLY`. An `MGET` or `EXISTS` over shards counts as a use if writes interrupt it. Below \
-            level 3, it answers `OK` and has no effect."),
+        .note("As in Redis 7.2, from level 3 on. A read in a log entry still counts as a use, because the entry does \
+            not carry this mode: in a transaction, a script, or an `MGET` or `EXISTS` over shards that writes \
+            interrupt. Reads are confirmed by a quorum, also after `READONLY`."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Stop processing commands from clients for some time")
         .note("Does not block `UNPAUSE`, gRPC clients, HTTP clients or the clients of other nodes."),
@@ -259,7 +264,8 @@ const CLIENT: &[Row] = &[
         .about("connection", "Instruct the server whether to reply to commands")
         .not_in_multi(),
     Row::server("client|setinfo", 4, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Set client or connection specific info").note("Not in Redis 7.0."),
+        .about("connection", "Set client or connection specific info")
+        .note("As in Redis 7.2."),
     Row::server("client|setname", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Set the current connection name"),
     Row::server("client|tracking", -3, Client).flags(&["noscript", "loading", "stale"])
@@ -269,7 +275,8 @@ const CLIENT: &[Row] = &[
         .about("connection", "Return information about server assisted client side caching for the current connection"),
     Row::server("client|unblock", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Unblock a client blocked in a blocking command from a different connection")
-        .note("Ends a [blocking command](blocking.md) at this node. Returns 0 once the pop has begun."),
+        .note("Returns 0 once the pop of the [blocking command](blocking.md) has begun, because a proposed write \
+            cannot be withdrawn."),
     Row::server("client|unpause", 2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Resume processing of clients that were paused"),
 ];
@@ -328,8 +335,7 @@ const COMMAND: &[Row] = &[
         .categories(&["@connection"]),
     Row::server("command|list", -2, Command).flags(&["loading", "stale"])
         .about("server", "Get an array of Redis command names")
-        .categories(&["@connection"])
-        .note("`FILTERBY MODULE` finds nothing."),
+        .categories(&["@connection"]),
 ];
 
 #[rustfmt::skip]
@@ -348,30 +354,26 @@ const COMMANDLOG: &[Row] = &[
 const CONFIG: &[Row] = &[
     Row::server("config|get", -3, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Get the values of configuration parameters")
-        .note("Answers the queries of common tools. Takes at most 64 patterns of 1,024 bytes."),
+        .note("Knows the settings that have a true value here. Takes at most 64 patterns of 1,024 bytes."),
     Row::server("config|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("config|resetstat", 2, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Reset the stats returned by INFO")
-        .note("Resets this node's `INFO` and `LATENCY HISTOGRAM`. The counters of `/metrics` keep growing."),
+        .note("The counters of `/metrics` keep growing, as Prometheus requires."),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Set configuration parameters to the given values")
-        .note("Changes [`maxmemory` and `maxmemory-policy`](../guide/eviction.md), or \
-            [`notify-keyspace-events`](../guide/pubsub.md#receive-keyspace-notifications), for the whole cluster \
-            (without other settings). On one node it changes \
-            [`loglevel`](../operate/diagnose.md#change-the-log-level) (in a command of its own), \
-            `slowlog-log-slower-than` and `slowlog-max-len`. Other settings belong in the [configuration \
-            file](configuration.md)."),
+        .note("Changes [six settings](redis-tools.md#use-config-set). The others accept only their current value, \
+            because a node reads them from its configuration at the start."),
 ];
 
 #[rustfmt::skip]
 const LATENCY: &[Row] = &[
     Row::server("latency|doctor", 2, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Name the tools that explain latency")
-        .note("Finds no events: the latency monitor is always off."),
+        .note("Finds no events, as in Redis by default. The slow log has the stages of slow requests."),
     Row::server("latency|graph", 3, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Return no graph: the latency monitor is off")
-        .note("Finds no events: the latency monitor is always off."),
+        .note("Finds no events, as in Redis by default. The slow log has the stages of slow requests."),
     Row::server("latency|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("latency|histogram", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
@@ -379,13 +381,13 @@ const LATENCY: &[Row] = &[
         .note("Takes at most 1,024 names. Counts time as `usec` of `INFO` does."),
     Row::server("latency|history", 3, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Return no samples: the latency monitor is off")
-        .note("Finds no events: the latency monitor is always off."),
+        .note("Finds no events, as in Redis by default. The slow log has the stages of slow requests."),
     Row::server("latency|latest", 2, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Return no events: the latency monitor is off")
-        .note("Finds no events: the latency monitor is always off."),
+        .note("Finds no events, as in Redis by default. The slow log has the stages of slow requests."),
     Row::server("latency|reset", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Without effect: the latency monitor is off")
-        .note("Finds no events: the latency monitor is always off."),
+        .note("Finds no events, as in Redis by default. The slow log has the stages of slow requests."),
 ];
 
 #[rustfmt::skip]

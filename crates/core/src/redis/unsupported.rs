@@ -5,7 +5,7 @@ use crate::types::RespValue;
 /// Each alternative, with the commands that it replaces.
 #[rustfmt::skip]
 pub(super) const REFUSED: &[(&str, &[&str])] = &[
-    ("there are no RDB or AOF files; use `raftcache backup create`", &["bgrewriteaof", "bgsave", "lastsave", "save"]),
+    ("there are no RDB or AOF files; use `raftcache backup create`", &["bgrewriteaof", "bgsave", "save"]),
     ("a node never writes its configuration file; edit the file", &["config|rewrite"]),
     ("Raft replicates each shard; use `raftcache follow` for a second cluster, or `raftcache import` to copy from Redis", &[
         "client|import-source", "psync", "replconf", "replicaof", "slaveof", "sync",

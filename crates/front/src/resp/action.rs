@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_base::auth::Credentials;
-use raftcache_core::cluster::eviction_config::EvictionChange;
-use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
@@ -13,6 +11,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::RespValue;
 
+use super::server::ConfigChange;
 use super::session::Session;
 use super::tracking::TrackingOptions;
 
@@ -30,8 +29,10 @@ pub(super) enum Action {
     LogIn(Box<Credentials>, SessionChange),
     /// An `ACL` subcommand.
     Acl(&'static Row, Vec<Bytes>),
-    /// `CONFIG SET maxmemory` or `maxmemory-policy`.
-    SetEviction(EvictionChange),
+    /// `CONFIG SET`.
+    Configure(Box<ConfigChange>),
+    /// `CONFIG RESETSTAT`.
+    ResetStatistics,
     /// `WATCH` of these keys.
     Watch(Vec<Bytes>),
     /// `EXEC` of what was queued.
@@ -54,8 +55,6 @@ pub(super) enum PubSubAction {
     Monitor,
     /// `CLIENT TRACKING ON`.
     Track(Box<TrackingOptions>),
-    /// `CONFIG SET notify-keyspace-events`.
-    SetKeyspaceEvents(KeyspaceEvents),
 }
 
 impl Action {

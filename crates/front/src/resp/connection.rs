@@ -393,7 +393,7 @@ impl RespConnection {
             let reply = match action {
                 Action::Reply(reply) => reply,
                 Action::Switch(switch) => switch(&mut self.session),
-                Action::Info(args) => server::info(&self.resp, &args),
+                Action::Info(args) => server::info(&self.resp, &args).await,
                 Action::LogIn(credentials, then) if !refused => {
                     let logged_in = self
                         .session
@@ -405,7 +405,8 @@ impl RespConnection {
                 }
                 Action::LogIn(..)
                 | Action::Acl(..)
-                | Action::SetEviction(_)
+                | Action::Configure(_)
+                | Action::ResetStatistics
                 | Action::Plan(..)
                 | Action::Block(..)
                 | Action::Watch(_)

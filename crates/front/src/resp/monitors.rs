@@ -4,6 +4,7 @@
 //! monitor that falls behind is closed (INV-8). The line format is Redis's:
 //! <https://redis.io/docs/latest/commands/monitor/>.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,8 +13,9 @@ use parking_lot::RwLock;
 use raftcache_base::auth::User;
 use raftcache_base::pubsub::PushQueue;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::parse::{self, is};
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Error, Resource, RespValue};
+use raftcache_core::types::{Database, Error, Resource, RespValue};
 
 use super::clients::Client;
 use super::session::Session;
@@ -21,10 +23,9 @@ use super::shared::Resp;
 
 /// Each adds work to every command.
 const MONITORS_MAX: usize = 32;
-/// A longer argument is cut.
-const ARGUMENT_BYTES_MAX: usize = 4 * 1024;
-/// A line of this length gets no further argument.
-const LINE_BYTES_FULL: usize = 32 * 1024;
+/// A line shows arguments up to one part in this many of `resp.pubsub_size_max`. Escaped, they take up to four times
+/// as much, which is an eighth of a monitor's backlog.
+const LINE_DIVISOR: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Monitors {
@@ -90,27 +91,46 @@ pub(super) fn show(resp: &Resp, session: &Session, row: &Row, args: &[Bytes]) {
 
 fn line(resp: &Resp, session: &Session, row: &Row, args: &[Bytes]) -> Vec<u8> {
     let (us, address) = (resp.clock.wall_us(), session.registration.client.monitored_address());
-    let (seconds, us, database) = (us / 1_000_000, us % 1_000_000, session.database);
+    let (seconds, us, database) =
+        (us / 1_000_000, us % 1_000_000, shown_database(session, row, args));
     let mut line = format!("+{seconds}.{us:06} [{database} {address}]").into_bytes();
-    // After a mistyped option, any argument of `HELLO` may be the password.
-    let first_secret = match row.name {
-        "auth" => 1,
-        "hello" => 2,
-        _ => args.len(),
-    };
+    let secrets = secret_arguments(row, args);
+    let bytes_max = resp.front.limits.resp.pubsub_size_max / LINE_DIVISOR;
     for (at, arg) in args.iter().enumerate() {
-        if line.len() >= LINE_BYTES_FULL {
-            put_quoted(&mut line, format!("... ({} more arguments)", args.len() - at).as_bytes());
+        let Some(room @ 1..) = bytes_max.checked_sub(line.len()) else {
+            line.extend(format!(" \"... ({} more arguments)\"", args.len() - at).bytes());
             break;
-        }
-        put_quoted(&mut line, if at < first_secret { &arg[..] } else { b"(redacted)" });
+        };
+        let shown: &[u8] = if secrets.contains(&at) { b"(redacted)" } else { arg };
+        put_quoted(&mut line, shown, room);
     }
     line.extend(b"\r\n");
     line
 }
 
-fn put_quoted(line: &mut Vec<u8>, arg: &[u8]) {
-    let (shown, cut) = arg.split_at(arg.len().min(ARGUMENT_BYTES_MAX));
+/// As in Redis, the line of `SELECT` has the new database.
+fn shown_database(session: &Session, row: &Row, args: &[Bytes]) -> Database {
+    match (row.name, args) {
+        ("select", [_, number]) => parse::database(number).unwrap_or(session.database),
+        _ => session.database,
+    }
+}
+
+fn secret_arguments(row: &Row, args: &[Bytes]) -> Range<usize> {
+    match (row.name, args.get(2..).unwrap_or_default()) {
+        ("auth", _) => 1..args.len(),
+        ("hello", [name, _]) if is(name, "setname") => 0..0,
+        ("hello", [auth, _, _]) if is(auth, "auth") => 3..5,
+        ("hello", [auth, _, _, name, _]) if is(auth, "auth") && is(name, "setname") => 3..5,
+        ("hello", [name, _, auth, _, _]) if is(auth, "auth") && is(name, "setname") => 5..7,
+        // After a mistyped option, any argument may be the password.
+        ("hello", _) => 2..args.len(),
+        _ => 0..0,
+    }
+}
+
+fn put_quoted(line: &mut Vec<u8>, arg: &[u8], bytes_max: usize) {
+    let (shown, cut) = arg.split_at(arg.len().min(bytes_max));
     line.extend(b" \"");
     for byte in shown {
         match byte {

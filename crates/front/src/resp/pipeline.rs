@@ -9,6 +9,7 @@
 mod after_commit;
 mod block;
 mod channels;
+mod configure;
 mod exec;
 mod feed_commands;
 mod flush;
@@ -29,7 +30,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::auth::Credentials;
 use raftcache_base::reply_budget::HeldReplyBytes;
-use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::error_reply::error_reply;
@@ -47,11 +47,10 @@ use super::session::Session;
 use super::shared::Resp;
 use super::{dispatch, server, transaction};
 use crate::access::Authorization;
-use crate::admin::order_wording::Summarize as _;
 use crate::cross_shard::has_several_slots;
 use crate::front_end::RequestContext;
 use crate::socket::activity::Activity;
-use crate::{access, acl_commands, heavy_polls};
+use crate::{acl_commands, heavy_polls};
 
 pub(super) struct Pipeline<'a, O> {
     resp: &'a Resp,
@@ -213,8 +212,13 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 PendingReply::Ready(Box::pin(self.log_in(*credentials, then)).await)
             }
             Action::Acl(row, args) => PendingReply::Ready(Box::pin(self.acl(row, &args)).await),
-            Action::SetEviction(change) => {
-                PendingReply::Ready(Box::pin(self.set_eviction(change)).await)
+            Action::Configure(change) => {
+                PendingReply::Ready(Box::pin(self.configure(&change)).await)
+            }
+            Action::ResetStatistics => {
+                self.flush().await;
+                let reset = Box::pin(server::reset_statistics(self.resp, self.session));
+                PendingReply::Ready(self.sink.write_during(reset).await)
             }
             Action::Watch(keys) => {
                 self.flush().await;
@@ -228,7 +232,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             Action::Info(args) => {
                 self.flush().await;
                 self.session.publish_errors();
-                PendingReply::Ready(server::info(self.resp, &args))
+                let info = Box::pin(server::info(self.resp, &args));
+                PendingReply::Ready(self.sink.write_during(info).await)
             }
             Action::Wait(row, args) => {
                 PendingReply::Ready(Box::pin(self.wait_for_replicas(row, &args)).await)
@@ -301,21 +306,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             _ => run.await,
         };
         reply.unwrap_or_else(|error| error_reply(&error))
-    }
-
-    async fn set_eviction(&mut self, change: EvictionChange) -> RespValue {
-        if let Some(refused) = self.wait_for_earlier().await {
-            return refused;
-        }
-        let (login, deadline) = (&self.session.login, self.call().deadline);
-        let order = format!("CONFIG SET {change:?}");
-        let origin =
-            access::audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
-        let event = origin.begin(change.summary());
-        let run = self.resp.front.service.change_eviction(change, deadline);
-        self.waited = Duration::ZERO;
-        let changed = event.end(self.sink.write_during(run).await);
-        changed.map_or_else(|error| error_reply(&error), |_| RespValue::OK)
     }
 
     async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {

@@ -23,6 +23,7 @@ use super::resp_options::Redirect;
 use super::sentinel::SentinelMonitor;
 use super::sentinel_port;
 use super::shared::Resp;
+use super::statistics::samples;
 use crate::front_end::FrontEnd;
 use crate::front_handle::quiet_after;
 use crate::socket::listen::{ClientPort, Listener};
@@ -97,6 +98,7 @@ pub fn serve_resp(
     let resp = Arc::new(state_of(&plain));
     let script_calls = script_calls::serve(Arc::clone(&resp));
     let ports = [&resp_sentinel, &sentinel_port].map(|port| port.as_ref().map(port_number));
+    let sampler = samples::run(Arc::clone(&resp));
     let monitor = monitor.map(|monitor| monitor.start(Arc::clone(&resp), ports));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
@@ -120,6 +122,7 @@ pub fn serve_resp(
         drop(spawn("resp revocation", connections.track_future(join_all(revocation))));
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
+        drop(spawn("info sampler", connections.track_future(sampler)));
         let mut accepting = Vec::new();
         for (resp, listener) in ports.into_iter().flatten() {
             accepting.push(accept(resp, listener, &connections, &quiet));

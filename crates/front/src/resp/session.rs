@@ -270,6 +270,7 @@ impl Session {
             state.readonly = false;
             state.no_touch = false;
             state.queued = None;
+            state.watched = 0;
         });
     }
 
@@ -330,10 +331,13 @@ impl Session {
         }
     }
 
-    /// Publishes the length of the `MULTI` queue to `CLIENT LIST`.
+    /// Publishes the length of the `MULTI` queue and the number of watched keys to `CLIENT LIST`.
     pub(super) fn publish_queued(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
-        self.registration.client.update(|state| state.queued = queued);
+        self.registration.client.update(|state| {
+            state.queued = queued;
+            state.watched = self.watches.count();
+        });
     }
 
     #[inline]

@@ -23,6 +23,10 @@ impl WatchedKeys {
         self.bytes
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.watches.len()
+    }
+
     /// Whether no `WATCH` affects the next `EXEC`. One that has failed does.
     pub(super) fn is_empty(&self) -> bool {
         self.watches.is_empty() && self.failed.is_empty() && !self.has_overflowed

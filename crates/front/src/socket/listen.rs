@@ -37,7 +37,7 @@ const HTTP_READ_BYTES_MAX: usize = 16 * 1024 - 1;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// TCP keepalive of quiet connections, as Redis has it by default: the first probe after five minutes, and the end
 /// after three probes without an answer.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+pub(crate) const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(100);
 const KEEPALIVE_PROBES: u32 = 3;
 /// Handshakes get about a quarter of a processor that serves requests, and all of an idle one. With much less, new

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::limits::EXPIRY_CHECKS_PER_SECOND;
 use raftcache_core::types::{ClockUpdate, Command, Write};
 
 use super::Batcher;
@@ -15,7 +16,7 @@ const IDLE_TICK: Duration = Duration::from_secs(10);
 /// Interval of the batcher's periodic work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a leader with deadlines looks for a backlog of expired data, as Redis does.
-const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(1_000 / EXPIRY_CHECKS_PER_SECOND);
 
 pub(super) struct Ticks {
     /// The machine's count of expirations before the tick in flight.

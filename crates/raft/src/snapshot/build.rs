@@ -61,15 +61,17 @@ impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
 
 impl<M: StateMachine> SnapshotBuilder<M> {
     pub(crate) async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
+        let save = self.storage.begin_save();
         let built = self.shared.between_long_entries(self.build()).await;
         let report = |error: &io::Error| {
             // A stopped replica says nothing about the disk.
             if error.kind() != io::ErrorKind::Interrupted {
+                save.on_failed();
                 self.storage
                     .report_transient("snapshot", &format!("snapshot of {}: {error}", self.key));
             }
         };
-        built.inspect_err(report).ok()
+        built.inspect(|_| save.on_saved()).inspect_err(report).ok()
     }
 
     async fn build(&self) -> Result<SnapshotOf<M>, io::Error> {

@@ -29,6 +29,7 @@ use crate::feed::{FeedWatch, WatchOptions};
 use crate::replica_counts::ReplicaCounter;
 use crate::request::{Request, Response};
 use crate::routing::busy_shards::BusyShards;
+use crate::routing::key_census::KeyStatistics;
 
 /// The data path: the one entry of all front ends, which hold no semantics. Operators' calls are in
 /// [`Admin`](crate::Admin).
@@ -85,6 +86,9 @@ pub fn admit_waiter(
 /// What this node knows of itself and of the cluster.
 pub trait ClusterView: Send + Sync {
     fn status(&self) -> NodeStatus;
+
+    /// The keys of the whole cluster, by the nodes that answer promptly. Needs no quorum.
+    fn key_statistics(&self) -> BoxFuture<'_, KeyStatistics>;
 
     /// True if the node serves every shard. Cheaper than `status`.
     fn is_ready(&self) -> bool;

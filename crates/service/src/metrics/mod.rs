@@ -10,6 +10,8 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge};
 use raftcache_base::metric_set;
 use raftcache_base::metrics::{MetricSet, Metrics, Registrar, Section, WithZeros as _};
 pub use raftcache_raft::metrics::RaftMetrics;
+pub use raftcache_storage::metrics::StorageMetrics;
+pub use raftcache_storage::metrics::snapshot_saves::SaveHistory;
 
 use self::balance_metrics::BalanceMetrics;
 use self::cross_shard_metrics::CrossShardMetrics;

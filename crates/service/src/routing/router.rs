@@ -192,6 +192,16 @@ impl<G: LocalGroup> Router<G> {
         payload: &'static [u8],
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
+        self.peer_report(node, payload, deadline).await
+    }
+
+    /// Sends a status frame, whose `payload` selects the JSON of the answer.
+    pub(crate) async fn peer_report<T: serde::de::DeserializeOwned>(
+        &self,
+        node: NodeId,
+        payload: &'static [u8],
+        deadline: Instant,
+    ) -> Result<T, String> {
         let call = self.transport.call(
             node,
             GroupId::CONTROLLER,

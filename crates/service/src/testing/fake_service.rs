@@ -33,6 +33,7 @@ use crate::feed::{FeedWatch, WatchOptions};
 use crate::follow::Replication;
 use crate::hot_keys::HotView;
 use crate::routing::breakers::Breakers;
+use crate::routing::key_census::KeyStatistics;
 use crate::{
     AccessControl, Admin, ClusterView, Configure, EvictionChanged, Execute, Import, ImportCheck,
     Imported, LibraryStore, Messaging, NodeStatus, Permit, RecoverShard, Request, Response,
@@ -105,6 +106,10 @@ impl<T: FakeService> Execute for T {
 impl<T: FakeService> ClusterView for T {
     fn status(&self) -> NodeStatus {
         FakeService::status(self)
+    }
+
+    fn key_statistics(&self) -> BoxFuture<'_, KeyStatistics> {
+        Box::pin(ready(KeyStatistics::default()))
     }
 
     fn is_ready(&self) -> bool {

@@ -1,11 +1,15 @@
 //! Metrics of the write-ahead log, the disk and the tier.
 
+pub mod snapshot_saves;
 pub mod tier_metrics;
+
+use std::sync::Arc;
 
 use prometheus::{Histogram, IntCounterVec, IntGauge};
 use raftcache_base::metric_set;
 use raftcache_base::metrics::{MetricSet, Registrar, Section, WithZeros as _};
 
+use self::snapshot_saves::SnapshotSaves;
 use self::tier_metrics::TierMetrics;
 
 metric_set! {
@@ -47,6 +51,7 @@ metric_set! {
         /// Size of the snapshots on disk.
         #[metric(Section::Disk, "bytes")]
         pub storage_snapshot_bytes: IntGauge = r.gauge("storage_snapshot_bytes", "Bytes of snapshots on disk");
+        pub saves: Arc<SnapshotSaves> = Arc::default();
         pub tier: TierMetrics = TierMetrics::register(r);
     }
 }

@@ -116,6 +116,8 @@ pub const SCAN_KEYS_MAX: u32 = 4 * 1024;
 pub const SCAN_BYTES_MAX: usize = 1024 * 1024;
 /// Longest pattern of a scan, bytes.
 pub const PATTERN_BYTES_MAX: usize = 1024;
+/// How often a leader with deadlines looks for a backlog of expired data: the `hz` of Redis.
+pub const EXPIRY_CHECKS_PER_SECOND: u64 = 10;
 /// Patterns of one `CONFIG GET`: each is compared with every setting.
 pub const CONFIG_PATTERNS_MAX: usize = 64;
 

@@ -1,10 +1,11 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 //!
-//! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`.
+//! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up.
 
 pub(super) mod filter;
 mod pause;
 mod revocation;
+pub(super) mod survey;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -23,9 +24,11 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use self::pause::Pause;
+use self::survey::{ClientTraffic, DepartedClients};
 use super::invalidations::Invalidations;
 use super::monitors::Monitors;
 use super::statistics::rate::Rate;
+use super::statistics::samples::InfoSamples;
 use super::statistics::usage::Usage;
 use super::statistics::{ErrorCounts, InfoStatistics, InfoTotals};
 use crate::front_end::NamedClient;
@@ -47,9 +50,11 @@ pub(super) struct Clients {
     pub(super) monitors: Arc<Monitors>,
     /// parking_lot: held for one count or one report.
     pub(super) statistics: Mutex<InfoStatistics>,
-    /// Command statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
+    /// parking_lot: as `statistics`.
+    pub(super) samples: Mutex<InfoSamples>,
+    /// Statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
     /// disconnecting client is counted exactly once.
-    departed: Mutex<Usage>,
+    departed: Mutex<DepartedClients>,
     started: Instant,
     /// The node's mode, kept for `WAITAOF`: a status takes too long for a command that follows every write.
     pub(super) durability: OnceLock<String>,
@@ -80,6 +85,7 @@ pub(super) struct Client {
     /// Cancelled by `CLIENT KILL`, when the node stops, and when the connection has ended.
     pub(super) closing: CancellationToken,
     pub(super) invalidations: Invalidations,
+    pub(super) traffic: ClientTraffic,
     /// parking_lot: held for a copy, never across an await.
     state: Mutex<ClientState>,
     /// Takes the reply of `CLIENT UNBLOCK` while the client waits in a blocking command. parking_lot: as `state`.
@@ -137,6 +143,14 @@ pub(super) struct BufferSizes {
     pub(super) output_capacity: usize,
 }
 
+impl BufferSizes {
+    /// The memory of a client with these buffers.
+    fn client_bytes(self) -> usize {
+        let BufferSizes { input, input_free, arguments, queued, output_capacity, .. } = self;
+        size_of::<Client>() + input + input_free + arguments + queued + output_capacity
+    }
+}
+
 /// `CLIENT TRACKING`, as other commands report it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TrackingState {
@@ -180,9 +194,13 @@ pub(super) struct ClientState {
     pub(super) understands_redirect: bool,
     /// Commands queued behind `MULTI`; `None` outside of it.
     pub(super) queued: Option<usize>,
+    /// Keys under `WATCH`.
+    pub(super) watched: usize,
     /// Empty before the first command, and after an unknown one.
     pub(super) last_command: &'static str,
     pub(super) usage: Usage,
+    /// The calls that `CONFIG RESETSTAT` has removed from `usage`.
+    reset_calls: u64,
     buffers: BufferSizes,
     /// The peak of `BufferSizes::output`.
     output_peak: usize,
@@ -237,6 +255,7 @@ impl Default for Clients {
             pause: Pause::default(),
             monitors: Arc::default(),
             statistics: Mutex::default(),
+            samples: Mutex::default(),
             departed: Mutex::default(),
             started: now(),
             durability: OnceLock::new(),
@@ -262,6 +281,7 @@ impl Clients {
             active_ms: AtomicU64::new(0),
             closing: stop.child_token(),
             invalidations: Invalidations::default(),
+            traffic: ClientTraffic::default(),
             state: Mutex::default(),
             unblock: Mutex::default(),
         });
@@ -296,7 +316,7 @@ impl Clients {
 
     /// One line a client.
     pub(super) fn list(&self, filter: impl Fn(&Client) -> bool) -> String {
-        self.matching(filter).iter().map(|client| client.line()).collect()
+        self.matching(filter).iter().map(|client| client.render(true)).collect()
     }
 
     /// Closes the matching connections, except `own`. Returns their number, and whether `own` matches.
@@ -334,16 +354,16 @@ impl Clients {
         *self.statistics.lock() = InfoStatistics { totals_at_reset, ..InfoStatistics::default() };
         self.rate.reset();
         let mut departed = self.departed.lock();
-        *departed = Usage::default();
+        departed.usage = Usage::default();
         for client in self.by_id.lock().values() {
-            client.update(|state| state.usage = Usage::default());
+            client.update(|state| state.reset_calls += std::mem::take(&mut state.usage).calls());
         }
     }
 
     /// Command statistics of all clients since the start or the last reset.
     pub(super) fn usage(&self) -> Usage {
         let departed = self.departed.lock();
-        let mut usage = departed.clone();
+        let mut usage = departed.usage.clone();
         for client in self.by_id.lock().values() {
             usage.take(&mut client.state().usage);
         }
@@ -457,9 +477,13 @@ impl Client {
         if marks.is_empty() { "N".to_owned() } else { marks }
     }
 
-    /// The client's line in `CLIENT LIST`, with the fields of Redis 7.0 in their order: client libraries refuse
-    /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
+    /// The reply to `CLIENT INFO`, with the fields of Redis 7.2 in their order. go-redis refuses unknown fields in this
+    /// reply, but does not parse `CLIENT LIST`.
     pub(super) fn line(&self) -> String {
+        self.render(false)
+    }
+
+    fn render(&self, has_valkey_fields: bool) -> String {
         let state = self.state();
         let [sub, psub, ssub] = state.subscriptions;
         let flags = self.flags(&state);
@@ -469,16 +493,26 @@ impl Client {
         let (age_ms, idle_ms) = (self.age_ms(), self.idle_ms());
         let BufferSizes { input, input_free, arguments, queued, output, output_capacity } =
             state.buffers;
-        let all = size_of::<Client>() + input + input_free + arguments + queued + output_capacity;
+        let all = state.buffers.client_bytes();
+        let [read, written, ..] = self.traffic.added_to([0; 4]);
+        let commands = state.reset_calls + state.usage.calls();
+        let [capa, watch, totals] = match has_valkey_fields {
+            true => [
+                format!(" capa={}", if state.understands_redirect { "r" } else { "" }),
+                format!(" watch={}", state.watched),
+                format!(" tot-net-in={read} tot-net-out={written} tot-cmds={commands}"),
+            ],
+            false => Default::default(),
+        };
         let (id, events) = (self.id, if output > 0 { "rw" } else { "r" });
         let mut line = String::new();
         // Writing into a string cannot fail. Replies are no list of buffers here: that is empty.
         let _ = write!(
             line,
-            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub={sub} \
-             psub={psub} ssub={ssub} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
+            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags}{capa} db={} sub={sub} \
+             psub={psub} ssub={ssub} multi={multi}{watch} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
              multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
-             events={events} cmd={command} user={} redir={} resp={}",
+             events={events} cmd={command} user={} redir={} resp={} lib-name={} lib-ver={}{totals}",
             state.name,
             age_ms / 1_000,
             idle_ms / 1_000,
@@ -487,12 +521,9 @@ impl Client {
             state.user_name(),
             state.tracking.redirect_id(),
             state.protocol.number(),
+            state.library,
+            state.library_version,
         );
-        for (name, value) in [("lib-name", state.library), ("lib-ver", state.library_version)] {
-            if !value.is_empty() {
-                let _ = write!(line, " {name}={value}");
-            }
-        }
         line.push('\n');
         line
     }
@@ -524,7 +555,7 @@ impl Drop for Registration {
         self.client.closing.cancel();
         let mut departed = self.clients.departed.lock();
         self.clients.by_id.lock().remove(&self.client.id);
-        self.client.update(|state| departed.take(&mut state.usage));
+        departed.add(&self.client);
     }
 }
 
@@ -547,10 +578,10 @@ mod tests {
             fields.map(str::to_owned).collect()
         };
         let of_redis = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem \
-                        multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp";
+                        multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name lib-ver";
         assert_eq!(names(&registration.client.line()), of_redis.split(' ').collect::<Vec<_>>());
         registration.client.update(|state| state.library = "lib".to_owned());
-        assert!(registration.client.line().ends_with(" resp=2 lib-name=lib\n"));
+        assert!(registration.client.line().ends_with(" resp=2 lib-name=lib lib-ver=\n"));
         assert!(
             registration.client.line().contains(" addr=127.0.0.1:1 laddr=127.0.0.1:7001 fd=9 ")
         );

@@ -109,6 +109,7 @@ impl Wire {
             Poll::Pending | Poll::Ready(Ok(0)) => false,
             Poll::Ready(Ok(read)) => {
                 self.input.on_read(read, room);
+                self.client.traffic.on_read(read);
                 true
             }
             Poll::Ready(Err(error)) => {
@@ -207,6 +208,9 @@ impl Wire {
             let before = self.output.len();
             let probed = probe.poll(cx, &mut self.socket, &mut self.output);
             self.pushed_bytes = self.pushed_bytes.saturating_sub(before - self.output.len());
+            if self.output.len() < before {
+                self.client.traffic.on_write(before - self.output.len());
+            }
             if probed?.is_pending() {
                 return Ok(Poll::Pending);
             }
@@ -225,6 +229,7 @@ impl Wire {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(written)) => {
                     self.output.advance(written);
+                    self.client.traffic.on_write(written);
                     self.pushed_bytes = self.pushed_bytes.saturating_sub(written);
                     self.dirty = true;
                 }
@@ -253,6 +258,7 @@ impl Wire {
             return Poll::Ready(Ok(Event::End));
         }
         self.input.on_read(read, room);
+        self.client.traffic.on_read(read);
         Poll::Ready(Ok(Event::Read))
     }
 }

@@ -35,9 +35,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             PubSubAction::Track(options) => {
                 Some(self.track(*options).await.unwrap_or_else(|error| error))
             }
-            PubSubAction::SetKeyspaceEvents(events) => {
-                Some(self.set_keyspace_events(events).await.unwrap_or_else(|error| error))
-            }
             PubSubAction::Inspect(args) => {
                 Some(self.inspect(&args).await.unwrap_or_else(|error| error))
             }

@@ -1,6 +1,8 @@
 //! `CONFIG`: the settings of Redis that clients and tools ask for. The real ones are in the node's own
 //! configuration.
 
+mod change;
+
 use bytes::Bytes;
 use raftcache_admin_model::LogLevelOrder;
 use raftcache_base::diagnostics::live_filter;
@@ -10,56 +12,45 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::text::glob;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::database::DATABASES;
-use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
+use raftcache_core::types::limits::{CONFIG_PATTERNS_MAX, EXPIRY_CHECKS_PER_SECOND};
 use tracing::Level;
 
-use super::{info, maxmemory, slowlog};
+pub(in crate::resp) use self::change::ConfigChange;
 use crate::access::audit;
 use crate::admin::order_wording::Summarize as _;
-use crate::resp::action::{Action, PubSubAction};
+use crate::resp::action::Action;
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
+use crate::socket::listen::KEEPALIVE_IDLE;
 use crate::validate;
 
 const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
-pub(super) fn run(resp: &Resp, session: &Session, command: &Row, args: &[Bytes]) -> Action {
+pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> Action {
     let args = args.get(2..).unwrap_or_default();
-    if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())
-        && pairs.iter().any(|[name, _]| maxmemory::is_setting(name))
-    {
-        return maxmemory::parse(pairs, &resp.front.table(), resp.front.service.status().node)
-            .map_or_else(Action::Reply, Action::SetEviction);
+    match command.name {
+        "config|get" => Action::Reply(get(resp, args)),
+        "config|set" => ConfigChange::parse(resp, args)
+            .map_or_else(Action::Reply, |change| Action::Configure(Box::new(change))),
+        "config|resetstat" => Action::ResetStatistics,
+        name => Action::error(format!("ERR '{name}' is not served here")),
     }
-    if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())
-        && pairs.iter().any(|[name, _]| is(name, KEYSPACE_EVENTS))
-    {
-        return set_keyspace_events(pairs);
-    }
-    Action::Reply(match command.name {
-        "config|get" => get(resp, args),
-        "config|set" => match args {
-            [name, level] if name.eq_ignore_ascii_case(b"loglevel") => {
-                set_log_level(resp, session, level)
-            }
-            _ => set(resp, args),
-        },
-        "config|resetstat" => return info::reset_statistics(resp, command.name),
-        name => RespValue::error(format!("ERR '{name}' is not served here")),
-    })
 }
 
-fn set_keyspace_events(pairs: &[[Bytes; 2]]) -> Action {
-    let events = match pairs {
-        [[_, classes]] => String::from_utf8_lossy(classes).parse(),
-        _ => Err("can't be set together with other settings"),
-    };
-    match events {
-        Ok(events) => Action::PubSub(PubSubAction::SetKeyspaceEvents(events)),
-        Err(problem) => Action::error(format!(
-            "ERR CONFIG SET failed (possibly related to argument '{KEYSPACE_EVENTS}') - {problem}"
-        )),
+/// Makes the changes that concern only this node.
+pub(in crate::resp) fn configure_node(
+    resp: &Resp,
+    session: &Session,
+    change: &ConfigChange,
+) -> RespValue {
+    let slow_log = &resp.front.tracer.slow_log;
+    if let Some(threshold_us) = change.slow_threshold_us {
+        slow_log.set_threshold_us(threshold_us);
     }
+    if let Some(entries_max) = change.slow_entries_max {
+        slow_log.set_entries_max(entries_max);
+    }
+    change.log_level.as_ref().map_or(RespValue::OK, |level| set_log_level(resp, session, level))
 }
 
 /// What Redis would say, where this cache has something like it.
@@ -75,28 +66,44 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     // As in Redis, 0 means never.
     let idle_timeout = limits.clients.idle_timeout.explicit().unwrap_or_default();
     let unix_socket = resp.clients.unix_socket.get().cloned().unwrap_or_default();
+    let slow_log = &resp.front.tracer.slow_log;
+    let script_ms = limits.commands.script_time_max.as_millis();
     vec![
+        ("activedefrag", "no".to_owned()),
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
+        ("busy-reply-threshold", script_ms.to_string()),
         ("cluster-enabled", if resp.is_standalone() { "no" } else { "yes" }.to_owned()),
+        ("cluster-require-full-coverage", "no".to_owned()),
+        ("commandlog-execution-slower-than", slow_log.threshold_us().to_string()),
         ("commandlog-reply-larger-than", "-1".to_owned()),
         ("commandlog-request-larger-than", "-1".to_owned()),
+        ("commandlog-slow-execution-max-len", slow_log.entries_max().to_string()),
+        ("daemonize", "no".to_owned()),
         ("databases", DATABASES.to_string()),
+        ("hz", EXPIRY_CHECKS_PER_SECOND.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
         ("latency-tracking", "yes".to_owned()),
+        ("latency-tracking-info-percentiles", "50 99 99.9".to_owned()),
         ("loglevel", log_level().to_owned()),
+        ("lua-time-limit", script_ms.to_string()),
         ("maxclients", limits.clients.connections_max.to_string()),
         ("maxmemory", table.budget_of(status.node).to_string()),
         ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
         (KEYSPACE_EVENTS, table.keyspace_events.to_string()),
         ("port", resp.port.to_string()),
+        ("protected-mode", "no".to_owned()),
         (
             "proto-max-bulk-len",
             limits.resp.command.following(&resp.front.limits_in_force()).bulk_max.to_string(),
         ),
+        ("replica-read-only", "yes".to_owned()),
         ("save", String::new()),
-        (slowlog::THRESHOLD, resp.front.tracer.slow_log.threshold_us().to_string()),
-        (slowlog::ENTRIES_MAX, resp.front.tracer.slow_log.entries_max().to_string()),
+        ("slave-read-only", "yes".to_owned()),
+        ("slowlog-log-slower-than", slow_log.threshold_us().to_string()),
+        ("slowlog-max-len", slow_log.entries_max().to_string()),
+        ("stop-writes-on-bgsave-error", "no".to_owned()),
+        ("tcp-keepalive", KEEPALIVE_IDLE.as_secs().to_string()),
         ("timeout", idle_timeout.as_millis().div_ceil(1_000).to_string()),
         ("unixsocket", unix_socket.path.display().to_string()),
         ("unixsocketperm", format!("{:o}", unix_socket.mode)),
@@ -133,30 +140,12 @@ fn get(resp: &Resp, patterns: &[Bytes]) -> RespValue {
     if let Err(error) = patterns.iter().try_for_each(validate::pattern) {
         return error_reply(&error);
     }
-    let asked = |name: &str| {
-        patterns
-            .iter()
-            .any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()).0)
-    };
-    let found = settings(resp).into_iter().filter(|(name, _)| asked(name));
-    RespValue::Map(
-        found.map(|(name, value)| (RespValue::text(name), RespValue::text(value))).collect(),
-    )
-}
-
-fn set(resp: &Resp, args: &[Bytes]) -> RespValue {
-    let immutable = args.iter().step_by(2).find(|name| !slowlog::is_setting(name));
-    if let (None, (pairs, [])) = (immutable, args.as_chunks()) {
-        return slowlog::configure(&resp.front.tracer.slow_log, pairs);
-    }
-    let name = immutable.or(args.first()).map(|arg| printable(arg)).unwrap_or_default();
-    let known = settings(resp).iter().any(|(known, _)| known.eq_ignore_ascii_case(&name));
-    if !known || !args.len().is_multiple_of(2) {
-        return RespValue::error(format!(
-            "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
-        ));
-    }
-    RespValue::error(format!(
-        "ERR CONFIG SET failed (possibly related to argument '{name}') - can't set immutable config"
-    ))
+    let lower_case = Vec::from_iter(patterns.iter().map(|pattern| pattern.to_ascii_lowercase()));
+    let found = settings(resp).into_iter().filter_map(|(name, value)| {
+        let at = lower_case.iter().position(|pattern| glob::matches(pattern, name.as_bytes()).0)?;
+        // A name comes back as the client has spelled it.
+        let name = if is(&patterns[at], name) { printable(&patterns[at]) } else { name.to_owned() };
+        Some((RespValue::text(name), RespValue::text(value)))
+    });
+    RespValue::Map(found.collect())
 }

@@ -17,7 +17,8 @@ mod time;
 
 use bytes::Bytes;
 pub(super) use client_tracking::enable_tracking;
-pub(super) use info::info;
+pub(super) use config::{ConfigChange, configure_node};
+pub(super) use info::{info, reset_statistics};
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::server::ServerCommand;
@@ -80,8 +81,9 @@ pub(super) fn run(
         ServerCommand::Command => {
             Action::Reply(command::run(command_table::commands(), command, &args))
         }
-        ServerCommand::Config => config::run(resp, session, command, &args),
+        ServerCommand::Config => config::run(resp, command, &args),
         ServerCommand::Info => Action::Info(args),
+        ServerCommand::LastSave => Action::Reply(info::last_save(resp)),
         ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
         ServerCommand::SlowLog => slowlog::run(resp, command, args),
         ServerCommand::CommandLog => slowlog::command_log(resp, command, args),

@@ -1,9 +1,9 @@
-//! `SLOWLOG` and `COMMANDLOG`, and their two settings in `CONFIG`.
+//! `SLOWLOG` and `COMMANDLOG`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftcache_base::trace::{SLOW_ENTRIES_MAX, SlowEntry, SlowLog};
+use raftcache_base::trace::{SlowEntry, SlowLog};
 use raftcache_core::redis::parse::{is, parse_i64};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
@@ -13,8 +13,6 @@ use crate::admin::order_wording::CLEAR_SLOW_LOG;
 use crate::resp::action::Action;
 use crate::resp::shared::Resp;
 
-pub(super) const THRESHOLD: &str = "slowlog-log-slower-than";
-pub(super) const ENTRIES_MAX: &str = "slowlog-max-len";
 const COUNT_DEFAULT: usize = 10;
 
 /// Runs after the earlier commands of the pipeline, which may enter the log.
@@ -87,40 +85,4 @@ fn render((id, request): SlowEntry) -> RespValue {
         RespValue::text(summary.client.map(|client| client.to_string()).unwrap_or_default()),
         RespValue::Bulk(request.client_name.into()),
     ])
-}
-
-pub(super) fn is_setting(name: &[u8]) -> bool {
-    is(name, THRESHOLD) || is(name, ENTRIES_MAX)
-}
-
-/// Sets all pairs or none. Each name must be one of the two settings.
-pub(super) fn configure(log: &SlowLog, pairs: &[[Bytes; 2]]) -> RespValue {
-    let (mut threshold_us, mut entries_max) = (None, None);
-    for [name, value] in pairs {
-        let (name, setting, range) = match is(name, THRESHOLD) {
-            true => (THRESHOLD, &mut threshold_us, -1..=i64::MAX),
-            false => (ENTRIES_MAX, &mut entries_max, 0..=SLOW_ENTRIES_MAX as i64),
-        };
-        let problem = match parse_i64(value) {
-            _ if setting.is_some() => "duplicate parameter".to_owned(),
-            Ok(number) if range.contains(&number) => {
-                *setting = Some(number);
-                continue;
-            }
-            Ok(_) => {
-                format!("argument must be between {} and {} inclusive", range.start(), range.end())
-            }
-            Err(_) => "argument couldn't be parsed into an integer".to_owned(),
-        };
-        return RespValue::error(format!(
-            "ERR CONFIG SET failed (possibly related to argument '{name}') - {problem}"
-        ));
-    }
-    if let Some(threshold_us) = threshold_us {
-        log.set_threshold_us(threshold_us);
-    }
-    if let Some(entries_max) = entries_max {
-        log.set_entries_max(entries_max as usize);
-    }
-    RespValue::OK
 }

@@ -2,19 +2,33 @@
 //!
 //! Prometheus needs counters that only grow. So a reset notes their values, and `INFO` subtracts those.
 //!
-//! `usage.rs` counts the calls and the time of each command, and `rate.rs` has the recent command rate.
+//! `usage.rs` counts the calls and the time of each command, and `rate.rs` has the recent command rate. `samples.rs` has
+//! the peaks and the rates in bytes.
 
 pub(super) mod rate;
+pub(super) mod samples;
 pub(super) mod usage;
 
 use std::collections::BTreeMap;
+
+use raftcache_service::routing::key_census::KeyEvents;
+
+use super::clients::survey::TrafficTotals;
 
 /// Scripts can make up any number of error codes, of any length (INV-8). Further ones count only in the total.
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
 
-/// Connections, commands, expirations, evictions, hits and misses.
-pub(super) type InfoTotals = [u64; 7];
+#[derive(Debug, Default)]
+pub(super) struct InfoTotals {
+    /// Connections, commands, refused connections and reclaimed ones.
+    pub(super) clients: [u64; 4],
+    pub(super) traffic: TrafficTotals,
+    /// Received and sent.
+    pub(super) peer_bytes: [u64; 2],
+    pub(super) cluster_events: KeyEvents,
+    pub(super) node_events: KeyEvents,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct InfoStatistics {

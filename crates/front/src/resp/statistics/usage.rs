@@ -66,6 +66,11 @@ impl Usage {
         &mut self.commands[at].1
     }
 
+    /// The calls of all commands.
+    pub(in crate::resp) fn calls(&self) -> u64 {
+        self.commands.iter().map(|(_, calls)| calls.calls).sum()
+    }
+
     /// Leaves a wait out of the next `took`.
     pub(in crate::resp) fn exclude(&mut self, waited: Duration) {
         self.excluded += waited;

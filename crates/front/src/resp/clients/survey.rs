@@ -1,0 +1,92 @@
+//! The figures of `INFO` that are sums or maxima over all clients.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+
+use super::{Client, ClientType, Clients};
+use crate::resp::statistics::usage::Usage;
+
+/// Above so many clients a survey is reused, because each of them may send `INFO` when it connects.
+const ALWAYS_SURVEYED_MAX: usize = 256;
+const REUSED_FOR: Duration = Duration::from_millis(100);
+
+/// Bytes read, bytes written, reads and writes.
+pub(in crate::resp) type TrafficTotals = [u64; 4];
+
+/// The `TrafficTotals` of one connection.
+#[derive(Debug, Default)]
+pub(in crate::resp) struct ClientTraffic([AtomicU64; 4]);
+
+impl ClientTraffic {
+    #[inline]
+    pub(in crate::resp) fn on_read(&self, bytes: usize) {
+        self.0[0].fetch_add(bytes as u64, Ordering::Relaxed);
+        self.0[2].fetch_add(1, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(in crate::resp) fn on_write(&self, bytes: usize) {
+        self.0[1].fetch_add(bytes as u64, Ordering::Relaxed);
+        self.0[3].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn added_to(&self, totals: TrafficTotals) -> TrafficTotals {
+        std::array::from_fn(|at| totals[at] + self.0[at].load(Ordering::Relaxed))
+    }
+}
+
+/// What disconnected clients have counted, and the last survey.
+#[derive(Debug, Default)]
+pub(super) struct DepartedClients {
+    pub(super) usage: Usage,
+    traffic: TrafficTotals,
+    last_survey: Option<(Instant, ClientSurvey)>,
+}
+
+impl DepartedClients {
+    pub(super) fn add(&mut self, client: &Client) {
+        client.update(|state| self.usage.take(&mut state.usage));
+        self.traffic = client.traffic.added_to(self.traffic);
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::resp) struct ClientSurvey {
+    /// Also of disconnected clients.
+    pub(in crate::resp) traffic: TrafficTotals,
+    pub(in crate::resp) memory_bytes: usize,
+    /// Of input and of output, bytes.
+    pub(in crate::resp) largest_buffers: [usize; 2],
+    pub(in crate::resp) subscribers: usize,
+    pub(in crate::resp) watching: usize,
+}
+
+impl Clients {
+    pub(in crate::resp) fn survey(&self) -> ClientSurvey {
+        let mut departed = self.departed.lock();
+        let clients = self.by_id.lock();
+        if let Some((taken, survey)) = departed.last_survey
+            && clients.len() > ALWAYS_SURVEYED_MAX
+            && now() < taken + REUSED_FOR
+        {
+            return survey;
+        }
+        let mut survey = ClientSurvey { traffic: departed.traffic, ..ClientSurvey::default() };
+        for client in clients.values() {
+            let state = client.state.lock();
+            let ([input, output], buffers) = (survey.largest_buffers, state.buffers);
+            survey.traffic = client.traffic.added_to(survey.traffic);
+            survey.memory_bytes += buffers.client_bytes();
+            survey.largest_buffers = [
+                input.max(buffers.input + buffers.input_free + buffers.arguments),
+                output.max(buffers.output),
+            ];
+            survey.subscribers += usize::from(state.kind() == ClientType::PubSub);
+            survey.watching += usize::from(state.watched > 0);
+        }
+        departed.last_survey = Some((now(), survey));
+        survey
+    }
+}

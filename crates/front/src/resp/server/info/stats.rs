@@ -1,0 +1,111 @@
+//! `INFO stats`, and `CONFIG RESETSTAT`.
+
+use std::sync::atomic::Ordering;
+
+use raftcache_core::types::RespValue;
+use raftcache_service::routing::key_census::{KeyEvents, KeyStatistics};
+
+use super::{Fields, shows_whole_cluster};
+use crate::access::audit;
+use crate::metrics::FrontMetrics;
+use crate::resp::session::Session;
+use crate::resp::shared::Resp;
+use crate::resp::statistics::InfoTotals;
+use crate::resp::statistics::usage::Usage;
+
+/// The totals since the start, without the key events.
+fn totals(resp: &Resp) -> InfoTotals {
+    let (clients, metrics) = (&resp.clients, &resp.metrics);
+    let refused = |limit: &str| metrics.refused.with_label_values(&[limit]).get();
+    let closed = &metrics.of::<FrontMetrics>().connections_closed;
+    InfoTotals {
+        clients: [
+            clients.total(),
+            clients.commands.load(Ordering::Relaxed),
+            refused("connections") + refused("address_connections"),
+            closed.with_label_values(&["reclaimed"]).get(),
+        ],
+        traffic: clients.survey().traffic,
+        peer_bytes: [metrics.peers.received_bytes.get(), metrics.peers.sent_bytes.get()],
+        ..InfoTotals::default()
+    }
+}
+
+fn since<const N: usize>(totals: [u64; N], reset: [u64; N]) -> [u64; N] {
+    std::array::from_fn(|at| totals[at].saturating_sub(reset[at]))
+}
+
+/// `CONFIG RESETSTAT`. The caller has awaited the earlier commands. It is the first call that counts again.
+pub(in crate::resp) async fn reset_statistics(resp: &Resp, session: &mut Session) -> RespValue {
+    let service = &resp.front.service;
+    let cluster_events = service.key_statistics().await.events;
+    let node_events = KeyStatistics::of_leaders(&[], &resp.metrics).events;
+    let login = &session.login;
+    audit(&resp.metrics.events, login.user(), login.requester(false), "CONFIG RESETSTAT")
+        .done("reset the node's statistics");
+    session.publish_errors();
+    resp.clients.reset_statistics(InfoTotals { cluster_events, node_events, ..totals(resp) });
+    session.usage = Usage::default();
+    session.usage.of("config|resetstat").calls = 1;
+    RespValue::OK
+}
+
+/// A constant 0 counts something that a node never does.
+pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
+    let clients = &resp.clients;
+    let [channels, patterns, sharded] = &resp.metrics.pubsub.channels;
+    let [_, tracked_keys, tracked_prefixes] = resp.relay.tracked.lock().counts();
+    let kbps = clients.samples.lock().kib_per_second.map(|rate| format!("{rate:.2}"));
+    let (totals, statistics) = (totals(resp), clients.statistics.lock());
+    let reset = &statistics.totals_at_reset;
+    let [connections, commands, rejected, reclaimed] = since(totals.clients, reset.clients);
+    let [input, output, reads, writes] = since(totals.traffic, reset.traffic);
+    let [peer_input, peer_output] = since(totals.peer_bytes, reset.peer_bytes);
+    let before = if shows_whole_cluster(resp) { reset.cluster_events } else { reset.node_events };
+    let [expired, expired_fields, evicted, hits, misses] = since(events, before);
+    fields! {
+        total_connections_received: connections,
+        total_commands_processed: commands,
+        instantaneous_ops_per_sec: clients.rate.per_second(clients.uptime_ms()),
+        total_net_input_bytes: input,
+        total_net_output_bytes: output,
+        total_net_repl_input_bytes: peer_input,
+        total_net_repl_output_bytes: peer_output,
+        instantaneous_input_kbps: kbps[0],
+        instantaneous_output_kbps: kbps[1],
+        instantaneous_input_repl_kbps: kbps[2],
+        instantaneous_output_repl_kbps: kbps[3],
+        rejected_connections: rejected,
+        sync_full: 0,
+        sync_partial_ok: 0,
+        sync_partial_err: 0,
+        expired_keys: expired,
+        expired_subkeys: expired_fields,
+        expired_time_cap_reached_count: 0,
+        evicted_keys: evicted,
+        evicted_clients: reclaimed,
+        keyspace_hits: hits,
+        keyspace_misses: misses,
+        pubsub_channels: channels.get(),
+        pubsub_patterns: patterns.get(),
+        pubsubshard_channels: sharded.get(),
+        latest_fork_usec: 0,
+        total_forks: 0,
+        migrate_cached_sockets: 0,
+        slave_expires_tracked_keys: 0,
+        active_defrag_hits: 0,
+        active_defrag_misses: 0,
+        active_defrag_key_hits: 0,
+        active_defrag_key_misses: 0,
+        total_active_defrag_time: 0,
+        current_active_defrag_time: 0,
+        tracking_total_keys: tracked_keys,
+        tracking_total_prefixes: tracked_prefixes,
+        unexpected_error_replies: 0,
+        total_error_replies: statistics.errors.total,
+        total_reads_processed: reads,
+        total_writes_processed: writes,
+        io_threaded_reads_processed: 0,
+        io_threaded_writes_processed: 0,
+    }
+}
