@@ -6,6 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicU64;
 
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
@@ -23,6 +24,9 @@ static STARTED: OnceLock<f64> = OnceLock::new();
 pub fn started() -> f64 {
     *STARTED.get_or_init(|| SystemClock.wall_us() as f64 / 1e6)
 }
+
+/// Batches of removed values that wait for a thread to free them.
+pub static PENDING_FREES: AtomicU64 = AtomicU64::new(0);
 
 /// The file that the program has read its configuration from.
 pub static CONFIG_FILE: OnceLock<PathBuf> = OnceLock::new();

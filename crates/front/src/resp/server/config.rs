@@ -67,6 +67,9 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     let idle_timeout = limits.clients.idle_timeout.explicit().unwrap_or_default();
     let unix_socket = resp.clients.unix_socket.get().cloned().unwrap_or_default();
     let slow_log = &resp.front.tracer.slow_log;
+    // A node that Sentinel names as a replica takes writes. Only a follower cluster refuses them.
+    let takes_writes = resp.is_resp_sentinel_port && table.follow.role.source.is_none();
+    let read_only = if takes_writes { "no" } else { "yes" };
     let script_ms = limits.commands.script_time_max.as_millis();
     vec![
         ("activedefrag", "no".to_owned()),
@@ -97,9 +100,9 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
             "proto-max-bulk-len",
             limits.resp.command.following(&resp.front.limits_in_force()).bulk_max.to_string(),
         ),
-        ("replica-read-only", "yes".to_owned()),
+        ("replica-read-only", read_only.to_owned()),
         ("save", String::new()),
-        ("slave-read-only", "yes".to_owned()),
+        ("slave-read-only", read_only.to_owned()),
         ("slowlog-log-slower-than", slow_log.threshold_us().to_string()),
         ("slowlog-max-len", slow_log.entries_max().to_string()),
         ("stop-writes-on-bgsave-error", "no".to_owned()),

@@ -1,6 +1,7 @@
 //! `INFO memory`.
 
 use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 
 use raftcache_base::metrics::process;
 use raftcache_service::NodeStatus;
@@ -68,6 +69,7 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
         mem_aof_buffer: 0,
         mem_allocator: "mimalloc",
         active_defrag_running: 0,
+        lazyfree_pending_objects: process::PENDING_FREES.load(Ordering::Relaxed),
         raftcache_entries_max: table.eviction.entries_max,
     }
 }
