@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::Order;
@@ -175,6 +176,29 @@ fn no_write_fails_for_memory_while_slots_gather_or_spread() {
             assert_eq!(keys(&cluster).await, 1_140, "each key was sent once");
         },
     );
+}
+
+/// With slow flushes, the entries that a migration logs alone delay writes beyond `raft.queue_delay_target`.
+#[test]
+fn the_steps_of_migrations_do_not_count_as_overload() {
+    let plan = Plan { flush: Duration::from_millis(80), reorder: false, ..plan(1, MAXMEMORY) };
+    simulate(plan, async |cluster| {
+        let stop = CancellationToken::new();
+        let write = async |number: u64| {
+            let mut client = RedisClient::to(&cluster, 1 + number % 3);
+            while !stop.is_cancelled() {
+                client.must(&[format!("INCR k{number}")]).await;
+                sleep(Duration::from_millis(5 * number)).await;
+            }
+        };
+        let moves = async {
+            for change in GATHER_AND_SPREAD {
+                change_layout(&cluster, change).await;
+            }
+            stop.cancel();
+        };
+        tokio::join!(Box::pin(moves), join_all((0..24).map(write)));
+    });
 }
 
 async fn under_faults(seed: u64) -> Result<Vec<String>, String> {
