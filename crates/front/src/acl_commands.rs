@@ -159,7 +159,7 @@ fn unlisted_client(from: Requester, user: &str) -> String {
     format!(
         "id=0 addr={address} laddr=?:0 fd=-1 name= age=0 idle=0 flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
          qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events= cmd=NULL user={user} \
-         redir=-1 resp=2"
+         redir=-1 resp=2 lib-name= lib-ver="
     )
 }
 

@@ -52,7 +52,7 @@ section! {
         #[serde(with = "time")]
         deadline_max: Duration = time::ms(DEADLINE_MS_MAX), time::ms(1)..=time::secs(600);
         /// Open client connections per protocol. The next one is closed at once, unless a quiet Redis connection makes
-        /// room.
+        /// room. The Sentinel port counts as a protocol.
         connections_max: usize = 10_000, 1..=1_000_000;
         /// Open connections per client address and protocol. Behind a proxy, all clients share one address.
         connections_per_address_max: usize = 10_000, 1..=1_000_000;

@@ -37,7 +37,8 @@ pub fn check(config: &Config) {
     }
 }
 
-/// Enough for any one protocol at its limit. The sum of all three would exceed common limits that no client reaches.
+/// Enough for any one protocol, or the Sentinel port, at its limit. Their sum would exceed common limits that no client
+/// reaches.
 pub(crate) fn wanted(config: &Config) -> u64 {
     config.clients.connections_max as u64 + OWN_FILES
 }

@@ -57,9 +57,11 @@ async fn the_socket_serves_as_the_plain_port_does() {
     until("the client is gone", FORMS, async || (!is_blocked().await).then_some(())).await;
     assert_eq!(tcp.ask("RPUSH jobs one").await, Reply::Integer(1));
 
+    assert_eq!(tcp.ask("CONFIG SET slowlog-log-slower-than 0").await, ok());
     assert_eq!(tcp.ask("MONITOR").await, ok());
     assert_eq!(unix.ask("LPOP jobs").await, bulk("one"));
     assert!(tcp.reply().await.text().ends_with(&format!(r#"[0 unix:{name}] "LPOP" "jobs""#)));
+    assert_eq!(unix.ask("SLOWLOG GET 1").await.items()[0].items()[4], bulk(&format!("{name}:0")));
     nodes.stop().await;
     assert!(!path.exists());
 }

@@ -21,6 +21,13 @@ pub struct SocketFile {
     pub mode: u32,
 }
 
+impl SocketFile {
+    /// The address of its clients, as Redis lists it.
+    pub(crate) fn client_address(&self) -> String {
+        format!("{}:0", self.path.display())
+    }
+}
+
 /// Dropping it removes the file.
 #[derive(Debug)]
 pub struct UnixPort {

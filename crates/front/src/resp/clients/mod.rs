@@ -387,7 +387,7 @@ impl Client {
     /// The fields `addr` and `laddr` of `CLIENT LIST`.
     pub(super) fn listed_addresses(&self) -> [String; 2] {
         [Some(self.endpoints.peer), self.endpoints.local].map(|address| match &self.unix_socket {
-            Some(file) => format!("{}:0", file.path.display()),
+            Some(file) => file.client_address(),
             None => address.map(|address| address.to_string()).unwrap_or_default(),
         })
     }

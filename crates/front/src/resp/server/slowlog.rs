@@ -12,12 +12,14 @@ use crate::access::audit;
 use crate::admin::order_wording::CLEAR_SLOW_LOG;
 use crate::resp::action::Action;
 use crate::resp::shared::Resp;
+use crate::socket::unix_socket::{SocketFile, UNIX_PEER};
 
 const COUNT_DEFAULT: usize = 10;
 
 /// Runs after the earlier commands of the pipeline, which may enter the log.
 pub(super) fn run(resp: &Resp, command: &'static Row, args: Vec<Bytes>) -> Action {
     let (tracer, events) = (Arc::clone(&resp.front.tracer), Arc::clone(&resp.metrics.events));
+    let socket = resp.clients.unix_socket.get().cloned();
     Action::Switch(Box::new(move |session| match command.name {
         "slowlog|len" | "commandlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
         "slowlog|reset" | "commandlog|reset" => {
@@ -26,7 +28,7 @@ pub(super) fn run(resp: &Resp, command: &'static Row, args: Vec<Bytes>) -> Actio
             tracer.slow_log.reset();
             RespValue::OK
         }
-        _ => get(&tracer.slow_log, args.get(2..).unwrap_or_default()),
+        _ => get(&tracer.slow_log, socket.as_deref(), args.get(2..).unwrap_or_default()),
     }))
 }
 
@@ -48,7 +50,7 @@ pub(super) fn command_log(resp: &Resp, command: &'static Row, mut args: Vec<Byte
     })
 }
 
-fn get(log: &SlowLog, args: &[Bytes]) -> RespValue {
+fn get(log: &SlowLog, socket: Option<&SocketFile>, args: &[Bytes]) -> RespValue {
     let count = match args {
         [] => COUNT_DEFAULT,
         [count] => match parse_i64(count) {
@@ -61,11 +63,11 @@ fn get(log: &SlowLog, args: &[Bytes]) -> RespValue {
             );
         }
     };
-    RespValue::Array(log.newest(count).into_iter().map(render).collect())
+    RespValue::Array(log.newest(count).into_iter().map(|entry| render(entry, socket)).collect())
 }
 
 /// Clients parse exactly the six fields of Redis. So the details are a last argument of the command.
-fn render((id, request): SlowEntry) -> RespValue {
+fn render((id, request): SlowEntry, socket: Option<&SocketFile>) -> RespValue {
     let (summary, duration_us) = (request.summary, request.duration_us());
     let mut details = vec![summary.protocol.to_owned(), summary.outcome.to_owned()];
     details.extend(summary.error.map(|reason| format!("error={reason}")));
@@ -77,12 +79,16 @@ fn render((id, request): SlowEntry) -> RespValue {
         summary.command.split('|').map(|word| RespValue::text(word.to_ascii_uppercase())).collect();
     args.extend(request.key.map(|key| RespValue::Bulk(key.into())));
     args.push(RespValue::text(format!("({})", details.join(" "))));
+    let client = summary.client.map(|client| match socket {
+        Some(socket) if client == UNIX_PEER => socket.client_address(),
+        _ => client.to_string(),
+    });
     RespValue::Array(vec![
         RespValue::Integer(id.cast_signed()),
         RespValue::Integer((request.time_ms / 1_000).cast_signed()),
         RespValue::Integer(duration_us.into()),
         RespValue::Array(args),
-        RespValue::text(summary.client.map(|client| client.to_string()).unwrap_or_default()),
+        RespValue::text(client.unwrap_or_default()),
         RespValue::Bulk(request.client_name.into()),
     ])
 }
