@@ -55,6 +55,8 @@ struct Gate {
     outcome: Mutex<Receiver<Result<(), Error>>>,
     /// Garbage that the engine reports on top of its files.
     extra_bytes: AtomicU64,
+    /// The writes that went to the device.
+    syncs: AtomicU64,
 }
 
 impl Engine for Gated {
@@ -78,6 +80,7 @@ impl Engine for Gated {
     }
 
     fn write(&self, changes: Vec<Change>, until: WriteLevel) -> Result<(), Error> {
+        self.gate.syncs.fetch_add(matches!(until, WriteLevel::Device).into(), Ordering::SeqCst);
         self.engine.write(changes, until)
     }
 
@@ -111,18 +114,37 @@ struct Reclaiming {
 const LOG: LogKey = LogKey { group: GroupId(1), replica: ReplicaId(1) };
 
 fn reclaiming() -> Reclaiming {
+    reclaiming_in(FlushMode::Always)
+}
+
+fn reclaiming_in(mode: FlushMode) -> Reclaiming {
     let (dir, metrics) = (tempfile::tempdir().unwrap(), Metrics::new());
     let ((started, has_started), (outcome, outcomes)) = (mpsc::channel(), mpsc::channel());
     let (outcomes, extra_bytes) = (Mutex::new(outcomes), AtomicU64::new(0));
-    let gate = Arc::new(Gate { started, outcome: outcomes, extra_bytes });
+    let gate = Arc::new(Gate { started, outcome: outcomes, extra_bytes, syncs: AtomicU64::new(0) });
     let gated = Some(Arc::clone(&gate));
-    let wal = EngineWal::open_with(dir.path(), Arc::clone(&metrics), FlushMode::Always, &gated);
+    let wal = EngineWal::open_with(dir.path(), Arc::clone(&metrics), mode, &gated);
     let wal: Arc<EngineWal<Gated>> = wal.unwrap();
     wal.open(LOG).unwrap();
     // The removal of a log starts a pass.
     wal.remove(key(2, 2)).unwrap();
     has_started.recv_timeout(HANG).unwrap();
     Reclaiming { outcome, started: has_started, gate, wal, metrics, _dir: dir }
+}
+
+#[test]
+fn a_requested_flush_waits_neither_for_its_interval_nor_for_a_pass() {
+    let store = reclaiming_in(FlushMode::Every(Duration::from_secs(3600)));
+    let before = store.gate.syncs.load(Ordering::SeqCst);
+    write(store.wal.as_ref(), LOG, append(0)).unwrap();
+    assert_eq!(store.gate.syncs.load(Ordering::SeqCst), before);
+    // The second finds nothing to flush.
+    for _ in 0..2 {
+        let (sender, receiver) = mpsc::channel();
+        store.wal.flush(LOG, Box::new(move |result| drop(sender.send(result))));
+        receiver.recv_timeout(HANG).unwrap().unwrap();
+        assert_eq!(store.gate.syncs.load(Ordering::SeqCst), before + 1);
+    }
 }
 
 #[test]
