@@ -1,6 +1,8 @@
 //! The URL of `import` or `export` names a Sentinel.
 
-use super::rig::{ReplicatingServer, RunningCommand, assert_same, six_shards};
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+
+use super::rig::{ReplicatingServer, RespSession, RunningCommand, assert_same, six_shards};
 
 #[tokio::test]
 async fn a_sentinel_leads_to_its_master_or_the_command_says_why_not() {
@@ -74,4 +76,21 @@ async fn a_dead_master_is_followed_to_the_successor_that_any_sentinel_names() {
     let said = import.finish("has replaced the master").await;
     assert!(said.contains("no Sentinel names a master"), "{said}");
     assert_same(&ours.contents(1), &promoted.contents(1));
+}
+
+#[tokio::test]
+async fn a_raftcache_sentinel_leads_an_import_to_its_cluster_but_not_an_export() {
+    let _turn = crate::half_a_turn().await;
+    let source = ProcessCluster::with_sentinels(Shape::new("memory")).await;
+    let (cluster, mut ours) = six_shards().await;
+    let mut theirs = RespSession::open(&source.members[0].resp).unwrap();
+    theirs.run("MSET a 1 b 2 c 3, SELECT 1, RPUSH list a");
+    let at = source.members[1].sentinel.as_ref().unwrap();
+    RunningCommand::start(&cluster, &format!("import --from {at}"))
+        .expect(0, "copied 4 keys")
+        .await;
+    assert_same(&ours.contents(2), &theirs.contents(2));
+    RunningCommand::start(&cluster, &format!("export --to {at}"))
+        .expect(2, "is a raftcache node")
+        .await;
 }

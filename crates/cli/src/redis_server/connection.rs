@@ -23,6 +23,8 @@ use super::url::RedisServer;
 use crate::exit::Error;
 
 const NO_REPLY: &str = "no reply within --timeout-ms";
+const CLOSED: &str = "it closed the connection without a reply; it may need TLS, \
+    or be a proxy without a server or a raftcache Sentinel without a quorum";
 const GREETING_BYTES_MAX: usize = 4096;
 /// The codes of errors that pass by themselves.
 const TEMPORARY: [&str; 5] = ["LOADING", "BUSY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN"];
@@ -54,6 +56,9 @@ impl RedisServer {
         let opened = opened.map_err(|_| Error::Unavailable(about(NO_REPLY)))?;
         let (stream, reply) = opened.map_err(|error| match tls_problem(&error, self.flag) {
             Some(problem) => Error::Denied(about(&problem)),
+            None if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Error::Unavailable(about(CLOSED))
+            }
             None => Error::Unavailable(about(&error.to_string())),
         })?;
         let Some(error) = reply.strip_prefix('-') else {
