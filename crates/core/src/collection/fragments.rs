@@ -11,7 +11,7 @@ use crate::types::limits::{MIGRATION_PART_BYTES, SHORT_KEY_BYTES_MAX, TRANSACTIO
 
 /// The largest element that a page holds. No command of level 2 makes a larger one.
 pub const UNSPLIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 1024;
-/// With its key and framing, a fragment fits one part of a migration.
+/// Part of the format. With framing, a fragment fills one part of a migration, which a long key may exceed.
 pub const FRAGMENT_BYTES: usize = MIGRATION_PART_BYTES - 2 * SHORT_KEY_BYTES_MAX;
 
 /// The fragments of one edit so far.

@@ -66,12 +66,15 @@ kinds! {
     LastChange = "last_change",
     SwapDatabases = "swap_databases",
     TransferValue = "transfer_value",
-    Length = "length",
     IdleTime = "idle_time",
     MarkUsed = "mark_used",
 }
 
 impl OperationKind {
+    /// Metrics count `STRLEN` as `inspect` at every level.
+    #[allow(non_upper_case_globals, reason = "`commands!` names a kind by its variant")]
+    pub(super) const Length: Self = Self::Inspect;
+
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
