@@ -105,8 +105,8 @@ async fn report(pair: &mut Pair, seed: u64, commands: &[Words], first: Differenc
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_commands_are_answered_as_redis_does() {
     let Some(redis) = Redis::start().await else { return };
-    let ours = one_shard::serve().await;
-    let mut pair = Pair::connect(ours.port, redis.port).await;
+    let (_node, port) = lua::node().await;
+    let mut pair = Pair::connect(port, redis.port).await;
     let repeated = variable("RAFTCACHE_SEED");
     let first_seed = repeated.unwrap_or_else(rand::random);
     let count = variable("RAFTCACHE_DIFFERENTIAL").map_or(COMMANDS_DEFAULT, |n| n as usize);

@@ -97,6 +97,8 @@ impl Batcher {
                 Message::Prepare { prepare, touches } => {
                     // Apply would copy the pages that the overlay shares.
                     drop(overlay);
+                    let touches =
+                        self.replica.with_machine(|machine| machine.touches_of_batch(touches));
                     self.touches.extend(touches);
                     return self.propose_prepare(hold, prepare, delivery.responder).await;
                 }

@@ -1,46 +1,68 @@
 //! The overlay of a held shard, on any replica that has applied the held index.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::machine::{
     HeldOverlay, Machine, OverlayAnswer, OverlayRequest, ShardSource,
 };
 use raftcache_core::shard::tiered::TieredValue;
 
 use super::Held;
+use super::link::BatchLink;
 use crate::replica::Replica;
 
 /// If the hold lapses, the replica may change under the overlay. The shard then accepts no `Prepare`.
 pub struct LocalOverlay {
     source: ReplicaSource,
     overlay: Box<HeldOverlay>,
+    /// Set at a follower.
+    pub(crate) follower_link: Option<Arc<BatchLink>>,
 }
 
-struct ReplicaSource(Replica<Machine>);
+struct ReplicaSource {
+    replica: Replica<Machine>,
+    has_read_idle_time: AtomicBool,
+}
 
 impl ShardSource for ReplicaSource {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
-        self.0.with_machine(read)
+        self.replica.with_machine(read)
+    }
+
+    fn on_idle_time(&self) {
+        self.has_read_idle_time.store(true, Ordering::Relaxed);
     }
 
     fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
-        self.0.tier().load_blocking(value)
+        self.replica.tier().load_blocking(value)
     }
 }
 
 impl LocalOverlay {
     pub(crate) fn new(replica: Replica<Machine>, held: &Held) -> Self {
         let overlay = Box::new(HeldOverlay::new(held.stamp_ms, held.clock));
-        LocalOverlay { source: ReplicaSource(replica), overlay }
+        let source = ReplicaSource { replica, has_read_idle_time: AtomicBool::new(false) };
+        LocalOverlay { source, overlay, follower_link: None }
     }
 
     /// May block on the disk tier. After `None` the replica no longer shows the held state, and the overlay is useless.
     pub fn ask(&mut self, request: OverlayRequest) -> Option<OverlayAnswer> {
-        let replica = &self.source.0;
+        let replica = &self.source.replica;
         if replica.is_busy() {
             return None;
         }
         let index = replica.applied_index();
         let answer = self.overlay.answer(&self.source, request);
+        if let Some(link) = &self.follower_link
+            && self.source.has_read_idle_time.load(Ordering::Relaxed)
+        {
+            // The request's retry gets the leader's overlay.
+            *link.needed_leader_at.lock() = Some(now());
+            return None;
+        }
         let is_valid = replica.check_running().is_ok() && replica.check_not_vacated(index).is_ok();
         is_valid.then_some(answer)
     }

@@ -1,6 +1,7 @@
 //! The group as a participant of cross-shard batches (`cross_shard`).
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
@@ -14,6 +15,9 @@ use super::{ShardGroup, late};
 use crate::batcher::EntryForm;
 use crate::cross_shard::{Held, LocalOverlay, LockedCommit, Message, Participants, Response};
 use crate::replica::Chunks;
+
+/// How long batches use the leader's overlay after one has asked a follower for an idle time.
+const LEADER_OVERLAY_TIME: Duration = Duration::from_secs(10);
 
 impl ShardGroup {
     /// Lets the group take part in batches, and recover them. `generation` is the one that this replica belongs to.
@@ -84,7 +88,7 @@ impl ShardGroup {
     /// An overlay on this replica, once it has applied the held index.
     ///
     /// # Errors
-    /// The replica is of another generation, or is still behind at `deadline`.
+    /// The replica is of another generation, is still behind at `deadline`, or lacks the idle times that batches need.
     pub fn local_overlay(
         &self,
         held: &Held,
@@ -94,6 +98,11 @@ impl ShardGroup {
         Box::pin(async move {
             group.check_generation(Some(held.generation))?;
             let replica = group.replica();
+            let link = (!replica.is_leader()).then(|| Arc::clone(&group.inner.queue.link));
+            let needed_at = link.as_ref().and_then(|link| *link.needed_leader_at.lock());
+            if needed_at.is_some_and(|at| at.elapsed() < LEADER_OVERLAY_TIME) {
+                return Err(replica.not_leader());
+            }
             // The batch would keep its other shards waiting.
             if replica.is_prebuilding() {
                 return Err(late());
@@ -103,7 +112,9 @@ impl ShardGroup {
                 timeout_at(deadline, applied).await.map_err(|_| late())?;
             }
             replica.check_running()?;
-            Ok(LocalOverlay::new(replica.clone(), &held))
+            let mut overlay = LocalOverlay::new(replica.clone(), &held);
+            overlay.follower_link = link;
+            Ok(overlay)
         })
     }
 

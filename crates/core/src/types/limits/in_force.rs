@@ -14,6 +14,9 @@ const SMALL_SCRIPT_MEMORY_BYTES: usize = 64 << 20;
 /// The ceiling of a script's memory, and of the replies of reads.
 const FOLLOWING_BYTES_MAX: usize = 1 << 30;
 
+/// Room in a reply beside the longest string.
+const REPLY_FRAMING_BYTES: usize = 1 << 20;
+
 /// Why a limit is below its setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Lowering {
@@ -89,7 +92,7 @@ impl Limits {
             reads_reply_size_max: or_following(
                 ReadsReplySize,
                 |of| of.reads_reply_size_max,
-                grown(READS_REPLY_BYTES_MAX, 2).max(string_max),
+                grown(READS_REPLY_BYTES_MAX, 2).max(string_max + REPLY_FRAMING_BYTES),
             ),
             script_memory_max: or_following(
                 ScriptMemory,
@@ -202,7 +205,7 @@ mod tests {
         let expected = Limits {
             value_max: 128 << 20,
             grown_value_max: 512 << 20,
-            reads_reply_size_max: 512 << 20,
+            reads_reply_size_max: 513 << 20,
             ..Limits::default()
         };
         assert_eq!(in_force, expected);

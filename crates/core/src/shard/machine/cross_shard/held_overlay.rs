@@ -16,7 +16,7 @@ use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::Machine;
 use crate::shard::machine::overlay::budget::OverlayBudget;
 use crate::shard::machine::overlay::request_steps::RequestSteps;
-use crate::shard::machine::overlay::{Overlay, ShardSource, mark_used};
+use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::shard::shared_values::inline_value_bytes_max;
@@ -124,6 +124,7 @@ impl OverlayState {
         let mut overlay = Overlay::new(shard, batch);
         // `Prepare` reserves these versions, so replies may show them.
         overlay.machine.version = shard.version;
+        overlay.used = shard.level.has_idle_times().then(BTreeSet::new);
         let budget = OverlayBudget::new(shard);
         let totals = BatchTotals { budget, new_keys: 0, new_locks: (0, 0), replies: 0 };
         let request = RequestSteps::new(&overlay, None, 0);
@@ -326,7 +327,7 @@ impl OverlayState {
         keys: Vec<Bytes>,
         travel: bool,
     ) -> Result<TaskResult, Refusal> {
-        mark_used(source, keys.iter());
+        self.overlay.mark_used(source, keys.iter());
         let (mut operands, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for key in keys {
             self.request.load(&mut self.overlay, source, &key)?;
@@ -350,7 +351,7 @@ impl OverlayState {
         base: Option<u64>,
     ) -> Result<TaskResult, Refusal> {
         self.request.load(&mut self.overlay, source, &key)?;
-        mark_used(source, std::iter::once(&key));
+        self.overlay.mark_used(source, std::iter::once(&key));
         let is_large = |tree: &Large| tree.logical_bytes() > inline_value_bytes_max();
         let origin = origin_of(&key, &self.request.writes);
         // The shard cannot lend a value that this request has computed. That of an earlier request will be there in time.
@@ -389,7 +390,7 @@ impl OverlayState {
         let own = || step.keys().filter(|key| !foreign.contains(key));
         own().try_for_each(|key| self.request.load(&mut self.overlay, source, key))?;
         let _pins = self.overlay.pin_values(source, |pins| pins.add_step(step))?;
-        mark_used(source, own());
+        self.overlay.mark_used(source, own());
         let mut scratch = Overlay::for_trial(&self.overlay.machine, own()).machine;
         if !operands.iter().all(|operand| operand.insert_into(&mut scratch)) {
             return Err(BROKEN);
@@ -485,8 +486,7 @@ impl OverlayState {
             requests: Vec::from_iter(is_logged.then_some(PreparedRequest { writes, reply })),
             ..PrepareBody::default()
         };
-        let effects =
-            Box::new(ShardEffects { body, touches: std::mem::take(&mut overlay.touches) });
+        let effects = Box::new(ShardEffects { body, touches: overlay.take_touches() });
         TaskResult::Admitted { effects, is_full: totals.budget.fills_entry(overlay) }
     }
 }

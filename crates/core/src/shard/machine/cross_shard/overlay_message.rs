@@ -145,7 +145,7 @@ pub(super) enum TaskResult {
 pub struct ShardEffects {
     /// The coordinator adds `after_index` and `beside`.
     pub body: PrepareBody,
-    /// Recency hints for the keys that were used.
+    /// Hashes of the keys that were used. Below level 4, only of those that want a touch.
     pub touches: Vec<u32>,
 }
 

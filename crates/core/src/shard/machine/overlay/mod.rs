@@ -5,11 +5,12 @@
 //! sees the replies that apply will compute.
 //!
 //! `request_steps.rs` runs the steps of one request here, and collects its writes for the log. `budget.rs` counts how
-//! much of the log entry and of the shard those requests take.
+//! much of the log entry and of the shard those requests take. `uses.rs` keeps the shard's idle times true.
 
 pub(super) mod budget;
 mod loaded_keys;
 pub(super) mod request_steps;
+mod uses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +28,8 @@ use crate::types::database::client_key;
 use crate::types::limits::{TOUCHES_PENDING_MAX, VERSION_IMPORTED_MAX};
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Query, Refusal,
-    RoutingEpoch, Scan, SetEviction, SlotSet,
+    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, RoutingEpoch, Scan,
+    SetEviction, SlotSet,
 };
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
@@ -43,6 +44,9 @@ pub trait ShardSource {
     fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
         Some(value.read_record())
     }
+
+    /// The overlay has read an idle time, which is true only at the leader.
+    fn on_idle_time(&self) {}
 
     /// Sets `bytes` in all aside for an overlay whose request may allocate `bytes_max`, until the overlay is dropped. With
     /// false, the script is run again later.
@@ -67,6 +71,10 @@ pub(super) struct Overlay {
     has_tiered: bool,
     /// Whether the shard counts the uses of its keys.
     is_lfu: bool,
+    /// The hashes of the used keys, if the shard may be a follower. Its leader gets them with the `Prepare`.
+    pub(super) used: Option<BTreeSet<u32>>,
+    /// Those that `take_touches` has not returned yet.
+    newly_used: Vec<u32>,
     /// For each database that was swapped or flushed, the shard's database that has its unloaded keys, if any.
     origins: BTreeMap<Database, Option<Database>>,
 }
@@ -103,6 +111,8 @@ impl Overlay {
             undo: BTreeMap::new(),
             touches: Vec::new(),
             has_tiered: false,
+            used: None,
+            newly_used: Vec::new(),
             is_lfu: shard.eviction().policy.is_lfu(),
             origins: BTreeMap::new(),
         }
@@ -227,7 +237,7 @@ impl Overlay {
                 if self.touches.len() < TOUCHES_PENDING_MAX {
                     self.touches.extend(shard.wants_touch(key));
                 }
-                shard.mark_used(key);
+                self.mark_used_in(shard, key);
                 shard.entry(key)
             }
         };
@@ -238,30 +248,6 @@ impl Overlay {
         let Some(field) = field else { return entry.is_string().then(|| entry.value()) };
         let hash = entry.collection()?.hash()?;
         hash.live_at(self.machine.log_time_ms).get(field).map(Bytes::copy_from_slice)
-    }
-
-    /// Tells the shard of a read, or adds to its answer what only the shard knows: how the key was used.
-    fn share_uses(&self, source: &impl ShardSource, query: &Query, answer: &mut Answer) {
-        match (query, answer) {
-            (Query::IdleTime(inspect), answer @ Answer::Size(_)) => {
-                let entry = self.machine.entry(&inspect.key);
-                let is_unchanged = self.origins.is_empty()
-                    && entry.is_some_and(|entry| entry.version <= VERSIONS_FROM);
-                *answer = source.with_machine(|shard| {
-                    shard.idle_time(shard.id_of(&inspect.key).filter(|_| is_unchanged))
-                });
-            }
-            (Query::Inspect(inspect), Answer::Meta(Some(meta))) if self.is_lfu => {
-                let frequency = source.with_machine(|shard| {
-                    shard.order.frequency(&shard.keyspace, shard.id_of(&inspect.key)?)
-                });
-                meta.frequency = frequency.or(Some(0));
-            }
-            (_, answer) if query.is_use() && answer.hit() != Some(false) => {
-                mark_used(source, query.keys())
-            }
-            _ => {}
-        }
     }
 
     fn origin(&self, database: Database) -> Option<Database> {
@@ -414,11 +400,6 @@ impl Overlay {
         // INV-8: the next request has the whole limit on memory again.
         drop(self.machine.take_garbage());
     }
-}
-
-/// Ends the idle times of the shard's keys, for a step that apply will not repeat.
-pub(super) fn mark_used<'a>(source: &impl ShardSource, keys: impl Iterator<Item = &'a Bytes>) {
-    source.with_machine(|shard| keys.for_each(|key| shard.mark_used(key)));
 }
 
 fn fill_pins(source: &impl ShardSource, pins: &[PinnedValue]) -> Result<(), Refusal> {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Overlay, ShardSource, mark_used};
+use super::{Overlay, ShardSource};
 use crate::shard::digest::fold;
 use crate::shard::machine::Machine;
 use crate::shard::machine::budgets::request_memory::{OverlayMemory, rewritten_key};
@@ -200,7 +200,7 @@ impl RequestSteps {
             _ => true,
         };
         if !has_effect || !step.other_keys().is_empty() {
-            mark_used(source, step.keys());
+            overlay.mark_used(source, step.keys());
         }
         if let (TransactionStep::Write(command), true) = (step, has_effect) {
             if self.script.is_some() && !is_computed {

@@ -30,6 +30,22 @@ impl Machine {
         self.keyspace.mark_all_used();
     }
 
+    /// Ends the idle times of the keys that a cross-shard batch has used, and returns the touches to log.
+    pub fn touches_of_batch(&self, mut hashes: Vec<u32>) -> Vec<u32> {
+        if self.level.has_idle_times() {
+            if hashes.len() >= MarkUsed::HASHES_MAX {
+                self.mark_all_used();
+            }
+            let mut ids = Vec::new();
+            hashes.retain(|hash| {
+                self.keyspace.find_hash(*hash, &mut ids);
+                ids.iter().for_each(|id| self.keyspace.mark_used(*id));
+                ids.iter().any(|id| self.entry_wants_touch(*id))
+            });
+        }
+        hashes
+    }
+
     #[inline]
     pub(in crate::shard::machine) fn id_of(&self, key: &[u8]) -> Option<EntryId> {
         self.keyspace.find(self.keyspace.hash_of(key), key)
