@@ -22,14 +22,16 @@ pub(in crate::resp) struct ClientTraffic([AtomicU64; 4]);
 impl ClientTraffic {
     #[inline]
     pub(in crate::resp) fn on_read(&self, bytes: usize) {
-        self.0[0].fetch_add(bytes as u64, Ordering::Relaxed);
-        self.0[2].fetch_add(1, Ordering::Relaxed);
+        let [read_bytes, _, reads, _] = &self.0;
+        read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        reads.fetch_add(1, Ordering::Relaxed);
     }
 
     #[inline]
     pub(in crate::resp) fn on_write(&self, bytes: usize) {
-        self.0[1].fetch_add(bytes as u64, Ordering::Relaxed);
-        self.0[3].fetch_add(1, Ordering::Relaxed);
+        let [_, written_bytes, _, writes] = &self.0;
+        written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        writes.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn added_to(&self, totals: TrafficTotals) -> TrafficTotals {

@@ -55,7 +55,8 @@ pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
     let clients = &resp.clients;
     let [channels, patterns, sharded] = &resp.metrics.pubsub.channels;
     let [_, tracked_keys, tracked_prefixes] = resp.relay.tracked.lock().counts();
-    let kbps = clients.samples.lock().kib_per_second.map(|rate| format!("{rate:.2}"));
+    let [input_kbps, output_kbps, peer_input_kbps, peer_output_kbps] =
+        clients.samples.lock().kib_per_second.map(|rate| format!("{rate:.2}"));
     let (totals, statistics) = (totals(resp), clients.statistics.lock());
     let reset = &statistics.totals_at_reset;
     let [connections, commands, rejected, reclaimed] = since(totals.clients, reset.clients);
@@ -71,10 +72,10 @@ pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
         total_net_output_bytes: output,
         total_net_repl_input_bytes: peer_input,
         total_net_repl_output_bytes: peer_output,
-        instantaneous_input_kbps: kbps[0],
-        instantaneous_output_kbps: kbps[1],
-        instantaneous_input_repl_kbps: kbps[2],
-        instantaneous_output_repl_kbps: kbps[3],
+        instantaneous_input_kbps: input_kbps,
+        instantaneous_output_kbps: output_kbps,
+        instantaneous_input_repl_kbps: peer_input_kbps,
+        instantaneous_output_repl_kbps: peer_output_kbps,
         rejected_connections: rejected,
         sync_full: 0,
         sync_partial_ok: 0,
