@@ -353,7 +353,7 @@ impl LimitGate {
         }
     }
 
-    /// A slow script or a cross-shard batch has held up the backlog. That wait was no overload.
+    /// A slow script, a cross-shard batch or an exclusive entry has held up the backlog. That wait was no overload.
     pub(super) fn excuse_delay(&mut self) {
         self.released_at = now();
     }
@@ -403,7 +403,11 @@ impl LimitGate {
         if self.in_flight.pop_front().is_some_and(|growth| growth >= LARGE_GROWTH_BYTES) {
             self.publish_arriving();
         }
-        self.exclusive &= !self.in_flight.is_empty();
+        if self.exclusive && self.in_flight.is_empty() {
+            // A migration logs several such entries in a row. The backlog cannot empty meanwhile, however light the load.
+            self.exclusive = false;
+            self.excuse_delay();
+        }
     }
 
     /// Waits until the plan changes or the wait of `decision` is over.
