@@ -1,6 +1,7 @@
 //! Runs Lua's compiler, which needs a large stack, for `SCRIPT LOAD` and `FUNCTION LOAD`.
 
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::{heavy, task};
 use raftcache_core::types::{Error, Reason};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -19,7 +20,12 @@ pub(crate) async fn run<T: Send + 'static>(
         // The caller may be gone.
         let work = move || drop((sender.send(work()), permit));
         let started = thread.stack_size(raftcache_script::STACK_BYTES).spawn(work);
-        started.map_err(|error| failed(format!("no thread for the compiler: {error}")))?;
+        let started =
+            started.map_err(|error| failed(format!("no thread for the compiler: {error}")))?;
+        if heavy::runs_in_place() {
+            // A simulation's time stands still during a blocking task. The receiver reports a panic.
+            drop(task::spawn_blocking(move || drop(started.join())));
+        }
         receiver.await.map_err(|_| failed("the compiler failed".to_owned()))
     };
     tokio::time::timeout_at(deadline, result).await.map_err(|_| Reason::DeadlineBeforePropose)?

@@ -300,13 +300,7 @@ fn no_request_waits_for_a_shard_that_gathering_has_emptied() {
             let began = now();
             let reply = client.ask(&[line.to_owned()]).await.unwrap()[0].join(" ");
             assert!(reply.starts_with(expected), "{line}: {reply}");
-            // A load takes four log entries in turn. The shortest timeout among its steps is a second.
-            let limit_ms = if line.starts_with("FUNCTION LOAD") { 1_000 } else { 500 };
-            assert!(
-                began.elapsed() < Duration::from_millis(limit_ms),
-                "{line}: {:?}",
-                began.elapsed()
-            );
+            assert!(began.elapsed() < Duration::from_millis(500), "{line}: {:?}", began.elapsed());
         }
         let message = timeout(Duration::from_secs(1), listener.reply()).await.unwrap();
         assert_eq!(message.unwrap(), ["message", "news", "hello"]);
