@@ -47,6 +47,13 @@ fn name_in(cluster: &Cluster, shard: u16) -> String {
     names.find(|name| table.owner(slot_of(name.as_bytes())) == Some(ShardId(shard))).unwrap()
 }
 
+/// A shard that has given quota to the list in another shard keeps its keys until their memory is needed.
+fn bytes_above_quota(cluster: &Cluster, shard: ShardId) -> u64 {
+    let replicas = cluster.replicas().into_iter().filter(|of| of.group.shard() == Some(shard));
+    let bytes = replicas.map(|of| of.bytes).max().unwrap();
+    bytes.saturating_sub(cluster.table().unwrap().shards[&shard].quota.bytes_max)
+}
+
 impl<'a> KeyAudit<'a> {
     async fn of_full_cache(cluster: &'a Cluster) -> Self {
         let mut client = RedisClient::to(cluster, 2);
@@ -131,26 +138,26 @@ impl<'a> KeyAudit<'a> {
     }
 }
 
-/// Returns the number of keys that the writes after the last rename have evicted.
+/// Returns the number of keys that were evicted in all.
 fn rename_and_write(eviction: EvictionPolicy) -> usize {
     let seed = crate::env("SEED").unwrap_or(2);
     let plan = Plan { nodes: 5, eviction, ..super::gathered::plan(seed, MAXMEMORY) };
     simulate(plan, async |cluster| {
         let mut audit = Box::pin(KeyAudit::of_full_cache(&cluster)).await;
-        let mut by_renames = 0;
         for shard in (1..SHARDS).rev() {
+            let excess = bytes_above_quota(&cluster, ShardId(shard));
             audit.rename_to(shard).await;
-            by_renames += Box::pin(audit.check("a rename")).await;
+            let evicted = Box::pin(audit.check("a rename")).await;
+            assert!((evicted * VALUE_BYTES) as u64 <= excess, "{evicted} keys for {excess} bytes");
         }
         audit.write(100).await;
-        let by_writes = Box::pin(audit.check("more writes")).await;
-        assert_eq!(by_renames, 0);
-        by_writes
+        Box::pin(audit.check("more writes")).await;
+        audit.evicted
     })
 }
 
 #[test]
-fn only_writes_evict_around_a_rename_and_each_victim_is_counted_and_reported() {
+fn a_rename_evicts_only_an_earlier_excess_and_each_victim_is_counted_and_reported() {
     assert!(rename_and_write(EvictionPolicy::Lru) > 0);
 }
 
