@@ -253,7 +253,7 @@ async fn a_log_that_shrinks_wakes_each_waiter_once() {
 #[tokio::test(start_paused = true)]
 async fn gathered_slots_bring_their_log_memory() {
     let disks = Disks::new().await;
-    let tier = LogTier::new(disks.values.clone(), 3_000_000, TIER_BYTES);
+    let tier = LogTier::new(disks.values, 3_000_000, TIER_BYTES);
     let logs = [(); 3].map(|()| LogSpill::new(tier.clone(), ReplicaTier::default()));
     let bytes_with = |shares: [usize; 3]| {
         logs.iter().zip(shares).for_each(|(log, shares)| log.set_shares(shares));
