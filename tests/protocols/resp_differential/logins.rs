@@ -7,6 +7,9 @@ use crate::resp::client::{Client, Reply, bulk, ok};
 use crate::resp::nodes::Nodes;
 use crate::resp_differential::redis::{Oracle, Redis};
 
+/// A tracking client gets this push whenever its node may have missed a change.
+const INVALIDATE_ALL: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+
 /// Waits until the server has this user.
 async fn log_in(address: &str, login: &str) -> Client {
     let (mut client, auth) = (Client::connect(address).await, format!("AUTH {login}"));
@@ -50,7 +53,7 @@ async fn assert_closes(addresses: &[String], change: &str) {
     }
     admin.ask(change).await;
     for mut client in revoked {
-        assert_eq!(client.rest().await, "", "{change}");
+        assert_eq!(client.rest().await.replace(INVALIDATE_ALL, ""), "", "{change}");
     }
     assert_eq!(admin.ask("RPUSH jobs one").await, Reply::Integer(1));
     for mut other in others {
