@@ -25,7 +25,8 @@ PEER_PORT ?= 9001
 RESP_PORT ?= 7001
 # The same for clients of Redis Cluster.
 RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
-# The same for Sentinel clients, whose data ports are 100 above. Empty: 20000 above RESP_PORT, or none if those are in use.
+# The same for Sentinel clients, whose data ports are 100 above. Empty: 20000 above RESP_PORT, or none if those are in use
+# or above 32767.
 SENTINEL_PORT ?=
 # The tests that `make test` runs: quick, ci or all (tests/long-tier and tests/ci-tier list the differences).
 TIER ?= quick

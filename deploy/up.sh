@@ -23,12 +23,13 @@ for names in RAFTCACHE_SHARD_BYTES_MAX:RAFTCACHE_SHARD_SIZE_MAX RAFTCACHE_LOG_FI
 done
 # A second cluster that moves its Redis ports moves those for Redis Cluster and Sentinel clients too.
 for id in $NODES 4; do
-  for offset in RESP_CLUSTER:100 SENTINEL:20000 RESP_SENTINEL:20100; do
-    plain="RAFTCACHE_RESP_PORT_$id" other="RAFTCACHE_${offset%:*}_PORT_$id"
-    [[ -n "${!plain:-}" && -z "${!other:-}" ]] || continue
-    port=$((${!plain} + ${offset#*:}))
-    if (( port > 65535 )); then port=$((${!plain} - ${offset#*:})); fi
-    export "$other=$port"
+  plain="RAFTCACHE_RESP_PORT_$id"
+  [[ -n "${!plain:-}" ]] || continue
+  # From 32768 on, any outgoing connection may hold a port.
+  sentinel=$((${!plain} + 20100 < 32768 ? 20000 : 50))
+  for offset in RESP_CLUSTER:100 "SENTINEL:$sentinel" "RESP_SENTINEL:$((sentinel + 100))"; do
+    other="RAFTCACHE_${offset%:*}_PORT_$id"
+    if [[ -z "${!other:-}" ]]; then export "$other=$((${!plain} + ${offset#*:}))"; fi
   done
 done
 if [[ -n "$WITH_TLS" ]]; then

@@ -26,6 +26,7 @@ in_use() {
 }
 
 # default_sentinel_port BINARY: prints nothing if the binary has no such port, or one of the ports cannot be had.
+# From 32768 on, any outgoing connection may hold a port.
 default_sentinel_port() {
   local id port others="" first=$((${RESP_PORT:?} + 20000))
   [[ "$("$1" serve --help)" == *--sentinel* ]] || return 0
@@ -35,7 +36,7 @@ default_sentinel_port() {
   done
   for id in $NODES; do
     for port in $((first + id - 1)) $((first + id + 99)); do
-      if (( port > 65535 )) || [[ "$others" == *":$port "* ]] || in_use "127.0.0.1:$port"; then return 0; fi
+      if (( port >= 32768 )) || [[ "$others" == *":$port "* ]] || in_use "127.0.0.1:$port"; then return 0; fi
     done
   done
   echo "$first"

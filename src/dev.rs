@@ -46,10 +46,11 @@ pub struct Args {
     /// Redis Cluster port of the first node; each further node adds 1; the default is 100 above --resp-port
     #[arg(long, value_name = "PORT")]
     resp_cluster_port: Option<u16>,
-    /// Sentinel port of the first node; each further node adds 1; the default is 20000 above --resp-port
+    /// Sentinel port of the first node; each further node adds 1; the default is 20000 above --resp-port, up to 32767
     #[arg(long, value_name = "PORT")]
     sentinel_port: Option<u16>,
-    /// Data port for Sentinel clients of the first node; each further node adds 1; the default is 20100 above --resp-port
+    /// Data port for Sentinel clients of the first node; each further node adds 1; the default is 20100 above --resp-port,
+    /// up to 32767
     #[arg(long, value_name = "PORT")]
     resp_sentinel_port: Option<u16>,
     /// Unix socket for Redis clients of the first node

@@ -18,6 +18,8 @@ const RESP_CLUSTER_OFFSET: u16 = 100;
 const SENTINEL_OFFSET: u16 = 20_000;
 /// The same for the data port of Sentinel clients. A port near 7001 might be that of a second cluster.
 const RESP_SENTINEL_OFFSET: u16 = SENTINEL_OFFSET + 100;
+/// From here on, Linux gives ports to outgoing connections, also to those of the nodes that start first.
+const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
 /// The options of `raftcache dev`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -157,6 +159,10 @@ impl DevOptions {
         optional.sort_by_key(|(_, given, ..)| given.is_none());
         for (flag, given, offset, port) in optional {
             let Some(first) = given.or(self.resp_port.checked_add(offset)) else { continue };
+            let is_ephemeral = first > EPHEMERAL_PORT_MIN - self.nodes;
+            if given.is_none() && offset >= SENTINEL_OFFSET && is_ephemeral {
+                continue;
+            }
             let free = |i| {
                 let address = self.address(flag, first, 1, i)?;
                 if taken.contains(&address) { Err(twice(flag, address)) } else { Ok(address) }

@@ -590,7 +590,7 @@ fn dev_refuses_shapes_that_cannot_be() {
         options.configs().unwrap()[0].listen.sentinel.map(|address| address.port())
     };
     assert_eq!(sentinel(dev_cluster::DevOptions { resp_port: 7201, ..new() }), Some(27_201));
-    assert_eq!(sentinel(dev_cluster::DevOptions { resp_port: 45_535, ..new() }), None);
+    assert_eq!(sentinel(dev_cluster::DevOptions { resp_port: 17_001, ..new() }), None);
     assert_eq!(sentinel(dev_cluster::DevOptions { peer_port: 27_003, ..new() }), None);
     assert!(dev_cluster::DevOptions { sentinel_port: Some(7003), ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { nodes: 0, ..new() }.configs().is_err());
