@@ -23,30 +23,30 @@ async fn a_sentinel_leads_to_its_master_or_the_command_says_why_not() {
         run(format!("import --from {at}"), 2, "as the master orders").await;
         run(format!("import --from secret@{at}"), 0, "copied 1 keys").await;
         assert_eq!(ours.ask::<u8>("INCR order"), 2);
-        run(format!("import --verify --from secret@{at}"), 1, "order").await;
+        run(format!("import --verify --from secret@{at}"), 1, &source.address).await;
         run(format!("export --replace --to secret@{at}"), 0, &source.address).await;
         assert_eq!(theirs.ask::<u8>("GET order"), 2);
 
         // Nothing listens on the port of the cluster bus.
         sentinel.run(&format!("SENTINEL MONITOR dead 127.0.0.1 {} 2", source.ports[1]));
-        let verify = format!("import --verify --from secret@{at}");
-        run(verify.clone(), 2, "dead, orders; add ?master_name=").await;
-        run(format!("{verify}?master_name=other"), 2, "only dead, orders").await;
-        run(format!("{verify}?master_name=dead"), 3, "as the master dead").await;
+        let import = format!("import --replace --from secret@{at}");
+        run(import.clone(), 2, "dead, orders; add ?master_name=").await;
+        run(format!("{import}?master_name=other"), 2, "only dead, orders").await;
+        run(format!("{import}?master_name=dead"), 3, "as the master dead").await;
         let direct = format!("import --from secret@{}?master_name=orders", source.address);
         run(direct, 2, "is no Sentinel").await;
 
-        let verify = format!("{verify}?master_name=orders");
+        let import = format!("{import}?master_name=orders");
         theirs.run("ACL SETUSER app on >secret ~* +@all");
-        run(verify.replace("secret@", "app:secret@"), 0, &source.address).await;
+        run(import.replace("secret@", "app:secret@"), 0, &source.address).await;
         sentinel.run("ACL SETUSER default >secret");
-        run(verify.clone(), 0, &source.address).await;
+        run(import.clone(), 0, &source.address).await;
         sentinel.run("ACL SETUSER default resetpass >own, ACL SETUSER watcher on >other +@all");
-        run(verify.clone(), 2, "--from-sentinel-password-file").await;
+        run(import.clone(), 2, "--from-sentinel-password-file").await;
         let flag = format!("--from-sentinel-password-file {}", file.display());
         for (query, password) in [("", "own"), ("&sentinel_username=watcher", "other")] {
             std::fs::write(&file, password).unwrap();
-            run(format!("{verify}{query} {flag}"), 0, &source.address).await;
+            run(format!("{import}{query} {flag}"), 0, &source.address).await;
         }
     }
 }
@@ -57,8 +57,7 @@ async fn a_dead_master_is_followed_to_the_successor_that_any_sentinel_names() {
     let Some(source) = ReplicatingServer::start("redis-server", "").await else { return };
     let flags = format!("--replicaof 127.0.0.1 {}", source.ports[0]);
     let replica = ReplicatingServer::start("redis-server", &flags).await.unwrap();
-    let mut promoted = replica.session();
-    promoted.until_says("INFO replication", "master_link_status:up").await;
+    replica.session().until_says("INFO replication", "master_link_status:up").await;
     let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", source.ports[0]);
     let first = ReplicatingServer::sentinel("redis-server", &monitor).await.unwrap();
     let second = ReplicatingServer::sentinel("redis-server", &monitor).await.unwrap();
@@ -68,7 +67,9 @@ async fn a_dead_master_is_followed_to_the_successor_that_any_sentinel_names() {
     source.session().run("INCR counter, WAIT 1 0");
     drop((source, first));
     second.session().run("SENTINEL FAILOVER orders");
-    promoted.until_says("INFO replication", "role:master").await;
+    // The promotion closes the replica's connections.
+    second.session().until_says("INFO sentinel", &replica.address).await;
+    let mut promoted = replica.session();
     promoted.run("INCR counter");
     ours.until_says("GET counter", "2").await;
     drop(second);

@@ -104,14 +104,11 @@ impl RedisServer {
         if matches!(is_sentinel(&mut anonymous).await, Ok(true)) {
             return Ok(Some(seed));
         }
-        // Redis reports an unknown command before a missing login.
-        if matches!(anonymous.knows(command!["DBSIZE"]).await, Ok(false)) {
-            let RedisServer { flag, address, .. } = self;
-            return Err(refusal.context(format!(
-                "{address} seems to be a Sentinel; give its password in {flag}-sentinel-password-file"
-            )));
-        }
-        Err(refusal)
+        // Without a login, Valkey does not show whether it is a Sentinel.
+        bail!(Error::Denied(format!(
+            "{refusal} (a Sentinel's own password belongs in {}-sentinel-password-file)",
+            self.flag
+        )))
     }
 }
 
