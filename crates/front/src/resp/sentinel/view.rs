@@ -41,6 +41,11 @@ impl MonitoredNode {
         self.down_since.is_none()
     }
 
+    fn is_heard(&self, at: Instant) -> bool {
+        let lasts = if self.report.is_frequent() { DOWN_AFTER } else { 2 * DOWN_AFTER };
+        self.is_connected && at < self.heard_at + lasts
+    }
+
     fn details(&self) -> Option<&ReportDetails> {
         self.report.details.as_ref()
     }
@@ -91,6 +96,9 @@ pub(in crate::resp) struct SentinelView {
     /// With the time since when it has been the best.
     candidate: Option<(NodeId, Instant)>,
     no_quorum_since: Option<Instant>,
+    decided_at: Option<Instant>,
+    /// When this process last continued after a stall. The others' silence until then proves nothing.
+    resumed_at: Option<Instant>,
     /// This node had a master, and has lost its quorum.
     pub(in crate::resp) is_cut_off: bool,
 }
@@ -154,10 +162,8 @@ impl SentinelView {
         self.quorum = table.nodes.len() / 2 + 1;
         for node in self.nodes.values_mut() {
             node.is_connected = table.nodes.contains_key(&node.id) && is_connected(node.id);
-            let lasts = if node.report.is_frequent() { DOWN_AFTER } else { 2 * DOWN_AFTER };
-            let is_down = !node.is_connected
-                || at >= node.heard_at + lasts
-                || node.details().is_some_and(|details| details.is_cut_off);
+            let is_down =
+                !node.is_heard(at) || node.details().is_some_and(|details| details.is_cut_off);
             node.down_since = is_down.then_some(node.down_since.unwrap_or(at));
             node.is_failed_master &= is_down;
         }
@@ -169,7 +175,12 @@ impl SentinelView {
             self.nodes.get(&own).is_some_and(|node| node.report.fitness != Fitness::NoQuorum);
         self.no_quorum_since = (!has_quorum).then_some(self.no_quorum_since.unwrap_or(at));
         let is_minority = self.up().count() < self.quorum;
-        if self.no_quorum_since.is_some_and(|since| is_minority || at >= since + ELECTION_WAIT) {
+        if self.decided_at.replace(at).is_none_or(|last| at >= last + DOWN_AFTER * 3 / 4) {
+            self.resumed_at = Some(at);
+        }
+        if self.is_isolated(table, at)
+            || self.no_quorum_since.is_some_and(|since| is_minority || at >= since + ELECTION_WAIT)
+        {
             (self.master, self.candidate, self.is_cut_off) = (None, None, self.epoch > 0);
             return;
         }
@@ -192,6 +203,19 @@ impl SentinelView {
         let reported = self.up().filter_map(MonitoredNode::details);
         let agreeing = reported.filter(|it| it.master.is_some() && it.master == self.master);
         self.epoch = agreeing.map(|details| details.epoch).fold(self.epoch, u64::max);
+    }
+
+    /// Whether this node hears no majority of the members, nor of any shard. Raft notices that up to a second later, and
+    /// then fails the waiting commands, which no client retries at another node.
+    fn is_isolated(&self, table: &RoutingTable, at: Instant) -> bool {
+        // A node that is cut off counts too. Otherwise such nodes would wait for each other for ever.
+        let hears = |id: NodeId| self.nodes.get(&id).is_some_and(|node| node.is_heard(at));
+        let has_listened = self.resumed_at.is_some_and(|since| at >= since + DOWN_AFTER);
+        let mut shards = table.active_shards().map(|shard| &table.shards[&shard].replicas);
+        table.level.has_sentinel_details()
+            && (has_listened || self.is_cut_off)
+            && self.nodes.values().filter(|node| node.is_heard(at)).count() < self.quorum
+            && shards.all(|all| 2 * all.iter().filter(|it| hears(it.node)).count() <= all.len())
     }
 
     fn may_switch(&self, own: NodeId, candidate: NodeId, waited: Duration) -> bool {

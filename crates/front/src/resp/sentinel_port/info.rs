@@ -20,7 +20,8 @@ pub(super) fn info(resp: &Resp, view: &SentinelView, asked: &[Bytes]) -> RespVal
             sections.push(format!("# {title}\r\n{}\r\n", lines(resp, view, title).join("\r\n")));
         }
     }
-    RespValue::verbatim(sections.join("\r\n"))
+    // Unlike a data port, a Sentinel sends no verbatim string.
+    RespValue::text(sections.join("\r\n"))
 }
 
 fn lines(resp: &Resp, view: &SentinelView, title: &str) -> Vec<String> {

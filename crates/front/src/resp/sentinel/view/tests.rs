@@ -1,5 +1,6 @@
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::NodeInfo;
+use raftcache_core::types::Level;
 use raftcache_core::types::limits::SENTINEL_NAMES_MAX;
 
 use super::*;
@@ -61,7 +62,7 @@ impl ThreeNodes {
     /// Returns the events of node 3.
     fn run(&mut self, rounds: usize) -> Vec<String> {
         let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
-        let table = RoutingTable { nodes, ..RoutingTable::default() };
+        let table = RoutingTable { nodes, level: Level::FOUR, ..RoutingTable::default() };
         let mut published = Vec::new();
         for _ in 0..rounds {
             self.at += Duration::from_millis(250);
@@ -111,7 +112,7 @@ fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
         "+convert-to-slave slave n1:6380 n1 6380 @ m n2 6380",
         "+switch-master m n2 6380 n1 6380",
     ];
-    assert_in_order(&nodes.run(5), &back);
+    assert_in_order(&nodes.run(6), &back);
     assert_eq!(nodes.views.map(|view| view.epoch), [3; 3]);
 }
 
@@ -119,12 +120,10 @@ fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
 fn an_isolated_replica_calls_no_client_to_itself() {
     let mut nodes = ThreeNodes::settled();
     nodes.isolated = Some(2);
-    assert!(nodes.run(16).iter().all(|event| event.starts_with("+sdown ")));
-    nodes.fitness[2] = Fitness::NoQuorum;
-    nodes.run(1);
+    assert!(nodes.run(4).iter().all(|event| event.starts_with("+sdown ")));
     assert!(nodes.views[2].is_cut_off);
     assert_eq!(nodes.masters(), [Some(1), Some(1), None]);
-    (nodes.isolated, nodes.fitness[2]) = (None, Fitness::Ready);
+    nodes.isolated = None;
     nodes.run(1);
     assert_eq!(nodes.masters(), [Some(1); 3]);
 }
@@ -137,6 +136,19 @@ fn survivors_answer_through_a_slow_election_but_not_for_ever() {
     assert_eq!(nodes.masters(), [None, Some(2), Some(2)]);
     nodes.run(8);
     assert_eq!(nodes.masters(), [None; 3]);
+    nodes.fitness = [Fitness::Ready; 3];
+    nodes.run(4);
+    assert_eq!(nodes.masters(), [None, Some(2), Some(2)]);
+}
+
+#[test]
+fn a_node_keeps_its_clients_after_its_own_stall() {
+    let mut nodes = ThreeNodes::settled();
+    nodes.run(4);
+    nodes.at += DOWN_AFTER;
+    nodes.isolated = Some(0);
+    nodes.run(1);
+    assert!(!nodes.views[0].is_cut_off);
 }
 
 #[test]
