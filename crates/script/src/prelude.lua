@@ -104,11 +104,26 @@ local function create(body, name)
   end)
 end
 
+-- Each nested `resume` takes native stack. A stopped run leaves the count behind, so each run resets it.
+local RESUME_DEPTH_MAX = 200
+local resume_depth = 0
+
 local function after_resume(ok, ...)
+  resume_depth -= 1
   if ok then
     return true, ...
   end
   return false, caught(...)
+end
+
+local function resume(thread, ...)
+  if type(thread) ~= "thread" then
+    bad_argument(1, "resume", "coroutine expected")
+  elseif resume_depth >= RESUME_DEPTH_MAX then
+    return false, "C stack overflow"
+  end
+  resume_depth += 1
+  return after_resume(coroutine.resume(thread, ...))
 end
 
 -- A text gets the position of the call, in front of its own.
@@ -123,14 +138,12 @@ function env.coroutine.create(body)
   return create(body, "create")
 end
 
-function env.coroutine.resume(...)
-  return after_resume(coroutine.resume(...))
-end
+env.coroutine.resume = resume
 
 function env.coroutine.wrap(body)
   local thread = create(body, "wrap")
   return function(...)
-    return after_wrapped(coroutine.resume(thread, ...))
+    return after_wrapped(resume(thread, ...))
   end
 end
 
@@ -500,6 +513,7 @@ for _, shared in { string_metatable, env.string, env.table, env.math, env.os, en
 end
 
 return env, function(script, ...)
+  resume_depth = 0
   local ok, result = xpcall(script, normalize, ...)
   return ok, if ok then result else caught(result)
 end

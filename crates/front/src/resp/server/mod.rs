@@ -93,13 +93,17 @@ pub(super) fn run(
         ServerCommand::Lolwut => Action::Reply(info::version(resp)),
         ServerCommand::Memory => Action::Reply(memory::run(resp, command)),
         ServerCommand::Module => Action::Reply(RespValue::Array(Vec::new())),
-        ServerCommand::Monitor if session.nested != Nested::No => {
-            Action::error("ERR MONITOR isn't allowed for DENY BLOCKING client")
-        }
-        ServerCommand::Monitor => Action::PubSub(PubSubAction::Monitor),
+        ServerCommand::Monitor => monitor(session),
         ServerCommand::Time => Action::Reply(time::time(resp)),
         ServerCommand::Wait | ServerCommand::WaitAof => Action::Wait(command, args),
         ServerCommand::Debug => time::debug(resp, &args),
+    }
+}
+
+fn monitor(session: &Session) -> Action {
+    match session.nested {
+        Nested::No => Action::PubSub(PubSubAction::Monitor),
+        _ => Action::error("ERR MONITOR isn't allowed for DENY BLOCKING client"),
     }
 }
 
