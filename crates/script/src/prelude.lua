@@ -104,8 +104,9 @@ local function create(body, name)
   end)
 end
 
--- Each nested `resume` takes native stack. A stopped run leaves the count behind, so each run resets it.
-local RESUME_DEPTH_MAX = 200
+-- Below Luau's 200 native calls, where `normalize` can no longer run.
+-- A stopped run leaves the count behind, so each run resets it.
+local RESUME_DEPTH_MAX = 180
 local resume_depth = 0
 
 local function after_resume(ok, ...)
