@@ -78,9 +78,14 @@ async fn answer(server: &Server, command: &str) -> String {
     text
 }
 
-/// Lets virtual time pass.
-async fn pass(time: Duration) {
+/// Lets virtual time pass. It jumps by the hour, because the sampler of `INFO` would wake for every second.
+async fn pass(mut time: Duration) {
+    let hour = DAY / 24;
     tokio::time::pause();
+    while time > hour {
+        tokio::time::advance(hour).await;
+        time -= hour;
+    }
     tokio::time::sleep(time).await;
     tokio::time::resume();
 }
