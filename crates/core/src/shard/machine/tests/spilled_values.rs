@@ -170,8 +170,11 @@ pub(super) fn step_of(line: &str) -> TransactionStep {
         Plan::Steps { mut steps, .. } => steps.remove(0),
         other => panic!("{other:?}"),
     };
-    if let TransactionStep::Write(command) = &mut step {
-        command.stamp(&Limits::default(), &CacheSettings::default());
+    match &mut step {
+        TransactionStep::Write(command) => {
+            command.stamp(&Limits::default(), &CacheSettings::default())
+        }
+        TransactionStep::Read(query) => query.fit_level(crate::types::Level::TWO),
     }
     step
 }
