@@ -1,8 +1,11 @@
 //! `listen.sentinel`, and the data port that it names.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use raftcache_test_support::process::until;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use crate::resp::client::{Client, Reply, bulk, command, ok};
 use crate::resp::nodes::Nodes;
@@ -102,6 +105,25 @@ async fn the_port_has_its_own_password() {
     nodes.stop().await;
 }
 
+/// Sends `INFO`, then increments `n` during `change` and until the connection ends. Returns the number of replies.
+async fn count_until_closed(address: SocketAddr, change: impl Future<Output = ()>) -> i64 {
+    let (input, mut output) = TcpStream::connect(address).await.unwrap().into_split();
+    let mut lines = BufReader::new(input).lines();
+    output.write_all(b"INFO replication\r\nPING\r\n").await.unwrap();
+    while lines.next_line().await.unwrap().unwrap() != "+PONG" {}
+    let count = async {
+        let mut replies = 0_i64;
+        while output.write_all(b"INCR n\r\n").await.is_ok()
+            && matches!(lines.next_line().await, Ok(Some(_)))
+        {
+            replies += 1;
+        }
+        replies
+    };
+    let (replies, ()) = tokio::join!(tokio::time::timeout(PATIENCE, count), change);
+    replies.unwrap()
+}
+
 /// Waits until all Sentinels name the preferred leader of the only shard, and two replicas. Returns its position.
 async fn settled_master(nodes: &Nodes) -> usize {
     let table = nodes.served[0].node().service().table();
@@ -145,16 +167,26 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
     }
 
     nodes.listen.remove(first);
-    nodes.served.remove(first).stop_with_all().await.unwrap();
-    let end = format!(" {}", nodes.listen[0].resp_sentinel.unwrap().port());
+    let mut writer = data_client(&nodes, 0).await;
+    let successor = nodes.listen[0].resp_sentinel.unwrap();
+    let stop = Box::pin(async {
+        nodes.served.remove(first).stop_with_all().await.unwrap();
+    });
+    let replies = count_until_closed(successor, stop).await;
+    let end = format!(" {}", successor.port());
     let is_switch = |text: &str| text.starts_with("orders ") && text.ends_with(&end);
     for (listener, _) in &mut listeners {
         while !is_switch(listener.reply().await.items()[2].text()) {}
     }
     assert_eq!(listeners[0].1.rest().await, "", "a promotion closes the replica's clients");
-    let (mut writer, mut plain) =
-        (data_client(&nodes, 0).await, Client::connect(&nodes.listen[0].resp.to_string()).await);
-    assert_eq!(writer.ask("ROLE").await.items()[0], bulk("master"));
+    let mut plain = Client::connect(&nodes.listen[0].resp.to_string()).await;
+    assert_eq!(writer.ask("ROLE").await.items()[0], bulk("master"), "one without INFO stays");
+    let applied = until("the shard has a leader", PATIENCE, async || {
+        let reply = data_client(&nodes, 0).await.ask("INCRBY n 0").await;
+        if let Reply::Integer(applied) = reply { Some(applied) } else { None }
+    })
+    .await;
+    assert!(applied <= replies, "{applied} increments, but {replies} replies");
 
     nodes.served.remove(1).stop_with_all().await.unwrap();
     assert_eq!(writer.rest().await, "");

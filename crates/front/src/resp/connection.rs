@@ -342,7 +342,7 @@ impl RespConnection {
     fn exit_reason(&self) -> Exit {
         if self.resp.cancel.is_cancelled() {
             Exit::Stopped
-        } else if self.session.registration.client.inspect(|state| state.is_revoked) {
+        } else if self.session.registration.client.inspect(|state| state.is_draining) {
             // A client that missed the reply to an applied write would send it again.
             Exit::Done
         } else {

@@ -174,8 +174,10 @@ pub(super) struct ClientState {
     pub(super) user: Option<Arc<User>>,
     /// The connection is closed once these prove no user.
     pub(super) credentials: Option<Credentials>,
-    /// It is being closed for that reason.
-    pub(super) is_revoked: bool,
+    /// It is being closed, but gets the replies to its running commands first.
+    pub(super) is_draining: bool,
+    /// It has sent `INFO`, so it may remember the node's role.
+    pub(super) has_read_info: bool,
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
@@ -325,6 +327,14 @@ impl Clients {
             self.matching(filter).into_iter().partition(|client| client.id == own);
         others.iter().for_each(|client| client.closing.cancel());
         (others.len(), !own_client.is_empty())
+    }
+
+    /// Closes the matching connections after the replies to their running commands.
+    pub(super) fn drain(&self, filter: impl Fn(&Client) -> bool) {
+        for client in self.matching(filter) {
+            client.update(|state| state.is_draining = true);
+            client.closing.cancel();
+        }
     }
 
     /// Closes the connections to a port, except those that have sent `READONLY`. Returns their number.

@@ -18,7 +18,7 @@ impl Client {
     pub(in crate::resp) fn revoke(&self, credentials: &Credentials) {
         let mut state = self.state.lock();
         if state.credentials.as_ref() == Some(credentials) {
-            state.is_revoked = true;
+            state.is_draining = true;
             self.closing.cancel();
         }
     }

@@ -82,10 +82,13 @@ impl SentinelAnnouncer {
         }
         let leads = |view: &SentinelView| view.master().map(|master| master.id == resp.node);
         if let (Some(false), Some(true), Some(port)) = (leads(old), leads(new), self.data_port) {
-            // As Sentinel does at a promotion. StackExchange.Redis reads a server's role when it connects.
-            let is_misinformed =
-                |client: &Client| client.id <= self.last_replica_client && client.is_at_port(port);
-            resp.clients.kill(is_misinformed, 0);
+            // StackExchange.Redis reads a server's role from `INFO` when it connects. Unlike in Redis, the clients of a
+            // former master still write here, so the others stay and no reply is dropped.
+            resp.clients.drain(|client: &Client| {
+                client.id <= self.last_replica_client
+                    && client.is_at_port(port)
+                    && client.inspect(|state| state.has_read_info)
+            });
         }
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn run(
             Action::Reply(command::run(command_table::commands(), command, &args))
         }
         ServerCommand::Config => config::run(resp, command, &args),
-        ServerCommand::Info => Action::Info(args),
+        ServerCommand::Info => ask_info(session, args),
         ServerCommand::LastSave => Action::Reply(info::last_save(resp)),
         ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
         ServerCommand::SlowLog => slowlog::run(resp, command, args),
@@ -98,6 +98,11 @@ pub(super) fn run(
         ServerCommand::Wait | ServerCommand::WaitAof => Action::Wait(command, args),
         ServerCommand::Debug => time::debug(resp, &args),
     }
+}
+
+fn ask_info(session: &Session, args: Vec<Bytes>) -> Action {
+    session.registration.client.update(|state| state.has_read_info = true);
+    Action::Info(args)
 }
 
 fn monitor(session: &Session) -> Action {
