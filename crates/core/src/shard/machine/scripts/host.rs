@@ -17,6 +17,7 @@ use super::keys::{ScriptKeys, ShardRules};
 use crate::acl::{Denial, Rights};
 use crate::redis::call::drop_newer_options;
 use crate::redis::command_table;
+use crate::redis::error_reply::error_reply;
 use crate::redis::plan::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
 use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
@@ -400,6 +401,12 @@ impl<'a> ScriptRun<'a> {
             Run::Server(command) => return self.server_command(command, row, args),
             _ if !row.writes => self.reads.add(row.keys_of(args)),
             _ => {}
+        }
+        // Refused as a whole, or `MSET` would write its other keys. `key_max` does the same for long keys.
+        if let Err(error) = self.level.allows(Level::EXTENDED_KEYS)
+            && row.keys_of(args).any(|key| key.is_empty())
+        {
+            return Ok(error_reply(&error));
         }
         match row.name {
             "sort" | "sort_ro" => return self.sort(row, args),
