@@ -18,7 +18,7 @@ use raftcache_core::types::{Consistency, NamedLimit};
 
 use super::action::Action;
 use super::session::{Session, detach};
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 use super::transaction::phases::{ExecPhase, QueueOrder};
 use super::{master_scan, monitors, redirect, server};
 
@@ -117,7 +117,7 @@ pub(super) fn call(
         {
             return Action::Reply(error_reply(&error));
         }
-        if resp.is_cluster_port {
+        if resp.kind == RespPortKind::Cluster {
             master_scan::restrict(resp, plan);
         }
     }

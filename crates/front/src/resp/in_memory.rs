@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::connection::RespConnection;
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 use crate::FrontLimits;
 use crate::front_end::FrontEnd;
 use crate::socket::in_memory::accept;
@@ -40,9 +40,7 @@ pub fn serve(
         clock: Arc::new(SystemClock),
         port: 0,
         scan_passes: Arc::default(),
-        is_cluster_port: false,
-        is_resp_sentinel_port: false,
-        is_sentinel_port: false,
+        kind: RespPortKind::Plain,
         cancel: CancellationToken::new(),
     };
     Box::pin(RespConnection::new(Arc::new(resp), socket, peer).serve())

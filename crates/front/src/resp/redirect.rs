@@ -12,14 +12,14 @@ use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
 use raftcache_service::Execute;
 
 use super::session::{Burst, Session};
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 
 /// Redis's text where the keys of a command belong to several slots.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 #[inline]
 pub(super) fn is_cluster_client(resp: &Resp, session: &Session) -> bool {
-    resp.is_cluster_port || session.is_redirected()
+    resp.kind == RespPortKind::Cluster || session.is_redirected()
 }
 
 /// Whether the connection's transactions and scripts may use several shards.
@@ -42,7 +42,7 @@ pub(super) fn check(
         return None;
     }
     let may_be_stale = |command: &Row| session.readonly && command.has_flag("readonly");
-    if resp.is_cluster_port && is_exec(command) {
+    if resp.kind == RespPortKind::Cluster && is_exec(command) {
         let queued = &session.queue.as_ref().filter(|queue| !queue.dirty)?.requests;
         let keys = queued.iter().flat_map(|(command, args)| routed_keys(command, args));
         return check_keys(
@@ -87,7 +87,9 @@ fn check_keys<'a>(
     let target = match leader(service, resp.node, table, shard) {
         Some(leader) => leader,
         // This node would not hear of the next leader. A replica does, and redirects the client again.
-        None if resp.is_cluster_port && !has_replica() => connected_replica(service, table, shard)?,
+        None if resp.kind == RespPortKind::Cluster && !has_replica() => {
+            connected_replica(service, table, shard)?
+        }
         // The command waits for a leader and is forwarded, or fails with `CLUSTERDOWN`. Some clients do not retry
         // that error, so it is not sent at once.
         None => return None,
@@ -194,7 +196,7 @@ mod tests {
     fn cluster_port(low: &[u64], high: &[u64]) -> (Resp, Arc<Noting>) {
         let (resp, service) = front(FrontLimits::default());
         place(&service, low, high);
-        (Resp { is_cluster_port: true, ..resp }, service)
+        (Resp { kind: RespPortKind::Cluster, ..resp }, service)
     }
 
     fn place(service: &Noting, low: &[u64], high: &[u64]) {

@@ -22,7 +22,7 @@ use super::pipeline::script_calls;
 use super::resp_options::Redirect;
 use super::sentinel::SentinelMonitor;
 use super::sentinel_port;
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 use super::statistics::samples;
 use crate::front_end::FrontEnd;
 use crate::front_handle::quiet_after;
@@ -90,9 +90,7 @@ pub fn serve_resp(
         clock: Arc::new(SystemClock),
         port: port_number(port),
         scan_passes: Arc::default(),
-        is_cluster_port: false,
-        is_resp_sentinel_port: false,
-        is_sentinel_port: false,
+        kind: RespPortKind::Plain,
         cancel: cancel.clone(),
     };
     let resp = Arc::new(state_of(&plain));
@@ -103,10 +101,12 @@ pub fn serve_resp(
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
     let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
-    let cluster = cluster.map(|at| data_port(Resp { is_cluster_port: true, ..state_of(&at) }, at));
+    let cluster =
+        cluster.map(|at| data_port(Resp { kind: RespPortKind::Cluster, ..state_of(&at) }, at));
     let resp_sentinel = resp_sentinel.map(|at| data_port(for_sentinel_clients(state_of(&at)), at));
     let sentinel_port = sentinel_port.map(|at| {
-        let resp = Resp { is_sentinel_port: true, clients: Arc::clone(&watchers), ..state_of(&at) };
+        let resp =
+            Resp { kind: RespPortKind::Sentinel, clients: Arc::clone(&watchers), ..state_of(&at) };
         (Arc::new(resp), plain.sharing_limits(at).counting_apart())
     });
     let unix = unix.map(|port| {
@@ -146,7 +146,7 @@ async fn drain(connections: &TaskTracker, grace: Duration) {
 fn for_sentinel_clients(mut resp: Resp) -> Resp {
     resp.front.limits.resp.standalone = true;
     resp.front.limits.resp.redirect = Redirect::Forward;
-    Resp { is_resp_sentinel_port: true, ..resp }
+    Resp { kind: RespPortKind::SentinelData, ..resp }
 }
 
 fn port_number(port: &ClientPort) -> u16 {
@@ -167,14 +167,14 @@ async fn accept(
             accepted = listener.next() => accepted,
         };
         let connected = RespConnection::new(Arc::clone(&resp), socket, address);
-        let serve = if resp.is_sentinel_port {
-            sentinel_port::serve(connected).boxed()
-        } else if resp.is_resp_sentinel_port {
-            // Also ends a command that waits for the lost quorum, so that its client moves at once.
-            let cut_off = resp.sentinel.port.cut_off.lock().clone();
-            cut_off.run_until_cancelled_owned(Box::pin(connected.serve())).map(drop).boxed()
-        } else {
-            connected.serve().boxed()
+        let serve = match resp.kind {
+            RespPortKind::Sentinel => sentinel_port::serve(connected).boxed(),
+            RespPortKind::SentinelData => {
+                // Also ends a command that waits for the lost quorum, so that its client moves at once.
+                let cut_off = resp.sentinel.port.cut_off.lock().clone();
+                cut_off.run_until_cancelled_owned(Box::pin(connected.serve())).map(drop).boxed()
+            }
+            RespPortKind::Plain | RespPortKind::Cluster => connected.serve().boxed(),
         };
         let serve = heavy_polls::movable(serve);
         drop(spawn("resp connection", connections.track_future(serve)));

@@ -1,4 +1,4 @@
-//! The state that the Redis connections of one port share. All ports have the same clients, budget and relay.
+//! The state that the Redis connections of one port share. All data ports have the same clients, budget and relay.
 
 use std::sync::Arc;
 
@@ -14,6 +14,18 @@ use super::master_scan::ScanPasses;
 use super::sentinel::Sentinel;
 use crate::front_end::FrontEnd;
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RespPortKind {
+    /// `listen.resp`, and the Unix socket.
+    Plain,
+    /// `listen.resp_cluster`, where the node acts as a master of Redis Cluster.
+    Cluster,
+    /// `listen.sentinel`, where the node acts as a Redis Sentinel.
+    Sentinel,
+    /// `listen.resp_sentinel`, to which the Sentinel port sends its clients.
+    SentinelData,
+}
+
 pub(super) struct Resp {
     pub(super) front: FrontEnd,
     pub(super) node: NodeId,
@@ -25,19 +37,14 @@ pub(super) struct Resp {
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,
-    /// The port is `listen.resp_cluster`, where the node acts as a master of Redis Cluster.
-    pub(super) is_cluster_port: bool,
-    /// The port is `listen.sentinel`, where the node acts as a Redis Sentinel.
-    pub(super) is_sentinel_port: bool,
-    /// The port is `listen.resp_sentinel`, to which the Sentinel port sends its clients.
-    pub(super) is_resp_sentinel_port: bool,
+    pub(super) kind: RespPortKind,
     pub(super) cancel: CancellationToken,
 }
 
 impl Resp {
     /// Whether this port presents a Redis without cluster support.
     pub(super) fn is_standalone(&self) -> bool {
-        self.front.limits.resp.standalone && !self.is_cluster_port
+        self.front.limits.resp.standalone && self.kind != RespPortKind::Cluster
     }
 
     /// The server mode that `INFO` and `HELLO` report.

@@ -28,7 +28,7 @@ use super::clients::{Clients, Endpoints};
 use super::pipeline::Pipeline;
 use super::pipeline::reply_sink::ReplySink;
 use super::session::Session;
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 use crate::FrontLimits;
 use crate::front_end::FrontEnd;
 
@@ -124,9 +124,7 @@ pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
         clock: Arc::new(SystemClock),
         port: 0,
         scan_passes: Arc::default(),
-        is_cluster_port: false,
-        is_resp_sentinel_port: false,
-        is_sentinel_port: false,
+        kind: RespPortKind::Plain,
         cancel: CancellationToken::new(),
     };
     (resp, service)

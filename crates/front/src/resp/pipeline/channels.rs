@@ -21,6 +21,7 @@ use crate::resp::action::{Action, PubSubAction};
 use crate::resp::connection::push_feed::PushFeed;
 use crate::resp::dispatch;
 use crate::resp::pipeline::reply_sink::ReplySink;
+use crate::resp::shared::RespPortKind;
 use crate::resp::subscriptions::{Confirmation, Subscriptions, confirm};
 
 impl<'a, O: ReplySink> Pipeline<'a, O> {
@@ -186,7 +187,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
         };
         let (census, (broker, _permit)) = (Census { kind, filter }, self.admit_pubsub(&[]).await?);
-        let asked = broker.census(&census, !self.resp.is_cluster_port, self.call().deadline);
+        let asked =
+            broker.census(&census, self.resp.kind != RespPortKind::Cluster, self.call().deadline);
         let found = self.sink.write_during(asked).await.map_err(|error| error_reply(&error))?;
         let with_count = |name: &Bytes| {
             [RespValue::Bulk(name.clone()), count_reply(found.get(name).copied().unwrap_or(0))]

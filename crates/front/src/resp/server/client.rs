@@ -15,7 +15,7 @@ use crate::resp::clients::ClientState;
 use crate::resp::clients::filter::ClientFilter;
 use crate::resp::resp_options::Redirect;
 use crate::resp::session::{ReplyMode, Session};
-use crate::resp::shared::Resp;
+use crate::resp::shared::{Resp, RespPortKind};
 
 /// Longest name of a client or its library, bytes: each is kept.
 const NAME_BYTES_MAX: usize = 256;
@@ -63,7 +63,9 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
             RespValue::OK
         }
         ("client|reply", Some(arg)) => return reply_mode(session, arg),
-        ("client|redirect", Some(arg)) if resp.is_cluster_port && !is(arg, "moved") => {
+        ("client|redirect", Some(arg))
+            if resp.kind == RespPortKind::Cluster && !is(arg, "moved") =>
+        {
             RespValue::error("ERR this port always answers MOVED; listen.resp can forward commands")
         }
         ("client|redirect", Some(arg)) => set_redirect(session, arg),

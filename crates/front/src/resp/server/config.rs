@@ -20,7 +20,7 @@ use crate::access::audit;
 use crate::admin::order_wording::Summarize as _;
 use crate::resp::action::Action;
 use crate::resp::session::Session;
-use crate::resp::shared::Resp;
+use crate::resp::shared::{Resp, RespPortKind};
 use crate::socket::listen::KEEPALIVE_IDLE;
 use crate::validate;
 
@@ -68,7 +68,8 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     let unix_socket = resp.clients.unix_socket.get().cloned().unwrap_or_default();
     let slow_log = &resp.front.tracer.slow_log;
     // A node that Sentinel names as a replica takes writes. Only a follower cluster refuses them.
-    let takes_writes = resp.is_resp_sentinel_port && table.follow.role.source.is_none();
+    let takes_writes =
+        resp.kind == RespPortKind::SentinelData && table.follow.role.source.is_none();
     let read_only = if takes_writes { "no" } else { "yes" };
     let script_ms = limits.commands.script_time_max.as_millis();
     vec![

@@ -26,14 +26,13 @@ use raftcache_core::redis::parse::is;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::EXPIRY_CHECKS_PER_SECOND;
 use raftcache_service::NodeStatus;
-use raftcache_service::replica_counts::connected_followers;
 use raftcache_service::routing::key_census::{KeyCount, KeyStatistics};
 
 pub(super) use self::persistence::last_save;
 pub(in crate::resp) use self::stats::reset_statistics;
 use super::hello::REDIS_VERSION;
 use super::replication_role;
-use crate::resp::shared::Resp;
+use crate::resp::shared::{Resp, RespPortKind};
 use crate::resp::statistics::usage::Calls;
 
 type Fields = Vec<(String, String)>;
@@ -92,7 +91,7 @@ pub(in crate::resp) async fn info(resp: &Resp, args: &[Bytes]) -> RespValue {
 }
 
 fn shows_whole_cluster(resp: &Resp) -> bool {
-    !resp.is_cluster_port && !resp.is_sentinel_port
+    resp.kind != RespPortKind::Cluster
 }
 
 fn field(name: &str, value: &dyn Display) -> (String, String) {
@@ -207,7 +206,7 @@ pub(super) fn human(bytes: u64) -> String {
 }
 
 fn replication(resp: &Resp, status: &NodeStatus, table: &RoutingTable) -> Fields {
-    let followers = connected_followers(table, |node| resp.front.service.is_connected(node));
+    let followers = replication_role::connected_slaves(resp);
     let copies = table.shards.values().map(|shard| shard.replicas.len()).min();
     let mut fields = replication_role::info_fields(status, table);
     fields.extend([

@@ -27,7 +27,7 @@ use raftcache_core::types::RespValue;
 
 use super::action::{Action, PubSubAction};
 use super::session::{Nested, Session};
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 
 /// Runs a connection, server or cluster command.
 pub(super) fn run(
@@ -52,7 +52,7 @@ pub(super) fn run(
         ServerCommand::Quit => Action::Reply(quit(session)),
         ServerCommand::Reset => Action::Switch(Box::new(reset)),
         // Some Sentinel clients send it to replicas unasked.
-        ServerCommand::ReadOnly => hello::set_readonly(!resp.is_resp_sentinel_port),
+        ServerCommand::ReadOnly => hello::set_readonly(resp.kind != RespPortKind::SentinelData),
         ServerCommand::ReadWrite => hello::set_readonly(false),
         ServerCommand::Multi => Action::Reply(session.multi()),
         ServerCommand::Exec => Action::Exec,

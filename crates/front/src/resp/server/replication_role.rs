@@ -10,14 +10,16 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{FollowedSource, RespValue};
 use raftcache_service::NodeStatus;
 use raftcache_service::follow::{FeederState, FeederStatus};
+use raftcache_service::replica_counts::connected_followers;
 
 use crate::resp::sentinel::HostPort;
 use crate::resp::sentinel::view::{MonitoredNode, SentinelView};
-use crate::resp::shared::Resp;
+use crate::resp::shared::{Resp, RespPortKind};
 
 /// The Sentinels' view, if it decides this port's role.
 fn sentinel_view(resp: &Resp) -> Option<Arc<SentinelView>> {
-    let decides = resp.is_resp_sentinel_port && resp.front.table().follow.role.source.is_none();
+    let decides =
+        resp.kind == RespPortKind::SentinelData && resp.front.table().follow.role.source.is_none();
     decides.then(|| resp.sentinel.port.view())
 }
 
@@ -33,6 +35,10 @@ fn sentinel_replicas(resp: &Resp) -> Vec<HostPort> {
     others.map(MonitoredNode::address).collect()
 }
 
+pub(super) fn connected_slaves(resp: &Resp) -> usize {
+    connected_followers(&resp.front.table(), |node| resp.front.service.is_connected(node))
+}
+
 /// Gives the fields of `INFO replication` the Sentinels' role, if this port has one.
 pub(super) fn with_sentinel_role(
     resp: &Resp,
@@ -42,8 +48,7 @@ pub(super) fn with_sentinel_role(
         return fields;
     }
     // Clients pass this number to `WAIT`, so it counts the replicas of a shard, not the nodes.
-    let count = fields.iter().find(|(name, _)| name == "connected_slaves");
-    let count: usize = count.and_then(|(_, count)| count.parse().ok()).unwrap_or(0);
+    let count = connected_slaves(resp);
     fields.retain(|(name, _)| name != "role" && !name.contains("slave"));
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let mut first = match sentinel_master(resp) {

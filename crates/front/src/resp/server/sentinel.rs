@@ -8,10 +8,10 @@ use raftcache_core::types::{Level, NodeId, RespValue};
 
 use crate::resp::sentinel::view::sentinel_id;
 use crate::resp::sentinel::{choose_master, live_reports};
-use crate::resp::shared::Resp;
+use crate::resp::shared::{Resp, RespPortKind};
 
 pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
-    if resp.is_resp_sentinel_port {
+    if resp.kind == RespPortKind::SentinelData {
         // StackExchange.Redis takes a server that answers for a Sentinel.
         return command_table::unknown(args);
     }
