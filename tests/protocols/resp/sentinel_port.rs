@@ -188,7 +188,17 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
     .await;
     assert!(applied <= replies, "{applied} increments, but {replies} replies");
 
-    nodes.served.remove(1).stop_with_all().await.unwrap();
+    let mut leaving = data_client(&nodes, 1).await;
+    assert_eq!(leaving.ask("PING").await.text(), "PONG");
+    let write_late = async {
+        listeners[1].0.rest().await;
+        leaving.send(&command(&["INCR", "n"])).await;
+        leaving.rest().await
+    };
+    let (stopped, reply) =
+        tokio::join!(Box::pin(nodes.served.remove(1).stop_with_all()), write_late);
+    stopped.unwrap();
+    assert_eq!(reply, "", "a stopping node closes the connection instead of refusing");
     assert_eq!(writer.rest().await, "");
     listeners[0].0.rest().await;
     let mut late = nodes.sentinel(0).await;

@@ -37,7 +37,7 @@ use super::clients::{BufferSizes, Client, Endpoints};
 use super::pipeline::Pipeline;
 use super::pipeline::reply_sink::ReplySink as _;
 use super::session::Session;
-use super::shared::Resp;
+use super::shared::{Resp, RespPortKind};
 use super::{dispatch, server};
 use crate::heavy_polls;
 use crate::socket::activity::Activity;
@@ -113,6 +113,11 @@ impl RespConnection {
         self.session.subscriptions = None;
         self.follow_subscriptions();
         let end = match end {
+            // Sentinel clients move when their connection ends, but pass a refusal to the application.
+            Ok(Exit::Stopped) if self.resp.kind == RespPortKind::SentinelData => {
+                self.set_busy(true);
+                Ok(Exit::Stopped)
+            }
             Ok(Exit::Stopped) => self.refuse_the_rest().await,
             end => end,
         };
