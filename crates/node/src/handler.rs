@@ -8,7 +8,7 @@ use raftcache_core::types::{GroupId, NodeId};
 use raftcache_front::metrics::status_counters;
 use raftcache_raft::cross_shard;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::routing::key_census::KeyReport;
+use raftcache_service::key_census::KeyReport;
 use raftcache_service::{NodeStatus, Registry, SharedService, StatusSource};
 
 use crate::host::Host;

@@ -4,7 +4,8 @@
 //! the re-exports of this file. `tests/tidy` checks both rules.
 //!
 //! 1. `metrics`, `retries`, `routing`: the metrics, the retry rules, and the way from a key to a replica.
-//! 2. `admission`, `control`, `request`: the limits on load, the controller's interface, and the request type.
+//! 2. `admission`, `control`, `key_census`, `request`: the limits on load, the controller's interface, the key counts
+//!    of `INFO`, and the request type.
 //! 3. `blocking`, `cross_shard`, `feed`, `hot_keys`, `replica_counts`: blocking commands, the coordinator, watches, hot
 //!    keys and `WAIT`.
 //! 4. `api`, `service_options`: the interface for front ends, and the settings.
@@ -29,6 +30,7 @@ pub mod feed;
 pub mod follow;
 mod forward;
 pub mod hot_keys;
+pub mod key_census;
 pub mod metrics;
 mod node_service;
 pub mod replica_counts;

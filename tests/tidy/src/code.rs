@@ -37,7 +37,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
         "service",
         &[
             &["metrics", "retries", "routing"],
-            &["admission", "control", "request"],
+            &["admission", "control", "key_census", "request"],
             &["blocking", "cross_shard", "feed", "hot_keys", "replica_counts"],
             &["api", "service_options"],
             &["follow", "forward"],

@@ -26,10 +26,10 @@ use crate::admission::Permit;
 use crate::admission::shedder::Shedder;
 use crate::blocking::{WaitOptions, Waiter, Waiters};
 use crate::feed::{FeedWatch, WatchOptions};
+use crate::key_census::KeyStatistics;
 use crate::replica_counts::ReplicaCounter;
 use crate::request::{Request, Response};
 use crate::routing::busy_shards::BusyShards;
-use crate::routing::key_census::KeyStatistics;
 
 /// The data path: the one entry of all front ends, which hold no semantics. Operators' calls are in
 /// [`Admin`](crate::Admin).

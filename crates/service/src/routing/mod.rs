@@ -6,13 +6,11 @@
 //!
 //! Each peer has a circuit breaker (`breakers`), and so has the cluster (`cluster_breaker`). A wait behind a shard's
 //! long work does not count against a breaker (`busy_shards`). `status` tells whether this node is ready to serve.
-//! `key_census` adds up the keys of the replicas that answer.
 
 pub mod breakers;
 pub mod busy_shards;
 mod cluster_breaker;
 pub(crate) mod feed_replica;
-pub mod key_census;
 pub(crate) mod local_group;
 pub(crate) mod registry;
 pub(crate) mod router;

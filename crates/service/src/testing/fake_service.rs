@@ -32,8 +32,8 @@ use crate::control::cluster_control::ControllerContents;
 use crate::feed::{FeedWatch, WatchOptions};
 use crate::follow::Replication;
 use crate::hot_keys::HotView;
+use crate::key_census::KeyStatistics;
 use crate::routing::breakers::Breakers;
-use crate::routing::key_census::KeyStatistics;
 use crate::{
     AccessControl, Admin, ClusterView, Configure, EvictionChanged, Execute, Import, ImportCheck,
     Imported, LibraryStore, Messaging, NodeStatus, Permit, RecoverShard, Request, Response,

@@ -61,17 +61,7 @@ pub(super) fn run(
             )
             .into(),
         ),
-        "is-master-down-by-addr" => {
-            let ((host, port), asked_port) = (master.address(), parse_i64(&args[3])?);
-            parse_i64(&args[4])?;
-            let is_down = args[2] == host && asked_port == i64::from(port) && !master.is_up();
-            // A client gets no vote.
-            RespValue::Array(vec![
-                count_reply(is_down.into()),
-                RespValue::text("*"),
-                count_reply(0),
-            ])
-        }
+        "is-master-down-by-addr" => master_health(master, args)?,
         "info-cache" => {
             let asked = listed.filter(|name| args[2..].contains(name));
             let entry = |name: &Bytes| [RespValue::Bulk(name.clone()), info_cache(view, master)];
@@ -91,6 +81,15 @@ pub(super) fn run(
             row.name
         )),
     })
+}
+
+/// `SENTINEL IS-MASTER-DOWN-BY-ADDR host port epoch id`.
+fn master_health(master: &MonitoredNode, args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let ((host, port), asked_port) = (master.address(), parse_i64(&args[3])?);
+    parse_i64(&args[4])?;
+    let is_down = args[2] == host && asked_port == i64::from(port) && !master.is_up();
+    // A client gets no vote.
+    Ok(RespValue::Array(vec![count_reply(is_down.into()), RespValue::text("*"), count_reply(0)]))
 }
 
 /// Remembers a name for the events. False if no master can have it.

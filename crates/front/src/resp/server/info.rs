@@ -26,7 +26,7 @@ use raftcache_core::redis::parse::is;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::EXPIRY_CHECKS_PER_SECOND;
 use raftcache_service::NodeStatus;
-use raftcache_service::routing::key_census::{KeyCount, KeyStatistics};
+use raftcache_service::key_census::{KeyCount, KeyStatistics};
 
 pub(super) use self::persistence::last_save;
 pub(in crate::resp) use self::stats::reset_statistics;

@@ -11,7 +11,7 @@ pub(super) mod usage;
 
 use std::collections::BTreeMap;
 
-use raftcache_service::routing::key_census::KeyEvents;
+use raftcache_service::key_census::KeyEvents;
 
 use super::clients::survey::TrafficTotals;
 

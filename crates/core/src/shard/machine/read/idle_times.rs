@@ -1,4 +1,4 @@
-//! The time since a key's last use (docs/adr/0063-idle-times.md). It is not replicated, so apply never reads it (INV-3).
+//! The time since a key's last use (docs/adr/0060-idle-times.md). It is not replicated, so apply never reads it (INV-3).
 
 use crate::shard::keyspace::EntryId;
 use crate::shard::machine::Machine;

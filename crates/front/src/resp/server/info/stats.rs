@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use raftcache_core::types::RespValue;
-use raftcache_service::routing::key_census::{KeyEvents, KeyStatistics};
+use raftcache_service::key_census::{KeyEvents, KeyStatistics};
 
 use super::{Fields, shows_whole_cluster};
 use crate::access::audit;
