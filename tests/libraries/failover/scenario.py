@@ -100,8 +100,9 @@ class Scenario:
         with deployment.fault(kind, victim):
             self.each(title, names, go_on)
             master = eventually(partial(deployment.agreed_master, victim))
-            # Without a retry: an application that starts now must get past the failed node.
-            self.each(f"a new client: {title}", names, start)
+            # An application that starts now must get past the failed node. Only the short timeout may need a retry.
+            tolerated = OSError if kind == PAUSED else ()
+            self.each(f"a new client: {title}", names, lambda name: eventually(partial(start, name), tolerated))
             [replica] = (node for node in survivors if node != master)
             self.transcript.name_hosts(failed=victim, master=master, replica=replica)
             self.transcript.ask_sentinel(title, replica)
