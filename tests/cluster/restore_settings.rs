@@ -91,6 +91,8 @@ async fn settings_are_named_and_return_on_request() {
     expect(&ask(&target, 1, &["backup", "restore", "--settings", &path]), 0, &differences);
     expect(&ask(&target, 1, &["get", "k"]), 2, &[]);
     expect(&ask_as(&target, "shop", "shop", &["get", "k"]), 0, &["v"]);
+    // The restored password has closed the first connection.
+    let mut redis = connect(&target);
     run(&mut redis, "AUTH old");
     assert_eq!(run(&mut redis, &format!("EVALSHA {sha} 0")), Value::BulkString(vec![0xff]));
     assert_eq!(run(&mut redis, "FCALL seven 0"), Value::Int(7));

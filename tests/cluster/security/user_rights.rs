@@ -284,7 +284,7 @@ async fn every_command_rpc_and_route_is_walked_as_a_stranger_and_as_a_reader() {
     assert_eq!(stranger.0.read(&mut [0]).await.unwrap(), 0);
     Redis::connect(node, "default")
         .await
-        .expect("ACL LOG 1 => ...reason auth context toplevel object AUTH username reader")
+        .expect("ACL LOG 1 => ...reason auth context toplevel object HELLO username reader")
         .await;
 }
 

@@ -125,7 +125,7 @@ async fn a_slow_operation_holds_back_nobody_and_failures_do_not_end_the_stream()
     let requests = [
         set(1, "gate"),
         set(2, "bad"),
-        set(3, ""),
+        set(3, &"k".repeat(raftcache_core::types::limits::KEY_BYTES_MAX + 1)),
         pb::PipelineRequest { id: 4, operation: None, timeout: None },
         pb::PipelineRequest { timeout: short, ..set(5, "stuck") },
         pb::PipelineRequest { timeout: Some(pb::Ttl { seconds: -1, nanos: 0 }), ..set(6, "k") },

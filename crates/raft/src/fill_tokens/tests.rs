@@ -135,7 +135,9 @@ async fn gathered_slots_bring_their_tokens() {
     let issued = [0, 1, 4].map(|shares| {
         let group = FillTokens::new(limits(), ByteBudget::default());
         group.shares.set(shares);
-        (0..100).take_while(|hash| group.acquire((*hash, &KEY), 1, || 7).is_ok()).count()
+        (0..100)
+            .take_while(|hash| group.acquire((*hash, &KEY), 1, || (*hash + 1).into()).is_ok())
+            .count()
     });
     assert_eq!(issued, [3, 3, 12]);
 }

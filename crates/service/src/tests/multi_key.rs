@@ -444,8 +444,9 @@ async fn a_rename_across_shards_is_refused_and_nothing_else() {
         assert_eq!(value(&results[3]), None);
         assert_eq!(value(&results[4]).as_deref(), Some(&b"1"[..]));
     }
-    let empty = pair.ask(0, Operation::from(rename(""))).await.unwrap_err();
-    assert!(matches!(empty.reason, Reason::InvalidArgument { field: "key", .. }));
+    let long = "k".repeat(raftcache_core::types::limits::KEY_BYTES_MAX + 1);
+    let refused = pair.ask(0, Operation::from(rename(&long))).await.unwrap_err();
+    assert!(matches!(refused.reason, Reason::InvalidArgument { field: "key", .. }));
 }
 
 #[tokio::test(start_paused = true)]

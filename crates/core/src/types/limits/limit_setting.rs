@@ -153,7 +153,7 @@ mod tests {
         }
         let bytes = u64::MAX;
         let entry = |bytes_max| of(Refusal::TooLarge { bytes, bytes_max });
-        assert_eq!(entry(logical_bytes(64 << 20)), Some(LimitSetting::Value));
+        assert_eq!(entry(logical_bytes(512 << 20)), Some(LimitSetting::Value));
         assert_eq!(entry(80 << 20), Some(LimitSetting::Maxmemory));
         let reply = |bytes_max| of(Refusal::ReplyTooLarge { bytes, bytes_max });
         assert_eq!(reply(128 << 20), Some(LimitSetting::Request));
