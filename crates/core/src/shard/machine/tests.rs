@@ -448,20 +448,17 @@ fn slots_of_others_are_refused_and_not_remembered() {
 #[test]
 fn the_largest_value_of_a_default_shard_fits_and_one_more_byte_does_not() {
     use crate::types::limits::{
-        FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHARD_BYTES_MAX_DEFAULT, SHORT_KEY_BYTES_MAX,
+        FLAT_VALUE_BYTES_MAX, SHARD_BYTES_MAX_DEFAULT, SHORT_KEY_BYTES_MAX,
     };
     let mut machine = Machine::new(config(SHARD_BYTES_MAX_DEFAULT));
     let key = "k".repeat(SHORT_KEY_BYTES_MAX);
     let value = "v".repeat(FLAT_VALUE_BYTES_MAX);
-    let writes = vec![
-        put(&key, &value),
-        put("k", &format!("{value}v")),
-        put(&"k".repeat(KEY_BYTES_MAX + 1), "v"),
-    ];
+    let writes =
+        vec![put(&key, &value), put("k", &format!("{value}v")), put(&format!("{key}k"), "v")];
     let replies = apply(&mut machine, &at(0, writes));
     assert!(matches!(replies[0], Reply::Set { .. }));
     assert!(matches!(replies[1], Reply::Refused(Refusal::TooLarge { .. })));
-    assert!(matches!(replies[2], Reply::Refused(Refusal::TooLarge { .. })));
+    assert!(matches!(replies[2], Reply::Refused(Refusal::LevelTooLow { needed: Level::FOUR, .. })));
 }
 
 /// What sets many keys sets all of them or none: 1/64 of a small shard is less than a value may have.
