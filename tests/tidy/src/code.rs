@@ -13,6 +13,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
             &["text"],
             &["types"],
             &["testing", "collection"],
+            &["bloom"],
             &["rdb"],
             &["redis"],
             &["acl", "feed"],
@@ -140,7 +141,8 @@ fn core_is_pure() {
         // Test hooks wait at failpoints; no user's binary has that code.
         let is_core = source.path.starts_with("crates/core/src/")
             && !source.path.starts_with("crates/core/src/testing/");
-        if !is_core && !source.path.starts_with("crates/common/src/") {
+        let below_core = ["crates/common/src/", "crates/json/src/"];
+        if !is_core && !below_core.iter().any(|folder| source.path.starts_with(folder)) {
             continue;
         }
         seen += 1;

@@ -7,7 +7,8 @@ use crate::{none, repository};
 /// Each crate after those that it builds on. It may depend on these, and on whatever they may depend on.
 const ORDER: &[(&str, &[&str])] = &[
     ("common", &[]),
-    ("core", &["common"]),
+    ("json", &[]),
+    ("core", &["common", "json"]),
     ("client", &["common"]),
     ("script", &["core"]),
     ("loadgen", &["client"]),
