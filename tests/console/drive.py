@@ -141,6 +141,24 @@ def collections_show_their_first_elements_as_text(ui):
     ui.shows("The first 50 of 200 elements")
 
 
+def documents_and_filters_are_shown(ui):
+    ui.open("Keys")
+    document = {"name": MARKUP, "id": 2**63 - 1, "items": [1.5, None]}
+    ui.call("JSON.SET", "document", "$", json.dumps(document))
+    ui.look_up("document")
+    expect(ui.main.locator("pre")).to_have_text(json.dumps(document, indent=2))
+    assert ui.main.locator("dd").all_inner_texts()[0] == "JSON"
+    expect(ui.main.locator("img")).to_have_count(0)
+    ui.call("JSON.SET", "long document", "$", json.dumps(["€"] * 100_000))
+    ui.look_up("long document")
+    ui.shows("These are the first")
+    ui.call("BF.RESERVE", "filter", "0.01", "500", "NONSCALING")
+    ui.look_up("filter")
+    ui.shows("Bloom filter")
+    cells = ui.main.locator("td").all_inner_texts()
+    assert cells[:2] + cells[-2:] == ["Capacity", "500", "Expansion rate", "None"], cells
+
+
 def names_in_a_scan_stay_text_and_lead_to_their_keys(ui):
     ui.call("MSET", MARKUP + ":1", "x" * 300, b"\xff[*\0:a", "binary" * 30, b"\xff[b\0:a", "x" * 90, "a\u202e\nb", "x", database=15)
     ui.open("Browse")
@@ -369,6 +387,7 @@ STEPS = (
     the_overview_names_the_failures_survived_and_the_last_backup,
     keys_and_values_stay_as_they_are,
     collections_show_their_first_elements_as_text,
+    documents_and_filters_are_shown,
     names_in_a_scan_stay_text_and_lead_to_their_keys,
     a_scan_is_a_sample_until_it_is_complete,
     rates_include_other_nodes_and_keep_the_focus,

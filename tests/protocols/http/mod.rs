@@ -6,6 +6,7 @@ mod batch;
 mod bodies;
 mod browsers;
 mod conditions;
+mod documents;
 mod event_stream;
 mod generic_calls;
 mod hot_key_routes;

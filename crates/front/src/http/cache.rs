@@ -5,14 +5,15 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftcache_core::types::{
-    Command, Condition, Delete, Error, Found, Freshness, Get, OperationKind, Query, Reply,
-    ShardAnswer, TransactionStep, ValueKind, Watch,
+    CollectionType, Command, Condition, Consistency, Delete, Error, Found, Freshness, Get,
+    OperationKind, Query, Reason, Reply, ShardAnswer, TransactionStep, ValueKind, Watch,
 };
 use raftcache_service::{self as service, Multi, Operation};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::batch::{operation, results};
+use super::document::KeyRead;
 use super::handler::{Http, Shared, respond};
 use super::problem::Problem;
 use super::request::body::{json_or_empty, parsed};
@@ -22,6 +23,7 @@ use super::request::path::{self, Parameters};
 use super::request::precondition::{self, OfGet, etag, etag_as, never_matches};
 use super::value::Entry;
 use crate::FrontLimits;
+use crate::front_end::RequestContext;
 use crate::validate::invalid;
 
 const RAW: &str = "raw";
@@ -40,17 +42,15 @@ pub(super) async fn increment(State(http): Shared, request: Request) -> Response
 
 impl Http {
     async fn get(&self, head: RequestHead) -> Result<Response, Problem> {
-        let options = GetOptions::of(self.limits(), &head);
-        let (checked, options) = match options {
-            Ok((operation, options)) => (Ok((operation, None)), Some(options)),
-            Err(error) => (Err(error), None),
+        let parsed = head
+            .call(&self.front)
+            .and_then(|call| Ok((GetOptions::of(self.limits(), &head)?, call)));
+        let (options, call) = match parsed {
+            Ok(parsed) => parsed,
+            Err(error) => return Err(self.refused(&head, OperationKind::Get, error).await),
         };
-        let answer = self.run_one(&head, OperationKind::Get, checked).await?;
-        let ShardAnswer::Read { answer, freshness } = answer else {
-            return Err(self.problem(&ShardAnswer::mismatch()));
-        };
-        let options = options.expect("what was not understood was refused");
-        let found = answer.into_found();
+        let KeyRead { found, freshness } =
+            self.read_key(&head, &options, call).await.map_err(|error| self.problem(&error))?;
         let current = found.as_ref().map(|found| found.version);
         let not_modified = options.conditions.not_modified(current, options.raw)?;
         let mut response = match &found {
@@ -61,6 +61,25 @@ impl Http {
         };
         describe(response.headers_mut(), found.as_ref(), options.raw, freshness);
         Ok(response)
+    }
+
+    async fn read_key(
+        &self,
+        head: &RequestHead,
+        GetOptions { key, consistency, .. }: &GetOptions,
+        call: RequestContext<'_>,
+    ) -> Result<KeyRead, Error> {
+        let get = Operation::read(Query::Get(Get { key: key.clone() }), *consistency);
+        let response =
+            self.front.run(OperationKind::Get, Ok((get, None)), call, &head.budget).await;
+        match response.and_then(service::Response::into_shard) {
+            Err(Error { reason: Reason::WrongKind, .. })
+                if self.front.service.level() >= CollectionType::Json.level() =>
+            {
+                Box::pin(self.read_document(head, key, *consistency, call)).await
+            }
+            answer => KeyRead::of_string(answer?),
+        }
     }
 
     async fn delete(&self, head: RequestHead) -> Result<Response, Problem> {
@@ -125,14 +144,16 @@ fn guarded(command: Command, key: Bytes, condition: Condition) -> Operation {
     Operation::Multi(Multi { steps, watches, atomic: true, ..Multi::default() })
 }
 
-/// The conditions and representation that a GET asks for.
+/// The key, conditions and representation that a GET asks for.
 struct GetOptions {
+    key: Bytes,
+    consistency: Consistency,
     conditions: OfGet,
     raw: bool,
 }
 
 impl GetOptions {
-    fn of(limits: &FrontLimits, head: &RequestHead) -> Result<(Operation, Self), Error> {
+    fn of(limits: &FrontLimits, head: &RequestHead) -> Result<Self, Error> {
         let key = path::key(limits, head.uri())?;
         let parameters = Parameters::of(head.uri(), &[CONSISTENCY, MAX_STALENESS, RAW])?;
         let consistency = consistency(&parameters)?;
@@ -142,7 +163,7 @@ impl GetOptions {
             Some(_) => return Err(invalid(RAW, "is neither empty, 1 nor true")),
         };
         let conditions = OfGet::of(head.headers())?;
-        Ok((Operation::read(Query::Get(Get { key }), consistency), GetOptions { conditions, raw }))
+        Ok(GetOptions { key, consistency, conditions, raw })
     }
 }
 

@@ -190,7 +190,7 @@ impl Http {
     }
 
     /// The front end checks the right to each key, and hides the keys of a scan that the user may not read.
-    async fn run_part(
+    pub(super) async fn run_part(
         &self,
         head: &RequestHead,
         operation: Operation,

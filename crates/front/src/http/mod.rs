@@ -11,6 +11,7 @@ mod cache;
 mod call_route;
 mod console;
 mod debug_pages;
+mod document;
 mod handler;
 pub mod http_options;
 pub mod http_server;

@@ -5,7 +5,7 @@
 
 pub mod lowering;
 pub(super) mod render;
-pub(super) mod steps;
+pub mod steps;
 
 use crate::types::Level;
 use crate::types::RespValue;

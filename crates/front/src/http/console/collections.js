@@ -1,4 +1,4 @@
-// Reads and shows the first elements of a hash, list, set, sorted set or stream.
+// Reads and shows the first elements of a hash, list, set, sorted set or stream, and the properties of a Bloom filter.
 
 import { h } from "./dom.js";
 import { count, integer, visible } from "./format.js";
@@ -8,7 +8,7 @@ import { table } from "./widgets.js";
 /**
  * `Call` runs a command on the key, and gives its reply as `POST /call` does.
  * @typedef {(command: string, ...args: (string | number)[]) => Promise<any>} Call
- * @typedef {{title: string, headings: string[], length: string, first: (call: Call, count: number) => Promise<any>, rows: (items: any[]) => string[][]}} Type
+ * @typedef {{title: string, headings: string[], length: string, first: (call: Call, count: number) => Promise<any>, rows: (items: any[]) => string[][], isSummary?: boolean}} Type
  * @typedef {{type: Type, length: ?number, rows: string[][], error?: string}} Collection
  */
 
@@ -66,24 +66,29 @@ const TYPES = {
     first: (call, n) => call("XRANGE", "-", "+", "COUNT", n),
     rows: (items) => items.map(({ array: [id, fields] }) => [text(id), entryFields(fields.array)]),
   },
+  "MBbloom--": {
+    title: "Bloom filter", headings: ["Property", "Value"], length: "BF.CARD", isSummary: true,
+    first: (call) => call("BF.INFO"),
+    rows: (items) => items.map(([name, value]) => [name.status, value.null ? "None" : integer(value.integer)]),
+  },
 };
 
 /**
  * Null if the key is no collection.
- * @type {(call: Call) => Promise<?Collection>}
+ * @type {(call: Call, typeName: string) => Promise<?Collection>}
  */
-export const readCollection = async (call) => {
-  const type = TYPES[(await call("TYPE")).status];
+export const readCollection = async (call, typeName) => {
+  const type = TYPES[typeName];
   if (!type) return null;
   const length = await call(type.length);
   let first = await type.first(call, PREVIEW_ELEMENTS);
   // Long elements can exceed the limit of one reply.
   if (first.error) first = await type.first(call, 1);
   const error = length.error || first.error;
-  return { type, length: length.error ? null : length.integer, rows: error ? [] : type.rows(first.array).slice(0, PREVIEW_ELEMENTS), error };
+  return { type, length: length.error ? null : length.integer, rows: error ? [] : type.rows(first.array || first.map).slice(0, PREVIEW_ELEMENTS), error };
 };
 
 /** @param {Collection} collection */
 export const collectionView = ({ type, length, rows }) => rows.length > 0 && h("div.elements.stack", {},
   table(type.headings, rows.map((cells, key) => ({ key, cells: cells.map((it) => h("code", {}, it)) }))),
-  rows.length < Number(length) && h("p.muted", {}, `The first ${integer(rows.length)} of ${integer(length)} elements.`));
+  !type.isSummary && rows.length < Number(length) && h("p.muted", {}, `The first ${integer(rows.length)} of ${integer(length)} elements.`));

@@ -10,10 +10,14 @@ import { banner, card, empty, facts, field } from "./widgets.js";
 
 /**
  * @typedef {{version_str: string, value_bytes: number, expires_at_ms?: ?number}} Meta
- * @typedef {{meta: Meta, value: ?Uint8Array, collection: ?import("./collections.js").Collection, note: string}} Entry
+ * @typedef {{meta: Meta, value: ?Uint8Array, collection: ?import("./collections.js").Collection, note: string, isDocument: boolean}} Entry
  */
 
 const PREVIEW_BYTES = 16384;
+/** JSON.GET has no range, so the browser receives a whole document. */
+const DOCUMENT_BYTES_MAX = 32 << 20;
+/** Indentation can make a text a hundred times as long. */
+const INDENTED_BYTES_MAX = 256 << 10;
 const DATABASES = 16;
 
 /** @type {{fields?: Record<string, string>, key?: Uint8Array, entry?: ?Entry, readAt?: string, failure?: string, busy?: boolean}} */
@@ -21,6 +25,12 @@ let lookup = {};
 
 export const forgetKey = () => {
   lookup = {};
+};
+
+/** @type {(call: import("./collections.js").Call, size: number) => Promise<any>} */
+const readDocument = async (call, size) => {
+  if (size > DOCUMENT_BYTES_MAX) return { error: `it takes more than ${bytes(DOCUMENT_BYTES_MAX)}. Use JSON.GET with a path.` };
+  return size > INDENTED_BYTES_MAX ? call("JSON.GET") : call("JSON.GET", "INDENT", "  ", "NEWLINE", "\n", "SPACE", " ");
 };
 
 /**
@@ -38,13 +48,17 @@ const read = async (key, database, stale) => {
     const args = [utf8(command), key, ...rest.map((it) => utf8(String(it)))];
     return (await request("call", { args_base64: args.map(toBase64), database, ...(stale ? { consistency: "stale" } : { no_touch: true }) })).reply;
   };
-  const reply = await call("GETRANGE", 0, PREVIEW_BYTES - 1);
-  const collection = /^WRONGTYPE/.test(reply.error) ? await readCollection(call) : null;
+  const start = await call("GETRANGE", 0, PREVIEW_BYTES - 1);
+  const type = /^WRONGTYPE/.test(start.error) ? (await call("TYPE")).status : "string";
+  const isDocument = type === "ReJSON-RL";
+  const reply = isDocument ? await readDocument(call, meta.value_bytes) : start;
+  if (reply.null) return null;
+  const collection = await readCollection(call, type);
   const { error } = collection || reply;
-  if (error) return { meta, value: null, collection, note: `The value cannot be shown: ${error}` };
+  if (error) return { meta, value: null, collection, isDocument, note: `The value cannot be shown: ${error}` };
   const after = await inspect();
   const note = after && after.version_str === meta.version_str ? "" : "The key changed during the lookup. The value may be of another version.";
-  return { meta, value: collection ? null : bytesOf(reply), collection, note };
+  return { meta, value: collection ? null : bytesOf(reply), collection, isDocument, note };
 };
 
 /** @param {Record<string, string>} fields */
@@ -75,14 +89,15 @@ export const databaseField = (selected) => field("Database",
   h("select", { name: "database" }, Array.from({ length: DATABASES }, (_, it) => h("option", { selected: it === selected }, it))));
 
 /** @type {(entry: Entry) => [string, string][]} */
-const typeFacts = ({ value, collection }) => {
+const typeFacts = ({ value, collection, isDocument }) => {
+  if (isDocument) return [["Type", "JSON"]];
   if (collection) return [["Type", collection.type.title], ["Length", integer(collection.length)]];
   return value ? [["Type", "String"]] : [];
 };
 
-/** @type {(meta: Meta, value: Uint8Array) => import("./dom.js").View} */
-const valueView = (meta, value) => {
-  const cut = meta.value_bytes > PREVIEW_BYTES, text = asText(value, cut);
+/** @type {(size: number, value: Uint8Array) => import("./dom.js").View} */
+const valueView = (size, value) => {
+  const cut = size > PREVIEW_BYTES, text = asText(value, cut);
   const isText = text !== null && !text.includes("\0");
   return [
     value.length > 0 && h(isText ? "pre.text" : "pre", { tabindex: 0 }, isText ? visible(text) : hexDump(value)),
@@ -105,7 +120,7 @@ const result = (key) => {
       ["Slot", place],
     ]),
     entry.note && banner("warn", entry.note),
-    entry.value && valueView(entry.meta, entry.value),
+    entry.value && valueView(entry.isDocument ? entry.value.length : entry.meta.value_bytes, entry.value.subarray(0, PREVIEW_BYTES)),
     entry.collection && collectionView(entry.collection)));
 };
 
