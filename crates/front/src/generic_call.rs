@@ -359,6 +359,7 @@ fn limit_nesting(reply: &mut RespValue, levels: usize) {
         RespValue::Array(items) | RespValue::Set(items) | RespValue::Push(items) => {
             items.iter_mut().for_each(|item| limit_nesting(item, levels - 1));
         }
+        RespValue::ByProtocol(forms) => limit_nesting(&mut forms.resp3, levels),
         RespValue::Map(pairs) => {
             for (key, value) in pairs {
                 limit_nesting(key, levels - 1);

@@ -134,6 +134,8 @@ impl ToLua<'_> {
             (RespValue::Map(pairs), Resp::Two) => {
                 self.array(2 * pairs.len(), pairs.iter().flat_map(|(key, value)| [key, value]))
             }
+            (RespValue::ByProtocol(forms), Resp::Two) => self.value(&forms.resp2),
+            (RespValue::ByProtocol(forms), Resp::Three) => self.value(&forms.resp3),
             (RespValue::Flat(flat), Resp::Two) => self.flat_array(flat),
             (RespValue::Flat(flat), Resp::Three) => self.value(&flat.expand()),
             (RespValue::NestedMap(pairs), Resp::Two) => {
@@ -212,6 +214,9 @@ fn heap_bytes_max(reply: &RespValue) -> usize {
         }
         RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
             pairs.iter().map(|(key, value)| heap_bytes_max(key) + heap_bytes_max(value)).sum()
+        }
+        RespValue::ByProtocol(forms) => {
+            heap_bytes_max(&forms.resp2).max(heap_bytes_max(&forms.resp3))
         }
         RespValue::Flat(flat) => flat
             .iter()

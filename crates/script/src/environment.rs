@@ -214,7 +214,14 @@ fn add_commands(lua: &Lua, native: &Table, context: &Rc<Context>) -> mlua::Resul
     for (name, request, raises) in commands {
         let (shared, fields) = (Rc::clone(context), Fields::new(lua)?);
         let command = move |lua: &Lua, values: MultiValue| {
-            let reply = shared.command(lua, request, &values)?;
+            let mut reply = shared.command(lua, request, &values)?;
+            // Only one of the forms may be an error.
+            if let RespValue::ByProtocol(forms) = reply {
+                reply = match shared.resp.get() {
+                    Resp::Two => forms.resp2,
+                    Resp::Three => forms.resp3,
+                };
+            }
             if raises && matches!(reply, RespValue::Error(_)) {
                 shared.error_reply.set(Some(reply));
                 return Err(mlua::Error::external(CommandFailed));

@@ -146,6 +146,7 @@ impl JsonReply<'_> {
             RespValue::Array(items) => map.serialize_entry("array", &JsonItems(items)),
             RespValue::Set(items) => map.serialize_entry("set", &JsonItems(items)),
             RespValue::Push(items) => map.serialize_entry("push", &JsonItems(items)),
+            RespValue::ByProtocol(forms) => JsonReply(&forms.resp3).write_entry(map),
             RespValue::Flat(flat) => JsonReply(&flat.expand()).write_entry(map),
             RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
                 map.serialize_entry("map", &JsonPairs(pairs))

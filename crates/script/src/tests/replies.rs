@@ -41,6 +41,7 @@ fn replies_of_commands_survive_the_round_trip_in_resp3_and_flatten_in_resp2() {
     for (reply, resp2) in [
         (flat(FlatShape::Pairs), "['a' '0.10000000000000001']"),
         (flat(FlatShape::Map), "['a' '0.10000000000000001']"),
+        (RespValue::by_protocol(a(), one()), "'a'"),
         (RespValue::NestedMap(vec![(a(), one())]), "[['a' 1]]"),
         (RespValue::Status("OK".into()), "+OK"),
         (RespValue::error("ERR x"), "-ERR x"),

@@ -7,7 +7,7 @@ use std::io::IoSlice;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::types::double::DoubleText;
-use crate::types::{FlatElement, FlatReply, FlatShape, RespValue};
+use crate::types::{FlatElement, FlatReply, FlatShape, ProtocolForms, RespValue};
 
 /// A string of at least so many bytes is not copied.
 const SHARED_BYTES_MIN: usize = 2 * 1024;
@@ -210,6 +210,7 @@ impl Output {
                 self.items(if resp3 { b'>' } else { b'*' }, items, resp3, shared);
             }
             RespValue::Flat(flat) => self.flat(&flat, resp3, shared),
+            RespValue::ByProtocol(forms) => self.one_form(*forms, resp3, shared),
             RespValue::NestedMap(pairs) if !resp3 => {
                 self.encode(RespValue::array_of_pairs(pairs), resp3, shared);
             }
@@ -237,6 +238,11 @@ impl Output {
         for item in items {
             self.encode(item, resp3, shared);
         }
+    }
+
+    #[inline(never)]
+    fn one_form(&mut self, forms: ProtocolForms, resp3: bool, shared: &mut usize) {
+        self.encode(if resp3 { forms.resp3 } else { forms.resp2 }, resp3, shared);
     }
 
     #[inline(never)]
@@ -396,6 +402,7 @@ mod tests {
         differ(RespValue::Double(f64::NEG_INFINITY), "$4\r\n-inf\r\n", ",-inf\r\n");
         let pair = || vec![(RespValue::text("k"), RespValue::Null)];
         differ(RespValue::Map(pair()), "*2\r\n$1\r\nk\r\n$-1\r\n", "%1\r\n$1\r\nk\r\n_\r\n");
+        differ(RespValue::by_protocol(RespValue::OK, RespValue::Null), "+OK\r\n", "_\r\n");
         differ(RespValue::Set(vec![RespValue::OK]), "*1\r\n+OK\r\n", "~1\r\n+OK\r\n");
         differ(RespValue::Push(vec![RespValue::OK]), "*1\r\n+OK\r\n", ">1\r\n+OK\r\n");
         differ(RespValue::verbatim("ab".to_owned()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n");

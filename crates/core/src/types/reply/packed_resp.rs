@@ -66,8 +66,8 @@ impl PackedResp {
             Packed::Inline(..) => Bytes::copy_from_slice(self.encoded()),
             Packed::Heap(bytes) => Bytes::clone(bytes),
         };
-        // A script's reply may end with one more level: the error that says that it is too deep.
-        unpack(&mut input, REPLY_DEPTH_MAX + 2)
+        // The deepest JSON value lies within the forms of a reply, the paths and the matches, and holds a scalar.
+        unpack(&mut input, REPLY_DEPTH_MAX + 4)
             .unwrap_or_else(|error| RespValue::error(format!("UNKNOWN internal: {error}")))
     }
 
@@ -112,6 +112,7 @@ impl RespValue {
                 varint(pairs.len() as u64) + sizes.sum::<usize>()
             }
             RespValue::Flat(flat) => 1 + string(flat.bytes()),
+            RespValue::ByProtocol(forms) => forms.resp2.packed_bytes() + forms.resp3.packed_bytes(),
         }
     }
 }
@@ -158,6 +159,11 @@ fn pack(value: &RespValue, out: &mut impl BufMut) {
             out.put_u8(17);
             flat.encode(out);
         }
+        RespValue::ByProtocol(forms) => {
+            out.put_u8(18);
+            pack(&forms.resp2, out);
+            pack(&forms.resp3, out);
+        }
         RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
             out.put_u8(if matches!(value, RespValue::Map(_)) { 15 } else { 16 });
             put_varint(out, pairs.len() as u64);
@@ -183,6 +189,7 @@ fn unpack_scalar(encoded: &[u8]) -> Option<RespValue> {
                 low.iter().rfold(u64::from(*top), |high, byte| high << 7 | u64::from(byte & 0x7f));
             Some(RespValue::Integer(from_zigzag(zigzag)))
         }
+        [1, 2, b'O', b'K'] => Some(RespValue::Status(Bytes::from_static(b"OK"))),
         [8] => Some(RespValue::Null),
         [9] => Some(RespValue::NullArray),
         _ => None,
@@ -219,6 +226,7 @@ fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error
             if tag == 15 { RespValue::Map(pairs) } else { RespValue::NestedMap(pairs) }
         }
         17 => RespValue::Flat(Box::new(FlatReply::decode(input)?)),
+        18 => RespValue::by_protocol(unpack(input, depth_left)?, unpack(input, depth_left)?),
         tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }
@@ -264,6 +272,14 @@ mod tests {
         assert_eq!(value.packed_bytes(), packed.encoded().len());
         let start = "100103016b11039202016dfe000000000000e03ffffdfd00000000000000";
         assert_eq!(wire::hex(packed.encoded()), format!("{start}{}", "07".repeat(253)));
+    }
+
+    #[test]
+    fn a_reply_by_protocol_keeps_both_forms() {
+        let value = RespValue::by_protocol(RespValue::text("1"), RespValue::Integer(1));
+        let packed = PackedResp::new(&value);
+        assert_eq!(packed.unpack(), value);
+        assert_eq!(wire::hex(packed.encoded()), "120301310602");
     }
 
     #[test]

@@ -38,6 +38,15 @@ pub enum RespValue {
     Flat(Box<FlatReply>),
     /// A map in RESP3, an array of two-element arrays in RESP2 (`XREAD`).
     NestedMap(Vec<(RespValue, RespValue)>),
+    /// A reply whose two forms have no common shape (`JSON.NUMINCRBY`). Level 4.
+    ByProtocol(Box<ProtocolForms>),
+}
+
+/// Both forms of a reply. A shard does not know the client's protocol, and a retry may use the other one.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ProtocolForms {
+    pub resp2: RespValue,
+    pub resp3: RespValue,
 }
 
 impl RespValue {
@@ -75,11 +84,17 @@ impl RespValue {
         RespValue::Array(pairs.into_iter().map(|(a, b)| RespValue::Array(vec![a, b])).collect())
     }
 
-    /// The value that a RESP3 client decodes: without `Flat` and `NestedMap` at any depth.
+    /// A reply with one form for each protocol.
+    pub fn by_protocol(resp2: RespValue, resp3: RespValue) -> Self {
+        RespValue::ByProtocol(Box::new(ProtocolForms { resp2, resp3 }))
+    }
+
+    /// The value that a RESP3 client decodes: without `Flat`, `NestedMap` and `ByProtocol` at any depth.
     pub fn expanded(self) -> Self {
         let all = |items: Vec<Self>| items.into_iter().map(Self::expanded).collect();
         match self {
             RespValue::Flat(flat) => flat.expand(),
+            RespValue::ByProtocol(forms) => forms.resp3.expanded(),
             RespValue::Array(items) => RespValue::Array(all(items)),
             RespValue::Set(items) => RespValue::Set(all(items)),
             RespValue::Push(items) => RespValue::Push(all(items)),

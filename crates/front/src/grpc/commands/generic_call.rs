@@ -50,6 +50,7 @@ fn message(reply: RespValue) -> pb::CallReply {
         RespValue::Array(items) => Kind::Array(list(items)),
         RespValue::Set(items) => Kind::Set(list(items)),
         RespValue::Push(items) => Kind::Push(list(items)),
+        RespValue::ByProtocol(forms) => return message(forms.resp3),
         RespValue::Flat(flat) => return message(flat.expand()),
         RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
             Kind::Map(Pairs { pairs: pairs.into_iter().map(pair).collect() })

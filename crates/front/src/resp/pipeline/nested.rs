@@ -69,7 +69,7 @@ fn memory_bytes(value: &RespValue) -> usize {
             text.len()
         }
         RespValue::Error(text) => text.len(),
-        // Only data commands return `Flat`.
+        // Only data commands return `Flat` and `ByProtocol`.
         _ => 0,
     };
     size_of::<RespValue>() + heap_bytes
