@@ -3,6 +3,7 @@
 //! | type | key | value |
 //! | --- | --- | --- |
 //! | hash | field | value |
+//! | record map | name of the record | its bytes |
 //! | list, set | element | empty |
 //! | sorted set | member | score, little-endian |
 //! | stream | id, big-endian | a count, then that many fields and values with their lengths |
@@ -68,6 +69,9 @@ impl<'a> Element<'a> {
     }
 }
 
+/// Overwrites bytes of a value, and returns whether it has changed any.
+pub type ValueEdit<'a> = &'a mut dyn FnMut(&mut [u8]) -> bool;
+
 /// Takes no seed, so a digest holds in every cluster.
 fn hash(key: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(key))
@@ -102,6 +106,18 @@ impl Blob {
             rest.put_slice(part);
         }
         Blob(bytes)
+    }
+
+    /// Changes the value in place, or in a copy if the blob is shared.
+    pub fn edit_value(&mut self, edit: ValueEdit<'_>) -> bool {
+        let (header, data) = Arc::make_mut(&mut self.0).split_at_mut(Self::HEADER);
+        let key_len = u32::from_le_bytes(*header.last_chunk().expect("a blob has a header"));
+        let (key, value) = data.split_at_mut(key_len as usize);
+        let is_changed = edit(value);
+        if is_changed {
+            header[..8].copy_from_slice(&hash(key, value).to_le_bytes());
+        }
+        is_changed
     }
 
     fn hash(&self) -> u64 {

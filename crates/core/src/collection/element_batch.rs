@@ -58,7 +58,11 @@ impl ElementBatch {
                 elements.sort_unstable_by(|a, b| small::compare_members(a.key, b.key))
             }
             CollectionType::SortedSet => elements.sort_unstable_by(small::compare_scored),
-            CollectionType::Hash | CollectionType::List | CollectionType::Stream => {}
+            CollectionType::Hash
+            | CollectionType::List
+            | CollectionType::Stream
+            | CollectionType::Json
+            | CollectionType::Bloom => {}
         }
         // The header, and two lengths of two bytes for each element.
         let mut bytes = Vec::with_capacity(self.data.len() + 4 * (1 + elements.len()));

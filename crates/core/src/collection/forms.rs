@@ -111,6 +111,7 @@ impl<'a> CollectionRef<'a> {
             CollectionType::SortedSet => "skiplist",
             CollectionType::List => "quicklist",
             CollectionType::Stream => "stream",
+            CollectionType::Json | CollectionType::Bloom => "raw",
         }
     }
 
@@ -336,6 +337,18 @@ impl Collection {
         }
         let Form::Large(large) = &mut self.form else { unreachable!("converted above") };
         large.edit()
+    }
+
+    /// Sets the value of a key in a hash or a record map, and returns whether the key is new.
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
+        self.is_changed = true;
+        if let Form::Small(bytes) = &mut self.form {
+            let span = small::find_key(bytes, key).0;
+            if small::put(bytes, span.clone(), key, value) {
+                return span.is_empty();
+            }
+        }
+        self.edit_large().put(key, value)
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {

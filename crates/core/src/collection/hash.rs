@@ -2,10 +2,9 @@
 
 use super::element::Element;
 use super::field_deadlines::DEADLINE_BYTES;
-use super::forms::{Collection, CollectionRef, ElementIter, Form, typed_access};
+use super::forms::{Collection, CollectionRef, ElementIter, typed_access};
 use super::large::EMPTY_BYTES;
 use super::side_tree::SIDE_TREE_BYTES;
-use super::small;
 use super::summary::logical_bytes;
 use crate::types::CollectionType;
 
@@ -130,7 +129,7 @@ impl HashMut<'_> {
     /// Sets a field without a deadline. Returns whether it was not stored.
     pub fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.persist(field);
-        self.put(field, value)
+        self.0.put(field, value)
     }
 
     /// Sets a field, and returns whether it was absent at this log time. Only a live field can keep its deadline.
@@ -146,7 +145,7 @@ impl HashMut<'_> {
         if was_expired || !keeps_deadline {
             self.persist(field);
         }
-        self.put(field, value) || was_expired
+        self.0.put(field, value) || was_expired
     }
 
     /// Sets the deadline of a field, which must exist.
@@ -159,17 +158,6 @@ impl HashMut<'_> {
     #[inline]
     pub fn persist(&mut self, field: &[u8]) -> bool {
         self.0.view().field_deadlines().is_some() && self.0.clear_field_deadline(field)
-    }
-
-    fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
-        self.0.is_changed = true;
-        if let Form::Small(bytes) = &mut self.0.form {
-            let span = small::find_key(bytes, field).0;
-            if small::put(bytes, span.clone(), field, value) {
-                return span.is_empty();
-            }
-        }
-        self.0.edit_large().put(field, value)
     }
 
     /// Returns whether the field existed.

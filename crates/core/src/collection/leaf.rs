@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::element::{Blob, Element};
+use super::element::{Blob, Element, ValueEdit};
 
 /// Most bytes of key and value within a leaf. A longer element comes as a blob.
 pub const INLINE_BYTES_MAX: usize = 254;
@@ -131,6 +131,14 @@ impl Leaf {
         } else {
             self.remove(index..index + 1);
             self.insert(index, element);
+        }
+    }
+
+    pub fn edit_value(&mut self, index: usize, edit: ValueEdit<'_>) -> bool {
+        let locator = self.locators[index];
+        match locator.key_len {
+            IN_BLOB => self.blobs[usize::from(locator.at)].edit_value(edit),
+            key_len => edit(&mut self.data[locator.span()][usize::from(key_len)..]),
         }
     }
 

@@ -1,7 +1,8 @@
-//! Hashes, lists, sets, sorted sets and streams (ADR 0028).
+//! Hashes, lists, sets, sorted sets, streams and record maps (ADR 0028).
 //!
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes
+//! records                               the records of a JSON document or a Bloom filter
 //! element_batch                         a whole value, built at once
 //! paged_string, string_value            a long string as a list of chunks; a string in either form
 //! forms, patch, page_edit, fragments    a value in either form; a large value in bounded pages
@@ -26,6 +27,7 @@ mod list;
 mod page_edit;
 mod paged_string;
 mod patch;
+mod records;
 mod set;
 mod side_tree;
 mod small;
@@ -48,6 +50,7 @@ pub use paged_string::{PagedString, STRING_CHUNK_BYTES};
 pub use patch::{
     PageInfo, Pages, change_page_clock, joins_fragments, page_has_side, page_level, validate_page,
 };
+pub use records::{RecordsMut, RecordsRef};
 pub use set::{SetMut, SetRef};
 pub use side_tree::{SIDE_TREE_BYTES, SideMut, SideRef};
 pub use small::{SMALL_BYTES_MAX, validate_small};

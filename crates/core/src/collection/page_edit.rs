@@ -131,7 +131,10 @@ impl<'a> Edit<'a> {
                 let key = take_bytes(input)?;
                 let value = if has_values(of) { take_bytes(input)? } else { &[] };
                 let is_valid = match of {
-                    CollectionType::Hash | CollectionType::Set => true,
+                    CollectionType::Hash
+                    | CollectionType::Set
+                    | CollectionType::Json
+                    | CollectionType::Bloom => true,
                     CollectionType::List => false,
                     CollectionType::SortedSet => is_score(value),
                     CollectionType::Stream => is_entry(key, value),

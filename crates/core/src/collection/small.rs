@@ -6,7 +6,8 @@
 //! | 1..3 | number of elements, little-endian |
 //! | 3.. | for each element the key, and the value if the type has values, each behind its length as a varint |
 //!
-//! A hash keeps the order of insertion. A set is sorted by `compare_members`, a sorted set by score and member.
+//! A hash and a record map keep the order of insertion. A set is sorted by `compare_members`, a sorted set by score
+//! and member.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -23,7 +24,10 @@ const HEADER: usize = 3;
 /// and sets stay longer, because clients of Redis see their order.
 pub fn fits(collection_type: CollectionType, len: usize, bytes: usize) -> bool {
     match collection_type {
-        CollectionType::Hash | CollectionType::Set => len <= 512 && bytes <= SMALL_BYTES_MAX,
+        CollectionType::Hash
+        | CollectionType::Set
+        | CollectionType::Json
+        | CollectionType::Bloom => len <= 512 && bytes <= SMALL_BYTES_MAX,
         CollectionType::SortedSet => len <= 128 && bytes <= 4 * 1024,
         CollectionType::List => len <= 128 && bytes <= 1024,
         CollectionType::Stream => false,
@@ -31,7 +35,8 @@ pub fn fits(collection_type: CollectionType, len: usize, bytes: usize) -> bool {
 }
 
 pub fn empty(collection_type: CollectionType) -> &'static [u8] {
-    static EMPTY: [[u8; HEADER]; 5] = [[1, 0, 0], [2, 0, 0], [3, 0, 0], [4, 0, 0], [5, 0, 0]];
+    static EMPTY: [[u8; HEADER]; 8] =
+        [[1, 0, 0], [2, 0, 0], [3, 0, 0], [4, 0, 0], [5, 0, 0], [6, 0, 0], [7, 0, 0], [8, 0, 0]];
     &EMPTY[usize::from(collection_type.tag()) - 1]
 }
 
@@ -118,13 +123,18 @@ pub fn find_key<'a>(bytes: &'a [u8], key: &[u8]) -> (Range<usize>, Option<Elemen
     find(bytes, |element| element.key.last() == key.last() && element.key == key)
 }
 
+/// The size of a key or a value with its length. A length of three bytes never fits.
+#[inline]
+pub fn packed_bytes(len: usize) -> usize {
+    len + 1 + usize::from(len >= 0x80)
+}
+
 /// Writes an element in place of `span`, which is empty or one element. Returns false and changes nothing if the
 /// result needs the large form.
 pub fn put(bytes: &mut Vec<u8>, span: Range<usize>, key: &[u8], value: &[u8]) -> bool {
     let (collection_type, old_bytes) = (type_of(bytes), bytes.len());
     let parts = &[key, value][..1 + usize::from(has_values(collection_type))];
-    // A length of three bytes never fits.
-    let added: usize = parts.iter().map(|p| p.len() + 1 + usize::from(p.len() >= 0x80)).sum();
+    let added: usize = parts.iter().map(|part| packed_bytes(part.len())).sum();
     let new_len = len(bytes) + usize::from(span.is_empty());
     let new_bytes = old_bytes - span.len() + added;
     if !fits(collection_type, new_len, new_bytes) {
@@ -169,7 +179,9 @@ pub fn validate_small(bytes: &[u8]) -> Result<CollectionType, wire::Error> {
     let is_canonical = match collection_type {
         CollectionType::List | CollectionType::Stream => true,
         CollectionType::Set => elements.is_sorted_by(|a, b| compare_members(a.key, b.key).is_lt()),
-        CollectionType::Hash => has_unique_keys(elements),
+        CollectionType::Hash | CollectionType::Json | CollectionType::Bloom => {
+            has_unique_keys(elements)
+        }
         CollectionType::SortedSet => {
             elements.iter().all(|element| is_score(element.value))
                 && elements.is_sorted_by(|a, b| compare_scored(a, b).is_lt())

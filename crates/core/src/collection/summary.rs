@@ -94,6 +94,11 @@ impl RunSummary {
         }
     }
 
+    /// Follows an element whose digest changes, but not its size. Not for lists.
+    pub fn replace_digest(&mut self, old: u64, new: u64) {
+        self.digest = reduce(reduce(self.digest + PRIME - old) + new);
+    }
+
     fn inverse_power(self) -> u64 {
         if self.power == 1 { 1 } else { raise(LIST_BASE_INVERSE, self.len as u64) }
     }

@@ -9,7 +9,7 @@ use std::iter::successors;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::element::Element;
+use super::element::{Element, ValueEdit};
 use super::leaf::{LEAF_ELEMENTS_MAX, Leaf};
 use super::summary::RunSummary;
 use crate::types::CollectionType;
@@ -311,6 +311,30 @@ impl Tree {
         };
         self.on_change(rank, removed, added, of);
         (removed, added)
+    }
+
+    /// Changes the value of a key in one descent. Not for lists. Returns the element's digests before and after, or `None`
+    /// if nothing has changed.
+    pub fn edit_value(
+        &mut self,
+        order: u64,
+        key: &[u8],
+        edit: ValueEdit<'_>,
+        of: CollectionType,
+    ) -> Option<(u64, u64)> {
+        let (old, new) = match Arc::make_mut(&mut self.page) {
+            TreePage::Leaf(leaf) => {
+                let index = leaf.search(order, key).ok()?;
+                let old = leaf.get(index).summary(of).digest;
+                leaf.edit_value(index, edit).then(|| (old, leaf.get(index).summary(of).digest))?
+            }
+            TreePage::Branch(children) => {
+                let (index, _) = child_for(children, order, key);
+                children[index].edit_value(order, key, edit, of)?
+            }
+        };
+        self.summary.replace_digest(old, new);
+        Some((old, new))
     }
 
     /// `ranks` lie within the tree. Subtrees within them are dropped unread.

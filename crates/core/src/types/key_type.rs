@@ -27,7 +27,8 @@ impl KeyType {
 }
 
 /// Redis's names. An index is a tag of the wire format, so the list is append only.
-const ENCODINGS: [&str; 6] = ["listpack", "hashtable", "intset", "quicklist", "skiplist", "stream"];
+const ENCODINGS: [&str; 7] =
+    ["listpack", "hashtable", "intset", "quicklist", "skiplist", "stream", "raw"];
 
 /// The metadata that only a collection has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -70,7 +70,7 @@ fn restores(tag: &str) -> Vec<Write> {
             Collection::from_form(Form::Large(Large::empty(of, SEED)), SEED),
         ]
     };
-    let all = CollectionType::ALL
+    let all = CollectionType::BASIC
         .into_iter()
         .flat_map(forms)
         .chain(with_side_trees())

@@ -28,7 +28,7 @@ fn a_batch_equals_single_writes_and_takes_further_ones() {
         (4_097, 60),
     ];
     for (of, (len, bytes)) in
-        CollectionType::ALL.into_iter().flat_map(|of| sizes.map(|size| (of, size)))
+        CollectionType::BASIC.into_iter().flat_map(|of| sizes.map(|size| (of, size)))
     {
         let (mut written, mut built) = (filled(of, len, bytes), Collection::new(of, SEED));
         let mut elements = contents(written.view());

@@ -36,7 +36,7 @@ fn memory_percent(value: &Large) -> usize {
 
 #[test]
 fn a_write_beside_a_clone_copies_one_path_and_gives_a_short_patch() {
-    for of in CollectionType::ALL {
+    for of in CollectionType::BASIC {
         // More elements than one page of a diff compares: a second page shows that shared subtrees were read.
         let len = if of == CollectionType::List { 100_000 } else { 10_000 };
         let mut value = filled(of, len, 20);
@@ -61,7 +61,7 @@ fn a_write_without_a_clone_copies_nothing() {
 
 #[test]
 fn long_neighbours_are_neither_copied_nor_sent() {
-    for of in CollectionType::ALL {
+    for of in CollectionType::BASIC {
         let mut value = filled(of, 4, 256 * 1024);
         add(&mut value, 4, 0);
         let old = large(&value);
@@ -80,7 +80,7 @@ fn long_neighbours_are_neither_copied_nor_sent() {
 
 #[test]
 fn logical_bytes_follow_memory_also_after_scattered_removals() {
-    for of in CollectionType::ALL {
+    for of in CollectionType::BASIC {
         for bytes in [4, 20, 100, 400] {
             let mut value = filled(of, 3000, bytes);
             let full = memory_percent(&large(&value));

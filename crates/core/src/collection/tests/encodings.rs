@@ -28,7 +28,7 @@ fn damaged(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 
 #[test]
 fn small_bytes_pages_and_sizes_are_pinned() {
-    let lines = CollectionType::ALL.map(|of| {
+    let lines = CollectionType::BASIC.map(|of| {
         let (small, value) = (small_bytes(of, 2).unwrap_or_default(), converted(filled(of, 2, 0)));
         let page = value.pages(1000).next().unwrap();
         format!("{} {} {}", hex(&small), hex(&page), value.logical_bytes())
@@ -44,14 +44,14 @@ fn small_bytes_pages_and_sizes_are_pinned() {
          011000000000000000010000000000000001050201660131 466",
     ];
     assert_eq!(lines, expected);
-    for (of, len) in CollectionType::ALL.into_iter().zip([512, 128, 512, 128]) {
+    for (of, len) in CollectionType::BASIC.into_iter().zip([512, 128, 512, 128]) {
         assert!(small_bytes(of, len).is_some() && small_bytes(of, len + 1).is_none(), "{of:?}");
     }
 }
 
 #[test]
 fn only_small_bytes_that_writes_produce_are_valid() {
-    for bytes in CollectionType::ALL.into_iter().filter_map(|of| small_bytes(of, 4)) {
+    for bytes in CollectionType::BASIC.into_iter().filter_map(|of| small_bytes(of, 4)) {
         for bytes in damaged(&bytes) {
             let Ok(of) = validate_small(&bytes) else { continue };
             let mut copy = Collection::new(of, SEED);
@@ -77,7 +77,7 @@ fn a_damaged_page_never_completes_another_value() {
     let with_side =
         [CollectionType::Hash, CollectionType::Stream].map(|of| side_trees::with_side(of, 2));
     for old in
-        CollectionType::ALL.map(|of| filled(of, 3, 0)).into_iter().chain(with_side).map(converted)
+        CollectionType::BASIC.map(|of| filled(of, 3, 0)).into_iter().chain(with_side).map(converted)
     {
         let mut value = old.view().to_collection(SEED);
         if old.has_side() {
@@ -102,7 +102,7 @@ fn a_damaged_page_never_completes_another_value() {
 
 #[test]
 fn a_half_built_value_survives_a_snapshot_under_another_seed() {
-    for of in CollectionType::ALL {
+    for of in CollectionType::BASIC {
         let value = large(&filled(of, 600, 20));
         let mut pages = value.pages(4000);
         let first = pages.next().unwrap();
@@ -120,7 +120,7 @@ fn a_half_built_value_survives_a_snapshot_under_another_seed() {
 fn a_diff_is_correct_between_unrelated_values() {
     let sizes = [(0, 0), (70, 5), (100, 5), (90, 300)];
     let values =
-        CollectionType::ALL.map(|of| sizes.map(|(len, bytes)| converted(filled(of, len, bytes))));
+        CollectionType::BASIC.map(|of| sizes.map(|(len, bytes)| converted(filled(of, len, bytes))));
     for (at, olds) in values.iter().enumerate() {
         for old in olds {
             for new in olds.iter().chain([&values[(at + 1) % 5][1]]) {
@@ -197,7 +197,7 @@ fn the_servers_fan_out_gives_the_same_values_as_that_of_the_tests() {
         FAN_OUT.set(usual);
         states
     };
-    for of in CollectionType::ALL {
+    for of in CollectionType::BASIC {
         assert!(history(of, tree::CHILDREN_MAX) == history(of, FAN_OUT.get()), "{of:?}");
     }
 }

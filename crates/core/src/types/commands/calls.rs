@@ -61,6 +61,10 @@ pub enum CallEffect {
     Loads = 9,
     /// May give the hash fields among its arguments values and deadlines, and reply for each. Level 3.
     Expires = 10,
+    /// Changes the record maps of its keys, by amounts that only the call can tell: see `Db::reserve`. Level 4.
+    Edits = 11,
+    /// Removes parts of the record map of its key, and may return them. Level 4.
+    Prunes = 12,
 }
 
 const _: () = {
@@ -72,7 +76,7 @@ const _: () = {
 };
 
 impl CallEffect {
-    const BY_TAG: [Self; 11] = [
+    const BY_TAG: [Self; 13] = [
         Self::Strings,
         Self::Reads,
         Self::Adds,
@@ -84,6 +88,8 @@ impl CallEffect {
         Self::Dumps,
         Self::Loads,
         Self::Expires,
+        Self::Edits,
+        Self::Prunes,
     ];
 
     fn from_tag(tag: u64) -> Result<Self, wire::Error> {
@@ -98,11 +104,15 @@ impl CallEffect {
 
     /// Whether the reply may be far longer than the call.
     pub fn returns_data(self) -> bool {
-        matches!(self, Self::Reads | Self::Dumps | Self::Expires) || self.returns_elements()
+        matches!(self, Self::Reads | Self::Dumps | Self::Expires | Self::Edits | Self::Prunes)
+            || self.returns_elements()
     }
 
     pub(super) fn may_increase_size(self) -> bool {
-        matches!(self, Self::Strings | Self::Adds | Self::Stores | Self::Loads | Self::Expires)
+        matches!(
+            self,
+            Self::Strings | Self::Adds | Self::Stores | Self::Loads | Self::Expires | Self::Edits
+        )
     }
 }
 
@@ -130,7 +140,7 @@ impl Call {
             | CallEffect::Stores
             | CallEffect::Loads
             | CallEffect::Expires => self.keys.first(),
-            CallEffect::Moves => self.keys.last(),
+            CallEffect::Moves | CallEffect::Edits | CallEffect::Prunes => self.keys.last(),
             CallEffect::Strings
             | CallEffect::Reads
             | CallEffect::Dumps

@@ -237,5 +237,5 @@ pub(in crate::shard::machine) fn collection_too_large(
 /// Upper bound of the logical bytes of a new collection of any type.
 pub(in crate::shard::machine) fn new_collection_bytes_max(elements: usize, bytes: usize) -> u64 {
     let of_type = |of| CollectionRef::empty(of).bytes_after_max(elements, bytes);
-    CollectionType::ALL.into_iter().map(of_type).fold(0, u64::max)
+    CollectionType::BASIC.into_iter().map(of_type).fold(0, u64::max)
 }

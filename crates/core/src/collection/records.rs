@@ -1,0 +1,152 @@
+//! Record maps: JSON documents and Bloom filters, stored as a hash is. A format of level 4.
+//!
+//! Nothing here interprets a record. Pages and snapshots check only the map, so a type's commands must check what they read.
+
+use raftcache_json::RecordSource;
+
+use super::element::ValueEdit;
+use super::forms::{Collection, CollectionRef, ElementIter, Form};
+use super::large::EMPTY_BYTES;
+use super::small;
+use super::summary::logical_bytes;
+use crate::types::CollectionType;
+
+/// Reads either form.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordsRef<'a>(CollectionRef<'a>);
+
+/// Writes either form.
+#[derive(Debug)]
+pub struct RecordsMut<'a>(&'a mut Collection);
+
+impl<'a> CollectionRef<'a> {
+    /// `None` unless the type is a record map.
+    pub fn records(self) -> Option<RecordsRef<'a>> {
+        self.collection_type().is_record_map().then_some(RecordsRef(self))
+    }
+}
+
+impl Collection {
+    /// `None` unless the type is a record map.
+    pub fn records_mut(&mut self) -> Option<RecordsMut<'_>> {
+        self.view().collection_type().is_record_map().then_some(RecordsMut(self))
+    }
+}
+
+/// Stands for an absent key. All record maps have the same sizes.
+impl Default for RecordsRef<'_> {
+    fn default() -> Self {
+        RecordsRef(CollectionRef::empty(CollectionType::Json))
+    }
+}
+
+impl<'a> RecordsRef<'a> {
+    pub fn collection(self) -> CollectionRef<'a> {
+        self.0
+    }
+
+    pub fn len(self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
+    pub fn get(self, key: &[u8]) -> Option<&'a [u8]> {
+        self.0.get(key).map(|record| record.value)
+    }
+
+    /// The order depends on the form and on the cluster's seed.
+    pub fn iter(self) -> impl ElementIter<(&'a [u8], &'a [u8])> {
+        self.0.range(0..self.len()).map(|record| (record.key, record.value))
+    }
+
+    /// The exact logical size after these changes, made in this order. `None` removes a record. No key may repeat.
+    pub fn bytes_after<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        self,
+        changes: impl IntoIterator<Item = (K, Option<V>)>,
+    ) -> u64 {
+        let of = self.0.collection_type();
+        let in_tree =
+            |key: &[u8], value: &[u8]| logical_bytes(of, 1, (key.len() + value.len()) as u64);
+        let packed = |key: &[u8], value: &[u8]| {
+            small::packed_bytes(key.len()) + small::packed_bytes(value.len())
+        };
+        let (mut added, mut removed) = (0, 0);
+        // The count and the bytes, while the value is small.
+        let mut small_size = match self.0 {
+            CollectionRef::Small(bytes) => Some((self.len(), bytes.len())),
+            CollectionRef::Large(_) => None,
+        };
+        for (key, new) in changes {
+            let key = key.as_ref();
+            if let Some(old) = self.get(key) {
+                removed += in_tree(key, old);
+                small_size = small_size.map(|(len, bytes)| (len - 1, bytes - packed(key, old)));
+            }
+            if let Some(new) = new {
+                added += in_tree(key, new.as_ref());
+                small_size = small_size
+                    .map(|(len, bytes)| (len + 1, bytes + packed(key, new.as_ref())))
+                    .filter(|(len, bytes)| small::fits(of, *len, *bytes));
+            }
+        }
+        let before = match (self.0, small_size) {
+            (_, Some((_, bytes))) => return bytes as u64,
+            (CollectionRef::Large(large), None) => large.logical_bytes(),
+            (CollectionRef::Small(_), None) => {
+                EMPTY_BYTES + self.iter().map(|(key, value)| in_tree(key, value)).sum::<u64>()
+            }
+        };
+        before + added - removed
+    }
+}
+
+impl RecordSource for RecordsRef<'_> {
+    fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        RecordsRef::get(*self, key)
+    }
+}
+
+impl RecordsMut<'_> {
+    pub fn view(&self) -> RecordsRef<'_> {
+        RecordsRef(self.0.view())
+    }
+
+    /// Adds or replaces a record.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.0.put(key, value);
+    }
+
+    /// Removes a record, if it exists.
+    pub fn remove(&mut self, key: &[u8]) {
+        self.0.remove(key);
+    }
+
+    /// Changes a record in place, with one search. It allocates only while a clone shares the record's page. `edit` must
+    /// return whether it has changed a byte. Returns that, or `None` if the record is absent.
+    pub fn edit(&mut self, key: &[u8], edit: ValueEdit<'_>) -> Option<bool> {
+        let mut is_changed = None;
+        match &mut self.0.form {
+            Form::Small(bytes) => {
+                let (span, record) = small::find_key(bytes, key);
+                let start = span.end - record?.value.len();
+                is_changed = Some(edit(&mut bytes[start..span.end]));
+            }
+            Form::Large(large) => {
+                let trees = large.edit();
+                let (order, of) = (trees.order_of(key), trees.collection_type);
+                trees.elements.edit_value(
+                    order,
+                    key,
+                    &mut |value| *is_changed.insert(edit(value)),
+                    of,
+                );
+            }
+        }
+        self.0.is_changed |= is_changed?;
+        is_changed
+    }
+}
