@@ -67,7 +67,7 @@ pub struct WatchEvent {
     pub kind: EventKind,
     /// Empty in a flush.
     pub key: Bytes,
-    /// `string`, `hash`, `list`, `set`, `zset`, `stream` or `lock`. Empty in a flush.
+    /// `string`, `hash`, `list`, `set`, `zset`, `stream`, `ReJSON-RL`, `MBbloom--` or `lock`. Empty in a flush.
     pub key_type: String,
     /// The key's version, for conditional writes.
     pub version: u64,

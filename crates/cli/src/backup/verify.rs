@@ -46,6 +46,8 @@ pub struct Inventory {
     pub libraries: Vec<Bytes>,
     /// The values with a side tree (consumer groups or expiring fields) that a restore would write.
     pub with_side: u64,
+    /// The JSON documents and Bloom filters that a restore would write.
+    pub record_maps: u64,
 }
 
 impl Inventory {
@@ -62,6 +64,7 @@ impl Inventory {
             paged: 0,
             libraries: Vec::new(),
             with_side: 0,
+            record_maps: 0,
         }
     }
 
@@ -93,6 +96,7 @@ impl Inventory {
             (self.libraries.len() as u64, "libraries of functions", Level::FUNCTIONS),
             (self.paged, "strings above 1 MiB", Level::PAGED_STRINGS),
             (self.with_side, "keys with consumer groups or expiring fields", Level::SIDE_TREES),
+            (self.record_maps, "JSON documents or Bloom filters", Level::RECORD_MAPS),
         ] {
             if let (1.., Err(error)) = (count, level.allows(needed)) {
                 return Err(Error::Usage(format!(
@@ -154,6 +158,8 @@ impl Inventory {
         self.paged += u64::from(entry.is_paged());
         self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
         self.collections += u64::from(entry.is_collection());
+        self.record_maps +=
+            u64::from(entry.collection().is_some_and(|value| value.records().is_some()));
         let stream = entry.collection().and_then(|collection| collection.stream());
         if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {
             self.largest_queue_bytes = self.largest_queue_bytes.max(entry.bytes());

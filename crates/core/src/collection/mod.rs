@@ -53,7 +53,7 @@ pub use patch::{
 pub use records::{RecordsMut, RecordsRef};
 pub use set::{SetMut, SetRef};
 pub use side_tree::{SIDE_TREE_BYTES, SideMut, SideRef};
-pub use small::{SMALL_BYTES_MAX, validate_small};
+pub use small::{SMALL_BYTES_MAX, small_level, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};
 pub use stream::{StreamFields, StreamMut, StreamRef};
 pub use stream_groups::{

@@ -54,7 +54,9 @@ fn type_of_tag(tag: u8) -> Option<CollectionType> {
 /// The lowest level that has this page.
 pub fn page_level(page: &[u8]) -> Level {
     let is_new = page.get(1).is_some_and(|flags| flags & (FRAGMENT | JOIN | SIDE) != 0);
-    if is_new || page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO }
+    let of_form =
+        if is_new || page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO };
+    page.first().copied().and_then(type_of_tag).map_or(of_form, |of| of.level().max(of_form))
 }
 
 /// Whether the page's value has a side tree.

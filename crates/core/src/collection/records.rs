@@ -33,7 +33,7 @@ impl Collection {
     }
 }
 
-/// Stands for an absent key. All record maps have the same sizes.
+/// Stands for an absent JSON document.
 impl Default for RecordsRef<'_> {
     fn default() -> Self {
         RecordsRef(CollectionRef::empty(CollectionType::Json))
@@ -105,8 +105,8 @@ impl<'a> RecordsRef<'a> {
 }
 
 impl RecordSource for RecordsRef<'_> {
-    fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        RecordsRef::get(*self, key)
+    fn record(&self, key: &[u8]) -> Option<&[u8]> {
+        self.get(key)
     }
 }
 

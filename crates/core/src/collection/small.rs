@@ -13,15 +13,15 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::element::{Element, has_values, is_score, score_order, take_bytes};
-use crate::types::{CollectionType, wire};
+use crate::types::{CollectionType, Level, wire};
 
 /// Most bytes of a small value of any type.
 pub const SMALL_BYTES_MAX: usize = 8 * 1024;
 
 const HEADER: usize = 3;
 
-/// Whether a value may have the small form. Each write copies and hashes all of it, so lists leave it early. Hashes
-/// and sets stay longer, because clients of Redis see their order.
+/// Whether a value may have the small form. Each write copies and hashes all of it, so lists and Bloom filters leave
+/// it early. Hashes and sets stay longer, because clients of Redis see their order.
 pub fn fits(collection_type: CollectionType, len: usize, bytes: usize) -> bool {
     match collection_type {
         CollectionType::Hash
@@ -29,7 +29,7 @@ pub fn fits(collection_type: CollectionType, len: usize, bytes: usize) -> bool {
         | CollectionType::Json
         | CollectionType::Bloom => len <= 512 && bytes <= SMALL_BYTES_MAX,
         CollectionType::SortedSet => len <= 128 && bytes <= 4 * 1024,
-        CollectionType::List => len <= 128 && bytes <= 1024,
+        CollectionType::List | CollectionType::Bloom => len <= 128 && bytes <= 1024,
         CollectionType::Stream => false,
     }
 }
@@ -157,6 +157,15 @@ pub fn remove(bytes: &mut Vec<u8>, span: Range<usize>, elements: usize) {
     let new_len = len(bytes) - elements;
     bytes.drain(span);
     set_len(bytes, new_len);
+}
+
+/// The lowest level that has this small value, which need not be valid.
+pub fn small_level(bytes: &[u8]) -> Level {
+    bytes
+        .first()
+        .copied()
+        .and_then(CollectionType::from_tag)
+        .map_or(Level::TWO, CollectionType::level)
 }
 
 /// Checks a small value from a disk or a peer.

@@ -9,6 +9,8 @@ use crate::types::{CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Val
 
 /// A follower copies this many bytes of an edited value in about the time that one byte of an effect takes.
 const COPIED_BYTES_PER_BYTE: usize = 64;
+/// The causes of `JSON.*` and `BF.*`.
+const RECORD_MAP_CAUSE_TAGS: std::ops::Range<u8> = 120..150;
 
 /// One change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,6 +43,12 @@ pub struct KeyEffect {
 }
 
 impl KeyEffect {
+    /// Whether its type or its cause is one that builds without `Level::RECORD_MAPS` cannot decode.
+    pub fn needs_record_maps(&self) -> bool {
+        matches!(self.value_type, ValueType::Collection(of) if of.is_record_map())
+            || RECORD_MAP_CAUSE_TAGS.contains(&self.cause.tag())
+    }
+
     pub fn slot(&self) -> Slot {
         Slot((self.scan_position >> (u32::BITS - SLOTS.trailing_zeros())) as u16)
     }

@@ -226,6 +226,12 @@ impl Row {
         Row { run: Run::Call(CallRow { length: Some(length), ..self.call() }), ..self }
     }
 
+    /// For a call that often adds more to a record map than its arguments suggest: those logical bytes. Each call asks for
+    /// that much quota, and one that adds even more needs a long entry.
+    pub(super) const fn grows_by(self, bytes: fn(&[Bytes]) -> u64) -> Self {
+        self.makes_length(bytes)
+    }
+
     /// For a released call that gained options: the level that its arguments besides the keys need. The record carries
     /// that level, or the cluster's if lower, and the function reads it from `View::call_level`.
     pub(super) const fn level_of_options(self, level: fn(&[Bytes]) -> Level) -> Self {

@@ -30,6 +30,7 @@ mod walk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use budgets::record_growth::GrowthProbe;
 pub use budgets::work::EarlierGrowth;
 pub use capacity::key_limits::entry_bytes_max;
 pub use capacity::protected_keys::declared_keys;

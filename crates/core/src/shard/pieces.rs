@@ -8,7 +8,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::collection::{Large, Pages, page_has_side, page_level, validate_page, validate_small};
+use crate::collection::{
+    Large, Pages, page_has_side, page_level, small_level, validate_page, validate_small,
+};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Error, Level, Resource};
@@ -109,7 +111,7 @@ impl CollectionPiece {
     /// The lowest level that can store it.
     pub fn level(&self) -> Level {
         match self {
-            CollectionPiece::Small(_) => Level::TWO,
+            CollectionPiece::Small(packed) => small_level(packed),
             CollectionPiece::Page(numbered) => page_level(&numbered.page),
         }
     }

@@ -47,7 +47,7 @@ impl CollectionType {
 
     /// The lowest level that has the type.
     pub const fn level(self) -> Level {
-        if self.is_record_map() { Level::FOUR } else { Level::TWO }
+        if self.is_record_map() { Level::RECORD_MAPS } else { Level::COLLECTIONS }
     }
 
     /// The reply of `TYPE`.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CollectionType;
+use super::{CollectionType, Level};
 
 /// The type of a key: `None` for a string or a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,6 +18,11 @@ impl KeyType {
     /// The type's name, as `TYPE` reports it.
     pub fn name(self) -> &'static str {
         self.0.map_or("string", CollectionType::name)
+    }
+
+    /// The lowest level that has keys of this type.
+    pub fn level(self) -> Level {
+        self.0.map_or(Level::ONE, CollectionType::level)
     }
 
     /// Never 0.

@@ -243,6 +243,8 @@ rules! {
     EXTENDED_KEYS, has_extended_keys;
     /// A leader knows the idle times of its keys, and followers report their reads for that.
     IDLE_TIMES, has_idle_times;
+    /// A key can hold a JSON document or a Bloom filter.
+    RECORD_MAPS, has_record_maps;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -345,6 +347,7 @@ mod tests {
         (4, Level::has_early_aborts),
         (4, Level::has_extended_keys),
         (4, Level::has_idle_times),
+        (4, Level::has_record_maps),
     ];
 
     #[test]

@@ -286,6 +286,7 @@ impl LimitGate {
             unit.growth = match unit.form {
                 _ if unit.reply.is_closed() => 0,
                 EntryForm::Run { growth, .. } | EntryForm::Quota { growth } => growth,
+                EntryForm::Measured { growth } => growth.max(machine.growth(&unit.writes)),
                 _ => machine.growth(&unit.writes),
             };
             bytes += unit.growth;

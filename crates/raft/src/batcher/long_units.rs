@@ -27,6 +27,10 @@ pub(crate) enum EntryForm {
     /// An ordinary entry. The caller has reserved the assembly, which the results of its scripts may use.
     Reserved,
     Long,
+    /// A long entry that has added so many logical bytes to a copy of its keys.
+    Measured {
+        growth: u64,
+    },
     /// A tick that waits until the shard has quota for so many more logical bytes.
     Quota {
         growth: u64,
@@ -46,7 +50,7 @@ impl EntryForm {
     }
 
     pub(super) fn is_long(self) -> bool {
-        matches!(self, EntryForm::Long | EntryForm::Run { .. })
+        matches!(self, EntryForm::Long | EntryForm::Measured { .. } | EntryForm::Run { .. })
     }
 
     pub(super) fn encode(self, batch: &Batch) -> bytes::Bytes {
@@ -54,7 +58,9 @@ impl EntryForm {
             EntryForm::Shared | EntryForm::Reserved | EntryForm::Quota { .. } => {
                 encode_batch(batch)
             }
-            EntryForm::Long => ShardEntry::Long(batch.clone()).encode(),
+            EntryForm::Long | EntryForm::Measured { .. } => {
+                ShardEntry::Long(batch.clone()).encode()
+            }
             EntryForm::Run { checksum, .. } => ShardEntry::run_of(batch, checksum).encode(),
         }
     }
@@ -120,6 +126,14 @@ impl BatchQueue {
         form: EntryForm,
         deadline: Instant,
     ) -> UnitResult {
+        let measured = timeout_at(deadline, self.parts.measure_growth(&writes)).await;
+        let form = match (form, measured.map_err(|_| Reason::DeadlineBeforePropose)?) {
+            (_, None) => form,
+            (EntryForm::Run { checksum, growth }, Some(measured)) => {
+                EntryForm::Run { checksum, growth: growth.max(measured) }
+            }
+            (_, Some(growth)) => EntryForm::Measured { growth },
+        };
         let prebuilt = timeout_at(deadline, self.parts.prebuild(&writes)).await;
         let prebuilt = prebuilt.map_err(|_| Reason::DeadlineBeforePropose)?;
         let result = self.enqueue(writes, false, form, deadline).await;

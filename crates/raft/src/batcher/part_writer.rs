@@ -145,6 +145,25 @@ impl PartWriter {
         growth
     }
 
+    /// The logical bytes that the long entry of `writes` adds, if it edits record maps and may not fit the shard.
+    pub(super) async fn measure_growth(&self, writes: &[Write]) -> Option<u64> {
+        self.replica.machine_free().await;
+        if !self.replica.with_machine(|machine| machine.needs_growth_probe(writes)) {
+            return None;
+        }
+        let _working = self.replica.begin_long_work();
+        // A probe may take all the memory of a request.
+        let memory = Arc::clone(&self.budget().prebuilt)
+            .acquire_many_owned(ASSEMBLY_SHARES as u32)
+            .await
+            .expect(NEVER_CLOSED);
+        self.replica.machine_free().await;
+        let probe = self.replica.with_machine(|machine| machine.growth_probe(writes));
+        let writes = writes.to_vec();
+        let (growth, _memory) = heavy::run(move || (probe.measure(&writes), memory)).await;
+        Some(growth)
+    }
+
     /// Builds the large collections that `writes` restore, while the shard serves other requests. Keep the result until
     /// their entry is applied.
     pub(super) async fn prebuild(&self, writes: &[Write]) -> Option<Box<dyn Send>> {

@@ -31,6 +31,9 @@ fn add(value: &mut Collection, number: usize, bytes: usize) {
     text.resize(bytes.max(text.len()), b'.');
     match value.view().collection_type() {
         CollectionType::Hash => assert!(value.hash_mut().unwrap().insert(&text, b"v")),
+        CollectionType::Json | CollectionType::Bloom => {
+            value.records_mut().unwrap().put(&text, b"v")
+        }
         CollectionType::List => value.list_mut().unwrap().push_back(&text),
         CollectionType::Set => assert!(value.set_mut().unwrap().insert(&text)),
         CollectionType::SortedSet => {

@@ -189,6 +189,14 @@ pub trait Db: View {
     /// It might exceed its share of the shard; `WRONGTYPE` for a string or a lock.
     fn check_growth(&self, key: &[u8], elements: usize, bytes: usize) -> Result<(), RespValue>;
 
+    /// Checks and charges a change that gives a record map the logical size `bytes_after`, by new records of
+    /// `written_bytes`. A call reserves for all its keys before its first write. Reserving again for the same key at once
+    /// counts only the further growth.
+    ///
+    /// # Errors
+    /// The key would be too large, or the request exceeds its budget. The call must end with this error.
+    fn reserve(&self, key: &[u8], bytes_after: u64, written_bytes: usize) -> Result<(), RespValue>;
+
     /// Changes a collection in place, and keeps its deadline. An absent key starts empty, and an emptied collection other
     /// than a stream is deleted. `change` runs once, must not assign another collection, and returns whether it changed
     /// anything. Only then does the key get a version.

@@ -145,6 +145,7 @@ impl UpdatePacker {
                 continue;
             };
             if (!self.level.has_side_trees() && effect.content.patches_side())
+                || (!self.level.has_record_maps() && effect.needs_record_maps())
                 || !has_key(self.level, &effect.key)
             {
                 return Err(UpdateError::LevelTooLow);

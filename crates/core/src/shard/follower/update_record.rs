@@ -103,6 +103,7 @@ pub(super) fn has_key(level: Level, key: &[u8]) -> bool {
 fn is_valid(effect: &KeyEffect, level: Level) -> bool {
     let is_stored = effect.kind == EffectKind::Set && effect.value_type != ValueType::Lock;
     effect.version.0 >> VERSION_EPOCH_BITS <= SOURCE_VERSION_EPOCH_MAX.into()
+        && (level.has_record_maps() || !effect.needs_record_maps())
         && has_key(level, &effect.key)
         && match &effect.content {
             Content::None => !is_stored,
@@ -111,7 +112,9 @@ fn is_valid(effect: &KeyEffect, level: Level) -> bool {
                     && value.data.len() <= FLAT_VALUE_BYTES_MAX
                     && value.clone().into_plain().is_ok()
             }
-            Content::Small(packed) => is_stored && validate_small(packed).is_ok(),
+            Content::Small(packed) => {
+                is_stored && validate_small(packed).is_ok_and(|of| of.level() <= level)
+            }
             Content::Patch(_) | Content::Tree { .. } => is_stored,
             Content::Delta(delta) => {
                 is_stored

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 
 use super::Machine;
 use super::budgets::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
+use super::budgets::record_growth::RecordGrowth;
 use super::budgets::request_memory::freed_at_once;
 use crate::collection::{Collection, CollectionRef, Form, StringValue};
 use crate::rdb::PrebuiltPayload;
@@ -36,12 +37,22 @@ pub(super) struct CallScope<'a, M> {
     pub(super) has_written: bool,
     draws: Cell<u64>,
     reply_buffer: RefCell<BytesMut>,
+    reserved: Cell<Option<RecordGrowth>>,
 }
 
 impl<'a, M> CallScope<'a, M> {
     pub(super) fn new(machine: M, call: &'a Call, meter: &'a CallMeter, version: u64) -> Self {
-        let (draws, reply_buffer) = Default::default();
-        CallScope { machine, call, meter, version, has_written: false, draws, reply_buffer }
+        let (draws, reply_buffer, reserved) = Default::default();
+        CallScope {
+            machine,
+            call,
+            meter,
+            version,
+            has_written: false,
+            draws,
+            reply_buffer,
+            reserved,
+        }
     }
 }
 
@@ -413,6 +424,23 @@ impl Db for CallScope<'_, &mut Machine> {
             None => new_collection_bytes_max(elements, bytes),
         };
         self.check_size(key, after)
+    }
+
+    fn reserve(&self, key: &[u8], bytes_after: u64, written_bytes: usize) -> Result<(), RespValue> {
+        // A key above a lowered limit can still be pruned.
+        let may_grow = self.call.effect != CallEffect::Prunes;
+        if may_grow {
+            self.check_size(key, bytes_after)?;
+        }
+        let held = self.any_collection(key)?.map_or(0, CollectionRef::logical_bytes);
+        let mut growth = self.reserved.get().unwrap_or_else(|| RecordGrowth::new(self.call));
+        let charged = growth.memory_bytes();
+        growth.add(key, held, bytes_after, written_bytes);
+        if may_grow && self.machine.may_go_long() {
+            growth.check_expected().map_err(|refusal| self.meter.refuse(refusal))?;
+        }
+        self.reserved.set(Some(growth));
+        self.meter.charge_memory(growth.memory_bytes() - charged)
     }
 
     fn update(

@@ -10,7 +10,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use super::header::Header;
-use crate::collection::{Large, Pages, page_level, validate_small};
+use crate::collection::{Large, Pages, page_level, small_level, validate_small};
 use crate::shard::assembly::{LoggedPart, RECORD_PART};
 use crate::shard::batch_state::RECORD_BATCH_PIECE;
 use crate::shard::eviction::EvictionRecord;
@@ -332,7 +332,7 @@ impl Record {
     /// The lowest level that has this record.
     pub fn level(&self) -> Level {
         match self {
-            Record::Entry(entry) if entry.shape == Shape::Collection => Level::TWO,
+            Record::Entry(entry) if entry.shape == Shape::Collection => small_level(&entry.value),
             Record::Entry(entry) => entry.kind.level(),
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),

@@ -28,6 +28,7 @@ pub struct Call {
     pub args: Vec<Bytes>,
     /// The call makes no value longer than this, its longest existing value or its arguments. Bytes.
     /// With `Loads` it bounds the logical size of the value, unless it is `Call::LENGTH_CEILING`.
+    /// On a record map it is the result of `Row::grows_by`.
     pub length_max: usize,
     /// `limits.value_max` of the node that took the request.
     pub value_bytes_max: usize,
@@ -61,10 +62,12 @@ pub enum CallEffect {
     Loads = 9,
     /// May give the hash fields among its arguments values and deadlines, and reply for each. Level 3.
     Expires = 10,
-    /// Changes the record maps of its keys, by amounts that only the call can tell: see `Db::reserve`. Level 4.
+    /// Changes the record maps of its keys, and may reply for each changed part. See `Db::reserve`. Level 4.
     Edits = 11,
     /// Removes parts of the record map of its key, and may return them. Level 4.
     Prunes = 12,
+    /// Changes the record maps of its keys, and returns at most one short element for each argument. Level 4.
+    Writes = 13,
 }
 
 const _: () = {
@@ -76,7 +79,7 @@ const _: () = {
 };
 
 impl CallEffect {
-    const BY_TAG: [Self; 13] = [
+    const BY_TAG: [Self; 14] = [
         Self::Strings,
         Self::Reads,
         Self::Adds,
@@ -90,6 +93,7 @@ impl CallEffect {
         Self::Expires,
         Self::Edits,
         Self::Prunes,
+        Self::Writes,
     ];
 
     fn from_tag(tag: u64) -> Result<Self, wire::Error> {
@@ -108,10 +112,21 @@ impl CallEffect {
             || self.returns_elements()
     }
 
+    /// Whether only running the call tells how much it adds.
+    pub fn grows_records(self) -> bool {
+        matches!(self, Self::Edits | Self::Writes)
+    }
+
     pub(super) fn may_increase_size(self) -> bool {
         matches!(
             self,
-            Self::Strings | Self::Adds | Self::Stores | Self::Loads | Self::Expires | Self::Edits
+            Self::Strings
+                | Self::Adds
+                | Self::Stores
+                | Self::Loads
+                | Self::Expires
+                | Self::Edits
+                | Self::Writes
         )
     }
 }
@@ -140,7 +155,9 @@ impl Call {
             | CallEffect::Stores
             | CallEffect::Loads
             | CallEffect::Expires => self.keys.first(),
-            CallEffect::Moves | CallEffect::Edits | CallEffect::Prunes => self.keys.last(),
+            CallEffect::Moves | CallEffect::Edits | CallEffect::Prunes | CallEffect::Writes => {
+                self.keys.last()
+            }
             CallEffect::Strings
             | CallEffect::Reads
             | CallEffect::Dumps

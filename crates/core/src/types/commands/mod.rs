@@ -548,7 +548,7 @@ impl Query {
             Query::Get(Get { key })
             | Query::Inspect(Inspect { key })
             | Query::GetRange(GetRange { key, .. }) => key_level(key),
-            Query::Scan(Scan { key_type: Some(_), .. }) => Level::TWO,
+            Query::Scan(Scan { key_type: Some(of), .. }) => of.level().max(Level::TWO),
             Query::Scan(Scan { database, .. }) | Query::Size(Size { database, .. }) => {
                 database.level()
             }

@@ -111,7 +111,8 @@ impl<G: LocalGroup> Dispatcher<G> {
             rest.key_type = match request.key_type {
                 // Level 1 has only strings, and its scans have no type.
                 Some(KeyType::STRING) if table.level == Level::ONE => None,
-                Some(_) if table.level == Level::ONE => {
+                // No key has that type yet, and an older node could not decode it.
+                Some(of) if table.level < of.level() => {
                     return Ok(Response::Scanned { cursor: 0, keys: Vec::new() });
                 }
                 key_type => key_type,

@@ -160,9 +160,9 @@ impl Machine {
     /// Whether steps with calls return no stored data and use little, as `HSET` with `EXPIRE` on a small hash does.
     fn is_far_from_limits(&self, steps: &[TransactionStep]) -> bool {
         let bytes_of = |step: &TransactionStep| {
-            let stores = step
-                .call()
-                .is_some_and(|call| matches!(call.effect, CallEffect::Stores | CallEffect::Loads));
+            let stores = step.call().is_some_and(|call| {
+                matches!(call.effect, CallEffect::Stores | CallEffect::Loads | CallEffect::Writes)
+            });
             let held: u64 =
                 step.keys().filter_map(|key| self.entry(key)).map(|entry| entry.bytes()).sum();
             let added = step.write().map_or(0, |command| self.growth_of(command, 0));

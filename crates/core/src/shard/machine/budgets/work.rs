@@ -12,6 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::call_budget::new_collection_bytes_max;
+use super::record_growth;
 use crate::redis::delivery_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::shard::machine::Machine;
@@ -193,7 +194,7 @@ impl Machine {
     }
 
     /// Upper bound of the logical bytes that these writes add if they are applied now. Replaced values are not
-    /// subtracted, and incoming slots are not counted.
+    /// subtracted, and incoming slots are not counted. In a long entry, record maps can grow more (`record_growth`).
     pub fn growth(&self, writes: &[Write]) -> u64 {
         if self.is_follower() {
             return Self::replicated_growth(writes);
@@ -280,7 +281,12 @@ impl Machine {
         let entries = || call.keys.iter().filter_map(|key| self.live_entry(key));
         let of_new = |elements, bytes| entry_bytes + new_collection_bytes_max(elements, bytes);
         match call.effect {
-            CallEffect::Reads | CallEffect::Dumps | CallEffect::Removes | CallEffect::Pops => 0,
+            CallEffect::Reads
+            | CallEffect::Dumps
+            | CallEffect::Removes
+            | CallEffect::Pops
+            | CallEffect::Prunes => 0,
+            CallEffect::Edits | CallEffect::Writes => record_growth::expected_growth(call),
             CallEffect::Loads if call.length_max == Call::LENGTH_CEILING => self.collection_share(),
             CallEffect::Loads => logical_bytes(call.keys[0].len() + call.length_max),
             CallEffect::Strings if call.keys.len() < 2 => entry_bytes,

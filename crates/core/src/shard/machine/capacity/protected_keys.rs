@@ -8,6 +8,7 @@ use super::evict::Footprint;
 use crate::collection::CollectionRef;
 use crate::shard::keyspace::{EntryRef, NEVER, logical_bytes};
 use crate::shard::machine::Machine;
+use crate::shard::machine::budgets::record_growth::grows_records;
 use crate::shard::machine::budgets::trial::Fit;
 use crate::shard::tiered::SPILLED_BYTES_MIN;
 use crate::types::limits::{DRAIN_RESERVE_SHARE, SHORT_KEY_BYTES_MAX};
@@ -231,7 +232,7 @@ impl Machine {
         if matches!(write.command, Command::PutBack(_)) {
             return true;
         }
-        if copies_own_result(&write.command) {
+        if copies_own_result(&write.command) || (self.is_long() && grows_records(&write.command)) {
             return false;
         }
         let growth = Footprint::in_memory(self.growth(std::slice::from_ref(write)), 0);

@@ -43,7 +43,7 @@ impl Machine {
         work.touch(base.map_or(0, |tree| tree.logical_bytes() as usize).min(BATCH_WORK_BYTES_MAX));
     }
 
-    /// `None` if the value is absent or malformed.
+    /// `None` if the value is absent, malformed, or of a type that the shard's level lacks.
     pub(in crate::shard::machine) fn entry_of(
         &self,
         key: &[u8],
@@ -60,11 +60,13 @@ impl Machine {
                 (value.plain_len() <= FLAT_VALUE_BYTES_MAX).then(|| flat(&value.data, value.kind))
             }
             WholeValue::Packed(packed) => {
-                validate_small(packed).ok()?;
+                validate_small(packed).ok().filter(|of| of.level() <= self.level)?;
                 Some(flat(packed, ValueKind::Bytes).with_shape(Shape::Collection))
             }
             WholeValue::Pages(pages) => {
-                let empty = Large::for_page(pages.first()?, self.keyspace.seed()).ok()?;
+                let empty = Large::for_page(pages.first()?, self.keyspace.seed())
+                    .ok()
+                    .filter(|empty| empty.collection_type().level() <= self.level)?;
                 Some(self.entry_of_tree(key, with_pages(empty, pages)?, deadline_ms, version))
             }
             WholeValue::Patched { base, pages } => {

@@ -57,7 +57,11 @@ impl Machine {
             known => known.unwrap_or(0),
         };
         let entry = match &piece {
-            CollectionPiece::Small(_) if piece.validate().is_err() => return needs(0),
+            CollectionPiece::Small(_)
+                if piece.level() > self.level || piece.validate().is_err() =>
+            {
+                return needs(0);
+            }
             CollectionPiece::Small(value) => {
                 let parts = EntryParts { key, value, kind: ValueKind::Bytes, deadline_ms, version };
                 self.keyspace.make(parts).with_shape(Shape::Collection)

@@ -343,7 +343,10 @@ impl Machine {
         };
         let is_valid = match shape {
             Shape::Plain => !kind.is_compressed(),
-            _ => kind == ValueKind::Bytes && validate_small(&value).is_ok(),
+            _ => {
+                kind == ValueKind::Bytes
+                    && validate_small(&value).is_ok_and(|of| of.level() <= self.level)
+            }
         };
         let parts = EntryParts { key: &effect.key, value: &value, kind, deadline_ms, version };
         is_valid.then(|| self.keyspace.make(parts).with_shape(shape))

@@ -141,6 +141,7 @@ impl KeyOperand {
         let deadline_ms = scratch.deadline_after(self.ttl_ms);
         let entry = match &self.value {
             OperandValue::Copied(value) => scratch.entry_of(&self.key, value, deadline_ms, version),
+            OperandValue::Shared(tree) if tree.collection_type().level() > scratch.level => None,
             OperandValue::Shared(tree) => {
                 Some(scratch.entry_of_tree(&self.key, tree.clone(), deadline_ms, version))
             }

@@ -122,6 +122,10 @@ impl RequestSteps {
         step.keys().try_for_each(|key| self.load(overlay, source, key))?;
         let _pins = overlay.pin_values(source, |pins| pins.add_step(&step))?;
         if let Some(call) = step.call_mut() {
+            // The cluster has the level, and this shard is about to get it. Apply does not check a prepared call.
+            if call.level.has_record_maps() && !overlay.machine.level.has_record_maps() {
+                return Err(Refusal::RunAgain { growth: 0 });
+            }
             let seed = fold(&[self.seed, overlay.machine.extra_version()]) as u32;
             call.origin = CallOrigin::Script { seed };
         }

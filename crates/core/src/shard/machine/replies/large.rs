@@ -30,6 +30,9 @@ fn reply_bytes_max(command: &Command) -> Option<usize> {
         Command::Call(call) if call.effect == CallEffect::Strings => {
             Some(OUTCOME_BYTES_MAX + call.args.len() * STEP_REPLY_BYTES)
         }
+        Command::Call(call) if call.effect == CallEffect::Writes => {
+            Some(OUTCOME_BYTES_MAX * (1 + call.args.len()))
+        }
         Command::Call(_) | Command::IncrementFloat(_) => Some(OUTCOME_BYTES_MAX),
         other => other.returned_key().is_none().then_some(0),
     }

@@ -63,7 +63,12 @@ pub(crate) fn run_at(machine: &mut Machine, stamp_ms: u64, words: &[&[u8]]) -> R
     let mut results = steps.into_iter().map(|step| match step {
         TransactionStep::Write(mut command) => {
             command.stamp(&Limits::default(), &CacheSettings::default());
-            let reply = apply(machine, &at(stamp_ms, vec![write(command)])).remove(0);
+            let grows_records = command.calls().any(|call| call.effect.grows_records());
+            let entry = at(stamp_ms, vec![write(command)]);
+            let mut reply = apply(machine, &entry).remove(0);
+            if grows_records && reply == Reply::Refused(Refusal::NeedsLong) {
+                reply = machine.as_long(|machine| apply(machine, &entry)).remove(0);
+            }
             ShardAnswer::from(reply).into_result()
         }
         TransactionStep::Read(query) => {

@@ -120,7 +120,7 @@ fn type_encoding_and_size_are_reported() {
             let Ok(Answer::Keys(found)) = machine.read(&scan, 0) else { panic!("keys") };
             assert_eq!(
                 (found.keys.len(), scan.level()),
-                (usize::from(of.name() == name), Level::TWO)
+                (usize::from(of.name() == name), of.level().max(Level::TWO))
             );
             scan.encode(&mut out);
             assert_eq!(Query::decode(&mut out.split().freeze()).unwrap(), scan);
