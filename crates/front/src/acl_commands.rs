@@ -16,6 +16,7 @@ use raftcache_service::Execute;
 use crate::access::audit;
 use crate::admin::order_event::OrderSummary;
 use crate::admin::order_wording::named;
+use crate::resp::unlisted_client;
 
 /// Runs a subcommand that its caller may run. A mistake in it is a reply.
 ///
@@ -151,22 +152,10 @@ fn generate_password(bits: i64) -> RespValue {
     RespValue::text(&to_hex(&rand::random::<[u8; 512]>())[..bits.div_ceil(4)])
 }
 
-/// The `client-info` of a script, or of a client of gRPC or HTTP. Libraries require every field of `CLIENT LIST`.
-fn unlisted_client(from: Requester, user: &str) -> String {
-    let address = from.address.map_or_else(|| "?:0".to_owned(), |address| address.to_string());
-    // After a wrong password, the name is any text.
-    let user = user.replace(|c: char| c.is_whitespace() || c == '=', "?");
-    format!(
-        "id=0 addr={address} laddr=?:0 fd=-1 name= age=0 idle=0 flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
-         qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events= cmd=NULL user={user} \
-         redir=-1 resp=2 lib-name= lib-ver="
-    )
-}
-
 fn log_entry(entry: DenialEntry) -> RespValue {
     let DenialEntry { id, count, reason, object, user, from, client, at, created_ms, updated_ms } =
         entry;
-    let client = client.unwrap_or_else(|| unlisted_client(from, &user));
+    let client = client.unwrap_or_else(|| unlisted_client(from.address, &user));
     map([
         ("count", RespValue::Integer(count as i64)),
         ("reason", RespValue::text(reason)),

@@ -557,6 +557,11 @@ impl ShardGroup {
         self.inner.replica.leader().map(|leader| leader.node)
     }
 
+    /// Logical bytes held. Never waits for a long entry.
+    pub fn used_bytes(&self) -> u64 {
+        self.inner.replica.figure(Machine::bytes, |summary| summary.stats.bytes)
+    }
+
     /// The error for callers if the quorum is lost.
     pub fn lost_quorum(&self) -> Option<Error> {
         let replica = &self.inner.replica;

@@ -349,6 +349,11 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         Box::pin(async move { inner.key_census.count(&table, nodes, ask).await })
     }
 
+    fn used_bytes(&self) -> u64 {
+        let groups = self.registry().all().into_iter();
+        groups.filter_map(|(_, group)| Some(group.into_shard_group()?.used_bytes())).sum()
+    }
+
     fn is_ready(&self) -> bool {
         self.inner.not_ready_because().is_empty()
     }

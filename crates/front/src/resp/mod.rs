@@ -33,5 +33,7 @@ mod transaction;
 mod watched_keys;
 mod written_slots;
 
+pub(crate) use self::clients::line::unlisted_client;
+
 #[cfg(test)]
 pub(crate) mod tests;

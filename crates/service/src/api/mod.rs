@@ -90,6 +90,9 @@ pub trait ClusterView: Send + Sync {
     /// The keys of the whole cluster, by the nodes that answer promptly. Needs no quorum.
     fn key_statistics(&self) -> BoxFuture<'_, KeyStatistics>;
 
+    /// Logical bytes of this node's replicas. Cheaper than `status`.
+    fn used_bytes(&self) -> u64;
+
     /// True if the node serves every shard. Cheaper than `status`.
     fn is_ready(&self) -> bool;
 

@@ -112,6 +112,10 @@ impl<T: FakeService> ClusterView for T {
         Box::pin(ready(KeyStatistics::default()))
     }
 
+    fn used_bytes(&self) -> u64 {
+        FakeService::status(self).replicas.iter().map(|replica| replica.bytes).sum()
+    }
+
     fn is_ready(&self) -> bool {
         FakeService::status(self).ready
     }

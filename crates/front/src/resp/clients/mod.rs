@@ -1,14 +1,15 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 //!
-//! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up.
+//! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up,
+//! and `line.rs` describes one.
 
 pub(super) mod filter;
+pub(super) mod line;
 mod pause;
 mod revocation;
 pub(super) mod survey;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -275,18 +276,8 @@ impl Clients {
         stop: &CancellationToken,
     ) -> Registration {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let client = Arc::new(Client {
-            id,
-            endpoints,
-            unix_socket: self.unix_socket.get().filter(|_| endpoints.peer == UNIX_PEER).cloned(),
-            since: now(),
-            active_ms: AtomicU64::new(0),
-            closing: stop.child_token(),
-            invalidations: Invalidations::default(),
-            traffic: ClientTraffic::default(),
-            state: Mutex::default(),
-            unblock: Mutex::default(),
-        });
+        let unix_socket = self.unix_socket.get().filter(|_| endpoints.peer == UNIX_PEER).cloned();
+        let client = Arc::new(Client::new(id, endpoints, unix_socket, stop.child_token()));
         self.by_id.lock().insert(id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }
     }
@@ -386,6 +377,26 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl Client {
+    fn new(
+        id: u64,
+        endpoints: Endpoints,
+        unix_socket: Option<Arc<SocketFile>>,
+        closing: CancellationToken,
+    ) -> Self {
+        Client {
+            id,
+            endpoints,
+            unix_socket,
+            since: now(),
+            active_ms: AtomicU64::new(0),
+            closing,
+            invalidations: Invalidations::default(),
+            traffic: ClientTraffic::default(),
+            state: Mutex::default(),
+            unblock: Mutex::default(),
+        }
+    }
+
     pub(super) fn address(&self) -> SocketAddr {
         self.endpoints.peer
     }
@@ -467,76 +478,6 @@ impl Client {
             state.hold(BufferSizes { output, output_capacity, ..state.buffers });
         });
     }
-
-    /// The field `flags` of `CLIENT LIST`.
-    pub(super) fn flags(&self, state: &ClientState) -> String {
-        let marks = [
-            (state.is_monitor, 'O'),
-            (state.kind() == ClientType::PubSub, 'P'),
-            (state.queued.is_some(), 'x'),
-            (state.blocked || self.is_waiting(), 'b'),
-            (state.tracking.redirect.is_some(), 't'),
-            (state.tracking.has_broken_redirect, 'R'),
-            (state.tracking.is_broadcast, 'B'),
-            (self.unix_socket.is_some(), 'U'),
-            (state.readonly, 'r'),
-            (state.no_evict, 'e'),
-            (state.no_touch, 'T'),
-        ];
-        let marks: String = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
-        if marks.is_empty() { "N".to_owned() } else { marks }
-    }
-
-    /// The reply to `CLIENT INFO`, with the fields of Redis 7.2 in their order. go-redis refuses unknown fields in this
-    /// reply, but does not parse `CLIENT LIST`.
-    pub(super) fn line(&self) -> String {
-        self.render(false)
-    }
-
-    fn render(&self, has_valkey_fields: bool) -> String {
-        let state = self.state();
-        let [sub, psub, ssub] = state.subscriptions;
-        let flags = self.flags(&state);
-        let command = if state.last_command.is_empty() { "NULL" } else { state.last_command };
-        let multi = state.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let ([peer, local], fd) = (self.listed_addresses(), self.endpoints.fd);
-        let (age_ms, idle_ms) = (self.age_ms(), self.idle_ms());
-        let BufferSizes { input, input_free, arguments, queued, output, output_capacity } =
-            state.buffers;
-        let all = state.buffers.client_bytes();
-        let [read, written, ..] = self.traffic.added_to([0; 4]);
-        let commands = state.reset_calls + state.usage.calls();
-        let [capa, watch, totals] = match has_valkey_fields {
-            true => [
-                format!(" capa={}", if state.understands_redirect { "r" } else { "" }),
-                format!(" watch={}", state.watched),
-                format!(" tot-net-in={read} tot-net-out={written} tot-cmds={commands}"),
-            ],
-            false => Default::default(),
-        };
-        let (id, events) = (self.id, if output > 0 { "rw" } else { "r" });
-        let mut line = String::new();
-        // Writing into a string cannot fail. Replies are no list of buffers here: that is empty.
-        let _ = write!(
-            line,
-            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags}{capa} db={} sub={sub} \
-             psub={psub} ssub={ssub} multi={multi}{watch} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
-             multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
-             events={events} cmd={command} user={} redir={} resp={} lib-name={} lib-ver={}{totals}",
-            state.name,
-            age_ms / 1_000,
-            idle_ms / 1_000,
-            state.database,
-            state.output_peak,
-            state.user_name(),
-            state.tracking.redirect_id(),
-            state.protocol.number(),
-            state.library,
-            state.library_version,
-        );
-        line.push('\n');
-        line
-    }
 }
 
 impl Registration {
@@ -590,6 +531,9 @@ mod tests {
         let of_redis = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem \
                         multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name lib-ver";
         assert_eq!(names(&registration.client.line()), of_redis.split(' ').collect::<Vec<_>>());
+        let unlisted = line::unlisted_client(None, "a b=c");
+        assert_eq!(names(&unlisted), names(&registration.client.line()));
+        assert!(unlisted.starts_with("id=0 addr=?:0 ") && unlisted.contains(" user=a?b?c "));
         registration.client.update(|state| state.library = "lib".to_owned());
         assert!(registration.client.line().ends_with(" resp=2 lib-name=lib lib-ver=\n"));
         assert!(

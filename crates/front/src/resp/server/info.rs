@@ -21,7 +21,6 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use raftcache_base::metrics::process;
-use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::parse::is;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::EXPIRY_CHECKS_PER_SECOND;
@@ -35,7 +34,7 @@ use super::replication_role;
 use crate::resp::shared::{Resp, RespPortKind};
 use crate::resp::statistics::usage::Calls;
 
-type Fields = Vec<(String, String)>;
+pub(in crate::resp) type Fields = Vec<(String, String)>;
 
 /// Sections, in the order in which they are shown.
 const SECTIONS: [&str; 13] = [
@@ -70,8 +69,15 @@ pub(in crate::resp) async fn info(resp: &Resp, args: &[Bytes]) -> RespValue {
         true => resp.front.service.key_statistics().await,
         false => KeyStatistics::of_leaders(&status.replicas, &resp.metrics),
     };
+    let shown = SECTIONS.into_iter().filter(|section| is_shown(section));
+    RespValue::verbatim(render(
+        shown.map(|section| (section, fields(resp, section, &status, &keys))).collect(),
+    ))
+}
+
+pub(in crate::resp) fn render(sections: Vec<(&str, Fields)>) -> String {
     let mut text = String::new();
-    for section in SECTIONS.into_iter().filter(|section| is_shown(section)) {
+    for (section, fields) in sections {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
@@ -83,18 +89,18 @@ pub(in crate::resp) async fn info(resp: &Resp, args: &[Bytes]) -> RespValue {
             }
         };
         text.push_str(&format!("# {title}\r\n"));
-        for (name, value) in fields(resp, section, &status, &keys) {
+        for (name, value) in fields {
             text.push_str(&format!("{name}:{value}\r\n"));
         }
     }
-    RespValue::verbatim(text)
+    text
 }
 
 fn shows_whole_cluster(resp: &Resp) -> bool {
     resp.kind != RespPortKind::Cluster
 }
 
-fn field(name: &str, value: &dyn Display) -> (String, String) {
+pub(in crate::resp) fn field(name: &str, value: &dyn Display) -> (String, String) {
     (name.to_owned(), value.to_string())
 }
 
@@ -105,19 +111,8 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus, keys: &KeyStatistics)
         "memory" => memory_section::memory(resp, status),
         "persistence" => persistence::persistence(resp, status),
         "stats" => stats::stats(resp, keys.events),
-        "replication" => {
-            let own = replication(resp, status, &resp.front.table());
-            with_backlog(resp, replication_role::with_sentinel_role(resp, own))
-        }
-        "cpu" => process::used().map_or_else(Vec::new, |used| {
-            fields! {
-                used_cpu_sys: format!("{:.6}", used.system_seconds),
-                used_cpu_user: format!("{:.6}", used.user_seconds),
-                // A node starts no process.
-                used_cpu_sys_children: "0.000000",
-                used_cpu_user_children: "0.000000",
-            }
-        }),
+        "replication" => replication(resp, status),
+        "cpu" => cpu(),
         "commandstats" => command_stats(resp),
         "modules" => Vec::new(),
         "errorstats" => error_stats(resp),
@@ -131,8 +126,7 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
     static KERNEL: LazyLock<String> = LazyLock::new(sysinfo::System::kernel_long_version);
     static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
     let path = |path: Option<&PathBuf>| path.map(|it| it.display().to_string()).unwrap_or_default();
-    let uptime_s = resp.clients.uptime_ms() / 1_000;
-    fields! {
+    let build = fields! {
         redis_version: REDIS_VERSION,
         // Redis has these zeros if it was built outside its repository, and those of `gcc_version` without GCC.
         redis_git_sha1: "00000000",
@@ -146,12 +140,8 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
         multiplexing_api: if OS == "linux" { "epoll" } else { "kqueue" },
         atomicvar_api: "rust-std",
         gcc_version: "0.0.0",
-        process_id: std::process::id(),
-        run_id: resp.clients.run_id,
-        tcp_port: resp.port,
-        server_time_usec: resp.clock.wall_us(),
-        uptime_in_seconds: uptime_s,
-        uptime_in_days: uptime_s / 86_400,
+    };
+    let settings = fields! {
         hz: EXPIRY_CHECKS_PER_SECOND,
         configured_hz: EXPIRY_CHECKS_PER_SECOND,
         // Redis defines it as the low 24 bits of the Unix time.
@@ -160,6 +150,20 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
         config_file: path(process::CONFIG_FILE.get()),
         io_threads_active: 0,
         node_id: status.node.0,
+    };
+    [build, process_fields(resp), settings].into_iter().flatten().collect()
+}
+
+/// The part of `INFO server` that a Sentinel has too.
+pub(in crate::resp) fn process_fields(resp: &Resp) -> Fields {
+    let uptime_s = resp.clients.uptime_ms() / 1_000;
+    fields! {
+        process_id: std::process::id(),
+        run_id: resp.clients.run_id,
+        tcp_port: resp.port,
+        server_time_usec: resp.clock.wall_us(),
+        uptime_in_seconds: uptime_s,
+        uptime_in_days: uptime_s / 86_400,
     }
 }
 
@@ -180,9 +184,25 @@ fn clients(resp: &Resp, status: &NodeStatus) -> Fields {
     }
 }
 
-/// Completes `INFO replication`. A node sends no replication stream of Redis, so it has no offset and no backlog.
-fn with_backlog(resp: &Resp, mut role: Fields) -> Fields {
+pub(in crate::resp) fn cpu() -> Fields {
+    process::used().map_or_else(Vec::new, |used| {
+        fields! {
+            used_cpu_sys: format!("{:.6}", used.system_seconds),
+            used_cpu_user: format!("{:.6}", used.user_seconds),
+            // A node starts no process.
+            used_cpu_sys_children: "0.000000",
+            used_cpu_user_children: "0.000000",
+        }
+    })
+}
+
+/// A node sends no replication stream of Redis, so it has no offset and no backlog.
+fn replication(resp: &Resp, status: &NodeStatus) -> Fields {
+    let copies = resp.front.table().shards.values().map(|shard| shard.replicas.len()).min();
+    let mut role = replication_role::info_fields(resp, status);
     role.extend(fields! {
+        // Of the shard that has the fewest; a majority of them has a write before its answer.
+        raftcache_replicas: copies.unwrap_or(0),
         master_failover_state: "no-failover",
         master_replid: format!("{:040x}", resp.front.table().cluster_id),
         master_replid2: "0".repeat(40),
@@ -203,18 +223,6 @@ pub(super) fn human(bytes: u64) -> String {
     unit.map_or(format!("{bytes}B"), |(unit, name)| {
         format!("{:.2}{name}", bytes as f64 / unit as f64)
     })
-}
-
-fn replication(resp: &Resp, status: &NodeStatus, table: &RoutingTable) -> Fields {
-    let followers = replication_role::connected_slaves(resp);
-    let copies = table.shards.values().map(|shard| shard.replicas.len()).min();
-    let mut fields = replication_role::info_fields(status, table);
-    fields.extend([
-        ("connected_slaves", followers.to_string()),
-        // Of the shard that has the fewest; a majority of them has a write before its answer.
-        ("raftcache_replicas", copies.unwrap_or(0).to_string()),
-    ]);
-    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 fn command_stats(resp: &Resp) -> Fields {

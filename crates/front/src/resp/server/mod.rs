@@ -6,7 +6,7 @@ mod cluster;
 pub(super) mod command;
 mod config;
 pub(super) mod hello;
-mod info;
+pub(super) mod info;
 mod latency;
 mod maxmemory;
 mod memory;

@@ -35,23 +35,22 @@ fn sentinel_replicas(resp: &Resp) -> Vec<HostPort> {
     others.map(MonitoredNode::address).collect()
 }
 
-pub(super) fn connected_slaves(resp: &Resp) -> usize {
+fn connected_slaves(resp: &Resp) -> usize {
     connected_followers(&resp.front.table(), |node| resp.front.service.is_connected(node))
 }
 
-/// Gives the fields of `INFO replication` the Sentinels' role, if this port has one.
-pub(super) fn with_sentinel_role(
-    resp: &Resp,
-    mut fields: Vec<(String, String)>,
-) -> Vec<(String, String)> {
-    if sentinel_view(resp).is_none() {
-        return fields;
-    }
+/// The fields of `INFO replication` from `role` to the list of replicas.
+pub(super) fn info_fields(resp: &Resp, status: &NodeStatus) -> Vec<(String, String)> {
     // Clients pass this number to `WAIT`, so it counts the replicas of a shard, not the nodes.
     let count = connected_slaves(resp);
-    fields.retain(|(name, _)| name != "role" && !name.contains("slave"));
+    let table = resp.front.table();
+    if let Some(source) = &table.follow.role.source {
+        let mut fields = follower_fields(source, status, &table);
+        fields.push(("connected_slaves", count.to_string()));
+        return fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    }
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    let mut first = match sentinel_master(resp) {
+    match sentinel_master(resp) {
         Some((host, port)) => vec![
             pair("role", "slave"),
             pair("master_host", &host),
@@ -73,9 +72,7 @@ pub(super) fn with_sentinel_role(
             let head = [pair("role", "master"), pair("connected_slaves", &count.to_string())];
             head.into_iter().chain(lines).collect()
         }
-    };
-    first.append(&mut fields);
-    first
+    }
 }
 
 pub(super) fn hello_role(resp: &Resp) -> &'static str {
@@ -115,14 +112,11 @@ fn replica_role((host, port): (&str, u16), link: &str) -> RespValue {
     ])
 }
 
-/// The first fields of `INFO replication`.
-pub(super) fn info_fields(
+fn follower_fields(
+    source: &FollowedSource,
     status: &NodeStatus,
     table: &RoutingTable,
 ) -> Vec<(&'static str, String)> {
-    let Some(source) = &table.follow.role.source else {
-        return vec![("role", "master".to_owned())];
-    };
     let ((host, port), state) = (host_and_port(source), link_state(status, table));
     let lag_ms = FeederStatus::highest_lag_ms(&status.feeders);
     vec![

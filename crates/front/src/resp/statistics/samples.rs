@@ -39,7 +39,7 @@ pub(in crate::resp) async fn run(resp: Arc<Resp>) {
     let mut before = [0, 0, peers.received_bytes.get(), peers.sent_bytes.get()];
     let mut sampled = now();
     while resp.cancel.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
-        let used = resp.front.service.status().replicas.iter().map(|replica| replica.bytes).sum();
+        let used = resp.front.service.used_bytes();
         let survey = resp.clients.survey();
         let [input, output, ..] = survey.traffic;
         let bytes = [input, output, peers.received_bytes.get(), peers.sent_bytes.get()];
