@@ -209,3 +209,40 @@ async fn a_wait_ends_if_its_element_expires_before_the_pop() {
     call::<()>(there, "RPUSH c z");
     assert_eq!([popped(&mut later), popped(&mut of_other_type)], ["y", "z"]);
 }
+
+/// Increments `n` until the connection ends. Returns the number of replies.
+fn increment_until_closed(mut connection: Connection) -> u64 {
+    let mut replies = 0;
+    loop {
+        match redis::cmd("INCR").arg("n").query::<u64>(&mut connection) {
+            Ok(_) => replies += 1,
+            Err(error) if error.is_io_error() => return replies,
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_node_closes_sentinel_clients_without_an_error_or_a_lost_reply() {
+    let _turn = half_a_turn().await;
+    let mut cluster =
+        ProcessCluster::with_sentinels(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let at = leader(&cluster).await;
+    let address = format!("redis://{}", cluster.members[at].resp_sentinel.as_ref().unwrap());
+    let client = redis::Client::open(address).unwrap();
+    let (mut blocked, mut control) = (client.get_connection().unwrap(), connect(&cluster, at));
+    send(&mut blocked, "BLPOP q 0");
+    let writers = [(); 8].map(|()| {
+        let connection = client.get_connection().unwrap();
+        std::thread::spawn(move || increment_until_closed(connection))
+    });
+    until("the clients are busy", FORMS, async || {
+        let is_blocked = call::<String>(&mut control, "CLIENT LIST").contains(" flags=b ");
+        (is_blocked && call::<u64>(&mut control, "INCRBY n 0") > 50).then_some(())
+    })
+    .await;
+    cluster.stop(at).await;
+    let replies: u64 = writers.into_iter().map(|writer| writer.join().unwrap()).sum();
+    assert_eq!(call::<u64>(&mut connect(&cluster, (at + 1) % 3), "GET n"), replies);
+    assert!(receive::<()>(&mut blocked).unwrap_err().is_io_error());
+}

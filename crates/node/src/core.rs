@@ -205,6 +205,7 @@ impl Node {
             if !times.hand_over.is_zero() {
                 self.hand_over_all(now() + times.hand_over).await;
             }
+            self.host.sentinel.move_clients(self.host.node, times).await;
             self.service.waiters().inspect(|waiters| waiters.stop());
             self.service.feed_hub().stop();
             self.service.admission().stop();

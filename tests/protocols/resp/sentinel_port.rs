@@ -124,6 +124,14 @@ async fn count_until_closed(address: SocketAddr, change: impl Future<Output = ()
     replies.unwrap()
 }
 
+/// A stranger asks for more master names than a node keeps.
+async fn fill_the_names(nodes: &Nodes, at: usize) {
+    let mut stranger = nodes.sentinel(at).await;
+    for number in 0..100 {
+        stranger.ask(&format!("SENTINEL master stranger{number}")).await;
+    }
+}
+
 /// Waits until all Sentinels name the preferred leader of the only shard, and two replicas. Returns its position.
 async fn settled_master(nodes: &Nodes) -> usize {
     let table = nodes.served[0].node().service().table();
@@ -162,6 +170,11 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
             assert_eq!(reader.ask("GET k").await, bulk(&value));
         }
         let mut listener = nodes.sentinel(at).await;
+        if !listeners.is_empty() {
+            listener.ask(ASK).await;
+            fill_the_names(&nodes, at).await;
+            listener.ask("SENTINEL master late").await;
+        }
         listener.ask("SUBSCRIBE +switch-master").await;
         listeners.push((listener, reader));
     }
@@ -178,6 +191,7 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
     for (listener, _) in &mut listeners {
         while !is_switch(listener.reply().await.items()[2].text()) {}
     }
+    while !listeners[1].0.reply().await.items()[2].text().starts_with("late ") {}
     assert_eq!(listeners[0].1.rest().await, "", "a promotion closes the replica's clients");
     let mut plain = Client::connect(&nodes.listen[0].resp.to_string()).await;
     assert_eq!(writer.ask("ROLE").await.items()[0], bulk("master"), "one without INFO stays");
@@ -206,5 +220,18 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
     late.send(&command(&["HELLO", "3"])).await;
     assert_eq!(late.rest().await, "");
     assert_eq!(plain.ask("PING").await.text(), "PONG");
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_required_authentication_a_stranger_sees_no_other_client() {
+    let nodes = Nodes::with_sentinels(1, |config| {
+        (config.auth.password, config.auth.required) = ("data".to_owned().into(), true);
+    })
+    .await;
+    let mut stranger = nodes.sentinel(0).await;
+    assert_eq!(stranger.ask(ASK).await.items()[0], bulk("127.0.0.1"));
+    assert_eq!(stranger.ask("AUTH any").await, ok());
+    assert_refused(&mut stranger, &["CLIENT LIST"], "NOPERM").await;
     nodes.stop().await;
 }

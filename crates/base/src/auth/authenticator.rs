@@ -124,6 +124,11 @@ impl Authenticator {
         self.version() != 0
     }
 
+    /// `auth.required`.
+    pub fn is_required(&self) -> bool {
+        self.is_required
+    }
+
     pub fn has_open_metrics(&self) -> bool {
         self.has_open_metrics
     }

@@ -10,6 +10,7 @@ mod large_input;
 pub(super) mod push_feed;
 mod read_ahead;
 mod reset_probe;
+mod sentinel_client;
 pub(super) mod wire;
 
 use std::collections::VecDeque;
@@ -36,6 +37,7 @@ use super::budget::ReservedBuffers;
 use super::clients::{BufferSizes, Client, Endpoints};
 use super::pipeline::Pipeline;
 use super::pipeline::reply_sink::ReplySink as _;
+use super::sentinel::data_clients::SentinelDataPermit;
 use super::session::Session;
 use super::shared::{Resp, RespPortKind};
 use super::{dispatch, server};
@@ -56,6 +58,7 @@ pub(super) struct RespConnection {
     batch_bytes: usize,
     /// The state last reported to `activity`: whether a command is executing, or a reply is unsent.
     busy: bool,
+    sentinel_permit: Option<SentinelDataPermit>,
 }
 
 /// How long a refused connection is still read: its client may never stop sending.
@@ -70,7 +73,7 @@ enum Exit {
     Done,
     /// A protocol error or an exceeded limit, with the error reply.
     Refused(String),
-    /// The node is stopping. A client that sent a command got an error.
+    /// The node is stopping, or sends its Sentinel clients to another node.
     Stopped,
     /// `CLIENT KILL`: no more replies are sent, unless a pop's is among them.
     Killed,
@@ -96,6 +99,7 @@ impl RespConnection {
             spare: None,
             batch_bytes: 0,
             busy: false,
+            sentinel_permit: None,
         }
     }
 
@@ -109,6 +113,7 @@ impl RespConnection {
         let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         self.session.registration.client.invalidations.wake_on_push(&task);
         let end = self.work().await;
+        self.sentinel_permit = None;
         self.session.tracking = None;
         self.session.subscriptions = None;
         self.follow_subscriptions();
@@ -152,6 +157,8 @@ impl RespConnection {
         let output_bytes_max = resp.front.limits.resp.output_size_max;
         let client = Arc::clone(&self.session.registration.client);
         let mut closing = Closing::new(&client.closing);
+        let when_idle = self.sentinel_permit.as_ref().map(|permit| permit.close_when_idle.clone());
+        let mut when_idle = when_idle.as_ref().map(Closing::new);
         // From the second round on, buffered input has waited for its own client, not for the node.
         let mut since = now();
         loop {
@@ -173,9 +180,16 @@ impl RespConnection {
                 }
                 // An open transaction that holds spare memory may not stall either.
                 self.activity.set_partial_request(partial || self.spare.is_some());
-                let event = match self.session.subscriptions {
-                    None => closing.run(pin!(self.wire.next(output_bytes_max))).await,
-                    Some(_) => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
+                let event = match (&self.session.subscriptions, &mut when_idle) {
+                    (None, Some(when_idle)) if !partial && !self.busy => {
+                        let next = pin!(self.wire.next(output_bytes_max));
+                        match closing.run(pin!(when_idle.run(next))).await {
+                            Some(None) => return Ok(Exit::Stopped),
+                            event => event.flatten(),
+                        }
+                    }
+                    (None, _) => closing.run(pin!(self.wire.next(output_bytes_max))).await,
+                    _ => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
                 };
                 match event.transpose()? {
                     None => return Ok(self.exit_reason()),
@@ -242,7 +256,7 @@ impl RespConnection {
             }
             if client.closing.is_cancelled() {
                 requests.extend(behind);
-                if resp.cancel.is_cancelled() {
+                if resp.cancel.is_cancelled() && resp.kind != RespPortKind::SentinelData {
                     Box::pin(self.refuse_all(requests)).await;
                 }
                 return Ok(Some(self.exit_reason()));
@@ -251,7 +265,9 @@ impl RespConnection {
             let waited = began.saturating_duration_since(self.activity.read_at().max(*since));
             let (session, wire) = (&mut self.session, &mut self.wire);
             Pipeline::new(resp, session, wire, activity, waited).run(&mut requests).await;
-            self.session.publish_errors();
+            if self.session.publish_errors() && self.should_fail_over() {
+                return Ok(Some(Exit::Killed));
+            }
             self.wire.check()?;
             // In one write with the replies, so that a client finds them before it uses its cache again.
             self.wire.put_invalidations();

@@ -170,9 +170,8 @@ async fn accept(
         let serve = match resp.kind {
             RespPortKind::Sentinel => sentinel_port::serve(connected).boxed(),
             RespPortKind::SentinelData => {
-                // Also ends a command that waits for the lost quorum, so that its client moves at once.
-                let cut_off = resp.sentinel.port.cut_off.lock().clone();
-                cut_off.run_until_cancelled_owned(Box::pin(connected.serve())).map(drop).boxed()
+                let Some(permit) = resp.sentinel.port.data_clients.admit() else { continue };
+                connected.serve_sentinel_client(permit).boxed()
             }
             RespPortKind::Plain | RespPortKind::Cluster => connected.serve().boxed(),
         };

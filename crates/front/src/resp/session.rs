@@ -340,11 +340,14 @@ impl Session {
         });
     }
 
+    /// Returns whether there were any.
     #[inline]
-    pub(super) fn publish_errors(&mut self) {
-        if self.errors.total > 0 {
+    pub(super) fn publish_errors(&mut self) -> bool {
+        let has_errors = self.errors.total > 0;
+        if has_errors {
             self.registration.take_errors(&mut self.errors);
         }
+        has_errors
     }
 
     /// `MULTI`.

@@ -71,6 +71,10 @@ const _: () = assert!(CENSUS_BYTES_MAX + 2 * CHANNEL_BYTES_MAX < FRAME_BYTES_MAX
 pub const SENTINEL_NAMES_MAX: usize = 64;
 /// Longest such name, bytes.
 pub const SENTINEL_NAME_BYTES_MAX: usize = 1024;
+/// Further master names that the Sentinel port keeps for each client address.
+pub const SENTINEL_ADDRESS_NAMES_MAX: usize = 16;
+/// New client addresses after which the Sentinel port forgets the names of those without a connection.
+pub const SENTINEL_PAST_ADDRESSES_MAX: usize = 1024;
 /// Longest master name, channel or pattern that the Sentinel port keeps for a client, bytes.
 pub const SENTINEL_WORD_BYTES_MAX: usize = 128;
 /// Channels of one client of the Sentinel port.

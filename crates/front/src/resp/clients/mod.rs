@@ -320,20 +320,19 @@ impl Clients {
         (others.len(), !own_client.is_empty())
     }
 
-    /// Closes the matching connections after the replies to their running commands.
-    pub(super) fn drain(&self, filter: impl Fn(&Client) -> bool) {
-        for client in self.matching(filter) {
+    /// Closes the matching connections after the replies to their running commands. Returns their number.
+    pub(super) fn drain(&self, filter: impl Fn(&Client) -> bool) -> usize {
+        let clients = self.matching(filter);
+        for client in &clients {
             client.update(|state| state.is_draining = true);
             client.closing.cancel();
         }
+        clients.len()
     }
 
-    /// Closes the connections to a port, except those that have sent `READONLY`. Returns their number.
+    /// Drains the connections to a port, except those that have sent `READONLY`.
     pub(super) fn close_writers(&self, port: u16) -> usize {
-        let mut clients = self.matching(|_| true);
-        clients.retain(|client| client.is_at_port(port) && !client.state.lock().readonly);
-        clients.iter().for_each(|client| client.closing.cancel());
-        clients.len()
+        self.drain(|client| client.is_at_port(port) && !client.state.lock().readonly)
     }
 
     /// Clients that wait in a blocking command or for the end of a pause.

@@ -75,7 +75,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
     /// The error for a command that does not run, after earlier ones have returned `reply_bytes` (INV-8).
     fn late_refusal(&self, reply_bytes: usize) -> Option<RespValue> {
         let bytes_max = self.resp.front.limits.resp.output_size_max;
-        if self.session.registration.client.closing.is_cancelled() {
+        let client = &self.session.registration.client;
+        let may_finish =
+            || client.inspect(|state| state.is_draining) && !self.resp.cancel.is_cancelled();
+        if client.closing.is_cancelled() && !may_finish() {
             Some(error_reply(&Reason::Stopping.into()))
         } else if reply_bytes > bytes_max {
             Some(RespValue::error(format!(

@@ -6,7 +6,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::RoutingTable;
 use tokio_util::sync::CancellationToken;
 
-use super::events;
+use super::events::{self, SentinelChange};
 use super::report::{HostPort, ReportDetails, SentinelReport};
 use super::view::SentinelView;
 use crate::resp::clients::Client;
@@ -73,6 +73,7 @@ impl SentinelAnnouncer {
     }
 
     fn close_connections(&mut self, resp: &Resp, old: &SentinelView, new: &SentinelView) {
+        resp.sentinel.port.data_clients.follow(new);
         if new.is_cut_off && !old.is_cut_off {
             resp.sentinel.port.cut_off.lock().cancel();
             tracing::warn!("no quorum: closed connections, so that Sentinel clients move");
@@ -93,7 +94,7 @@ impl SentinelAnnouncer {
     }
 }
 
-fn publish(resp: &Resp, old: &SentinelView, new: &SentinelView) {
+fn publish(resp: &Resp, old: &Arc<SentinelView>, new: &Arc<SentinelView>) {
     // Most updates change nothing, whatever the name.
     if events::between(old, new, resp.node, "").is_empty() {
         return;
@@ -101,7 +102,14 @@ fn publish(resp: &Resp, old: &SentinelView, new: &SentinelView) {
     let mut names = resp.sentinel.port.names.lock().clone();
     let listed = resp.sentinel.listed_names.iter();
     names.extend(listed.map(|name| String::from_utf8_lossy(name).into_owned()));
-    let events = names.iter().flat_map(|name| events::between(old, new, resp.node, name));
+    let events = names.iter().flat_map(|name| events::between(old, new, resp.node, name)).collect();
+    let change = SentinelChange {
+        old: Arc::clone(old),
+        new: Arc::clone(new),
+        own: resp.node,
+        names,
+        events,
+    };
     // Sending fails only if there is no subscriber.
-    drop(resp.sentinel.port.events.send(events.collect()));
+    drop(resp.sentinel.port.events.send(Arc::new(change)));
 }

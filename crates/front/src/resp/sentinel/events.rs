@@ -3,12 +3,36 @@
 //!
 //! A failover is one step here. Its stages are published all the same, because clients listen for different ones.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use raftcache_core::types::NodeId;
 
 use super::view::{MonitoredNode, SentinelView, sentinel_id};
 
 /// A channel and a message.
 pub(in crate::resp) type SentinelEvent = (&'static str, String);
+
+/// A change of node `own`'s view, as its subscribers get it.
+#[derive(Debug)]
+pub(in crate::resp) struct SentinelChange {
+    pub(super) old: Arc<SentinelView>,
+    pub(super) new: Arc<SentinelView>,
+    pub(super) own: NodeId,
+    /// The master names that `events` covers.
+    pub(super) names: BTreeSet<String>,
+    pub(in crate::resp) events: Vec<SentinelEvent>,
+}
+
+impl SentinelChange {
+    /// The events under a name that `events` does not cover.
+    pub(in crate::resp) fn further_events(&self, name: &str) -> Vec<SentinelEvent> {
+        match self.names.contains(name) {
+            true => Vec::new(),
+            false => between(&self.old, &self.new, self.own, name),
+        }
+    }
+}
 
 /// The events that node `own` publishes for one master name.
 pub(super) fn between(

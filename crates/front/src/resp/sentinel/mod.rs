@@ -5,9 +5,11 @@
 //!
 //! `monitor.rs` sends the reports of `report.rs`. The plain port answers from them directly. For the Sentinel port,
 //! `view.rs` turns them into a master with replicas, `events.rs` describes each change, and `announcer.rs` hands both to
-//! the connections through `port_state.rs`.
+//! the connections through `port_state.rs`. `data_clients.rs` moves clients away from this node.
 
+pub(super) mod address_names;
 mod announcer;
+pub(super) mod data_clients;
 mod events;
 mod monitor;
 mod options;
@@ -28,7 +30,7 @@ use raftcache_core::redis::sentinel_events::is_master_name;
 use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::{SENTINEL_NAME_BYTES_MAX, SENTINEL_NAMES_MAX};
 
-pub(super) use self::events::SentinelEvent;
+pub(super) use self::events::{SentinelChange, SentinelEvent};
 pub use self::monitor::SentinelMonitor;
 pub use self::options::SentinelOptions;
 use self::port_state::SentinelPortState;

@@ -55,6 +55,9 @@ impl SentinelMonitor {
         if let Some(auth) = self.auth.take() {
             self.sentinel.port.auth.get_or_init(|| auth);
         }
+        if let Some(port) = data_port {
+            self.sentinel.port.data_clients.port.get_or_init(|| (Arc::clone(&resp.clients), port));
+        }
         let announcer = SentinelAnnouncer {
             data_address: data_port.map(|port| advertised(&self.data_address, port)),
             sentinel_address: sentinel_port.map(|port| advertised(&self.sentinel_address, port)),

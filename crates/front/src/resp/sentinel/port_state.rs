@@ -11,7 +11,9 @@ use raftcache_core::types::limits::{SENTINEL_NAMES_MAX, SENTINEL_WORD_BYTES_MAX}
 use tokio::sync::{Notify, Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
 
-use super::events::SentinelEvent;
+use super::address_names::{AddressNames, ClientMasterNames};
+use super::data_clients::SentinelDataClients;
+use super::events::SentinelChange;
 use super::view::SentinelView;
 
 /// A subscriber that is this many changes behind is closed.
@@ -23,12 +25,14 @@ const LARGE_REPLIES_MAX: usize = 4;
 #[derive(Debug)]
 pub(in crate::resp) struct SentinelPortState {
     pub(in crate::resp) views: watch::Sender<Arc<SentinelView>>,
-    pub(in crate::resp) events: broadcast::Sender<Arc<[SentinelEvent]>>,
+    pub(in crate::resp) events: broadcast::Sender<Arc<SentinelChange>>,
     /// Checks `sentinel.password`, if there is one.
     pub(in crate::resp) auth: OnceLock<Authenticator>,
     pub(in crate::resp) large_replies: Semaphore,
-    /// Cancelled while the node is cut off. Ends the connections of both ports.
+    /// Cancelled while the node is cut off. Ends the connections of the Sentinel port.
     pub(in crate::resp) cut_off: Mutex<CancellationToken>,
+    pub(in crate::resp) data_clients: SentinelDataClients,
+    pub(in crate::resp) address_names: Mutex<AddressNames>,
     /// The master names that clients have asked any node for.
     pub(super) names: Mutex<BTreeSet<String>>,
     /// Wakes the monitor before its time.
@@ -43,6 +47,8 @@ impl Default for SentinelPortState {
             auth: OnceLock::new(),
             large_replies: Semaphore::new(LARGE_REPLIES_MAX),
             cut_off: Mutex::default(),
+            data_clients: SentinelDataClients::default(),
+            address_names: Mutex::default(),
             names: Mutex::default(),
             changed: Notify::new(),
         }
@@ -54,9 +60,17 @@ impl SentinelPortState {
         Arc::clone(&self.views.borrow())
     }
 
+    /// Makes sure that a client gets the events of a name that it has asked for.
+    pub(in crate::resp) fn on_asked(&self, name: &str, client: &mut ClientMasterNames) {
+        self.learn_name(name);
+        if name.len() <= SENTINEL_WORD_BYTES_MAX && !self.names.lock().contains(name) {
+            client.add(name);
+        }
+    }
+
     /// Has all nodes publish their events under this name too. No name replaces another: a client may ask once and
     /// listen for months, and anybody may ask.
-    pub(in crate::resp) fn learn_name(&self, name: &str) {
+    pub(super) fn learn_name(&self, name: &str) {
         let mut names = self.names.lock();
         if names.len() < SENTINEL_NAMES_MAX
             && name.len() <= SENTINEL_WORD_BYTES_MAX
@@ -65,7 +79,7 @@ impl SentinelPortState {
         {
             self.changed.notify_one();
             if names.len() == SENTINEL_NAMES_MAX {
-                tracing::warn!("too many master names: further ones get no Sentinel events");
+                tracing::warn!("too many master names: further ones are not shared between nodes");
             }
         }
     }

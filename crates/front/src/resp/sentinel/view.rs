@@ -101,6 +101,8 @@ pub(in crate::resp) struct SentinelView {
     resumed_at: Option<Instant>,
     /// This node had a master, and has lost its quorum.
     pub(in crate::resp) is_cut_off: bool,
+    /// Late reports cannot explain `is_cut_off`: the peer connections are down too, or no election has helped.
+    pub(super) is_cut_off_confirmed: bool,
 }
 
 impl SentinelView {
@@ -117,6 +119,12 @@ impl SentinelView {
         let mut reported = self.up().filter_map(MonitoredNode::details);
         [self.master, self.candidate()].contains(&Some(own))
             || reported.any(|details| details.master == Some(own))
+    }
+
+    /// Whether a Sentinel still names the stopping node `own`, although another node is ready.
+    pub(super) fn awaits_successor(&self, own: NodeId) -> bool {
+        self.has_master_role(own)
+            && self.up().any(|node| node.id != own && node.report.fitness == Fitness::Ready)
     }
 
     pub(in crate::resp) fn up(&self) -> impl Iterator<Item = &MonitoredNode> {
@@ -178,13 +186,20 @@ impl SentinelView {
         if self.decided_at.replace(at).is_none_or(|last| at >= last + DOWN_AFTER * 3 / 4) {
             self.resumed_at = Some(at);
         }
-        if self.is_isolated(table, at)
-            || self.no_quorum_since.is_some_and(|since| is_minority || at >= since + ELECTION_WAIT)
+        // After a stall of this process, the reports and Raft's quorum are both out of date.
+        let has_listened = self.resumed_at.is_some_and(|since| at >= since + DOWN_AFTER);
+        let is_overdue = self.no_quorum_since.is_some_and(|since| at >= since + ELECTION_WAIT);
+        let is_lost = is_overdue || (!has_quorum && is_minority);
+        if (is_lost && (has_listened || self.master.is_none()))
+            || (self.is_isolated(table, at) && (has_listened || self.is_cut_off))
         {
             (self.master, self.candidate, self.is_cut_off) = (None, None, self.epoch > 0);
+            let connected = self.nodes.values().filter(|node| node.is_connected).count();
+            self.is_cut_off_confirmed =
+                self.is_cut_off && has_listened && (is_overdue || connected < self.quorum);
             return;
         }
-        self.is_cut_off = false;
+        (self.is_cut_off, self.is_cut_off_confirmed) = (false, false);
         let best = best_node(self.up().map(|node| (node.id, node.report.fitness)), table);
         if best != self.candidate() {
             self.candidate = best.map(|node| (node, at));
@@ -210,10 +225,8 @@ impl SentinelView {
     fn is_isolated(&self, table: &RoutingTable, at: Instant) -> bool {
         // A node that is cut off counts too. Otherwise such nodes would wait for each other for ever.
         let hears = |id: NodeId| self.nodes.get(&id).is_some_and(|node| node.is_heard(at));
-        let has_listened = self.resumed_at.is_some_and(|since| at >= since + DOWN_AFTER);
         let mut shards = table.active_shards().map(|shard| &table.shards[&shard].replicas);
         table.level.has_sentinel_details()
-            && (has_listened || self.is_cut_off)
             && self.nodes.values().filter(|node| node.is_heard(at)).count() < self.quorum
             && shards.all(|all| 2 * all.iter().filter(|it| hears(it.node)).count() <= all.len())
     }

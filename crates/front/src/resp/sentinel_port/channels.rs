@@ -13,7 +13,7 @@ use raftcache_core::types::limits::{
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{Receiver, Sender};
 
-use crate::resp::sentinel::SentinelEvent;
+use crate::resp::sentinel::{SentinelChange, SentinelEvent};
 use crate::resp::subscriptions::Confirmation;
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct EventChannels {
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
     /// `None` before the first subscription.
-    events: Option<Receiver<Arc<[SentinelEvent]>>>,
+    events: Option<Receiver<Arc<SentinelChange>>>,
 }
 
 impl EventChannels {
@@ -43,7 +43,7 @@ impl EventChannels {
         &mut self,
         kind: ChannelKind,
         names: &[Bytes],
-        events: &Sender<Arc<[SentinelEvent]>>,
+        events: &Sender<Arc<SentinelChange>>,
     ) -> Result<Vec<Confirmation>, RespValue> {
         let max = if kind == ChannelKind::Pattern {
             SENTINEL_PATTERNS_MAX
@@ -80,8 +80,8 @@ impl EventChannels {
         names.into_iter().map(remove).collect()
     }
 
-    /// The events of the next change. Fails if the client has missed some.
-    pub(super) async fn next(&mut self) -> Result<Arc<[SentinelEvent]>, RecvError> {
+    /// The next change. Fails if the client has missed some.
+    pub(super) async fn next(&mut self) -> Result<Arc<SentinelChange>, RecvError> {
         match &mut self.events {
             Some(events) => events.recv().await,
             None => std::future::pending().await,

@@ -15,6 +15,7 @@ use raftcache_core::types::{Reason, RespValue};
 use super::channels::EventChannels;
 use super::{info, subcommands};
 use crate::resp::action::Action;
+use crate::resp::sentinel::address_names::ClientMasterNames;
 use crate::resp::sentinel::view::{DOWN_AFTER, SentinelView};
 use crate::resp::server::{self, command, hello};
 use crate::resp::session::Session;
@@ -26,13 +27,22 @@ pub(super) struct SentinelSession {
     /// Its login belongs to the data ports, and stays unused.
     pub(super) session: Session,
     pub(super) channels: EventChannels,
+    pub(super) master_names: ClientMasterNames,
     is_authenticated: bool,
 }
 
 impl SentinelSession {
     pub(super) fn new(resp: Arc<Resp>, session: Session) -> Self {
         let is_authenticated = resp.sentinel.port.auth.get().is_none();
-        SentinelSession { resp, session, channels: EventChannels::default(), is_authenticated }
+        let address = session.registration.client.address().ip();
+        let master_names = resp.sentinel.port.address_names.lock().connect(address);
+        SentinelSession {
+            resp,
+            session,
+            master_names,
+            channels: EventChannels::default(),
+            is_authenticated,
+        }
     }
 
     /// The command's replies, or its error.
@@ -98,7 +108,9 @@ impl SentinelSession {
                 self.check_authenticated()?;
                 hello::greet(&mut self.session, protocol, name, ("sentinel", None))
             }
-            ServerCommand::Sentinel => subcommands::run(&self.resp, view, row, args)?,
+            ServerCommand::Sentinel => {
+                subcommands::run(&self.resp, view, &mut self.master_names, row, args)?
+            }
             ServerCommand::Info => info::info(&self.resp, view, &args[1..]),
             ServerCommand::Role => {
                 let names = self.resp.sentinel.listed_names.iter().cloned().map(RespValue::Bulk);
@@ -115,6 +127,9 @@ impl SentinelSession {
             ServerCommand::Acl if row.name == "acl|whoami" => {
                 RespValue::text(self.session.registration.client.state().user_name())
             }
+            ServerCommand::Client if row.name == "client|list" && self.hides_other_clients() => {
+                RespValue::error("NOPERM with auth.required, CLIENT LIST needs a sentinel.password")
+            }
             ServerCommand::Client if is_harmless(row, args) => {
                 match server::run(&self.resp, &mut self.session, (row, kind), args.to_vec()) {
                     Action::Reply(reply) => reply,
@@ -123,6 +138,11 @@ impl SentinelSession {
             }
             _ => not_served(row),
         })
+    }
+
+    /// With `auth.required`, a port without a password serves only what a client needs to find its nodes.
+    fn hides_other_clients(&self) -> bool {
+        self.resp.sentinel.port.auth.get().is_none() && self.resp.front.service.auth().is_required()
     }
 
     fn check_authenticated(&self) -> Result<(), RespValue> {

@@ -22,6 +22,7 @@ use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
 use self::commands::SentinelSession;
 use super::connection::RespConnection;
 use super::connection::wire::{Event, Wire};
+use super::sentinel::SentinelEvent;
 use crate::socket::activity::Activity;
 
 const COMMAND_LIMITS: ParserLimits = ParserLimits {
@@ -95,15 +96,23 @@ impl SentinelConnection {
 
     /// Waits for input, or sends the next events.
     async fn wait(&mut self) -> io::Result<()> {
-        let events = tokio::select! {
+        let change = tokio::select! {
             biased;
-            events = self.client.channels.next() => events.map_err(io::Error::other)?,
+            change = self.client.channels.next() => change.map_err(io::Error::other)?,
             event = self.wire.next(0) => {
                 self.client.session.close_after_reply = event? == Event::End;
                 return Ok(());
             }
         };
-        for event in events.iter() {
+        self.push(&change.events).await?;
+        for name in self.client.master_names.all() {
+            self.push(&change.further_events(&name)).await?;
+        }
+        Ok(())
+    }
+
+    async fn push(&mut self, events: &[SentinelEvent]) -> io::Result<()> {
+        for event in events {
             let pushes = self.client.channels.pushes(event);
             if !pushes.is_empty() {
                 self.send(pushes).await?;

@@ -13,6 +13,7 @@ use raftcache_core::types::{Level, RespValue};
 
 use crate::publishing::count_reply;
 use crate::resp::sentinel::HostPort;
+use crate::resp::sentinel::address_names::ClientMasterNames;
 use crate::resp::sentinel::view::{
     AGREEMENT_WAIT, DOWN_AFTER, MonitoredNode, SentinelView, sentinel_id,
 };
@@ -23,6 +24,7 @@ type Fields = Vec<(&'static str, String)>;
 pub(super) fn run(
     resp: &Resp,
     view: &SentinelView,
+    names: &mut ClientMasterNames,
     row: &Row,
     args: &[Bytes],
 ) -> Result<RespValue, RespValue> {
@@ -38,8 +40,8 @@ pub(super) fn run(
     let listed = resp.sentinel.listed_names.iter();
     let describe = |name: &Bytes| describe_master(resp, view, master, name);
     Ok(match row.name.trim_start_matches("sentinel|") {
-        "get-master-addr-by-name" if !accept_name(resp, &args[2]) => RespValue::NullArray,
-        "master" | "replicas" | "slaves" | "sentinels" if !accept_name(resp, &args[2]) => {
+        "get-master-addr-by-name" if !accept_name(resp, names, &args[2]) => RespValue::NullArray,
+        "master" | "replicas" | "slaves" | "sentinels" if !accept_name(resp, names, &args[2]) => {
             RespValue::error("ERR No such master with that name")
         }
         "get-master-addr-by-name" => {
@@ -93,9 +95,9 @@ fn master_health(master: &MonitoredNode, args: &[Bytes]) -> Result<RespValue, Re
 }
 
 /// Remembers a name for the events. False if no master can have it.
-fn accept_name(resp: &Resp, name: &[u8]) -> bool {
+fn accept_name(resp: &Resp, names: &mut ClientMasterNames, name: &[u8]) -> bool {
     let name = str::from_utf8(name).ok().filter(|_| is_master_name(name));
-    name.inspect(|name| resp.sentinel.port.learn_name(name)).is_some()
+    name.inspect(|name| resp.sentinel.port.on_asked(name, names)).is_some()
 }
 
 fn age_ms(since: Instant) -> u64 {

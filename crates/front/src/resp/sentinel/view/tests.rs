@@ -13,6 +13,8 @@ struct ThreeNodes {
     fitness: [Fitness; 3],
     /// The position of a node that neither hears nor is heard.
     isolated: Option<usize>,
+    /// The connections of the isolated node are down too.
+    is_disconnected: bool,
     at: Instant,
 }
 
@@ -26,6 +28,7 @@ impl ThreeNodes {
             views: Default::default(),
             fitness: [Fitness::Ready; 3],
             isolated: None,
+            is_disconnected: false,
             at: now(),
         };
         nodes.run(3);
@@ -74,7 +77,9 @@ impl ThreeNodes {
                     .filter(hears)
                     .map(|from| (id(from), (self.report(from), self.at)))
                     .collect();
-                self.views[to].observe(reports, &table, |_| true, self.at);
+                let is_connected =
+                    |node: NodeId| !self.is_disconnected || hears(&(node.0 as usize - 1));
+                self.views[to].observe(reports, &table, is_connected, self.at);
                 self.views[to].decide(id(to), &table, self.at);
             }
             published.extend(events::between(&old, &self.views[2], id(2), "m"));
@@ -146,9 +151,34 @@ fn a_node_keeps_its_clients_after_its_own_stall() {
     let mut nodes = ThreeNodes::settled();
     nodes.run(4);
     nodes.at += DOWN_AFTER;
-    nodes.isolated = Some(0);
-    nodes.run(1);
+    (nodes.isolated, nodes.is_disconnected) = (Some(0), true);
+    nodes.fitness[0] = Fitness::NoQuorum;
+    nodes.run(4);
     assert!(!nodes.views[0].is_cut_off);
+    nodes.run(1);
+    assert!(nodes.views[0].is_cut_off_confirmed);
+}
+
+#[test]
+fn late_reports_alone_confirm_no_cut_off() {
+    let mut nodes = ThreeNodes::settled();
+    nodes.isolated = Some(0);
+    nodes.run(40);
+    assert!(nodes.views[0].is_cut_off && !nodes.views[0].is_cut_off_confirmed);
+    nodes.is_disconnected = true;
+    nodes.run(1);
+    assert!(nodes.views[0].is_cut_off_confirmed);
+}
+
+#[test]
+fn a_stopping_master_waits_until_no_sentinel_names_it() {
+    let mut nodes = ThreeNodes::settled();
+    nodes.fitness[0] = Fitness::NotReady;
+    nodes.run(2);
+    assert!(nodes.views[0].awaits_successor(id(0)));
+    nodes.run(3);
+    assert!(!nodes.views[0].awaits_successor(id(0)));
+    assert_eq!(nodes.masters(), [Some(2); 3]);
 }
 
 #[test]
