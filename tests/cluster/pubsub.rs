@@ -290,3 +290,18 @@ async fn key_changes_reach_other_nodes_and_a_gap_is_reported() {
     (1..3).for_each(|node| cluster.launch(node));
     assert_eq!(notified.rest(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_counts_subscribers_without_a_silent_peer_and_writes_once() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
+    let leader = crate::blocked::leader(&cluster).await;
+    let _subscribers = [0, 1, 2].map(|node| subscriber(&cluster, node, "c"));
+    let mut client = at(&cluster, leader);
+    client.wait_for("PUBSUB NUMSUB c", "c 3").await;
+    let script = "EVAL return{redis.call('incr',KEYS[1]),redis.call('pubsub','numsub','c')} 1 n";
+    assert_eq!(client.ask(script), "1 c 3");
+    cluster.process((leader + 1) % 3).signal("STOP");
+    assert_eq!(client.ask(script), "2 c 2");
+    assert_eq!(client.ask("GET n"), "2");
+}

@@ -39,7 +39,7 @@ pub use formation::founders::{Founders, FoundersFile, FoundersStore, MemoryFound
 pub use formation::join_state::JoinState;
 pub use handle::{Controller, ControllerSettings};
 pub use host::{ControllerHost, HostError, ReplicaHost};
-pub use migrations::{Migrations, MoveAlarm};
+pub use migrations::{Migrations, MoveAlarm, MoveProgress};
 pub use quotas::Quotas;
 pub use replicas::driver::Driver;
 pub use settings::Cluster;

@@ -5,6 +5,7 @@
 //! do no harm.
 
 mod decision;
+mod progress;
 mod settle;
 mod split_limits;
 mod stall;
@@ -36,6 +37,7 @@ use raftcache_service::SharedService;
 use tokio::time::{sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+pub use self::progress::MoveProgress;
 pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
 use crate::handle::{Controller, internal};
@@ -78,6 +80,7 @@ enum MigrationRole {
 pub struct Migrations {
     controller: Controller,
     service: SharedService,
+    alarm: MoveAlarm,
     /// Consecutive failed migrations, by source shard.
     failed: Mutex<BTreeMap<ShardId, u32>>,
     /// Reduced migration size in logical bytes, for shards whose writers outran `BYTES_MAX`. Kept until all slots have
@@ -86,19 +89,22 @@ pub struct Migrations {
 }
 
 impl Migrations {
-    pub fn new(controller: Controller, service: SharedService) -> Self {
+    pub fn new(controller: Controller, service: SharedService, alarm: MoveAlarm) -> Self {
         Migrations {
             controller,
             service,
+            alarm,
             failed: Mutex::default(),
             portion_bytes: Mutex::default(),
         }
     }
 
-    /// Moves slots until cancelled, and raises `alarm` while they do not move.
-    pub fn run(self, alarm: MoveAlarm, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    /// Moves slots until cancelled, and raises the alarm while they do not move.
+    pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut stalls = StallWatch::new(alarm, self.service.status().snapshot_rate_max);
+            let mut peers = Box::pin(self.alarm.progress().follow_peers(&self.controller));
+            let mut stalls =
+                StallWatch::new(self.alarm.clone(), self.service.status().snapshot_rate_max);
             let mut tables = self.controller.table();
             let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
             let (mut last, mut since) = (None, now());
@@ -122,6 +128,7 @@ impl Migrations {
                     () = cancel.cancelled() => return,
                     Some(done) = work.next(), if !work.is_empty() => drop(busy.remove(&done)),
                     changed = tables.changed() => if changed.is_err() { return },
+                    () = &mut peers => {}
                     () = sleep(CHECK_EVERY) => {}
                 }
             }
@@ -243,6 +250,7 @@ impl Migrations {
         let Some((id, entry)) = all.find(|(_, entry)| entry.driver == start.driver) else {
             return Err(internal("a migration was given up as soon as it began".to_owned()));
         };
+        self.alarm.progress().on_attempt(from);
         let transferred = self.transfer(*id, &start, table.epoch, group).await;
         match &transferred {
             Ok(_) => drop(self.failed.lock().remove(&from)),
@@ -364,6 +372,7 @@ impl Migrations {
             let sent = now();
             self.propose_step(start.to, step(MigrationStep::Stage(part)), sent + PART_TIMEOUT)
                 .await?;
+            self.alarm.progress().on_part(start.from);
             slowest = slowest.max(sent.elapsed());
         }
         Ok(slowest)

@@ -113,6 +113,7 @@ impl Node {
         .build();
         connect_service(&host, &service, &controller);
         let handler = Arc::new(PeerHandler {
+            move_alarm: move_alarm.clone(),
             registry,
             service: service.clone(),
             controller: controller.clone(),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
-use raftcache_controller::Controller;
+use raftcache_controller::{Controller, MoveAlarm, MoveProgress};
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_front::metrics::status_counters;
 use raftcache_raft::cross_shard;
@@ -20,6 +20,7 @@ pub struct PeerHandler {
     pub(crate) service: SharedService,
     pub(crate) controller: Controller,
     pub(crate) host: std::sync::Arc<Host>,
+    pub(crate) move_alarm: MoveAlarm,
 }
 
 impl Handler for PeerHandler {
@@ -99,6 +100,9 @@ impl PeerHandler {
     fn status(&self, payload: &[u8]) -> Result<Bytes, PeerRefusal> {
         if let Some(payload) = payload.strip_prefix(exchange::TAG) {
             return exchange::serve(&self.host, payload);
+        }
+        if payload == MoveProgress::REQUEST {
+            return Ok(self.move_alarm.progress().report());
         }
         if payload == KeyReport::REQUEST {
             let report = KeyReport::new(&StatusSource::replicas(&*self.host), &self.host.metrics);

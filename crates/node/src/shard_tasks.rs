@@ -38,7 +38,7 @@ pub(crate) fn balance_shards(
     move_alarm: MoveAlarm,
     cancel: &CancellationToken,
 ) -> [JoinHandle<Option<()>>; 8] {
-    let migrations = Migrations::new(controller.clone(), service.clone());
+    let migrations = Migrations::new(controller.clone(), service.clone(), move_alarm);
     let hot_keys = Arc::clone(service.hot_keys());
     let metrics = || host.metrics.of::<ServiceMetrics>().balance.clone();
     let leaders = load::run(controller.clone(), Arc::clone(&hot_keys), metrics(), cancel.clone());
@@ -54,7 +54,7 @@ pub(crate) fn balance_shards(
         setting.reconcile(controller.clone(), service.clone(), cancel.clone())
     };
     [
-        task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
+        task::spawn("migrations", migrations.run(cancel.clone())),
         task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
         task::spawn("leader load", leaders),
         task::spawn("automatic splits", splits),

@@ -1,5 +1,5 @@
 //! Detects stalled migrations. Every node sees a stall in the routing table, so the alarm needs neither the source's
-//! leader nor the controller.
+//! leader nor the controller. Reports of progress within a migration only postpone it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::types::MigrationId;
+
+use super::MoveProgress;
 
 /// Time without progress before the alarm: enough for some elections and some aborted migrations.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -18,12 +20,19 @@ const PASSES_MAX: u64 = 6;
 
 /// Why slots do not move, while that is so. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct MoveAlarm(Arc<Mutex<Option<String>>>);
+pub struct MoveAlarm {
+    text: Arc<Mutex<Option<String>>>,
+    progress: Arc<MoveProgress>,
+}
 
 impl MoveAlarm {
     /// The text of the alarm, if it is active.
     pub fn get(&self) -> Option<String> {
-        self.0.lock().clone()
+        self.text.lock().clone()
+    }
+
+    pub fn progress(&self) -> &MoveProgress {
+        &self.progress
     }
 }
 
@@ -42,7 +51,7 @@ pub(super) struct StallWatch {
     alarm: MoveAlarm,
     /// Bytes a second at which a node sends slots.
     rate: u64,
-    /// The number of slots left to move, and when it last changed.
+    /// The number of slots left to move, and when it last changed or a migration advanced.
     left: (usize, Instant),
     /// The oldest migration that runs, and since when.
     running: Option<(MigrationId, Instant)>,
@@ -56,16 +65,25 @@ impl StallWatch {
     /// Raises or ends the alarm.
     pub(super) fn observe(&mut self, table: &RoutingTable) {
         let left = table.slots_to_move().max(unowned(table));
-        if left != self.left.0 || left == 0 {
-            self.left = (left, now());
-            if self.alarm.0.lock().take().is_some() {
+        let advanced_at = if left != self.left.0 || left == 0 {
+            self.alarm.progress.forget_attempts();
+            Some(now())
+        } else {
+            self.alarm
+                .progress
+                .advanced_at()
+                .filter(|at| *at > self.left.1 && at.elapsed() < STALLED_AFTER)
+        };
+        if let Some(at) = advanced_at {
+            self.left = (left, at);
+            if self.alarm.text.lock().take().is_some() {
                 tracing::info!(left, "slots move again");
             }
         }
         let running = table.migrations.iter().find(|(_, entry)| entry.phase == Phase::Running);
         self.running = running
             .map(|(id, _)| self.running.filter(|(entry, _)| entry == id).unwrap_or((*id, now())));
-        // One large slot gets extra time, in proportion to the source's quota.
+        // An older build reports no progress. So one large slot gets extra time, in proportion to the source's quota.
         let sends = running
             .filter(|_| self.running.is_some_and(|(_, since)| since.elapsed() >= SENDS_AFTER));
         let bytes = sends
@@ -73,7 +91,7 @@ impl StallWatch {
             .map_or(0, |of| of.quota.bytes_max);
         let allowed =
             STALLED_AFTER + Duration::from_secs(PASSES_MAX.saturating_mul(bytes) / self.rate);
-        if self.left.1.elapsed() < allowed || self.alarm.0.lock().is_some() {
+        if self.left.1.elapsed() < allowed || self.alarm.text.lock().is_some() {
             return;
         }
         let seconds = self.left.1.elapsed().as_secs();
@@ -81,7 +99,7 @@ impl StallWatch {
         let text = format!(
             "{left} slots are to move, and none has for over {seconds} s: see raftcache migrations"
         );
-        *self.alarm.0.lock() = Some(text);
+        *self.alarm.text.lock() = Some(text);
     }
 }
 
@@ -119,6 +137,25 @@ mod tests {
             advance(Duration::from_secs(1)).await;
         }
         None
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_migration_is_no_stall_unless_it_always_starts_again() {
+        let watch = &mut StallWatch::new(MoveAlarm::default(), u64::MAX);
+        let (source, observer) = (MoveProgress::default(), watch.alarm.clone());
+        let send = |second: u64, attempt_s: u64| {
+            if second.is_multiple_of(attempt_s) {
+                source.on_attempt(ShardId(0));
+            }
+            source.on_part(ShardId(0));
+            observer.progress.on_report(&source.report());
+            observer.progress.on_report(br#"{"node":1}"#);
+            table(1, Some(second / attempt_s))
+        };
+        assert_eq!(raised_at(watch, |second| send(second, u64::MAX)).await, None);
+        assert_eq!(raised_at(watch, |_| table(1, Some(0))).await, Some(29), "it has stopped");
+        source.forget_attempts();
+        assert_eq!(raised_at(watch, |second| send(second, 20)).await, Some(49));
     }
 
     #[tokio::test(start_paused = true)]
