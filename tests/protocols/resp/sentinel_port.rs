@@ -124,12 +124,15 @@ async fn count_until_closed(address: SocketAddr, change: impl Future<Output = ()
     replies.unwrap()
 }
 
-/// A stranger asks for more master names than a node keeps.
-async fn fill_the_names(nodes: &Nodes, at: usize) {
-    let mut stranger = nodes.sentinel(at).await;
+/// Asks for the name `late` after a stranger has asked for more names than a node keeps.
+async fn late_subscriber(nodes: &Nodes, at: usize) -> Client {
+    let (mut stranger, mut subscriber) = (nodes.sentinel(at).await, nodes.sentinel(at).await);
     for number in 0..100 {
         stranger.ask(&format!("SENTINEL master stranger{number}")).await;
     }
+    subscriber.ask("SENTINEL master late").await;
+    subscriber.ask("SUBSCRIBE +switch-master").await;
+    subscriber
 }
 
 /// Waits until all Sentinels name the preferred leader of the only shard, and two replicas. Returns its position.
@@ -169,14 +172,7 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
             assert_eq!(writer.call(&["SET", "k", &value]).await, ok());
             assert_eq!(reader.ask("GET k").await, bulk(&value));
         }
-        let mut listener = nodes.sentinel(at).await;
-        if !listeners.is_empty() {
-            listener.ask(ASK).await;
-            fill_the_names(&nodes, at).await;
-            listener.ask("SENTINEL master late").await;
-        }
-        listener.ask("SUBSCRIBE +switch-master").await;
-        listeners.push((listener, reader));
+        listeners.push((late_subscriber(&nodes, at).await, reader));
     }
 
     nodes.listen.remove(first);

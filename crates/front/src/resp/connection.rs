@@ -256,10 +256,7 @@ impl RespConnection {
             }
             if client.closing.is_cancelled() {
                 requests.extend(behind);
-                if resp.cancel.is_cancelled() && resp.kind != RespPortKind::SentinelData {
-                    Box::pin(self.refuse_all(requests)).await;
-                }
-                return Ok(Some(self.exit_reason()));
+                return Ok(Some(Box::pin(self.exit_before(requests)).await));
             }
             let (began, activity) = (time.take().unwrap_or_else(now), Some(&*self.activity));
             let waited = began.saturating_duration_since(self.activity.read_at().max(*since));
@@ -357,6 +354,14 @@ impl RespConnection {
         Some(Exit::Refused(format!(
             "{text} (before AUTH, a command may have {UNAUTHENTICATED_BYTES_MAX} bytes)"
         )))
+    }
+
+    /// Ends a closing connection whose `requests` have not run.
+    async fn exit_before(&mut self, requests: VecDeque<Parsed>) -> Exit {
+        if self.resp.cancel.is_cancelled() && self.resp.kind != RespPortKind::SentinelData {
+            self.refuse_all(requests).await;
+        }
+        self.exit_reason()
     }
 
     /// Why the server closes the connection.
