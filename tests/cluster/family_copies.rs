@@ -1,4 +1,5 @@
-//! Consumer groups, geo indexes, HyperLogLogs, and the shortest and longest key at a follower cluster, and after a restore.
+//! Consumer groups, geo indexes, HyperLogLogs, JSON documents, Bloom filters, and the shortest and longest key at a
+//! follower cluster, and after a restore.
 
 use raftcache_client::{CallReply, Client};
 use raftcache_core::types::limits::KEY_BYTES_MAX;
@@ -25,6 +26,19 @@ async fn write_round(client: &Client, round: usize) {
     for line in lines.split(',') {
         call(client, line).await;
     }
+    let rows = Vec::from_iter((0..2_000).map(|n| format!(r#"{{"n":{n},"name":"row-{round}"}}"#)))
+        .join(" ");
+    for line in [
+        format!(r#"JSON.MERGE session $ {{"z{round}":1.5,"a":{round}}}"#),
+        "JSON.SET table $ [] NX".to_owned(),
+        format!("JSON.ARRAPPEND table $ {rows}"),
+        "JSON.DEL table $[100:400]".to_owned(),
+        "JSON.NUMINCRBY table $[900].n 1".to_owned(),
+        format!("BF.ADD few s{round}"),
+        format!("BF.MADD many{visitors}"),
+    ] {
+        call(client, &line).await;
+    }
     for key in [String::new(), "k".repeat(KEY_BYTES_MAX)] {
         client.call(["RPUSH", &key, &places, &visitors]).await.unwrap();
     }
@@ -32,8 +46,10 @@ async fn write_round(client: &Client, round: usize) {
 
 async fn read_all(client: &Client) -> Vec<CallReply> {
     let lines = "XPENDING jobs team,XINFO GROUPS jobs,GEOSEARCH map FROMLONLAT 13 51 BYRADIUS 900 km ASC WITHCOORD,\
-        ZRANGE near 0 -1 WITHSCORES,PFCOUNT sparse,PFCOUNT dense,PFCOUNT both,PFCOUNT sparse dense,GET both";
-    let mut replies = Vec::new();
+        ZRANGE near 0 -1 WITHSCORES,PFCOUNT sparse,PFCOUNT dense,PFCOUNT both,PFCOUNT sparse dense,GET both,\
+        JSON.GET session,JSON.GET table,BF.MEXISTS few s1 s2 s3 s4,BF.CARD many";
+    let visitors = String::from_iter((0..12_000).map(|n| format!(" v{}:{}", 1 + n % 4, n / 4)));
+    let mut replies = vec![call(client, &format!("BF.MEXISTS many{visitors}")).await];
     for line in lines.split(',') {
         replies.push(call(client, line).await);
     }
@@ -44,7 +60,7 @@ async fn read_all(client: &Client) -> Vec<CallReply> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_geo_and_hyperloglog_reach_a_follower_and_a_backup() {
+async fn command_families_reach_a_follower_and_a_backup() {
     let _turn = half_a_turn().await;
     let start = |shards| ProcessCluster::start(Shape { nodes: 1, shards, ..Shape::new("memory") });
     let (east, west) = tokio::join!(start(2), start(6));
@@ -62,6 +78,8 @@ async fn groups_geo_and_hyperloglog_reach_a_follower_and_a_backup() {
         "XACK jobs team 1-2",
         "GEOADD map 1 1 a",
         "PFADD sparse a",
+        "JSON.SET session $.a 0",
+        "BF.ADD few a",
     ] {
         assert!(redis(&west, line).starts_with("-READONLY"), "{line}");
     }

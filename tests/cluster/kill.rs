@@ -15,7 +15,7 @@ const WRITABLE: Duration = Duration::from_secs(3);
 const KEYS: usize = 96;
 
 /// Position of the node that leads most shards, and how many those are.
-async fn leads_most(cluster: &ProcessCluster) -> (usize, usize) {
+pub async fn leads_most(cluster: &ProcessCluster) -> (usize, usize) {
     let mut leads = Vec::new();
     for at in cluster.up() {
         let replicas = cluster.status(at).await.status.replicas;

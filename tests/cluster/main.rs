@@ -15,6 +15,7 @@ mod dev;
 mod diagnose;
 mod directories;
 mod disk;
+mod documents;
 mod durability;
 mod family_copies;
 mod fatal_entries;

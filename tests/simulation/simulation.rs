@@ -22,6 +22,7 @@ mod counters;
 mod cross_shard;
 mod cut_links;
 mod disks;
+mod documents;
 mod failover;
 mod feed_model;
 mod field_lifetimes;

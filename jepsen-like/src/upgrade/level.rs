@@ -1,4 +1,4 @@
-//! Raises the cluster's level, and checks the level and a command of level 2 before and after.
+//! Raises the cluster's level, and checks the level and commands of levels 2 and 4 before and after.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ use crate::wire::{order, page};
 
 /// What the refusal of a command of a higher level must name.
 const FINISH: &str = "raftcache upgrade finish";
+/// The level of JSON documents and Bloom filters.
+const MODULES_LEVEL: u64 = 4;
 /// XXH3-64 of no bytes.
 const DIGEST_OF_EMPTY: &str = "2d06800538d394c2";
 /// Keys that are tried to find one for each shard: four for each slot.
@@ -42,6 +44,9 @@ pub(super) async fn is_kept(nodes: &[Node], keys: &[String], old_level: u64) -> 
     for node in nodes {
         let level = of_cluster(node).await?;
         ensure!(level == old_level, "{} is at level {level} before finish", node.name);
+    }
+    if old_level < MODULES_LEVEL {
+        modules_are_refused(nodes, keys).await?;
     }
     match old_level {
         1 => command_is_refused(nodes, keys).await,
@@ -141,6 +146,50 @@ pub(super) async fn command_works(nodes: &[Node], keys: &[String]) -> anyhow::Re
             Err(error) => Ok(Progress::NotYet(error.to_string())),
         };
         wait_for(&format!("SET IFDEQ at {}", node.name), look).await?;
+    }
+    Ok(())
+}
+
+/// Commands that create a document and a filter in the slot of `key`. Both may be repeated.
+fn module_writes(key: &str) -> [redis::Cmd; 2] {
+    [
+        cmd("JSON.SET").arg(format!("{{{key}}}json")).arg("$").arg("[1,2]").take(),
+        cmd("BF.ADD").arg(format!("{{{key}}}bloom")).arg("item").take(),
+    ]
+}
+
+/// No node creates a document or a filter in any shard, and each names the way out.
+async fn modules_are_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
+        for write in module_writes(key) {
+            let look = async || match exchange(node, |open| write.exec(open))? {
+                Ok(()) => bail!("{} creates a document or a filter before finish", node.name),
+                Err(error) if error.to_string().contains(FINISH) => Ok(Progress::Reached),
+                Err(error) => Ok(Progress::NotYet(error.to_string())),
+            };
+            wait_for(&format!("an error of {} that names `{FINISH}`", node.name), look).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Every node writes and reads a document and a filter in every shard.
+pub(super) async fn modules_work(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
+        let commands = |open: &mut Connection| -> RedisResult<(Option<String>, bool)> {
+            module_writes(key).iter().try_for_each(|write| write.exec(open))?;
+            let element = cmd("JSON.GET").arg(format!("{{{key}}}json")).arg("$[1]").query(open)?;
+            Ok((element, cmd("BF.EXISTS").arg(format!("{{{key}}}bloom")).arg("item").query(open)?))
+        };
+        let look = async || match exchange(node, commands)? {
+            Ok((Some(element), true)) if element == "[2]" => Ok(Progress::Reached),
+            Ok(found) => bail!("{}: JSON.GET and BF.EXISTS give {found:?}", node.name),
+            Err(error) if error.to_string().contains(FINISH) => {
+                bail!("{} refuses a document or a filter after finish: {error}", node.name)
+            }
+            Err(error) => Ok(Progress::NotYet(error.to_string())),
+        };
+        wait_for(&format!("JSON.SET and BF.ADD at {}", node.name), look).await?;
     }
     Ok(())
 }

@@ -117,6 +117,7 @@ impl Upgrade<'_> {
         let old_entries = replica_states::applied(&nodes[first]).await?;
         self.finish().await?;
         level::command_works(&nodes, &keys).await?;
+        level::modules_work(&nodes, &keys).await?;
         self.rest().await?;
         self.book.fact(UPGRADED_US, self.book.now_us());
 
@@ -137,6 +138,7 @@ impl Upgrade<'_> {
         if keeps_old_entries {
             replica_states::replayed(&nodes[nodes.len() - 1], &old_entries).await?;
         }
+        level::modules_work(&nodes, &keys).await?;
         level::command_works(&nodes, &keys).await
     }
 

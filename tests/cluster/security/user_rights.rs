@@ -467,7 +467,7 @@ async fn a_receipt_frees_only_the_reply_of_its_user(node: &Member) {
 }
 
 /// In the order of their runs: whether it writes, the command, and a part of its reply. `@` is a prefix of keys.
-const FAMILY_COMMANDS: [(bool, &str, &str); 15] = [
+const FAMILY_COMMANDS: [(bool, &str, &str); 23] = [
     (true, "XGROUP CREATE @jobs team 0 MKSTREAM", "OK"),
     (true, "XADD @jobs 7-1 task paint", "7-1"),
     (true, "XREADGROUP GROUP team ann BLOCK 100 STREAMS @jobs >", "paint"),
@@ -483,6 +483,14 @@ const FAMILY_COMMANDS: [(bool, &str, &str); 15] = [
     (true, "PFADD @seen a b c", "1"),
     (true, "PFMERGE @all @seen", "OK"),
     (false, "PFCOUNT @all @seen", "3"),
+    (true, "JSON.SET @cart $ [71]", "OK"),
+    (true, "JSON.MSET @cart $[0] 72 @order $ [73]", "OK"),
+    (true, "JSON.NUMINCRBY @cart $[0] 2", "74"),
+    (false, "JSON.MGET @cart @order $", "[[73]]"),
+    (false, "JSON.DEBUG MEMORY @absent", "0"),
+    (true, "BF.RESERVE @filter 0.01 75", "OK"),
+    (false, "BF.INFO @filter", "75"),
+    (false, "BF.CARD @filter", "0"),
 ];
 
 /// The reply by the protocol of this number; `None` if the user is denied.
@@ -520,15 +528,15 @@ fn decoded(message: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_geo_and_hyperloglog_keep_to_rights_on_every_protocol() {
+async fn command_families_keep_to_rights_on_every_protocol() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "auth.password=correct-horse"];
     let cluster = ProcessCluster::start(Shape { shards: 6, flags, ..Shape::new("memory") }).await;
     let mut admin = Redis::connect(&cluster.members[0], "default").await;
     for (user, rules) in [
-        ("app", "~mine* +@stream +@geo +@hyperloglog"),
+        ("app", "~mine* +@stream +@geo +@hyperloglog +@json +@bloom"),
         ("reader", "%R~* +@all"),
-        ("other", "~* +@all -@stream -@geo -@hyperloglog"),
+        ("other", "~* +@all -@stream -@geo -@hyperloglog -@json -@bloom"),
     ] {
         admin.expect(&format!("ACL SETUSER {user} on >{PASSWORD} {rules} => OK")).await;
     }
@@ -555,5 +563,5 @@ async fn groups_geo_and_hyperloglog_keep_to_rights_on_every_protocol() {
             assert!(reply.as_ref().is_some_and(|reply| reply.contains(part)), "{line}: {reply:?}");
         }
     }
-    admin.expect("DBSIZE => 18").await;
+    admin.expect("DBSIZE => 27").await;
 }

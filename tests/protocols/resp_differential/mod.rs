@@ -21,6 +21,7 @@ mod logins;
 mod long;
 mod lua;
 mod lua_functions;
+mod modules;
 mod nested;
 mod pair;
 mod parallel;

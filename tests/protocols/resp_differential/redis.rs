@@ -49,25 +49,37 @@ impl Redis {
     /// Starts `oracle`, or reports a skip if it is not installed.
     pub async fn start_as(oracle: Oracle) -> Option<Redis> {
         let (program, wanted) = oracle.program();
+        let flags = ["--save", "", "--appendonly", "no", "--hz", "100"];
+        Redis::launch(program, &format!("v={wanted}."), &flags).await
+    }
+
+    /// Starts Kvrocks, which has `JSON.*` and `BF.*` without modules, or reports a skip.
+    pub async fn start_kvrocks() -> Option<Redis> {
+        let flags = ["--workers", "1", "--resp3-enabled", "yes", "--log-dir", "stdout"];
+        Redis::launch("kvrocks", "version 2.14.", &flags).await
+    }
+
+    /// `wanted` is a part of what `--version` prints.
+    async fn launch(program: &str, wanted: &str, flags: &[&str]) -> Option<Redis> {
         let version = Command::new(program).arg("--version").output();
         let version = version.map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
         let version = version.unwrap_or_else(|error| error.to_string());
-        if !version.contains(&format!("v={wanted}.")) {
+        if !version.contains(wanted) {
             raftcache_test_support::skip::missing(format!("{program} {wanted}, found: {version}"));
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1, 1)[0];
         let child = Command::new(program)
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
-            .args(["--appendonly", "no", "--hz", "100"])
+            .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
+            .args(flags)
             .arg("--dir")
             .arg(dir.path())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
         let mut redis = Redis { child, port, _dir: dir };
-        for _ in 0..500 {
+        for _ in 0..6_000 {
             if let Ok(mut client) = Client::connect(port).await {
                 client.ask(&words("PING")).await;
                 return Some(redis);

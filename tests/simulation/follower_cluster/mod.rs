@@ -3,7 +3,7 @@
 //! Keys, values and deadlines (within 2 s) are compared after faults on both sides. A source's loss must not empty the
 //! follower, and a promotion must raise fencing tokens.
 
-mod contents;
+pub mod contents;
 mod copied_bank;
 
 use std::sync::Arc;

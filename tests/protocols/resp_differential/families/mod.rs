@@ -226,7 +226,7 @@ async fn run_cases(family: &Family, ours: u16, theirs: u16, protocol: &'static s
 }
 
 /// Splits a line at spaces. `\xNN` is the byte with that hexadecimal value.
-fn case_words(line: &str) -> Words {
+pub fn case_words(line: &str) -> Words {
     let unescape = |word: &str| {
         let mut parts = word.split("\\x");
         let mut bytes = Vec::from(parts.next().unwrap());
