@@ -72,7 +72,7 @@ PARTITION_ON ?=
 PARTITION_PORT ?= 18080
 # More flags for `cargo package`, such as `--allow-dirty`.
 PACKAGE_FLAGS ?=
-# More flags for bench-valkey, bench-shapes, bench-commands, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
+# More flags for bench-valkey, bench-shapes, bench-commands, bench-modules, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -262,7 +262,7 @@ $(DEMOS):
 	exec python3 -B benches/demos.py $(@:-demo=) "$$binary"
 
 ##@ Measure
-.PHONY: bench bench-load bench-table bench-valkey bench-shapes bench-commands bench-scaling bench-compare bench-long bench-instructions profile
+.PHONY: bench bench-load bench-table bench-valkey bench-shapes bench-commands bench-modules bench-scaling bench-compare bench-long bench-instructions profile
 
 bench: ## Put load on a running cluster (make run) and measure it
 	@$(if $(BINARY),"$(BINARY)",$(CARGO) run --release --locked --) bench
@@ -284,6 +284,10 @@ bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey; w
 bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey; writes docs/operate/performance.md
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows commands --shards 6 --seconds 1 $(BENCH_FLAGS)
+
+bench-modules: ## Measure JSON documents and Bloom filters beside SET and GET; writes docs/operate/performance.md
+	@$(SERVER)
+	exec python3 -m benches.compare --binary "$$binary" --rows modules --seconds 1 $(BENCH_FLAGS)
 
 bench-scaling: ## Count CPU and messages at 3, 5 and 9 nodes, and the serial work; writes docs/operate/performance.md
 	@$(SERVER)

@@ -20,7 +20,7 @@ PLOTS = {
 def _section(suite, results, build):
     parts = builds.tables(results, build)
     for name, (field, title) in PLOTS.items():
-        if suite not in ("valkey", "commands") and (svg := plots.bars(builds.labelled(results, build), field, title)):
+        if suite not in ("valkey", "commands", "modules") and (svg := plots.bars(builds.labelled(results, build), field, title)):
             path = f"../images/bench-{suite}-{name}.svg"
             (DOCUMENT.parent / path).write_text(svg)
             parts.append(f"![{title}]({path})")

@@ -27,9 +27,14 @@ def slot_leaders(ports: Sequence[int]) -> list[int]:
 
 
 def write_keys(ports: Sequence[int], pattern: bytes, keys: int, value_bytes: int, options: Sequence[bytes] = ()) -> None:
-    """Sets `pattern % n` for each n below `keys`. `options` are those of SET. Refused writes are sent again."""
-    head = b"*%d\r\n" % (3 + len(options)) + bulk(b"SET")
-    tail = b"".join(map(bulk, [b"v" * value_bytes, *options]))
+    """Sets `pattern % n` for each n below `keys`. `options` are those of SET."""
+    run_on_keys(ports, b"SET", pattern, keys, [b"v" * value_bytes, *options])
+
+
+def run_on_keys(ports: Sequence[int], command: bytes, pattern: bytes, keys: int, arguments: Sequence[bytes]) -> None:
+    """`command` must create its key and reply OK. Refused writes are sent again."""
+    head = b"*%d\r\n" % (2 + len(arguments)) + bulk(command)
+    tail = b"".join(map(bulk, arguments))
     with ExitStack() as held:
         sockets = {port: held.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S)) for port in ports}
         replies = {port: held.enter_context(sockets[port].makefile("rb")) for port in ports}
@@ -47,6 +52,6 @@ def write_keys(ports: Sequence[int], pattern: bytes, keys: int, value_bytes: int
                     break
                 leaders = slot_leaders(ports)
             else:
-                raise RuntimeError(f"SET failed {ATTEMPTS_MAX} times: {errors.pop()!r}")
+                raise RuntimeError(f"{command.decode()} failed {ATTEMPTS_MAX} times: {errors.pop()!r}")
     if (found := resp(ports[0], "DBSIZE")) != keys:
         raise RuntimeError(f"{keys} keys were written, but the server holds {found}")

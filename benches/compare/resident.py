@@ -27,7 +27,7 @@ def _process_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/status").read_text().partition("VmRSS:")[2].split()[0]) * 1024
 
 
-def _settled_bytes(*clusters: Cluster) -> list[float]:
+def settled_bytes(*clusters: Cluster) -> list[float]:
     """For each cluster, the mean of its processes."""
     time.sleep(SETTLE_S)
     return [statistics.fmean(map(_process_bytes, cluster.pids())) for cluster in clusters]
@@ -46,10 +46,10 @@ def key_memory(bench: Bench, *, expires: bool = False) -> Iterator[dict[str, Any
     for _ in range(bench.options.fills):
         both = [(ours, bench.single_server(ours)) for ours in pairs.clusters(bench)]
         sides = list({side for pair in both for side in pair})
-        idle = dict(zip(sides, _settled_bytes(*sides), strict=True))
+        idle = dict(zip(sides, settled_bytes(*sides), strict=True))
         for side in sides:
             write_keys(side.resp_ports(), KEY_OF_16_BYTES, keys, 32, [b"EX", b"3600"] if expires else [])
-        full = dict(zip(sides, _settled_bytes(*sides), strict=True))
+        full = dict(zip(sides, settled_bytes(*sides), strict=True))
         for place, pair in enumerate(both):
             for at, side in enumerate(pair):
                 idle_mib[place][at].append(idle[side] / MIB)
@@ -77,7 +77,7 @@ def size_shift(bench: Bench) -> Iterator[dict[str, Any]]:
         ours = bench.raftcache(settings=NO_EVICTION)
         for value_bytes, mib in ((100, before), (4096, large), (100, after)):
             write_keys(ours.resp_ports(), KEY_OF_16_BYTES, keys, value_bytes)
-            mib.append(_settled_bytes(ours)[0] / MIB)
+            mib.append(settled_bytes(ours)[0] / MIB)
         bench.close()
     yield line(f"memory after {keys:,} values grew from 100 B to 4 KiB", "MiB", figure("raftcache", large))
     yield line("memory after they shrank to 100 B", "MiB", figure("raftcache", after), figure("at first", before), "<= 1.3x")
@@ -92,11 +92,11 @@ def many_keys(bench: Bench) -> Iterator[dict[str, Any]]:
         raise machine.LeftOut(f"{counts[0]:,} keys need {needed_bytes / 2**30:.0f} GiB of free memory")
     names = ("raftcache", f"{counts[1]:,} keys")
     clusters = [bench.raftcache(settings=NO_EVICTION) for _ in counts]
-    idle = _settled_bytes(*clusters)
+    idle = settled_bytes(*clusters)
     for cluster, keys in zip(clusters, counts, strict=True):
         write_keys(cluster.resp_ports(), KEY_OF_16_BYTES, keys, 64)
         cluster.filled_keys = keys
-    grown = zip(names, idle, _settled_bytes(*clusters), counts, strict=True)
+    grown = zip(names, idle, settled_bytes(*clusters), counts, strict=True)
     sides = (figure(name, [(after - before) / keys]) for name, before, after, keys in grown)
     yield line(f"memory a key, {counts[0]:,} keys, one fill", "B", *sides, "<= 1.3x")
     for op in ("get", "set"):

@@ -7,7 +7,7 @@ NAMES = {
     8: "reads-under-writes", 9: "open-loop", 10: "hot-key", 11: "failover", 12: "scale", 13: "idle-cpu",
     14: "large-values", 15: "snapshot", 16: "full-shards", 17: "throughput", 18: "latency", 19: "key-memory",
     20: "size-shift", 21: "many-keys", 22: "plain", 23: "leader-kill", 24: "ttl-memory", 25: "nodes", 26: "serial-share",
-    27: "commands",
+    27: "commands", 28: "modules",
 }
 # The rows of each table in docs/operate/performance.md.
 TABLES = {
@@ -18,6 +18,7 @@ TABLES = {
     "nodes": [25],
     "serial-share": [26],
     "commands": [27],
+    "modules": [28],
 }
 SUITES = TABLES | {"compare": TABLES["valkey"] + TABLES["compare"] + TABLES["growth"]}
 # These repeat by --fills, and no load generator runs.

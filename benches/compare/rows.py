@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from . import command_speed, failover, machine, peer_speed, plain_client, resident, scaling
+from . import command_speed, failover, machine, module_speed, peer_speed, plain_client, resident, scaling
 from .bench import Bench
 from .clusters import addresses
 from .figures import figure, latency_ms, line, rate
@@ -234,6 +234,6 @@ ROWS = {
     14: large_values, 15: snapshot, 16: full_shards,
     17: peer_speed.throughput, 18: peer_speed.latency, 19: resident.key_memory, 20: resident.size_shift,
     21: resident.many_keys, 22: plain_client.rates, 23: peer_speed.leader_kill, 24: resident.ttl_memory,
-    25: scaling.nodes, 26: scaling.serial_share, 27: command_speed.rates,
+    25: scaling.nodes, 26: scaling.serial_share, 27: command_speed.rates, 28: module_speed.rates,
 }
-WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16, 20, 21, 23, 25, 26}
+WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16, 20, 21, 23, 25, 26, 28}

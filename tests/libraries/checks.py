@@ -307,7 +307,7 @@ def node_redis(mode, target, keys):
     # For a Node.js that is not Debian's, beside Debian's node-redis.
     env = os.environ | {"NODE_PATH": os.pathsep.join(filter(None, [os.getenv("NODE_PATH"), "/usr/share/nodejs"]))}
     require("node with node-redis", ["node", "--eval", "require.resolve('redis')"], env)
-    address = target.address if mode == "plain" else target.cluster_address
+    address = target.address if mode in ("plain", "modules") else target.cluster_address
     if not address:
         raise Skip("no --redis-cluster")
     rounds_of_program(["node", HERE / "node-redis.js", mode, f"redis://{address}"], keys, env)

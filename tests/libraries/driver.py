@@ -19,6 +19,7 @@ from pathlib import Path
 
 import caching
 import checks
+import modules
 import probes
 import queues
 import sentinels
@@ -29,7 +30,8 @@ from failover import scenario
 
 from benches.local_cluster import PATIENCE_S, Node, unused_ports
 
-CHECKS = checks.CHECKS | queues.CHECKS | caching.CHECKS
+CHECKS = checks.CHECKS | queues.CHECKS | caching.CHECKS | modules.CHECKS
+PROBES = probes.PROBES | modules.PROBES
 SHARDS = (1, 6)
 # The row that is also tried while a node is removed.
 REMOVAL_ROW = "node-redis: createCluster"
@@ -39,7 +41,7 @@ DEBIAN_PACKAGES = ("phpredis", "node-redis", "Laravel", "Symfony", "Sidekiq", "r
 # A waiter fails after redis-py's 5 s in one BLPOP. On a saturated machine, the three holders before it take that long.
 LOCK_ROW = "python-redis-lock: Lock"
 BULK_ROW = "bullmq: addBulk"
-ROWS = [*CHECKS, *probes.PROBES, BULK_ROW, *sentinels.USES]
+ROWS = [*CHECKS, *PROBES, BULK_ROW, *sentinels.USES]
 FAILOVER_ROWS = [*scenario.CLIENTS, scenario.COMPARISON]
 
 
@@ -109,8 +111,8 @@ class Worker(threading.Thread):
 
 
 def run_libraries(report, target, selected, cluster=None, kills=0):
-    for name in filter(selected, probes.PROBES):
-        report.run(target.label, name, partial(probes.PROBES[name], target, fresh_key()))
+    for name in filter(selected, PROBES):
+        report.run(target.label, name, partial(PROBES[name], target, fresh_key()))
     stop = threading.Event()
     workers = [Worker(report, target, name, stop) for name in filter(selected, CHECKS)]
     try:

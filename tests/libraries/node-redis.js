@@ -1,4 +1,4 @@
-// Usage: node node-redis.js plain|cluster|removal URL
+// Usage: node node-redis.js plain|modules|cluster|removal URL
 // Does one round for each key on the standard input, and answers with a line: "ok", or the failure.
 
 const assert = require('assert');
@@ -85,7 +85,22 @@ async function removalRound([cluster], prefix, isFirst) {
   }
 }
 
-const ROUNDS = { plain: plainRound, cluster: clusterRound, removal: removalRound };
+async function modulesRound([client], key) {
+  const seen = `${key}-seen`;
+  await client.json.set(key, '$', { count: 1, items: [] });
+  await client.bf.reserve(seen, 0.001, 100);
+  const replies = await client.multi()
+    .json.numIncrBy(key, '$.count', 2)
+    .json.arrAppend(key, '.items', { sku: 'a' })
+    .bf.add(seen, 'a')
+    .exec();
+  assert.deepStrictEqual(replies, [[3], 1, true]);
+  assert.deepStrictEqual(await client.json.get(key), { count: 3, items: [{ sku: 'a' }] });
+  assert.deepStrictEqual(await client.bf.mExists(seen, ['a', 'b']), [true, false]);
+  assert.strictEqual((await client.bf.info(seen)).numberOfInsertedItems, 1);
+}
+
+const ROUNDS = { plain: plainRound, modules: modulesRound, cluster: clusterRound, removal: removalRound };
 
 function fail(error) {
   console.log(String(error.stack ?? error).replace(/\s+/g, ' '));
@@ -93,7 +108,7 @@ function fail(error) {
 }
 
 async function main(mode, url) {
-  const isCluster = mode !== 'plain';
+  const isCluster = !['plain', 'modules'].includes(mode);
   const clients = isCluster
     ? [createCluster({ rootNodes: [{ url }], scripts })]
     : upTo(4).map(() => createClient({ url, scripts }));
