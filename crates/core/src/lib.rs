@@ -12,6 +12,7 @@
 //! acl                    a user's rights, in the rules of Redis
 //! redis                  the command table: a row and a function for each Redis command
 //! rdb                    values in the format of Redis's `DUMP`
+//! bloom                  Bloom filters, as records of a collection
 //! collection             hashes, lists, sets, sorted sets and streams, small and large
 //! testing                probes and switches for known bugs; empty without the feature `testing`
 //! types                  ids, commands (the log format), replies, errors, limits
@@ -22,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
+pub mod bloom;
 pub mod cluster;
 pub mod codec;
 pub mod collection;

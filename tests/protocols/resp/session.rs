@@ -403,3 +403,30 @@ async fn info_tells_what_is_so() {
     }
     nodes.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn libraries_find_the_modules_of_redis_8() {
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    let modules = client.ask("MODULE LIST").await;
+    let names = modules.items().iter().map(|module| module.items()[1].text());
+    assert_eq!(Vec::from_iter(names), ["bf", "ReJSON"]);
+    assert_eq!(client.ask("HELLO").await.items().last(), Some(&modules));
+    let info = client.ask("INFO modules").await;
+    for (module, category, name) in [("bf", "bloom", "bf.add"), ("ReJSON", "json", "json.set")] {
+        assert!(info.text().contains(&format!("\nmodule:name={module},ver=80000,")));
+        for line in
+            [format!("COMMAND LIST FILTERBY MODULE {module}"), format!("ACL CAT {category}")]
+        {
+            let names = client.ask(&line).await;
+            assert!(names.items().contains(&bulk(name)) && !names.items().contains(&bulk("get")));
+        }
+        let docs = client.ask(&format!("COMMAND DOCS {name}")).await;
+        assert!(docs.items()[1].items().contains(&bulk(module)));
+    }
+    assert_eq!(client.ask("BF.ADD f a").await, Reply::Integer(1));
+    assert_eq!(client.ask("BF.INFO f CAPACITY").await.items(), [Reply::Integer(100)]);
+    assert_eq!(client.ask("CONFIG GET bf-initial-size").await.items()[1], bulk("100"));
+    assert_eq!(client.ask("TYPE f").await, Reply::Simple("MBbloom--".to_owned()));
+    nodes.stop().await;
+}

@@ -4,6 +4,7 @@
 //! command that it refuses, and ignores that rule. So newer names are stored behind `sync|`.
 
 use crate::redis::command_table;
+use crate::redis::modules::module_of;
 
 const STORED_PREFIX: &str = "sync|";
 
@@ -15,9 +16,9 @@ const REFUSED_AT_LEVEL_2: &str = "\
     pfmerge pfselftest psync replconf replicaof restore restore-asking role save shutdown slaveof sort sort_ro swapdb sync \
     xack xackdel xautoclaim xclaim xdelex xgroup xpending xreadgroup";
 
-/// Names that level 2 does not know. A container stands for its subcommands too.
+/// Names that level 2 does not know, besides the commands of modules. A container stands for its subcommands too.
 pub(super) const NEWER_NAMES: &str = "\
-    client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
+    @bloom @json client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
     cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog sentinel waitaof";
 
 /// Whether `name` is `command`, or one of its subcommands.
@@ -29,6 +30,10 @@ fn is_listed(name: &str, list: &str) -> bool {
     list.split(' ').any(|command| is_within(name, command))
 }
 
+fn is_newer(name: &str) -> bool {
+    is_listed(name, NEWER_NAMES) || module_of(name).is_some()
+}
+
 /// Whether a rule may name this command or subcommand, in lower case.
 pub(super) fn is_acl_name(name: &str) -> bool {
     command_table::is_known(name) || is_listed(name, REFUSED_AT_LEVEL_2)
@@ -36,12 +41,12 @@ pub(super) fn is_acl_name(name: &str) -> bool {
 
 /// The text that precedes a name in a stored rule.
 pub(super) fn stored_prefix(name: &str) -> &'static str {
-    if is_listed(name, NEWER_NAMES) { STORED_PREFIX } else { "" }
+    if is_newer(name) { STORED_PREFIX } else { "" }
 }
 
 /// The newer name that a stored name stands for.
 pub(super) fn newer_name(stored: &str) -> Option<&str> {
-    stored.strip_prefix(STORED_PREFIX).filter(|name| is_listed(name, NEWER_NAMES))
+    stored.strip_prefix(STORED_PREFIX).filter(|name| is_newer(name))
 }
 
 #[cfg(test)]

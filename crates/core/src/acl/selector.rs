@@ -10,12 +10,12 @@ use crate::redis::row::Row;
 use crate::text::glob;
 use crate::types::limits::RIGHTS_BYTES_MAX;
 
-/// The categories of Redis 7.0, in its order.
+/// The categories of Redis 7.0 in its order, then those of Redis 8's modules.
 #[rustfmt::skip]
-pub const CATEGORIES: [&str; 21] = [
+pub const CATEGORIES: [&str; 23] = [
     "@keyspace", "@read", "@write", "@set", "@sortedset", "@list", "@hash", "@string", "@bitmap", "@hyperloglog",
     "@geo", "@stream", "@pubsub", "@admin", "@fast", "@slow", "@blocking", "@dangerous", "@connection",
-    "@transaction", "@scripting",
+    "@transaction", "@scripting", "@bloom", "@json",
 ];
 
 /// The category of a name without its `@`, in any case.
@@ -233,7 +233,7 @@ impl Selector {
         let prefix = |name: &str| if is_stored { stored_prefix(name) } else { "" };
         let sign = |allows: bool| if allows { '+' } else { '-' };
         let rules = self.commands.iter().map(|(allows, commands)| match commands {
-            Commands::Category(name) => format!(" {}{name}", sign(*allows)),
+            Commands::Category(name) => format!(" {}{}{name}", sign(*allows), prefix(name)),
             Commands::Named(name) => format!(" {}{}{name}", sign(*allows), prefix(name)),
             Commands::WithArgument(name, argument) => {
                 format!(" +{}{name}|{argument}", prefix(name))

@@ -112,7 +112,15 @@ fn orders_need_the_admin_category() {
 #[test]
 fn rules_of_valkey_are_stored_as_level_2_reads_them() {
     assert_eq!(rights("~a alldbs +get (~b ALLDBS +set)"), rights("~a +get (~b +set)"));
-    let longer = ["commandlog|get", "sentinel|masters", "waitaof|1"];
+    let longer = [
+        "commandlog|get",
+        "sentinel|masters",
+        "waitaof|1",
+        "bf.add",
+        "bf.debug",
+        "json.get|k",
+        "json.debug|memory",
+    ];
     for name in command_names::NEWER_NAMES.split(' ').chain(longer) {
         let given = rights(&format!("&* +{name} (&* +{name})"));
         let stored = format!("{given:#}");
@@ -144,4 +152,48 @@ fn only_its_own_name_grants_a_right_to_copy() {
     ] {
         assert!(!rights(rules).names(super::CopyRight::Backup), "{rules}");
     }
+}
+
+#[test]
+fn older_rules_cover_modules_only_by_general_categories() {
+    let general = ["@read", "@write", "@fast", "@slow"];
+    for row in command_table::commands().iter().copied().chain(command_table::subcommands()) {
+        let own = match crate::redis::modules::module_of(row.name) {
+            Some("bf") => "@bloom",
+            Some(_) => "@json",
+            None => {
+                assert!(!row.is_in("@bloom") && !row.is_in("@json"), "{}", row.name);
+                continue;
+            }
+        };
+        let specific = CATEGORIES.into_iter().filter(|it| row.is_in(it) && !general.contains(it));
+        assert_eq!(Vec::from_iter(specific), [own], "{}", row.name);
+        if row.access.is_empty() {
+            continue;
+        }
+        // A filter in a path tests the document's data.
+        let words = row.name.split('|').chain(["k", "$[?(@.a==1)]", "1", "1"]);
+        let count = if row.arity < 0 { row.name.split('|').count() + 2 } else { 0 };
+        let args = Vec::from_iter(
+            words.take(count.max(row.arity.unsigned_abs() as usize)).map(Bytes::from),
+        );
+        let allows = |rules| rights(rules).check(row, &args).is_ok();
+        for reader in ["~* +@read", "~* +@all -@write", "%R~* +@all"] {
+            assert_eq!(allows(reader), !row.writes, "{reader}: {}", row.name);
+        }
+        for writer in ["~* +@write", "~* +@all -@read"] {
+            assert_eq!(allows(writer), row.writes, "{writer}: {}", row.name);
+        }
+        assert!(!allows("~other +@all") && !allows("~* +@all -@json -@bloom"), "{}", row.name);
+        // `SADD` and `SCARD` tell a writer as much.
+        let is_blind = own == "@bloom" && (row.writes || row.name == "bf.card");
+        assert_eq!(allows("%W~* +@all"), is_blind, "{}", row.name);
+    }
+}
+
+#[test]
+fn a_denied_newer_category_is_stored_as_older_builds_accept_it() {
+    let given = rights("~* &* +@all -@json -bf.add");
+    assert_eq!(format!("{given:#}"), "~* &* +@all -sync|@json -sync|bf.add");
+    assert_eq!(rights(&format!("{given:#}")), given);
 }

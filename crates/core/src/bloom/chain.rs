@@ -78,7 +78,8 @@ impl Link {
         let needed = (capacity as f64 * bits_per_item) as u64;
         let bits = needed.max(1).checked_next_multiple_of(64).ok_or(Error::CannotScale)?;
         let hashes = hashes_for(bits_per_item);
-        let link = Link { capacity, error_rate, hashes, bits_per_item, bits, power_of_two: 0, items: 0 };
+        let link =
+            Link { capacity, error_rate, hashes, bits_per_item, bits, power_of_two: 0, items: 0 };
         link.is_valid().then_some(link).ok_or(Error::CannotScale)
     }
 
@@ -148,8 +149,12 @@ impl Chain {
         if options & HASH_64 == 0 {
             return Err(Error::Unsupported("a Bloom filter with a 32-bit hash"));
         }
-        if options & (EXACT_SIZE | SIZE_IN_BITS) != EXACT_SIZE || links.iter().any(|link| link.power_of_two != 0) {
-            return Err(Error::Unsupported("a Bloom filter whose size is rounded to a power of two"));
+        if options & (EXACT_SIZE | SIZE_IN_BITS) != EXACT_SIZE
+            || links.iter().any(|link| link.power_of_two != 0)
+        {
+            return Err(Error::Unsupported(
+                "a Bloom filter whose size is rounded to a power of two",
+            ));
         }
         let chain = Chain { options, expansion, links };
         let is_valid = (1..=LINKS_MAX).contains(&chain.links.len())
@@ -165,14 +170,20 @@ impl Chain {
     /// `CannotScale` if no link has such a rate or size.
     pub fn with_settings(settings: FilterSettings) -> Result<Chain, Error> {
         let FilterSettings { error_rate, capacity, expansion, is_non_scaling } = settings;
-        let (option, share) = if is_non_scaling || expansion == 0 { (NON_SCALING, 1.0) } else { (0, TIGHTENING) };
+        let (option, share) =
+            if is_non_scaling || expansion == 0 { (NON_SCALING, 1.0) } else { (0, TIGHTENING) };
         let links = vec![Link::sized(capacity, error_rate * share)?];
         Ok(Chain { options: EXACT_SIZE | HASH_64 | option, expansion, links })
     }
 
     /// The chain of an empty filter, which scales unless `expansion` is 0.
     pub fn reserve(error_rate: f64, capacity: u64, expansion: u32) -> Result<Chain, Error> {
-        Chain::with_settings(FilterSettings { error_rate, capacity, expansion, is_non_scaling: false })
+        Chain::with_settings(FilterSettings {
+            error_rate,
+            capacity,
+            expansion,
+            is_non_scaling: false,
+        })
     }
 
     pub fn items(&self) -> u64 {

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use super::Error;
 use super::chain::Chain;
-use super::filter::{BLOCK_BYTES, BLOCK_RECORD_BYTES, BlockKey, COUNT_KEY, HEADER_KEY, locate, stored_header};
+use super::filter::{
+    BLOCK_BYTES, BLOCK_RECORD_BYTES, BlockKey, COUNT_KEY, HEADER_KEY, locate, stored_header,
+};
 use crate::collection::{Collection, RecordsRef};
 use crate::types::CollectionType;
 
@@ -57,8 +59,14 @@ impl<'a> FilterChanges<'a> {
         Ok(FilterChanges { header, bit_bytes, chunk: (offset, bytes), ..FilterChanges::default() })
     }
 
+    /// The stored bytes that `load` reads, however short its chunk is.
+    pub fn load_work_bytes(records: RecordsRef<'_>) -> usize {
+        records.get(HEADER_KEY).map_or(0, <[u8]>::len)
+    }
+
     pub(super) fn set_chain(&mut self, chain: &Chain, missing_bytes: u64) {
-        self.header = Some(header_record(missing_bytes, &chain.clone().with_last_items(0).to_header()));
+        self.header =
+            Some(header_record(missing_bytes, &chain.clone().with_last_items(0).to_header()));
         self.bit_bytes = chain.bytes();
         self.last_items = Some(chain.last().items);
         self.logical_bytes_max = Some(chain.logical_bytes());

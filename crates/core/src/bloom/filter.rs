@@ -61,7 +61,9 @@ pub(super) fn stored_count(records: RecordsRef<'_>) -> Result<u64, Error> {
 }
 
 fn block(records: RecordsRef<'_>, key: BlockKey) -> Result<&[u8; BLOCK_BYTES], Error> {
-    records.get(&key).map_or(Ok(&[0; BLOCK_BYTES]), |block| block.try_into().or(Err(Error::Damaged)))
+    records
+        .get(&key)
+        .map_or(Ok(&[0; BLOCK_BYTES]), |block| block.try_into().or(Err(Error::Damaged)))
 }
 
 pub(super) fn has_bit(records: RecordsRef<'_>, position: u64) -> Result<bool, Error> {
@@ -71,7 +73,14 @@ pub(super) fn has_bit(records: RecordsRef<'_>, position: u64) -> Result<bool, Er
 
 /// The links of a header, newest first.
 pub(super) fn links_of(header: &[u8]) -> impl ExactSizeIterator<Item = Link> {
-    header.get(CHAIN_BYTES..).unwrap_or_default().as_chunks::<LINK_BYTES>().0.iter().rev().map(Link::decode)
+    header
+        .get(CHAIN_BYTES..)
+        .unwrap_or_default()
+        .as_chunks::<LINK_BYTES>()
+        .0
+        .iter()
+        .rev()
+        .map(Link::decode)
 }
 
 /// Whether one link has all bits of the item. The header's links are searchable, and have `bits` together.

@@ -34,6 +34,7 @@ impl ItemHash {
 
     /// The item's positions in a link of `bits`, which is not 0.
     pub fn positions(self, hashes: u32, bits: u64) -> impl Iterator<Item = u64> {
-        (0..u64::from(hashes)).map(move |n| self.first.wrapping_add(n.wrapping_mul(self.step)) % bits)
+        (0..u64::from(hashes))
+            .map(move |n| self.first.wrapping_add(n.wrapping_mul(self.step)) % bits)
     }
 }

@@ -33,7 +33,9 @@ pub enum Error {
     Damaged,
     #[error("{0} is not supported")]
     Unsupported(&'static str),
-    #[error("the Bloom filter is incomplete: send its remaining chunks with BF.LOADCHUNK, or delete it")]
+    #[error(
+        "the Bloom filter is incomplete: send its remaining chunks with BF.LOADCHUNK, or delete it"
+    )]
     Loading,
     #[error("non scaling filter is full")]
     Full,
@@ -46,6 +48,8 @@ pub enum Error {
     NoLink,
     #[error("invalid chunk - Too big for current filter")]
     BeyondLink,
-    #[error("invalid offset - an earlier chunk is missing; load the chunks in the order of BF.SCANDUMP")]
+    #[error(
+        "invalid offset - an earlier chunk is missing; load the chunks in the order of BF.SCANDUMP"
+    )]
     SkippedChunk,
 }

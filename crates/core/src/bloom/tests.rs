@@ -44,10 +44,20 @@ fn false_positives_and_links_are_the_published_ones() {
         let chain = open(&value).chain().unwrap();
         Vec::from_iter(chain.links().iter().map(|link| (link.bits, link.hashes, link.items)))
     };
-    assert_eq!(links(0.01, 10, 2, 100), [(128, 8, 10), (256, 9, 20), (576, 10, 40), (1280, 11, 29)]);
+    assert_eq!(
+        links(0.01, 10, 2, 100),
+        [(128, 8, 10), (256, 9, 20), (576, 10, 40), (1280, 11, 29)]
+    );
     assert_eq!(
         links(0.001, 100, 2, 4000),
-        [(1600, 11, 100), (3456, 12, 200), (7488, 13, 400), (16128, 14, 800), (34560, 15, 1600), (73728, 16, 897)]
+        [
+            (1600, 11, 100),
+            (3456, 12, 200),
+            (7488, 13, 400),
+            (16128, 14, 800),
+            (34560, 15, 1600),
+            (73728, 16, 897)
+        ]
     );
     assert_eq!([1, 2, 4].map(|expansion| links(0.01, 4, expansion, 100).len()), [23, 5, 4]);
 }
@@ -69,7 +79,10 @@ fn sizing_and_records_are_golden() {
     let value = filled(&Chain::reserve(0.01, 100, 2).unwrap(), "a longer item ", 1_000);
     let mut records = sha1_smol::Sha1::new();
     sorted_records(&value).iter().for_each(|(key, value)| records.update(&[*key, *value].concat()));
-    assert_eq!([sizing, records].map(|sum| sum.digest().to_string()[..8].to_owned()), ["GOLD1", "GOLD2"]);
+    assert_eq!(
+        [sizing, records].map(|sum| sum.digest().to_string()[..8].to_owned()),
+        ["GOLD1", "GOLD2"]
+    );
 }
 
 fn sorted_records(value: &Collection) -> Vec<(&[u8], &[u8])> {
@@ -80,12 +93,15 @@ fn sorted_records(value: &Collection) -> Vec<(&[u8], &[u8])> {
 
 #[test]
 fn the_error_rate_holds_at_ten_times_the_first_capacity() {
-    for (rate, capacity, trials) in [(0.1, 1_000, 20_000), (0.01, 100, 50_000), (0.01, 1_000, 50_000), (0.001, 1_000, 400_000)] {
+    for (rate, capacity, trials) in
+        [(0.1, 1_000, 20_000), (0.01, 100, 50_000), (0.01, 1_000, 50_000), (0.001, 1_000, 400_000)]
+    {
         let value = filled(&Chain::reserve(rate, capacity, 2).unwrap(), "item:", 10 * capacity);
         let filter = open(&value);
         let has = |item: String| filter.contains(item.as_bytes()).unwrap();
         assert!((0..10 * capacity).all(|n| has(format!("item:{n}"))));
-        let measured = (0..trials).filter(|n| has(format!("absent:{n}"))).count() as f64 / f64::from(trials);
+        let measured =
+            (0..trials).filter(|n| has(format!("absent:{n}"))).count() as f64 / f64::from(trials);
         println!("asked {rate}, capacity {capacity}: {measured}");
         assert!(rate / 2.0 < measured && measured <= rate, "{measured} for {rate}");
     }
@@ -99,7 +115,9 @@ fn a_built_filter_has_the_records_of_its_source() {
         let mut all = Vec::new();
         open(&value).read(0..chain.bytes(), &mut all).unwrap();
         let mut rest = &all[..];
-        let bits = Vec::from_iter(chain.links().iter().map(|link| rest.split_off(..link.bytes() as usize).unwrap()));
+        let bits = Vec::from_iter(
+            chain.links().iter().map(|link| rest.split_off(..link.bytes() as usize).unwrap()),
+        );
         assert_eq!(sorted_records(&build(&chain, &bits, 9).unwrap()), sorted_records(&value));
         assert_eq!(build(&chain, &bits[1..], 9).err(), Some(Error::Damaged));
     }
@@ -125,7 +143,8 @@ fn an_add_gives_a_small_patch() {
 fn scaling_ends_at_each_limit() {
     for (rate, expansion, links) in [(0.01, 1, LINKS_MAX), (0.01, 32_768, 3), (2e-323, 1, 2)] {
         let first = Chain::reserve(rate, 1, expansion).ok();
-        let last = std::iter::successors(first, |chain| chain.clone().scaled().ok()).last().unwrap();
+        let last =
+            std::iter::successors(first, |chain| chain.clone().scaled().ok()).last().unwrap();
         assert_eq!(last.links().len(), links);
         assert_eq!(Chain::from_header(&last.to_header()).as_ref(), Ok(&last));
         assert_eq!(last.scaled(), Err(Error::CannotScale));

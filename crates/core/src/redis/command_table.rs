@@ -15,13 +15,14 @@ use super::scripts::functions;
 use super::streams::{acks, claims, group_read, groups, info};
 use super::strings::{bits, counters, lcs};
 use super::{
-    geo, hashes, hyperloglog, keys, lists, pubsub, scripts, server, sets, sorted_sets, streams,
-    strings, unsupported,
+    bloom, geo, hashes, hyperloglog, keys, lists, modules, pubsub, scripts, server, sets,
+    sorted_sets, streams, strings, unsupported,
 };
 use crate::types::{Call, RespValue};
 
 const FAMILIES: &[&[Row]] = &[
     bits::ROWS,
+    bloom::ROWS,
     counters::ROWS,
     dump::ROWS,
     expiry::ROWS,
@@ -53,6 +54,7 @@ const FAMILIES: &[&[Row]] = &[
 const CAUSES: &[&[CauseRow]] = &[
     cause::CAUSES,
     bits::CAUSES,
+    bloom::CAUSES,
     field_expiry::CAUSES,
     geo::CAUSES,
     hashes::CAUSES,
@@ -179,6 +181,13 @@ pub fn unknown(args: &[Bytes]) -> RespValue {
     let Some((name, rest)) = args.split_first() else { return RespValue::error("ERR no command") };
     if let Some(refusal) = unsupported::refusal(name) {
         return refusal;
+    }
+    // Libraries that probe for a module look for "unknown command".
+    if let Some(family) = modules::absent_family(name) {
+        let name = printable(name);
+        return RespValue::error(format!(
+            "ERR unknown command '{name}': raftcache has no {family}"
+        ));
     }
     let mut text = format!("ERR unknown command '{}', with args beginning with: ", printable(name));
     let begin = text.len();
@@ -323,6 +332,7 @@ mod tests {
     fn a_missing_feature_is_refused_by_name() {
         for (words, text) in [
             (&["BgSave"][..], "'BGSAVE' is not served: there are no RDB or AOF files; use"),
+            (&["Cf.add", "k"], "unknown command 'Cf.add': raftcache has no cuckoo filters"),
             (&["cluster", "Meet", "a"], "'CLUSTER MEET' is not served: the controller"),
         ] {
             let args = args(words);

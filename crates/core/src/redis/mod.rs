@@ -7,6 +7,7 @@
 
 pub mod arguments;
 pub mod blocking_command;
+mod bloom;
 pub mod call;
 pub mod cause;
 pub mod command_table;
@@ -18,6 +19,7 @@ mod hyperloglog;
 mod key_positions;
 pub(crate) mod keys;
 mod lists;
+pub mod modules;
 pub mod parse;
 mod picks;
 pub mod plan;

@@ -433,7 +433,7 @@ impl Row {
 
     /// ACL categories (`@string`), each once, in the order of Redis 7.0.
     pub fn acl_categories(&self) -> Vec<&'static str> {
-        const ORDER: [&str; 21] = [
+        const ORDER: [&str; 23] = [
             "@keyspace",
             "@write",
             "@read",
@@ -455,6 +455,8 @@ impl Row {
             "@connection",
             "@transaction",
             "@scripting",
+            "@bloom",
+            "@json",
         ];
         ORDER.into_iter().filter(|category| self.is_in(category)).collect()
     }

@@ -395,7 +395,8 @@ const MODULE: &[Row] = &[
     Row::server("module|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "List the subcommands"),
     Row::server("module|list", 2, Module).flags(&["admin", "noscript"])
-        .about("server", "Return an empty list: there are no modules"),
+        .about("server", "List the built-in families that are modules in Redis")
+        .note("Lists `bf` and `ReJSON` from level 4 on. `bf` has only Bloom filters."),
 ];
 
 #[rustfmt::skip]

@@ -25,7 +25,8 @@ pub(super) const REFUSED: &[(&str, &[&str])] = &[
     ("the controller empties moved slots; use `CLUSTER GETKEYSINSLOT` and `DEL`", &["cluster|flushslot"]),
     ("load is measured by shard; use `raftcache status` or `CLUSTER COUNTKEYSINSLOT`", &["cluster|slot-stats"]),
     ("there is no cluster bus; use `raftcache status`", &["cluster|count-failure-reports", "cluster|links"]),
-    ("there are no modules; use `FUNCTION LOAD`", &["module|load", "module|loadex", "module|unload"]),
+    ("JSON and Bloom filters are built in, and no module can be loaded; use `FUNCTION LOAD`", &["module|load", "module|loadex", "module|unload"]),
+    ("it belongs to Redis's own tests; use `BF.INFO`", &["bf.debug"]),
     ("it belongs to Redis's own tests; use `GET` for the bytes of a HyperLogLog", &["pfdebug", "pfselftest"]),
 ];
 

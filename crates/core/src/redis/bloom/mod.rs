@@ -182,7 +182,11 @@ fn searched<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<Filter<'a>>, Re
     records(view, key).unwrap_or(None).map(|records| open(view, records)).transpose()
 }
 
-fn test_item(view: &dyn View, filter: Option<Filter<'_>>, item: &[u8]) -> Result<RespValue, RespValue> {
+fn test_item(
+    view: &dyn View,
+    filter: Option<Filter<'_>>,
+    item: &[u8],
+) -> Result<RespValue, RespValue> {
     let mut probes = 0;
     let found = filter.map_or(Ok(false), |filter| filter.probe(item, &mut probes));
     view.charge_lookups(probes, 0)?;
@@ -229,14 +233,17 @@ fn info(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     }));
     match &pairs[..] {
         [] => Err(RespValue::error("Invalid information value")),
-        [(_, value)] => Ok(RespValue::by_protocol(RespValue::Array(vec![value.clone()]), RespValue::Map(pairs))),
+        [(_, value)] => {
+            Ok(RespValue::by_protocol(RespValue::Array(vec![value.clone()]), RespValue::Map(pairs)))
+        }
         _ => Ok(RespValue::Map(pairs)),
     }
 }
 
 fn scandump(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let filter = open(view, records(view, &keys[0])?.ok_or_else(not_found)?)?;
-    let iterator = parse_i64(&args[0]).map_err(|_| RespValue::error("Second argument must be numeric"))?;
+    let iterator =
+        parse_i64(&args[0]).map_err(|_| RespValue::error("Second argument must be numeric"))?;
     let chain = filter.chain().map_err(failure)?;
     let reply = |next, data| Ok(RespValue::Array(vec![RespValue::Integer(next), data]));
     if iterator == 0 {
@@ -257,7 +264,8 @@ fn offset_of(iterator: i64) -> Option<u64> {
 }
 
 fn loadchunk(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let iterator = parse_i64(&args[0]).map_err(|_| RespValue::error("ERR Second argument must be numeric"))?;
+    let iterator =
+        parse_i64(&args[0]).map_err(|_| RespValue::error("ERR Second argument must be numeric"))?;
     let data = &args[1];
     let changes = match records(db, &keys[0])? {
         None if iterator == HEADER_ITERATOR => match Chain::from_header(data) {

@@ -17,7 +17,9 @@ const EXPANSIONS: RangeInclusive<i64> = 0..=32_768;
 fn parse_rate(arg: &[u8]) -> Result<f64, RespValue> {
     match parse_double(arg) {
         Some(rate) if rate > 0.0 && rate < 1.0 => Ok(rate.min(ERROR_RATE_MAX)),
-        Some(_) => Err(RespValue::error("ERR error rate must be in the range (0.000000, 1.000000)")),
+        Some(_) => {
+            Err(RespValue::error("ERR error rate must be in the range (0.000000, 1.000000)"))
+        }
         None => Err(RespValue::error("ERR bad error rate")),
     }
 }
@@ -58,7 +60,9 @@ pub(super) fn parse_reserve(args: &[Bytes]) -> Result<FilterSettings, RespValue>
 }
 
 /// The settings for an absent key, or `None` with `NOCREATE`; and the items.
-pub(super) fn parse_insert(mut args: &[Bytes]) -> Result<(Option<FilterSettings>, &[Bytes]), RespValue> {
+pub(super) fn parse_insert(
+    mut args: &[Bytes],
+) -> Result<(Option<FilterSettings>, &[Bytes]), RespValue> {
     let bad = |name: &str| RespValue::error(format!("Bad {name}"));
     let mut settings = FilterSettings::DEFAULT;
     let mut creates = true;

@@ -102,7 +102,10 @@ fn a_filter_that_cannot_fit_changes_nothing() {
 fn the_published_dump_is_written_and_read() {
     let machine = &mut level_four(1 << 20);
     check(machine, "bf.reserve f 0.1 10 => OK\nbf.add f item1 => true");
-    assert_eq!(chunks(machine, "f"), [(1, Bytes::from(PUBLISHED_HEADER)), (9, Bytes::from(PUBLISHED_BITS))]);
+    assert_eq!(
+        chunks(machine, "f"),
+        [(1, Bytes::from(PUBLISHED_HEADER)), (9, Bytes::from(PUBLISHED_BITS))]
+    );
     assert_eq!(load(machine, 9, PUBLISHED_BITS), "ERR not found");
     assert_eq!(load(machine, 1, PUBLISHED_HEADER), "OK");
     assert_eq!(load(machine, 9, PUBLISHED_BITS), "OK");
@@ -135,7 +138,10 @@ fn unconfirmed_variants_are_refused_by_name() {
 #[test]
 fn a_half_loaded_filter_never_says_no() {
     let machine = &mut level_four(1 << 24);
-    check(machine, "bf.insert f capacity 2 expansion 32768 error 1e-20 items a b c => true, true, true");
+    check(
+        machine,
+        "bf.insert f capacity 2 expansion 32768 error 1e-20 items a b c => true, true, true",
+    );
     let all = chunks(machine, "f");
     let [header, first, second, last] = &all[..] else { panic!("{}", all.len()) };
     assert_eq!(load(machine, header.0, &header.1), "OK");

@@ -3,6 +3,8 @@
 //! The estimator is the improved one of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches"
 //! (arXiv:1702.01284). It needs only operations that IEEE 754 defines exactly, so all replicas agree.
 
+use crate::bloom::murmur64a;
+
 const INDEX_BITS: u32 = 14;
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 /// The rank of a hash without a set bit above its index.
@@ -15,25 +17,9 @@ pub(super) type Registers = [u8; REGISTERS];
 /// The number of registers with each rank.
 pub(super) type RankCounts = [u32; 64];
 
-/// Austin Appleby's MurmurHash64A, over little-endian words.
-fn murmur64a(data: &[u8]) -> u64 {
-    let multiply = |bits: u64| bits.wrapping_mul(0xc6a4_a793_5bd1_e995);
-    let fold = |bits: u64| bits ^ (bits >> 47);
-    let (words, tail) = data.as_chunks();
-    let mut hash = SEED ^ multiply(data.len() as u64);
-    for word in words {
-        hash = multiply(hash ^ multiply(fold(multiply(u64::from_le_bytes(*word)))));
-    }
-    if !tail.is_empty() {
-        hash =
-            multiply(hash ^ tail.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
-    }
-    fold(multiply(fold(hash)))
-}
-
 /// An element's register, and its rank: the position of the lowest set bit in the rest of its hash.
 pub(super) fn observe(element: &[u8]) -> (usize, u8) {
-    let hash = murmur64a(element);
+    let hash = murmur64a(element, SEED);
     (hash as usize % REGISTERS, ((hash >> INDEX_BITS).trailing_zeros() as u8 + 1).min(RANK_MAX))
 }
 

@@ -6,14 +6,23 @@ pub(super) const VALUE_TYPES: &[(&str, &str)] = &[
     ("destination key source", "key"),
     ("pattern", "pattern"),
     ("unix-milliseconds unix-seconds", "unix-time"),
-    ("height increment latitude longitude radius score timeout weight width", "double"),
-    ("amount bit bits client-id count cursor database end index length milliseconds min-idle-ms number numfields \
+    ("error-rate height increment latitude longitude radius score timeout weight width", "double"),
+    ("amount bit bits capacity client-id count cursor database end expansion index iterator length milliseconds min-idle-ms number numfields \
         numkeys numids numlocal numreplicas offset protocol rank seconds slot start", "integer"),
 ];
 
 /// Commands, and the syntax that they share.
 #[rustfmt::skip]
 pub(super) const LINES: &[(&str, &str)] = &[
+    // Bloom filters
+    ("bf.add bf.exists", "key item"),
+    ("bf.madd bf.mexists", "key item..."),
+    ("bf.card", "key"),
+    ("bf.info", "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]"),
+    ("bf.insert", "key [CAPACITY capacity] [ERROR error-rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item..."),
+    ("bf.loadchunk", "key iterator data"),
+    ("bf.reserve", "key error-rate capacity [EXPANSION expansion] [NONSCALING]"),
+    ("bf.scandump", "key iterator"),
     // Keys
     ("dump expiretime persist pexpiretime pttl ttl type", "key"),
     ("object|encoding object|freq object|idletime object|refcount", "key"),

@@ -1,6 +1,7 @@
 //! Renders `docs/reference/commands.md` from the rows.
 
 use crate::redis::command_table::{commands, subcommands};
+use crate::redis::modules::module_of;
 use crate::redis::row::Row;
 use crate::redis::unsupported::REFUSED;
 use crate::types::Level;
@@ -9,7 +10,7 @@ const INTRODUCTION: &str = "# Redis commands
 
 Each command takes the options of Redis 7.4 and returns the bytes of Redis 7.0, except for the differences below and
 [those of all commands](redis.md#differences-for-all-commands). The cluster must have the command's
-[level](../operate/upgrade.md#levels).
+[level](../operate/upgrade.md#levels). [JSON](json.md) and [Bloom filters](bloom.md) follow Redis 8.
 
 The keys of a command may belong to any shards. Only a cluster client needs one slot, and otherwise gets `CROSSSLOT`.
 *Atomic by setting* means over all shards, or within each shard if [`resp.cross_shard`](configuration.md#resp) is `per-shard`.
@@ -18,8 +19,8 @@ The keys of a command may belong to any shards. Only a cluster client needs one 
 const UNSUPPORTED: &str = "
 ## Unsupported commands
 
-These are all the commands of Valkey 9.1 that are refused. The error has the same advice. Commands of Redis 8 that this page does
-not name, such as those for JSON, search, vector sets and arrays, are unknown.
+The table has every command of Valkey 9.1 that is refused. The error has the same advice. Commands of Redis 8 that this page does
+not name, such as those for search, time series, vector sets and arrays, are unknown.
 
 | command | reason and alternative |
 | --- | --- |
@@ -36,6 +37,8 @@ const SECTIONS: &[(&str, &str)] = &[
     ("geo", "Geospatial indexes"),
     ("hyperloglog", "HyperLogLog"),
     ("stream", "Streams"),
+    ("json", "JSON"),
+    ("bloom", "Bloom filters"),
     ("generic", "Keys and expiry"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),
@@ -68,8 +71,9 @@ fn section(heading: &str, rows: &[&Row]) -> String {
             None => lines.push((cells, vec![row.name])),
         }
     }
+    let version = if rows.iter().any(|row| module_of(row.name).is_some()) { "8" } else { "7.0" };
     let mut text = format!(
-        "\n## {heading}\n\n| command | level | difference from Redis 7.0 |\n| --- | --- | --- |\n"
+        "\n## {heading}\n\n| command | level | difference from Redis {version} |\n| --- | --- | --- |\n"
     );
     for ((Level(level), difference), names) in lines {
         text += &format!("| {} | {level} | {difference} |\n", listed(&names));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::modules::module_of;
 use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::redis::row::{KeyPositions, Row};
 use raftcache_core::redis::syntax;
@@ -53,11 +54,13 @@ fn simple(texts: &[&'static str]) -> Vec<RespValue> {
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: subcommands follow their
-/// container. There are no modules.
+/// container.
 fn list(table: &[&'static Row], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let matches: Box<dyn Fn(&Row) -> bool> = match args {
         [] => Box::new(|_| true),
-        [by, kind, _] if is(by, "filterby") && is(kind, "module") => Box::new(|_| false),
+        [by, kind, name] if is(by, "filterby") && is(kind, "module") => {
+            Box::new(move |command| module_of(command.name).is_some_and(|module| is(name, module)))
+        }
         [by, kind, category] if is(by, "filterby") && is(kind, "aclcat") => {
             let named = |one: &&str| category.eq_ignore_ascii_case(&one.as_bytes()[1..]);
             Box::new(move |command| command.acl_categories().iter().any(named))
@@ -110,10 +113,12 @@ fn info(command: &'static Row) -> RespValue {
         KeyPositions::DestinationAndCounted | KeyPositions::SourceAndStore(_) => (1, 1, 1),
         KeyPositions::None | KeyPositions::Counted { .. } | KeyPositions::Streams => (0, 0, 0),
     };
+    let mut flags = simple(command.flags);
+    flags.extend(module_of(command.name).map(|_| RespValue::Simple("module")));
     RespValue::Array(vec![
         RespValue::text(command.name),
         integer(command.arity),
-        RespValue::Set(simple(command.flags)),
+        RespValue::Set(flags),
         integer(first),
         integer(last),
         integer(step),
@@ -210,11 +215,13 @@ fn spec_behind(
 
 fn docs(command: &'static Row) -> (RespValue, RespValue) {
     let pair = |key: &str, value| (RespValue::text(key), value);
+    let module = module_of(command.name);
     let mut fields = vec![
         pair("summary", RespValue::text(command.summary)),
         pair("since", RespValue::text("1.0.0")),
-        pair("group", RespValue::text(command.group)),
+        pair("group", RespValue::text(if module.is_some() { "module" } else { command.group })),
     ];
+    fields.extend(module.map(|name| pair("module", RespValue::text(name))));
     let arguments = syntax::argument_docs(command);
     if !arguments.is_empty() {
         fields.push(pair("arguments", RespValue::Array(arguments)));

@@ -6,6 +6,7 @@ mod change;
 use bytes::Bytes;
 use raftcache_admin_model::LogLevelOrder;
 use raftcache_base::diagnostics::live_filter;
+use raftcache_core::bloom::FilterSettings;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, printable};
 use raftcache_core::redis::row::Row;
@@ -76,6 +77,9 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("activedefrag", "no".to_owned()),
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
+        ("bf-error-rate", FilterSettings::DEFAULT.error_rate.to_string()),
+        ("bf-expansion-factor", FilterSettings::DEFAULT.expansion.to_string()),
+        ("bf-initial-size", FilterSettings::DEFAULT.capacity.to_string()),
         ("busy-reply-threshold", script_ms.to_string()),
         ("cluster-enabled", if resp.is_standalone() { "no" } else { "yes" }.to_owned()),
         ("cluster-require-full-coverage", "no".to_owned()),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER};
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::modules::module_list;
 use raftcache_core::redis::parse::printable;
 use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
 use raftcache_core::types::{Level, RespValue};
@@ -132,30 +133,34 @@ pub(super) fn hello(
     args: &[Bytes],
     mode: &'static str,
     role: &'static str,
+    level: Level,
 ) -> Action {
     let HelloOptions { protocol, name, credentials } =
         match HelloOptions::parse(session.protocol, args) {
             Ok(options) => options,
             Err(error) => return Action::Reply(error),
         };
-    let role = Some(role);
+    let data_node = Some((role, level));
     match credentials {
         Some(credentials) => Action::LogIn(
             credentials,
-            Box::new(move |session| greet(session, protocol, name, (mode, role))),
+            Box::new(move |session| greet(session, protocol, name, (mode, data_node))),
         ),
         None => Action::Reply(
-            session.login.refusal().unwrap_or_else(|| greet(session, protocol, name, (mode, role))),
+            session
+                .login
+                .refusal()
+                .unwrap_or_else(|| greet(session, protocol, name, (mode, data_node))),
         ),
     }
 }
 
-/// Applies the options of `HELLO`, and returns its reply. A Sentinel has no role.
+/// Applies the options of `HELLO`, and returns its reply. A Sentinel has no role, and no level that gives it modules.
 pub(in crate::resp) fn greet(
     session: &mut Session,
     protocol: Protocol,
     name: Option<Bytes>,
-    (mode, role): (&str, Option<&str>),
+    (mode, data_node): (&str, Option<(&str, Level)>),
 ) -> RespValue {
     if let Some(name) = &name
         && let error @ RespValue::Error(_) = set_name(session, name)
@@ -177,7 +182,8 @@ pub(in crate::resp) fn greet(
         pair("id", RespValue::Integer(id)),
         pair("mode", RespValue::text(mode)),
     ];
-    fields.extend(role.map(|role| pair("role", RespValue::text(role))));
-    fields.push(pair("modules", RespValue::Array(Vec::new())));
+    fields.extend(data_node.map(|(role, _)| pair("role", RespValue::text(role))));
+    let modules = data_node.map_or(RespValue::Array(Vec::new()), |(_, level)| module_list(level));
+    fields.push(pair("modules", modules));
     RespValue::Map(fields)
 }

@@ -21,6 +21,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use raftcache_base::metrics::process;
+use raftcache_core::redis::modules::{MODULE_VERSION, module_names};
 use raftcache_core::redis::parse::is;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::EXPIRY_CHECKS_PER_SECOND;
@@ -114,12 +115,17 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus, keys: &KeyStatistics)
         "replication" => replication(resp, status),
         "cpu" => cpu(),
         "commandstats" => command_stats(resp),
-        "modules" => Vec::new(),
+        "modules" => module_names(resp.front.service.level()).map(module).collect(),
         "errorstats" => error_stats(resp),
         "latencystats" => latency_stats(resp),
         "cluster" => fields! { cluster_enabled: u8::from(!resp.is_standalone()) },
         _ => keyspace(keys),
     }
+}
+
+fn module(name: &str) -> (String, String) {
+    let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+    field("module", &format_args!("name={name},ver={MODULE_VERSION},{rest}"))
 }
 
 fn server(resp: &Resp, status: &NodeStatus) -> Fields {

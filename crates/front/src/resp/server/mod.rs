@@ -19,6 +19,7 @@ use bytes::Bytes;
 pub(super) use client_tracking::enable_tracking;
 pub(super) use config::{ConfigChange, configure_node};
 pub(super) use info::{info, reset_statistics};
+use raftcache_core::redis::modules::module_list;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::server::ServerCommand;
@@ -42,7 +43,7 @@ pub(super) fn run(
         ServerCommand::Echo => Action::Reply(RespValue::Bulk(args[1].clone())),
         ServerCommand::Hello => {
             let role = replication_role::hello_role(resp);
-            hello::hello(session, &args, resp.mode(), role)
+            hello::hello(session, &args, resp.mode(), role, resp.front.service.level())
         }
         ServerCommand::Role => Action::Reply(replication_role::role(resp)),
         ServerCommand::Auth => hello::auth(resp.front.service.auth(), &args),
@@ -92,7 +93,7 @@ pub(super) fn run(
         }
         ServerCommand::Lolwut => Action::Reply(info::version(resp)),
         ServerCommand::Memory => Action::Reply(memory::run(resp, command)),
-        ServerCommand::Module => Action::Reply(RespValue::Array(Vec::new())),
+        ServerCommand::Module => Action::Reply(module_list(resp.front.service.level())),
         ServerCommand::Monitor => monitor(session),
         ServerCommand::Time => Action::Reply(time::time(resp)),
         ServerCommand::Wait | ServerCommand::WaitAof => Action::Wait(command, args),

@@ -45,6 +45,10 @@ pub(crate) fn level_three(bytes_max: u64) -> Machine {
     Machine { level: Level::THREE, ..level_two(bytes_max) }
 }
 
+pub(crate) fn level_four(bytes_max: u64) -> Machine {
+    Machine { level: Level::FOUR, ..level_two(bytes_max) }
+}
+
 /// Runs a command whose arguments are separated by spaces.
 pub(crate) fn redis(machine: &mut Machine, line: &str) -> RespValue {
     run_at(machine, 0, &Vec::from_iter(line.split(' ').map(str::as_bytes)))

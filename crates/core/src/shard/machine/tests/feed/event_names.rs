@@ -29,6 +29,12 @@ move b 1 => g:move_from n:new g:move_to
 pfadd p a => n:new $:pfadd
 pfadd p a =>
 pfmerge p absent => $:pfadd
+bf.reserve f 0.01 10 => n:new d:bf.reserve
+bf.add f a => d:bf.add
+bf.add f a =>
+bf.madd f a b c => d:bf.add
+bf.insert f items d => d:bf.add
+bf.loadchunk f 2 x => d:bf.loadchunk
 geoadd g 1 1 a => n:new z:zadd
 georadius g 1 1 1 km =>
 georadius g 1 1 1 km store p => z:georadiusstore
@@ -142,6 +148,7 @@ fn check_session(level: Level) {
         assert!(!matches!(redis(&mut machine, line), RespValue::Error(_)), "{line}");
         assert_eq!(events(&machine, from), expected.trim(), "{line}");
     }
+    must(&mut machine, "del f");
     must(&mut machine, "set a 1");
     let from = end(&machine);
     tick(&mut machine, 90_000);
