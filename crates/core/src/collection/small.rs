@@ -24,10 +24,9 @@ const HEADER: usize = 3;
 /// it early. Hashes and sets stay longer, because clients of Redis see their order.
 pub fn fits(collection_type: CollectionType, len: usize, bytes: usize) -> bool {
     match collection_type {
-        CollectionType::Hash
-        | CollectionType::Set
-        | CollectionType::Json
-        | CollectionType::Bloom => len <= 512 && bytes <= SMALL_BYTES_MAX,
+        CollectionType::Hash | CollectionType::Set | CollectionType::Json => {
+            len <= 512 && bytes <= SMALL_BYTES_MAX
+        }
         CollectionType::SortedSet => len <= 128 && bytes <= 4 * 1024,
         CollectionType::List | CollectionType::Bloom => len <= 128 && bytes <= 1024,
         CollectionType::Stream => false,

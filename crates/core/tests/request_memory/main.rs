@@ -7,6 +7,7 @@
 mod every_row;
 mod lines;
 mod node;
+mod record_maps;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -77,6 +77,7 @@ impl StartFollowing {
             bytes_per_second: 0,
             is_extended: level.has_extended_follow_stream(),
             libraries_after: None,
+            has_record_maps: false,
         };
         let mut probes = Vec::new();
         for addr in &self.from {

@@ -156,17 +156,7 @@ impl Feeder {
                 none.insert(SourceAccess::decode(&stored).ok_or(Error::Credentials)?)
             }
         };
-        let bytes_per_second =
-            self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
-        let slots = point.slots.intersection(only.unwrap_or(&point.slots));
-        let (cursor, is_extended) =
-            (point.cursor.restrict(&slots), point.level.has_extended_follow_stream());
-        let libraries_after = is_extended.then(|| match slots.contains(LIBRARIES_SLOT) {
-            true => self.copied_epoch(&self.tables.borrow()),
-            // No libraries, but the causes of that format.
-            false => RoutingEpoch(u64::MAX),
-        });
-        let request = LinkRequest { slots, cursor, bytes_per_second, is_extended, libraries_after };
+        let request = self.link_request(point, only);
         let turn_ends = now() + TURN_MAX;
         let opened = SourceConnection::open(self.control.dialer()?, addr, access, &request).await;
         let (mut connection, source) = opened.map_err(broken)?;
@@ -201,6 +191,28 @@ impl Feeder {
             }
         }
         Ok(())
+    }
+
+    /// Asks for the shard's slots, or `only` some, in the newest format of its level.
+    fn link_request(&self, point: &FollowPoint, only: Option<&SlotSet>) -> LinkRequest {
+        let bytes_per_second =
+            self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
+        let slots = point.slots.intersection(only.unwrap_or(&point.slots));
+        let (cursor, is_extended) =
+            (point.cursor.restrict(&slots), point.level.has_extended_follow_stream());
+        let libraries_after = is_extended.then(|| match slots.contains(LIBRARIES_SLOT) {
+            true => self.copied_epoch(&self.tables.borrow()),
+            // No libraries, but the causes of that format.
+            false => RoutingEpoch(u64::MAX),
+        });
+        LinkRequest {
+            slots,
+            cursor,
+            bytes_per_second,
+            is_extended,
+            libraries_after,
+            has_record_maps: point.level.has_record_maps(),
+        }
     }
 
     /// The source's routing epoch whose libraries `table` has; 0 if they are not of this source.

@@ -25,6 +25,8 @@ const FORMAT: u8 = 1;
 const EXTENDED_FORMAT: u8 = 2;
 /// The extended format with the libraries of functions, and the causes of level 3.
 const LIBRARIES_FORMAT: u8 = 3;
+/// `LIBRARIES_FORMAT` with JSON documents and Bloom filters. A follower asks for it from level 4 on.
+const RECORD_MAPS_FORMAT: u8 = 4;
 const REQUEST: &str = "replication request";
 const MESSAGE: &str = "replication message";
 
@@ -45,6 +47,8 @@ pub struct LinkRequest {
     pub is_extended: bool,
     /// Asks for libraries that changed after this routing epoch of the source; with 0, for any. Implies `is_extended`.
     pub libraries_after: Option<RoutingEpoch>,
+    /// The follower reads `RECORD_MAPS_FORMAT`. Implies `libraries_after`.
+    pub has_record_maps: bool,
 }
 
 impl LinkRequest {
@@ -56,6 +60,7 @@ impl LinkRequest {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(match self.libraries_after {
+            Some(_) if self.has_record_maps => RECORD_MAPS_FORMAT,
             Some(_) => LIBRARIES_FORMAT,
             None if self.is_extended => EXTENDED_FORMAT,
             None => FORMAT,
@@ -71,11 +76,11 @@ impl LinkRequest {
 
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let format = get_u8(&mut input, REQUEST)?;
-        wire::check_format(REQUEST, format, FORMAT..=LIBRARIES_FORMAT)?;
+        wire::check_format(REQUEST, format, FORMAT..=RECORD_MAPS_FORMAT)?;
         let is_extended = format >= EXTENDED_FORMAT;
         let (slots, cursor) = (SlotSet::decode(&mut input)?, Cursor::decode(&mut input)?);
         let bytes_per_second = get_varint(&mut input, REQUEST)?;
-        let after = (format == LIBRARIES_FORMAT).then(|| get_varint(&mut input, REQUEST));
+        let after = (format >= LIBRARIES_FORMAT).then(|| get_varint(&mut input, REQUEST));
         let libraries_after = after.transpose()?.map(RoutingEpoch);
         wire::finish(&input, REQUEST).map(|()| LinkRequest {
             slots,
@@ -83,6 +88,7 @@ impl LinkRequest {
             bytes_per_second,
             is_extended,
             libraries_after,
+            has_record_maps: format >= RECORD_MAPS_FORMAT,
         })
     }
 }

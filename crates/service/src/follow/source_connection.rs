@@ -55,7 +55,9 @@ impl SourceConnection {
                 Err(problem) if request.is_extended && LinkRequest::is_unreadable(&problem) => {}
                 opened => return opened,
             }
-            request.is_extended = request.libraries_after.take().is_some();
+            if !std::mem::take(&mut request.has_record_maps) {
+                request.is_extended = request.libraries_after.take().is_some();
+            }
         }
     }
 
@@ -204,6 +206,7 @@ mod tests {
             cursor,
             bytes_per_second: 0,
             is_extended: true,
+            has_record_maps: true,
             libraries_after: Some(Default::default()),
         };
         let opened =

@@ -10,7 +10,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::follow_config::is_source_addr;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, TreeReply, TreeRequest};
+use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, KeyEffect, TreeReply, TreeRequest};
+use raftcache_core::shard::follower::key_effect;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::validate::invalid;
 use raftcache_core::types::{Error, Level, Reason, RoutingEpoch, Slot, SlotSet};
@@ -95,6 +96,8 @@ struct SourceStream {
     gone: SlotSet,
     /// Libraries are sent if they changed after this epoch: first the request's, then that of the last ones sent.
     libraries_after: Option<RoutingEpoch>,
+    /// See `LinkRequest::has_record_maps`.
+    has_record_maps: bool,
 }
 
 impl SourceStream {
@@ -103,7 +106,9 @@ impl SourceStream {
         request: LinkRequest,
         greeted: Instant,
     ) -> Result<Self, Error> {
-        let LinkRequest { slots, cursor: sent, is_extended, libraries_after, .. } = request;
+        let LinkRequest {
+            slots, cursor: sent, is_extended, libraries_after, has_record_maps, ..
+        } = request;
         let level = service.table().level;
         let detail = if is_extended && level.has_extended_follow_stream() {
             Detail::Deltas
@@ -132,6 +137,7 @@ impl SourceStream {
             trees,
             gone: SlotSet::empty(),
             libraries_after,
+            has_record_maps,
         })
     }
 
@@ -180,6 +186,7 @@ impl SourceStream {
             let Ok(update) = timeout_at(until, self.watch.next()).await else { break };
             match update? {
                 WatchUpdate::Changes(events) => {
+                    self.check_types(&events)?;
                     bytes += events.iter().map(FeedEvent::encoded_bytes).sum::<usize>();
                     bytes += work_bytes(&events);
                     self.trees.extend(trees(&events));
@@ -193,6 +200,20 @@ impl SourceStream {
             }
         }
         Ok(())
+    }
+
+    /// Ends the stream before a key whose type the follower may not be able to decode.
+    fn check_types(&self, events: &[FeedEvent]) -> Result<(), Error> {
+        if self.has_record_maps
+            || !events.iter().filter_map(key_effect).any(KeyEffect::needs_record_maps)
+        {
+            return Ok(());
+        }
+        let problem = format!(
+            "needs {} for the source's JSON documents and Bloom filters; upgrade it, then run raftcache upgrade finish",
+            Level::RECORD_MAPS
+        );
+        Err(invalid("follower", problem))
     }
 
     /// If the replica has dropped that state of the collection, the step is read again and the slot is listed.

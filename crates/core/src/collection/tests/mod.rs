@@ -5,6 +5,7 @@ mod chunked;
 mod costs;
 mod encodings;
 mod oracles;
+mod record_maps;
 mod side_trees;
 
 use bytes::Bytes;

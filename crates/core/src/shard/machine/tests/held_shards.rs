@@ -4,6 +4,7 @@ mod bulk_steps;
 mod clocks;
 mod net_growth;
 mod overdue;
+mod record_maps;
 mod swaps;
 mod transferred;
 

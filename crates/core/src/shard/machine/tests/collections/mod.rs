@@ -7,4 +7,5 @@ mod consumer_groups;
 mod element_commands;
 mod expiring_fields;
 mod hash_pops;
+pub(super) mod record_maps;
 mod sorted_commands;

@@ -283,3 +283,13 @@ fn field_deadlines_and_idle_times_continue_from_the_seal() {
         assert_eq!(integers(redis(target, "xpending {t}x g")), [100]);
     }
 }
+
+#[test]
+fn record_maps_move_once_and_are_then_patched() {
+    let mut moving = SlotMove::begin(record_maps());
+    assert!(moving.catch_up(&mut |_| {}) > 100_000);
+    restart(&mut moving.target);
+    RECORD_EDITS.iter().for_each(|line| must(&mut moving.source, line));
+    let bytes = moving.finish();
+    assert!(bytes < 20_000, "{bytes}");
+}

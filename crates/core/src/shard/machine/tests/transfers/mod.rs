@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::call_rows::redis;
+use super::collections::record_maps::{RECORD_EDITS, record_map_lines};
 use super::config;
 use crate::shard::digest::of_entry;
 use crate::shard::machine::commands::tests::{OFF_MS, run, say};
@@ -154,6 +155,13 @@ fn add_largest_element(machine: &mut Machine) {
 
 fn level_3() -> MachineConfig {
     MachineConfig { level: Level::THREE, ..level_2() }
+}
+
+/// A small and a large JSON document and Bloom filter.
+fn record_maps() -> Machine {
+    let mut machine = started(MachineConfig { level: Level::FOUR, ..level_2() });
+    record_map_lines().iter().for_each(|line| must(&mut machine, line));
+    machine
 }
 
 /// Runs a command in which `HUGE` stands for an element that no page holds.

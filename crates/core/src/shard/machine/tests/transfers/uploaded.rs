@@ -210,3 +210,35 @@ fn a_side_tree_needs_level_three_and_the_wall_time_of_shard_or_sender() {
     restore_timed(&mut target, 100, |piece| CollectionPiece::dated(piece, OFF_MS as u64 + 5_200));
     assert_aged(&mut target, 200);
 }
+
+#[test]
+fn record_maps_are_restored_from_level_four_on() {
+    let (mut source, mut old) = (record_maps(), started(level_3()));
+    let mut new = started(MachineConfig { hash_seed: 99, level: Level::FOUR, ..level_2() });
+    for entry in source.entries() {
+        let pieces = match entry.tree() {
+            Some(tree) => all_pieces(PieceSource::new(tree.clone())),
+            None => vec![CollectionPiece::Small(entry.value()).encode()],
+        };
+        for piece in pieces {
+            assert_eq!(needed(&send(&mut old, entry.key(), &piece)), Some(0));
+            send(&mut new, entry.key(), &piece);
+        }
+    }
+    assert_eq!((old.bytes(), old.staged_bytes()), (0, 0));
+    for line in RECORD_EDITS {
+        assert_eq!(redis(&mut new, line), redis(&mut source, line));
+        assert!(contents(&new) == contents(&source), "{line}");
+    }
+}
+
+#[test]
+fn a_snapshot_below_level_four_has_no_record_maps() {
+    for line in record_map_lines() {
+        let mut machine = started(MachineConfig { level: Level::FOUR, ..level_2() });
+        must(&mut machine, &line);
+        restart(&mut machine);
+        machine.level = Level::THREE;
+        assert!(restore(chunks_of(&mut machine, 20_000)).is_err(), "{line:.20}");
+    }
+}

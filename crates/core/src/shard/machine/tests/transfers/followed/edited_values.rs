@@ -1,6 +1,7 @@
 //! An edit costs a follower about what it changes.
 
 use super::*;
+use crate::shard::machine::tests::collections::record_maps::objects;
 use crate::shard::machine::tests::large_requests::long_strings::fill_long;
 
 /// Runs the lines, syncs the follower without a listing, and returns the bytes that it logs.
@@ -137,4 +138,59 @@ fn a_paged_string_is_copied_once_and_then_patched() {
     source.send(&mut follower).unwrap();
     assert_eq!(follower.entry(b"k").unwrap().refill(), None, "it is in the source's log time");
     assert!(logged_bytes(&mut source, &mut follower, &numbered("append k N", 1)) < 1_000);
+}
+
+#[test]
+fn record_maps_are_copied_once_and_then_patched() {
+    let mut source = SourceShard::of(record_maps());
+    let mut follower = source.synced();
+    for line in RECORD_EDITS {
+        let bytes = logged_bytes(&mut source, &mut follower, &[line.to_owned()]);
+        assert!(bytes < 8_000, "{line}: {bytes}");
+        restart(&mut follower);
+    }
+    let grow = format!("json.arrappend {{t}}j0 $ {}", objects(200));
+    for line in [&grow, "json.set {t}j1 $ 1", "json.del {t}j0", "rename {t}b1 {t}j1"] {
+        logged_bytes(&mut source, &mut follower, &[line.to_owned()]);
+    }
+    assert_eq!(integers(redis(&mut follower, "exists {t}j1")), [1]);
+}
+
+#[test]
+fn edits_in_record_maps_of_ten_megabytes_cost_little() {
+    let mut machine = record_maps();
+    let append = format!("json.arrappend {{t}}j1 $ {}", objects(1_000));
+    (0..100).for_each(|_| must(&mut machine, &append));
+    assert!(machine.bytes() > 10_000_000);
+    let mut source = SourceShard::of(machine);
+    let mut follower = source.synced();
+    for line in [
+        "json.set {t}j1 $[1050][500].new [1]",
+        "json.numincrby {t}j1 $[1099][999].n 1",
+        r#"json.strappend {t}j1 $[1000][0].text "x""#,
+        "json.arrinsert {t}j1 $ 0 null",
+        "json.arrpop {t}j1 $[1070] 0",
+        r#"json.merge {t}j1 $[1020][20] {"n":null}"#,
+    ] {
+        let bytes = logged_bytes(&mut source, &mut follower, &[line.to_owned()]);
+        let work = source.machine.budget.entry_work;
+        assert!(bytes < 12_000 && (1..64_000).contains(&work), "{line}: {bytes}, {work}");
+    }
+}
+
+#[test]
+fn a_follower_at_level_3_refuses_record_maps() {
+    let mut source = SourceShard::with_keys(0);
+    let (mut old, new) = (follower_at(Level::THREE, SlotSet::all(), 500), source.synced());
+    source.sync(&mut old);
+    source.must("json.set k $ 1");
+    let commands = source.steps(&new).concat();
+    let Command::Replicate(update) = &commands[0] else { panic!("{commands:?}") };
+    let Ok(SourceUpdate::Step(step)) = SourceUpdate::decode(update.part.clone(), Level::FOUR)
+    else {
+        panic!("it is a step")
+    };
+    let mut packer = UpdatePacker::new(&old.follow_point().unwrap());
+    assert_eq!(packer.step(step.events, &step.cursor, 0), Err(UpdateError::LevelTooLow));
+    assert_eq!((feed(&mut old, &commands), old.keys()), (Err(UpdateError::Malformed), 0));
 }

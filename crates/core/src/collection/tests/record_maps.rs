@@ -1,0 +1,77 @@
+//! Record maps against a plain map, and their bytes.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::*;
+use crate::types::Level;
+
+const TYPES: [CollectionType; 2] = [CollectionType::Json, CollectionType::Bloom];
+
+fn any_changes() -> impl Strategy<Value = BTreeMap<[u8; 1], Option<Vec<u8>>>> {
+    let value = select(vec![1, 1, 9, 127, 128, 253, 254, 1_000]).prop_map(|len| vec![7; len]);
+    prop::collection::btree_map(any::<[u8; 1]>(), prop::option::weighted(0.8, value), 1..12)
+}
+
+fn invert(value: &mut [u8]) -> bool {
+    value[0] = !value[0];
+    true
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn sizes_are_predicted_and_edits_in_place_spare_clones(
+        of in select(TYPES.to_vec()),
+        rounds in prop::collection::vec(any_changes(), 1..40),
+    ) {
+        let (mut value, mut model) = (Collection::new(of, SEED), BTreeMap::new());
+        let mut mirror = Mirror::default();
+        for changes in rounds {
+            let mut records = value.records_mut().unwrap();
+            let expected = records.view().bytes_after(changes.clone());
+            for (key, new) in &changes {
+                match new {
+                    Some(new) => records.put(key, new),
+                    None => records.remove(key),
+                }
+                model.insert(*key, new.clone());
+            }
+            assert_eq!(value.view().logical_bytes(), expected);
+            mirror.check(&value);
+            let mut records = value.records_mut().unwrap();
+            for (key, held) in &mut model {
+                assert_eq!(records.edit(key, &mut invert), held.as_deref_mut().map(invert));
+                assert_eq!(records.view().get(key), held.as_deref());
+            }
+            mirror.check(&value);
+        }
+    }
+}
+
+#[test]
+fn an_edit_without_effect_is_no_change() {
+    for len in [1, 600] {
+        let mut value = filled(CollectionType::Bloom, len, 0).view().to_collection(SEED);
+        assert_eq!(value.records_mut().unwrap().edit(b"0", &mut |_| false), Some(false));
+        assert!(!value.is_changed());
+    }
+}
+
+#[test]
+fn both_forms_keep_their_tags_and_need_level_four() {
+    for (of, tag) in TYPES.into_iter().zip([7, 8]) {
+        let Form::Small(packed) = filled(of, 1, 0).into_form() else { panic!("it is large") };
+        assert_eq!(packed, [tag, 1, 0, 1, b'0', 1, b'v']);
+        let page = large(&filled(of, 600, 0)).pages(100).next().unwrap();
+        assert_eq!(
+            (page[0], page_level(&page), small_level(&packed)),
+            (tag, Level::FOUR, Level::FOUR)
+        );
+        assert!(validate_small(&[tag, 2, 0, 1, b'k', 0, 1, b'k', 0]).is_err(), "a key repeats");
+    }
+    assert!(validate_small(&[6, 1, 0, 1, b'k', 0]).is_err());
+}
