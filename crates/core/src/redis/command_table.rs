@@ -15,7 +15,7 @@ use super::scripts::functions;
 use super::streams::{acks, claims, group_read, groups, info};
 use super::strings::{bits, counters, lcs};
 use super::{
-    bloom, geo, hashes, hyperloglog, keys, lists, modules, pubsub, scripts, server, sets,
+    bloom, geo, hashes, hyperloglog, json, keys, lists, modules, pubsub, scripts, server, sets,
     sorted_sets, streams, strings, unsupported,
 };
 use crate::types::{Call, RespValue};
@@ -31,6 +31,7 @@ const FAMILIES: &[&[Row]] = &[
     geo::ROWS,
     hashes::ROWS,
     hyperloglog::ROWS,
+    json::ROWS,
     keys::ROWS,
     lcs::ROWS,
     lists::ROWS,
@@ -59,6 +60,7 @@ const CAUSES: &[&[CauseRow]] = &[
     geo::CAUSES,
     hashes::CAUSES,
     hyperloglog::CAUSES,
+    json::CAUSES,
     lists::CAUSES,
     sets::CAUSES,
     sort::CAUSES,
@@ -122,7 +124,7 @@ pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Row, RespValue>> {
 pub fn row_of(id: u16) -> Option<&'static Row> {
     static BY_ID: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
         let mut rows = Vec::new();
-        let unnamed = sort::STEPS.iter().chain([&group_read::READINESS_ROW]);
+        let unnamed = sort::STEPS.iter().chain([&group_read::READINESS_ROW, &json::MSET_CHECK_ROW]);
         for row in commands().iter().copied().chain(subcommands()).chain(unnamed) {
             if let Run::Call(call) = row.run {
                 let at = usize::from(call.id);

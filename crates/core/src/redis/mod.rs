@@ -16,6 +16,7 @@ pub mod error_reply;
 mod geo;
 mod hashes;
 mod hyperloglog;
+mod json;
 mod key_positions;
 pub(crate) mod keys;
 mod lists;

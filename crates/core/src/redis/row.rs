@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::blocking_command::BlockingFn;
-use super::call::key_calls::KeyCallsFn;
+use super::call::key_calls::{KeyBatchesFn, KeyCallsFn};
 use super::call::{self, CallFn, CallRow, ReadFn, TimeUse, WriteFn};
 use super::cause::Cause;
 pub use super::key_positions::{KeyPositions, StoreOption};
@@ -278,6 +278,11 @@ impl Row {
     /// The call as calls on single keys, if its keys span shards. Pops and reads of streams have a default.
     pub(super) const fn key_calls(self, form: KeyCallsFn) -> Self {
         Row { run: Run::Call(CallRow { key_calls: Some(form), ..self.call() }), ..self }
+    }
+
+    /// The call as batches of calls on single keys, if its keys span shards. It saves a round trip for each key.
+    pub(super) const fn key_batches(self, form: KeyBatchesFn) -> Self {
+        Row { run: Run::Call(CallRow { key_batches: Some(form), ..self.call() }), ..self }
     }
 
     const fn call(&self) -> CallRow {

@@ -8,11 +8,26 @@ use crate::redis::command_table;
 use crate::redis::row::KeyPositions;
 use crate::types::{Call, CallEffect, RespValue};
 
+/// Calls in one batch. It bounds the memory of their steps.
+pub(in crate::redis) const BATCH_CALLS_MAX: usize = 512;
+
 /// Runs a call on one key. A limit takes back all calls of the request, but a Redis error takes back none.
 pub type RunOnKey<'a> = &'a mut dyn FnMut(Call) -> Result<RespValue, RespValue>;
 
 /// Gives the reply and the effect of a row's function.
 pub type KeyCallsFn = fn(&Call, RunOnKey<'_>) -> Result<RespValue, RespValue>;
+
+/// Runs calls on one key each, with one message to each shard. All of them run, and the first Redis error is returned.
+pub type RunBatch<'a> = &'a mut dyn FnMut(Vec<Call>) -> Result<Vec<RespValue>, RespValue>;
+
+/// Gives the reply and the effect of a row's function, where no key depends on the reply for another.
+pub type KeyBatchesFn = fn(&Call, RunBatch<'_>) -> Result<RespValue, RespValue>;
+
+/// `None` if the row has no such form, or the call is malformed.
+pub fn key_batches_of(call: &Call) -> Option<KeyBatchesFn> {
+    let form = command_table::call_row(call.id)?.key_batches?;
+    command_table::function_of(call).is_ok().then_some(form)
+}
 
 /// `None` if the call needs whole values, or is malformed.
 pub fn key_calls_of(call: &Call) -> Option<KeyCallsFn> {

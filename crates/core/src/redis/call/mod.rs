@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::key_calls::KeyCallsFn;
+use self::key_calls::{KeyBatchesFn, KeyCallsFn};
 use super::blocking_command::BlockingFn;
 use super::cause::Cause;
 use super::command_table;
@@ -291,6 +291,8 @@ pub struct CallRow {
     pub(super) blocking: Option<BlockingFn>,
     /// See `Row::key_calls`.
     pub(super) key_calls: Option<KeyCallsFn>,
+    /// See `Row::key_batches`.
+    pub(super) key_batches: Option<KeyBatchesFn>,
     /// See `Row::loads`.
     pub(super) loaded_bytes: Option<LoadedBytesFn>,
     /// See `Row::makes_length`.
@@ -312,6 +314,7 @@ impl CallRow {
             if_abandoned: IfAbandoned::Finish,
             blocking: None,
             key_calls: None,
+            key_batches: None,
             loaded_bytes: None,
             length: None,
             level_of_options: None,

@@ -6,7 +6,7 @@ pub(super) const VALUE_TYPES: &[(&str, &str)] = &[
     ("destination key source", "key"),
     ("pattern", "pattern"),
     ("unix-milliseconds unix-seconds", "unix-time"),
-    ("error-rate height increment latitude longitude radius score timeout weight width", "double"),
+    ("error-rate height increment latitude longitude operand radius score timeout weight width", "double"),
     ("amount bit bits capacity client-id count cursor database end expansion index iterator length milliseconds min-idle-ms number numfields \
         numkeys numids numlocal numreplicas offset protocol rank seconds slot start", "integer"),
 ];
@@ -184,6 +184,22 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("xrevrange", "key max min [COUNT count]"),
     ("xsetid", "key id [ENTRIESADDED count] [MAXDELETEDID id]"),
     ("xtrim", "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count]"),
+    // JSON
+    ("json.arrappend", "key path json..."),
+    ("json.arrindex", "key path json [start [end]]"),
+    ("json.arrinsert", "key path index json..."),
+    ("json.arrlen json.objkeys json.objlen json.resp json.strlen json.type", "key [path]"),
+    ("json.arrpop", "key [FORMAT (STRINGS | EXPAND1 | EXPAND)] [path [index]]"),
+    ("json.arrtrim", "key path start end"),
+    ("json.clear json.debug|memory json.del json.forget", "key [path]"),
+    ("json.get", "key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT (STRING | EXPAND1 | EXPAND)] [path...]"),
+    ("json.merge", "key path json [FORMAT JSON]"),
+    ("json.mget", "key... path"),
+    ("json.mset", "(key path json)..."),
+    ("json.numincrby json.nummultby json.numpowby", "key path operand"),
+    ("json.set", "key path json [NX | XX]"),
+    ("json.strappend", "key [path] json"),
+    ("json.toggle", "key path"),
     // Scripts and functions
     ("eval eval_ro", "script numkeys [key...] [argument...]"),
     ("evalsha evalsha_ro", "sha1 numkeys [key...] [argument...]"),

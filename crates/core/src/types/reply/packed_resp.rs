@@ -66,8 +66,8 @@ impl PackedResp {
             Packed::Inline(..) => Bytes::copy_from_slice(self.encoded()),
             Packed::Heap(bytes) => Bytes::clone(bytes),
         };
-        // The deepest JSON value lies within the forms of a reply, the paths and the matches, and holds a scalar.
-        unpack(&mut input, REPLY_DEPTH_MAX + 4)
+        // The deepest JSON value lies within the arrays of paths and of matches, and holds a scalar.
+        unpack(&mut input, REPLY_DEPTH_MAX + 3)
             .unwrap_or_else(|error| RespValue::error(format!("UNKNOWN internal: {error}")))
     }
 

@@ -10,7 +10,7 @@ use super::held_keys::HeldKeys;
 use super::operand::KeyOperand;
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use super::transfer_state::{NeededTransfer, TransferRoute, TransferState};
-use crate::redis::call::key_calls::{KeyCallsFn, key_calls_of};
+use crate::redis::call::key_calls::{KeyBatchesFn, KeyCallsFn, key_batches_of, key_calls_of};
 use crate::redis::command_table::row_of;
 use crate::shard::machine::scripts::keys::ScriptKeys;
 use crate::types::commands::ValueOrigin;
@@ -33,6 +33,25 @@ fn destination(step: &TransactionStep) -> Option<&Bytes> {
     step.keys().enumerate().find(|(at, _)| is_written(*at)).map(|(_, key)| key).or(step.key())
 }
 
+fn step_of(call: Call) -> TransactionStep {
+    match row_of(call.id).is_some_and(|row| row.writes) {
+        true => TransactionStep::Write(Command::Call(Arc::new(call))),
+        false => TransactionStep::Read(Query::Call(Arc::new(call))),
+    }
+}
+
+/// The reply of a call, and whether it is a read that has found its key.
+fn call_result(reply: Reply) -> Result<(RespValue, bool), Refusal> {
+    match reply {
+        Reply::Resp(packed) => Ok((packed.unpack(), false)),
+        Reply::Read(answer) => match *answer {
+            Answer::Resp(packed, is_hit) => Ok((packed.unpack(), is_hit)),
+            _ => Err(BROKEN),
+        },
+        _ => Err(BROKEN),
+    }
+}
+
 /// The error names a value that must be transferred first.
 type IfTransferred<T> = Result<T, ValueOrigin>;
 
@@ -43,12 +62,12 @@ impl HeldKeys<'_, '_> {
         step: &TransactionStep,
         reply_bytes: usize,
     ) -> Result<Reply, Refusal> {
-        let Some((call, key_calls)) =
-            step.call().and_then(|call| Some((call, key_calls_of(call)?)))
-        else {
-            return self.on_values(step, reply_bytes);
+        let Some(call) = step.call() else { return self.on_values(step, reply_bytes) };
+        let (packed, is_hit) = match (key_calls_of(call), key_batches_of(call)) {
+            (Some(key_calls), _) => self.on_single_keys(call, key_calls, reply_bytes)?,
+            (None, Some(key_batches)) => self.in_batches(call, key_batches, reply_bytes)?,
+            (None, None) => return self.on_values(step, reply_bytes),
         };
-        let (packed, is_hit) = self.on_single_keys(call, key_calls, reply_bytes)?;
         Ok(match step {
             TransactionStep::Write(_) => Reply::Resp(packed),
             TransactionStep::Read(_) => Reply::Read(Box::new(Answer::Resp(packed, is_hit))),
@@ -82,18 +101,35 @@ impl HeldKeys<'_, '_> {
         call: Call,
         reply_bytes: &mut usize,
     ) -> Result<(RespValue, bool), Refusal> {
-        let step = match row_of(call.id).is_some_and(|row| row.writes) {
-            true => TransactionStep::Write(Command::Call(Arc::new(call))),
-            false => TransactionStep::Read(Query::Call(Arc::new(call))),
-        };
-        match self.step(step, reply_bytes)? {
-            Reply::Resp(packed) => Ok((packed.unpack(), false)),
-            Reply::Read(answer) => match *answer {
-                Answer::Resp(packed, is_hit) => Ok((packed.unpack(), is_hit)),
-                _ => Err(BROKEN),
-            },
-            _ => Err(BROKEN),
-        }
+        call_result(self.step(step_of(call), reply_bytes)?)
+    }
+
+    /// Also returns whether a read has found its key.
+    fn in_batches(
+        &mut self,
+        call: &Call,
+        key_batches: KeyBatchesFn,
+        mut reply_bytes: usize,
+    ) -> Result<(PackedResp, bool), Refusal> {
+        let (mut refused, mut is_hit) = (None, false);
+        let result = key_batches(call, &mut |calls| {
+            let mut stop = |refusal| {
+                refused = Some(refusal);
+                RespValue::Null
+            };
+            let steps = calls.into_iter().map(step_of).collect();
+            let mut values = Vec::new();
+            for reply in self.run_all(steps, &mut reply_bytes).map_err(&mut stop)? {
+                let (value, has_found) = call_result(reply).map_err(&mut stop)?;
+                if let RespValue::Error(_) = value {
+                    return Err(value);
+                }
+                is_hit |= has_found;
+                values.push(value);
+            }
+            Ok(values)
+        });
+        refused.map_or(Ok((PackedResp::new(&result.unwrap_or_else(|error| error)), is_hit)), Err)
     }
 
     fn on_values(&mut self, step: &TransactionStep, reply_bytes: usize) -> Result<Reply, Refusal> {

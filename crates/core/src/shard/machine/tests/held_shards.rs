@@ -304,7 +304,7 @@ fn numbers<const N: usize>(numbers: [i64; N]) -> [RespValue; N] {
     numbers.map(RespValue::Integer)
 }
 
-/// `L`, `S`, `Z`, `X` and `T` stand for keys that mostly hold one type, `K` for any key, `V` for a value, `N` for a number.
+/// `L`, `S`, `Z`, `X`, `T` and `J` stand for keys that mostly hold one type, `K` for any key, `V` for a value, `N` for a number.
 const SAMPLES: &str = "set T V; set T V px 25; append T 7; incr T; pexpire K 35; pttl K; del K K; exists K K; mget T T; \
     mset T V T V; msetnx T V T V; rename K K; renamenx K K; copy K K; copy K K replace; copy K K db 1; dbsize; \
     sort L alpha store K; sort Z by {a}* get # get {c}*->x desc store L; sort_ro S alpha limit N 2; \
@@ -316,9 +316,10 @@ const SAMPLES: &str = "set T V; set T V px 25; append T 7; incr T; pexpire K 35;
     sinterstore S S S; sunionstore K S S; sdiffstore S S S; zadd Z N V N V; zmpop 2 Z Z min count N; bzmpop 0 2 Z Z max; \
     bzpopmin Z Z 0; bzpopmax Z Z 0; zunion 2 Z S withscores; zinter 2 Z Z; zdiff 2 Z Z; zintercard 2 Z Z; \
     zunionstore Z 2 Z Z weights N N; zinterstore Z 2 Z S; zdiffstore K 2 Z Z; zrangestore Z Z 0 N; xadd X N f V; \
+    json.mset J $ {} J $.a N J $.b V; json.mset J $.a N J $ {}; json.mget J J K $.a; \
     xread count 2 streams X X N 0; xread streams X X $ x; hset K V V; xgroup create X g 0; \
     xreadgroup group g c streams X X > >; xreadgroup group g d streams X X 0 >; xack X g N";
-const FAMILIES: [&str; 5] = ["L", "S", "Z", "X", "T"];
+const FAMILIES: [&str; 6] = ["L", "S", "Z", "X", "T", "J"];
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
 
 fn any_line() -> impl Strategy<Value = String> {
@@ -328,7 +329,7 @@ fn any_line() -> impl Strategy<Value = String> {
             "V" => ["x", "y", "7", "LONG"][draw % 4].to_owned(),
             _ if word != "K" && !FAMILIES.contains(&word) => word.to_owned(),
             _ if word == "K" || draw % 11 == 1 => {
-                format!("{{{}}}{}", TAGS[draw % 4], FAMILIES[draw % 5])
+                format!("{{{}}}{}", TAGS[draw % 4], FAMILIES[draw / 4 % FAMILIES.len()])
             }
             _ => format!("{{{}}}{word}", TAGS[draw % 4]),
         };
@@ -372,7 +373,7 @@ proptest! {
     fn three_shards_behave_as_one(batches in prop::collection::vec(prop::collection::vec(any_request(), 1..4), 1..30)) {
         let (mut three, mut one) = (ThreeShards::new(), machine_with(SlotSet::all()));
         let filled = |tag| "set {?}T ?; rpush {?}L ? x y; sadd {?}S ? x; zadd {?}Z 1 ? 2 x; xadd {?}X 1 f ?; \
-            xgroup create {?}X g 0".replace('?', tag);
+            xgroup create {?}X g 0; json.set {?}J $ {}".replace('?', tag);
         for requests in [TAGS.map(|tag| (filled(tag), false)).to_vec()].into_iter().chain(batches) {
             three.now_ms += 10;
             apply(&mut one, &at(three.now_ms, Vec::new()));

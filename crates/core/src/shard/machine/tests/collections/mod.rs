@@ -7,5 +7,6 @@ mod consumer_groups;
 mod element_commands;
 mod expiring_fields;
 mod hash_pops;
+mod json_commands;
 pub(super) mod record_maps;
 mod sorted_commands;
