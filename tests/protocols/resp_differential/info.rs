@@ -6,7 +6,8 @@ use crate::resp_differential::client::{Client, Words, words};
 use crate::resp_differential::redis::Redis;
 
 /// How fields begin that ours has alone, and those of single commands, which are compared by themselves.
-const LEFT_OUT: [&str; 7] = [
+const LEFT_OUT: [&str; 8] = [
+    "module:",
     "expired_subkeys:",
     "pubsub_clients:",
     "watching_clients:",

@@ -81,7 +81,7 @@ fn sizing_and_records_are_golden() {
     sorted_records(&value).iter().for_each(|(key, value)| records.update(&[*key, *value].concat()));
     assert_eq!(
         [sizing, records].map(|sum| sum.digest().to_string()[..8].to_owned()),
-        ["GOLD1", "GOLD2"]
+        ["b5185ee4", "48b7afad"]
     );
 }
 

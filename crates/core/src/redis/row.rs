@@ -59,7 +59,7 @@ impl ChangeProof {
             (self, reply),
             (Self::Status, RespValue::Simple(_) | RespValue::Status(_))
                 | (Self::Integer, RespValue::Integer(_))
-                | (Self::Positive, RespValue::Integer(1..))
+                | (Self::Positive, RespValue::Integer(1..) | RespValue::Bool(true))
         )
     }
 }

@@ -14,7 +14,7 @@ use super::row::access::{INSERT, LENGTH, READ, UPDATE};
 use super::row::{ChangeProof, Row};
 use crate::bloom::{Chain, Error, Filter, FilterChanges, FilterSettings, Insertion};
 use crate::collection::{CollectionRef, RecordsRef};
-use crate::types::CallEffect::Edits;
+use crate::types::CallEffect::Writes;
 use crate::types::CollectionType::Bloom;
 use crate::types::{Level, RespValue};
 
@@ -38,16 +38,17 @@ causes! {
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("bf.reserve", -4, 740, Level::FOUR, reserve).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about(GROUP, "Create an empty Bloom filter").effect(Edits).cause(Cause::BF_RESERVE).proof(ChangeProof::Status)
+        .about(GROUP, "Create an empty Bloom filter").effect(Writes).cause(Cause::BF_RESERVE).proof(ChangeProof::Status)
         .note("Checks the [full size](bloom.md#memory), but takes the memory as items arrive. Refuses unknown options."),
     Row::write("bf.add", 3, 741, Level::FOUR, add).flags(&["write", "denyoom"]).key(&[INSERT])
-        .about(GROUP, "Add an item to a Bloom filter").effect(Edits).cause(Cause::BF_ADD),
+        .about(GROUP, "Add an item to a Bloom filter").effect(Writes).cause(Cause::BF_ADD)
+        .grows_by(usual_growth).proof(ChangeProof::Positive),
     Row::write("bf.madd", -3, 742, Level::FOUR, madd).flags(&["write", "denyoom"]).key(&[INSERT])
-        .about(GROUP, "Add items to a Bloom filter").effect(Edits).cause(Cause::BF_ADD)
-        .note("Adds no item if a scaling filter cannot grow."),
+        .about(GROUP, "Add items to a Bloom filter").effect(Writes).cause(Cause::BF_ADD)
+        .grows_by(usual_growth).note("Adds no item if a scaling filter cannot grow."),
     Row::write("bf.insert", -4, 743, Level::FOUR, insert).flags(&["write", "denyoom"]).key(&[INSERT])
-        .about(GROUP, "Add items to a Bloom filter, with settings for a new one").effect(Edits).cause(Cause::BF_ADD)
-        .note("Adds no item if a scaling filter cannot grow. Options cannot be abbreviated."),
+        .about(GROUP, "Add items to a Bloom filter, with settings for a new one").effect(Writes).cause(Cause::BF_ADD)
+        .grows_by(usual_growth).note("Adds no item if a scaling filter cannot grow. Options cannot be abbreviated."),
     Row::read("bf.exists", 3, 744, Level::FOUR, exists).flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Test whether a Bloom filter may have an item"),
     Row::read("bf.mexists", -3, 745, Level::FOUR, mexists).flags(&["readonly", "fast"]).key(&[READ])
@@ -59,9 +60,14 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("bf.scandump", 3, 748, Level::FOUR, scandump).flags(&["readonly"]).key(&[READ])
         .about(GROUP, "Return the next chunk of a Bloom filter").note("A chunk has at most 512 KiB."),
     Row::write("bf.loadchunk", 4, 749, Level::FOUR, loadchunk).flags(&["write", "denyoom"]).key(&[UPDATE])
-        .about(GROUP, "Restore a chunk of a Bloom filter").effect(Edits).cause(Cause::BF_LOADCHUNK)
+        .about(GROUP, "Restore a chunk of a Bloom filter").effect(Writes).cause(Cause::BF_LOADCHUNK)
         .note("Takes the chunks [in order](bloom.md#copy-a-filter), and clears no bit. The filter is unusable until the last one."),
 ];
+
+/// Each hash of an item may add a block. This covers error rates down to 0.00001, in a command of up to 64 items.
+fn usual_growth(args: &[Bytes]) -> u64 {
+    6 * 1024 * args.len().min(64) as u64
+}
 
 #[cold]
 fn failure(error: Error) -> RespValue {
