@@ -304,7 +304,7 @@ fn numbers<const N: usize>(numbers: [i64; N]) -> [RespValue; N] {
     numbers.map(RespValue::Integer)
 }
 
-/// `L`, `S`, `Z`, `X`, `T` and `J` stand for keys that mostly hold one type, `K` for any key, `V` for a value, `N` for a number.
+/// `L`, `S`, `Z`, `X` and `T` stand for keys that mostly hold one type, `K` for any key, `V` for a value, `N` for a number.
 const SAMPLES: &str = "set T V; set T V px 25; append T 7; incr T; pexpire K 35; pttl K; del K K; exists K K; mget T T; \
     mset T V T V; msetnx T V T V; rename K K; renamenx K K; copy K K; copy K K replace; copy K K db 1; dbsize; \
     sort L alpha store K; sort Z by {a}* get # get {c}*->x desc store L; sort_ro S alpha limit N 2; \
@@ -316,10 +316,13 @@ const SAMPLES: &str = "set T V; set T V px 25; append T 7; incr T; pexpire K 35;
     sinterstore S S S; sunionstore K S S; sdiffstore S S S; zadd Z N V N V; zmpop 2 Z Z min count N; bzmpop 0 2 Z Z max; \
     bzpopmin Z Z 0; bzpopmax Z Z 0; zunion 2 Z S withscores; zinter 2 Z Z; zdiff 2 Z Z; zintercard 2 Z Z; \
     zunionstore Z 2 Z Z weights N N; zinterstore Z 2 Z S; zdiffstore K 2 Z Z; zrangestore Z Z 0 N; xadd X N f V; \
-    json.mset J $ {} J $.a N J $.b V; json.mset J $.a N J $ {}; json.mget J J K $.a; \
     xread count 2 streams X X N 0; xread streams X X $ x; hset K V V; xgroup create X g 0; \
     xreadgroup group g c streams X X > >; xreadgroup group g d streams X X 0 >; xack X g N";
-const FAMILIES: [&str; 6] = ["L", "S", "Z", "X", "T", "J"];
+/// They need level 4. `a`, `b` and `c` belong to three shards. Every failing write has an earlier key that it could change.
+const JSON_SAMPLES: &str = "json.mset a $ {} b $.x 1; json.mset a $ {} b $ [0] a $.x 1; set c 1; json.mset a $.x 2 c $ 1; \
+    json.mset a $.x 3 b $[1] 1; json.mset a $.x 4 b $ x; json.mset a $.x 5 b $; json.mget a b $[; json.mget b a c a $.x; \
+    json.mset b $[0] 6 a $.y 7";
+const FAMILIES: [&str; 5] = ["L", "S", "Z", "X", "T"];
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
 
 fn any_line() -> impl Strategy<Value = String> {
@@ -329,7 +332,7 @@ fn any_line() -> impl Strategy<Value = String> {
             "V" => ["x", "y", "7", "LONG"][draw % 4].to_owned(),
             _ if word != "K" && !FAMILIES.contains(&word) => word.to_owned(),
             _ if word == "K" || draw % 11 == 1 => {
-                format!("{{{}}}{}", TAGS[draw % 4], FAMILIES[draw / 4 % FAMILIES.len()])
+                format!("{{{}}}{}", TAGS[draw % 4], FAMILIES[draw % 5])
             }
             _ => format!("{{{}}}{word}", TAGS[draw % 4]),
         };
@@ -373,7 +376,7 @@ proptest! {
     fn three_shards_behave_as_one(batches in prop::collection::vec(prop::collection::vec(any_request(), 1..4), 1..30)) {
         let (mut three, mut one) = (ThreeShards::new(), machine_with(SlotSet::all()));
         let filled = |tag| "set {?}T ?; rpush {?}L ? x y; sadd {?}S ? x; zadd {?}Z 1 ? 2 x; xadd {?}X 1 f ?; \
-            xgroup create {?}X g 0; json.set {?}J $ {}".replace('?', tag);
+            xgroup create {?}X g 0".replace('?', tag);
         for requests in [TAGS.map(|tag| (filled(tag), false)).to_vec()].into_iter().chain(batches) {
             three.now_ms += 10;
             apply(&mut one, &at(three.now_ms, Vec::new()));
@@ -399,13 +402,30 @@ proptest! {
     }
 }
 
+/// INV-9.
+#[test]
+fn json_commands_on_three_shards_behave_as_on_one() {
+    let mut three = ThreeShards::at_level_four([0; 3]);
+    let mut one = Machine { level: Level::FOUR, ..machine_with(SlotSet::all()) };
+    for line in JSON_SAMPLES.split("; ") {
+        let request = || multi(&format!("{line}; json.mget a b c ."), None);
+        let found = reply_of(&three.run(vec![request().0]).outcomes[0]);
+        let expected = apply(&mut one, &at(0, vec![request().0])).remove(0);
+        assert_eq!(rendered(request().1, found), rendered(request().1, expected), "{line}");
+    }
+    let stored = super::call_rows::redis(&mut three.machines[2], "json.get a");
+    assert_eq!(stored, RespValue::text(r#"{"x":1,"y":7}"#));
+}
+
 #[test]
 fn every_call_with_several_keys_has_a_sample() {
     assert_eq!([b"b", b"c", b"a"].map(|key| shard_of(slot_of(key))), [0, 1, 2]);
     for row in command_table::commands().iter().filter(|row| row.as_call().is_some()) {
         let has_one_key = matches!(row.key_positions, KeyPositions::Range { first, last, .. } if first as i32 == last);
-        let has_sample =
-            SAMPLES.split("; ").any(|sample| sample.split(' ').next() == Some(row.name));
+        let has_sample = SAMPLES
+            .split("; ")
+            .chain(JSON_SAMPLES.split("; "))
+            .any(|sample| sample.split(' ').next() == Some(row.name));
         assert!(has_one_key || has_sample, "{}", row.name);
     }
 }
