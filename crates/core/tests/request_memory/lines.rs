@@ -1,6 +1,7 @@
 //! Builds greedy command lines for a row from its syntax, and the keys that they meet.
 
 use bytes::Bytes;
+use raftcache_core::bloom::{Chain, FilterSettings};
 use raftcache_core::rdb::seal;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::syntax::argument_docs;
@@ -11,6 +12,8 @@ use crate::node::{Line, Node, REQUEST_BYTES, TAGS, line};
 
 const ELEMENTS: usize = 2_000;
 const ELEMENT_BYTES: usize = 500;
+const JSON_OBJECTS: usize = 100;
+const FILTER_ITEMS: &str = "5000000";
 /// How often a greedy line repeats what may repeat.
 const REPEATS: usize = 150;
 /// Just below the longest string.
@@ -44,6 +47,12 @@ pub fn add_source(node: &mut Node, row: &Row, shard: usize) {
             lines.push(format!("xreadgroup group group consumer count 100 streams {key} >"));
             lines
         }
+        "json" => {
+            let object = |n| format!(r#"{{"a":[1,true],"s":"{}"}}"#, element(n));
+            let objects = Vec::from_iter((0..JSON_OBJECTS).map(object)).join(",");
+            vec![format!("json.set {key} $ [[[[{objects}]]]]")]
+        }
+        "bloom" => vec![format!("bf.reserve {key} 0.0001 {FILTER_ITEMS}")],
         other => panic!("{}: add a value for the group {other}", row.name),
     };
     lines.iter().for_each(|text| assert!(node.alone(&line(text)), "{}", row.name));
@@ -178,6 +187,18 @@ impl Generator {
         let (repeats, member) = (self.repeats.to_string(), element(1));
         let choices: &[&str] = match name {
             "payload" => return compressed_payload(),
+            "json" => return format!(r#""{}""#, member.repeat(8)).into(),
+            "item" => return self.below(1 << 30).to_string().into(),
+            "data" => {
+                return Chain::with_settings(FilterSettings::DEFAULT).unwrap().to_header().into();
+            }
+            "path" => &["$", "$..*", "$..s", "$..a", "$..[?(@.s=~'1')]"],
+            "indent" | "newline" | "space" => &[&member],
+            "capacity" => &["1", FILTER_ITEMS, "1000000000"],
+            "error-rate" => &["0.0001", "1e-100"],
+            "expansion" => &["1", "32768"],
+            "iterator" => &["1"],
+            "operand" => &["1.1"],
             "numkeys" | "numfields" | "numids" => &[&repeats],
             "offset" if self.row.name == "setrange" => &[&length],
             "offset" if self.row.group == "bitmap" => &[&bits],

@@ -185,3 +185,33 @@ async fn a_donor_that_never_offers_delays_writes_once() {
     full.quota().follow(LimitPlan { may_grow: true, ..PLAN }, Vec::new());
     assert!(tokio::join!(add_key(&full), grant_later(&full)).0, "a later offer is awaited");
 }
+
+/// The arguments of the edit do not show its growth, so the leader measures it.
+#[tokio::test(start_paused = true)]
+async fn a_wildcard_edit_gets_the_room_of_expired_keys_and_more_quota() {
+    for policy in [EvictionPolicy::NoEviction, EvictionPolicy::Lru] {
+        let (cluster, leader) = start(policy, 0).await;
+        for key in ["a", "b"] {
+            write(&leader, redis(&format!("json.set {key} $ [{}]", ["0"; 1_000].join(",")))).await;
+        }
+        let widen = |key| redis(&format!(r#"json.set {key} $[*] "{}""#, "x".repeat(500)));
+        expire_keys(&leader).await;
+        write(&leader, widen("a")).await;
+        leader.quota().follow(LimitPlan { may_grow: true, ..PLAN }, Vec::new());
+        let controller = async {
+            while leader.quota().demand() <= LIMIT {
+                leader.quota().demand_changed().await;
+            }
+            leader.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN }, Vec::new());
+        };
+        let asked = tokio::time::timeout_at(soon(), controller);
+        let (reply, asked) = futures_util::future::join(write(&leader, widen("b")), asked).await;
+        let stats = stats(&leader);
+        assert!(
+            asked.is_ok() && stats.bytes > LIMIT && stats.evictions == 0,
+            "{reply:?}: {stats:?}"
+        );
+        cluster.wait_equal().await;
+        cluster.shutdown().await;
+    }
+}

@@ -17,7 +17,7 @@ pub fn link_messages() -> Target {
         cursor: Cursor::new(7),
         bytes_per_second: 1 << 20,
         is_extended: true,
-        has_record_maps: false,
+        has_record_maps: true,
         libraries_after: Some(RoutingEpoch(3)),
     };
     let events = vec![FeedEvent::ListingBegan { slots: SlotSet::all() }];

@@ -190,8 +190,7 @@ pub trait Db: View {
     fn check_growth(&self, key: &[u8], elements: usize, bytes: usize) -> Result<(), RespValue>;
 
     /// Checks and charges a change that gives a record map the logical size `bytes_after`, by new records of
-    /// `written_bytes`. A call reserves for all its keys before its first write. Reserving again for the same key at once
-    /// counts only the further growth.
+    /// `written_bytes`. A call reserves once for each key, and for all keys before its first write.
     ///
     /// # Errors
     /// The key would be too large, or the request exceeds its budget. The call must end with this error.

@@ -435,7 +435,7 @@ impl Db for CallScope<'_, &mut Machine> {
         let held = self.any_collection(key)?.map_or(0, CollectionRef::logical_bytes);
         let mut growth = self.reserved.get().unwrap_or_else(|| RecordGrowth::new(self.call));
         let charged = growth.memory_bytes();
-        growth.add(key, held, bytes_after, written_bytes);
+        growth.add(held, bytes_after, written_bytes);
         if may_grow && self.machine.may_go_long() {
             growth.check_expected().map_err(|refusal| self.meter.refuse(refusal))?;
         }

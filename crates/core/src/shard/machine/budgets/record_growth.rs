@@ -8,7 +8,6 @@
 //! The constants are rules of level 4.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::overlay::Overlay;
@@ -52,30 +51,19 @@ pub(in crate::shard::machine) struct RecordGrowth {
     expected: u64,
     added: u64,
     written: u64,
-    /// The hash of the last key, and the size that it may reach.
-    last: (u64, u64),
 }
 
 impl RecordGrowth {
     pub(in crate::shard::machine) fn new(call: &Call) -> Self {
         let arguments = argument_bytes(call);
         let expected = expected_value_growth(call, arguments);
-        RecordGrowth { arguments: arguments as u64, expected, added: 0, written: 0, last: (0, 0) }
+        RecordGrowth { arguments: arguments as u64, expected, added: 0, written: 0 }
     }
 
     /// Counts a value whose logical size goes from `held` to `after`.
-    pub(in crate::shard::machine) fn add(
-        &mut self,
-        key: &[u8],
-        held: u64,
-        after: u64,
-        written: usize,
-    ) {
-        let hash = xxh3_64(key);
-        let before = if self.last.0 == hash { held.max(self.last.1) } else { held };
-        self.added = self.added.saturating_add(after.saturating_sub(before));
+    pub(in crate::shard::machine) fn add(&mut self, held: u64, after: u64, written: usize) {
+        self.added = self.added.saturating_add(after.saturating_sub(held));
         self.written = self.written.saturating_add(written as u64);
-        self.last = (hash, before.max(after));
     }
 
     /// The refusal becomes `NeedsLong`, or pauses a pipeline.

@@ -153,7 +153,7 @@ fn record_maps_are_copied_once_and_then_patched() {
     for line in [&grow, "json.set {t}j1 $ 1", "json.del {t}j0", "rename {t}b1 {t}j1"] {
         logged_bytes(&mut source, &mut follower, &[line.to_owned()]);
     }
-    assert_eq!(integers(redis(&mut follower, "exists {t}j1")), [1]);
+    assert_eq!(redis(&mut follower, "bf.exists {t}j1 new"), RespValue::Bool(true));
 }
 
 #[test]
