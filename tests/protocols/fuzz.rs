@@ -158,5 +158,5 @@ tests! {
     applied_batches snapshots store_records forward_frames remembered_replies cluster_records
     raft_frames pubsub_frames wait_frames feed_calls feed_cursors feed_messages link_messages
     follower_updates compressed_values rdb_payloads
-    acl_rules authorization_headers globs decimals
+    acl_rules authorization_headers globs decimals json_paths json_texts json_records
 }

@@ -9,6 +9,7 @@ mod follower_updates;
 mod grammars;
 mod grpc;
 mod http;
+mod json;
 mod link_messages;
 mod peers;
 mod rdb_payloads;
@@ -81,4 +82,7 @@ targets! {
     authorization_headers: access::authorization_headers,
     globs: grammars::globs,
     decimals: grammars::decimals,
+    json_paths: json::paths,
+    json_texts: json::texts,
+    json_records: json::records,
 }
