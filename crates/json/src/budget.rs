@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use crate::path::PathError;
+
 /// Most containers around a value.
 pub const DEPTH_MAX: usize = 128;
 
@@ -34,6 +36,8 @@ pub enum Error {
     /// The location is absent or of another kind, or the result cannot be stored.
     #[error("the edit does not fit the JSON document")]
     InvalidEdit,
+    #[error(transparent)]
+    Path(#[from] PathError),
 }
 
 /// Fails with `Error::Damaged` unless the condition holds.
