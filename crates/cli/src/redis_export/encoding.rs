@@ -4,8 +4,9 @@ use std::convert::Infallible;
 use std::iter::{from_fn, once};
 
 use bytes::Bytes;
-use raftcache_core::collection::{StreamRef, StringValue};
-use raftcache_core::rdb::{RdbClock, RdbDialect, RdbWriter};
+use raftcache_core::bloom::Filter;
+use raftcache_core::collection::{RecordsRef, StreamRef, StringValue};
+use raftcache_core::rdb::{self, RdbClock, RdbDialect, RdbWriter, document_text};
 use raftcache_core::types::CollectionType;
 use raftcache_core::types::double::DoubleText;
 
@@ -18,15 +19,32 @@ const PAGE_BYTES: usize = 1 << 20;
 
 type RedisCommands<'a> = Box<dyn Iterator<Item = Vec<Bytes>> + 'a>;
 
+/// The key's type, if a server needs a module for it.
+pub(super) fn module_type(key: &SnapshotKey) -> Option<CollectionType> {
+    Some(key.entry.view().collection()?.collection_type()).filter(|of| of.is_record_map())
+}
+
+/// About the size of the key's payload. A filter does not store the bits that no item has reached.
+pub(super) fn payload_bytes(key: &SnapshotKey) -> u64 {
+    let value = key.entry.view().collection();
+    let filter = value.filter(|value| value.collection_type() == CollectionType::Bloom);
+    // `payload` reports a filter that cannot be read.
+    let chain = filter.and_then(|value| Filter::open(value.records()?).ok()?.chain().ok());
+    chain.map_or(key.plain_bytes(), |chain| chain.bytes())
+}
+
 /// `None` for a stream that has no form that all versions read.
-pub(super) fn payload(key: &SnapshotKey, dialect: RdbDialect) -> Option<Vec<u8>> {
+pub(super) fn payload(
+    key: &SnapshotKey,
+    dialect: RdbDialect,
+) -> Result<Option<Vec<u8>>, rdb::Error> {
     let entry = key.entry.view();
-    let mut writer = RdbWriter::<Infallible>::new(&|_| Ok(())).with_dialect(dialect);
-    let Ok(layout) = match entry.collection() {
+    let mut writer = RdbWriter::<rdb::Error>::new(&|_| Ok(())).with_dialect(dialect);
+    let layout = match entry.collection() {
         Some(collection) => writer.collection(collection, key.clock),
         None => writer.string(&entry.string_value()),
-    };
-    (!writer.has_ambiguous_size()).then(|| writer.into_payload(layout))
+    }?;
+    Ok((!writer.has_ambiguous_size()).then(|| writer.into_payload(layout)))
 }
 
 /// Whether this dialect leaves out TTLs of the key's fields.
@@ -63,13 +81,18 @@ pub(super) struct ValueCommands<'a> {
 
 impl<'a> ValueCommands<'a> {
     /// The key `name` must be absent.
-    pub fn new(key: &'a SnapshotKey, name: &'a [u8]) -> Self {
+    pub fn new(key: &'a SnapshotKey, name: &'a [u8]) -> Result<Self, rdb::Error> {
         let entry = key.entry.view();
         let Some(value) = entry.collection() else {
             let commands = appends(entry.string_value(), name);
-            return ValueCommands { commands, length_command: "STRLEN", length: entry.value_len() };
+            return Ok(ValueCommands {
+                commands,
+                length_command: "STRLEN",
+                length: entry.value_len(),
+            });
         };
-        let mut length = value.len();
+        // A document takes one command, and the chunks of a filter fail without their key.
+        let mut length = if value.records().is_some() { 1 } else { value.len() };
         let (length_command, commands) = match value.collection_type() {
             CollectionType::List => {
                 let elements = value.list().unwrap_or_default().iter();
@@ -96,9 +119,38 @@ impl<'a> ValueCommands<'a> {
             CollectionType::Stream => {
                 ("XLEN", stream(value.stream().unwrap_or_default(), key.clock, name))
             }
+            CollectionType::Json => {
+                ("EXISTS", document(value.records().unwrap_or_default(), name)?)
+            }
+            CollectionType::Bloom => ("EXISTS", filter(value.records().unwrap_or_default(), name)?),
         };
-        ValueCommands { commands, length_command, length }
+        Ok(ValueCommands { commands, length_command, length })
     }
+}
+
+fn document(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'static>, rdb::Error> {
+    let mut set = command!["JSON.SET", name, "$"];
+    set.push(document_text::<rdb::Error>(records, &|_| Ok(()))?.into());
+    Ok(Box::new(once(set)))
+}
+
+/// A chunk stays within one link, and its iterator is one more than the offset of its end.
+fn filter(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'static>, rdb::Error> {
+    let filter = Filter::open(records)?;
+    let chain = filter.chain()?;
+    let mut chunks = vec![command!["BF.LOADCHUNK", name, "1", chain.to_header()]];
+    let (mut start, mut bits) = (0, Vec::new());
+    for link in chain.links() {
+        let link_end = start + link.bytes();
+        while start < link_end {
+            let end = link_end.min(start + PAGE_BYTES as u64);
+            bits.clear();
+            filter.read(start..end, &mut bits)?;
+            chunks.push(command!["BF.LOADCHUNK", name, (end + 1).to_string(), bits]);
+            start = end;
+        }
+    }
+    Ok(Box::new(chunks.into_iter()))
 }
 
 fn appends(string: StringValue, name: &[u8]) -> RedisCommands<'_> {

@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raftcache_core::rdb::{FileChecksum, RdbDialect, opcode, put_string};
+use raftcache_core::types::CollectionType;
 use tempfile::NamedTempFile;
 
 use super::ExportOutput;
-use super::encoding::{ValueCommands, field_ttl_commands, loses_field_ttls, payload, ttl_command};
+use super::encoding::{
+    ValueCommands, field_ttl_commands, loses_field_ttls, module_type, payload, ttl_command,
+};
 use super::totals::{ExportResult, ExportTotals};
 use crate::cluster_snapshot::SnapshotKey;
 use crate::exit::Error;
@@ -146,14 +149,30 @@ impl FileOutput {
         Ok(())
     }
 
+    fn write_as_commands(&mut self, key: &SnapshotKey, why: &str) -> Result<ExportResult, Error> {
+        let commands = match ValueCommands::new(key, key.name()) {
+            Ok(value) => value.commands.chain([ttl_command(key, key.name())]),
+            Err(error) => return Ok(error.into()),
+        };
+        self.append_commands(key.database(), commands)?;
+        Ok(ExportResult::Failed(why.to_owned()))
+    }
+
     /// `head` is a buffer.
     fn write_key(&mut self, key: &SnapshotKey, head: &mut Vec<u8>) -> Result<ExportResult, Error> {
         let name = key.name();
-        let Some(payload) = payload(key, self.dialect) else {
-            let commands = ValueCommands::new(key, name).commands.chain([ttl_command(key, name)]);
-            self.append_commands(key.database(), commands)?;
-            let why = "the stream is in the file of commands, because versions of Redis disagree on the RDB form of one entry";
-            return Ok(ExportResult::Failed(why.to_owned()));
+        // One value of an unknown type makes a server refuse the whole file.
+        if self.dialect == RdbDialect::Valkey && module_type(key) == Some(CollectionType::Bloom) {
+            let why = "the filter is in the file of commands, which needs RedisBloom: valkey-bloom hashes differently";
+            return self.write_as_commands(key, why);
+        }
+        let payload = match payload(key, self.dialect) {
+            Ok(Some(payload)) => payload,
+            Ok(None) => {
+                let why = "the stream is in the file of commands, because versions of Redis disagree on the RDB form of one entry";
+                return self.write_as_commands(key, why);
+            }
+            Err(error) => return Ok(error.into()),
         };
         head.clear();
         let database = key.entry.view().database().number();
@@ -213,7 +232,11 @@ impl ExportOutput for FileOutput {
     ) -> anyhow::Result<()> {
         let mut head = Vec::new();
         for key in &keys {
-            totals.record(key, self.write_key(key, &mut head)?)?;
+            let result = self.write_key(key, &mut head)?;
+            let written = module_type(key).filter(|_| result == ExportResult::Exported);
+            totals.documents_in_file += u64::from(written == Some(CollectionType::Json));
+            totals.filters_in_file += u64::from(written == Some(CollectionType::Bloom));
+            totals.record(key, result)?;
         }
         Ok(())
     }

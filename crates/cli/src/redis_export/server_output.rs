@@ -1,12 +1,14 @@
 //! Copies into a running server or cluster. Small values go in pipelines of `RESTORE`. A large one is built under
-//! another name and then renamed, so it appears whole, and no single command stalls the server.
+//! another name and then renamed, so it appears whole, and no command but that of a document stalls the server.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::rdb::RdbDialect;
+use raftcache_core::types::CollectionType;
 use raftcache_core::types::database::{DATABASES, Database, key_in_slot};
 use raftcache_core::types::slot::slot_of;
 use redis::Value;
@@ -14,7 +16,8 @@ use redis::Value;
 use super::ExportOutput;
 use super::clock_check::check_clocks;
 use super::encoding::{
-    ValueCommands, field_ttl_commands, loses_field_ttls, pages, payload, ttl_command,
+    ValueCommands, field_ttl_commands, loses_field_ttls, module_type, pages, payload,
+    payload_bytes, ttl_command,
 };
 use super::totals::{ExportResult, ExportTotals};
 use crate::cluster_snapshot::SnapshotKey;
@@ -29,11 +32,16 @@ use crate::redis_server::url::RedisServer;
 const RESTORE_BYTES_MAX: u64 = 4 << 20;
 /// The TTL of an unfinished value. Each pipeline renews it.
 const STAGING_TTL_S: &str = "600";
+/// The least time for one pipeline of a large value. A document comes in one command, whatever its size.
+const STAGING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The properties of one master at the start.
 struct MasterProfile {
     dialect: RdbDialect,
     evicted: u64,
+    has_documents: bool,
+    /// The filters of valkey-bloom and Kvrocks do not count.
+    has_filters: bool,
 }
 
 impl MasterProfile {
@@ -52,7 +60,22 @@ impl MasterProfile {
             (true, None) => RdbDialect::Redis,
         };
         let evicted = field("evicted_keys:").and_then(|count| count.parse().ok()).unwrap_or(0);
-        Ok(MasterProfile { dialect, evicted })
+        let has_documents = master.knows(command!["JSON.SET"]).await?;
+        let has_filters = master.knows(command!["BF.LOADCHUNK"]).await?;
+        Ok(MasterProfile { dialect, evicted, has_documents, has_filters })
+    }
+
+    /// Says why the master cannot hold a value of this key's type.
+    fn check_type(&self, key: &SnapshotKey) -> Result<(), &'static str> {
+        match module_type(key) {
+            Some(CollectionType::Json) if !self.has_documents => {
+                Err("it is a JSON document, and the server lacks RedisJSON or valkey-json")
+            }
+            Some(CollectionType::Bloom) if !self.has_filters => Err(
+                "it is a Bloom filter, and the server lacks RedisBloom; other filters hash differently",
+            ),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -127,9 +150,9 @@ impl ExportOutput for ServerOutput<'_> {
                 keys.iter().try_for_each(|key| totals.record(key, refused(&error)))?;
                 continue;
             }
-            let (dialect, replaces) = (self.profiles[master].dialect, self.replaces);
+            let (profile, replaces) = (&self.profiles[master], self.replaces);
             let connection = self.masters.connection(master, database).await?;
-            MasterWriter { connection, dialect, replaces }.write(&keys, totals).await?;
+            MasterWriter { connection, profile, replaces }.write(&keys, totals).await?;
         }
         Ok(())
     }
@@ -189,7 +212,7 @@ fn refused(error: &str) -> ExportResult {
 /// Writes to one database of one master.
 struct MasterWriter<'a> {
     connection: &'a mut RedisConnection,
-    dialect: RdbDialect,
+    profile: &'a MasterProfile,
     replaces: bool,
 }
 
@@ -199,36 +222,60 @@ impl MasterWriter<'_> {
         keys: &[SnapshotKey],
         totals: &mut ExportTotals,
     ) -> anyhow::Result<()> {
-        let (mut restores, mut restored) = (Vec::new(), Vec::new());
+        let (mut restores, mut bytes) = (Vec::new(), 0);
         for key in keys {
             match self.restore_command(key) {
-                Some(restore) => {
-                    restores.push(restore);
-                    restored.push(key);
+                Ok(Some(restore)) => {
+                    bytes += restore.iter().map(Bytes::len).sum::<usize>();
+                    restores.push((key, restore));
                 }
-                None => totals.record(key, self.write_staged(key).await?)?,
+                Ok(None) => totals.record(key, self.write_staged(key).await?)?,
+                Err(failure) => totals.record(key, failure)?,
+            }
+            if bytes as u64 > RESTORE_BYTES_MAX {
+                self.restore_all(std::mem::take(&mut restores), totals).await?;
+                bytes = 0;
             }
         }
-        for (key, reply) in restored.into_iter().zip(self.connection.pipeline(&restores).await?) {
-            let error = first_error(&[reply])?;
-            totals.record(key, error.map_or_else(|| self.written(key), |error| refused(&error)))?;
+        self.restore_all(restores, totals).await
+    }
+
+    async fn restore_all(
+        &mut self,
+        restores: Vec<(&SnapshotKey, Vec<Bytes>)>,
+        totals: &mut ExportTotals,
+    ) -> anyhow::Result<()> {
+        let (keys, restores): (Vec<_>, Vec<_>) = restores.into_iter().unzip();
+        for (key, reply) in keys.into_iter().zip(self.connection.pipeline(&restores).await?) {
+            let result = match first_error(&[reply])?.map(|error| refused(&error)) {
+                None => self.written(key),
+                // Kvrocks has documents, but not their payloads.
+                Some(ExportResult::Failed(_)) if module_type(key) == Some(CollectionType::Json) => {
+                    self.write_staged(key).await?
+                }
+                Some(failure) => failure,
+            };
+            totals.record(key, result)?;
         }
         Ok(())
     }
 
-    fn restore_command(&self, key: &SnapshotKey) -> Option<Vec<Bytes>> {
-        if key.plain_bytes() > RESTORE_BYTES_MAX {
-            return None;
+    /// `None` if the value needs ordinary commands.
+    fn restore_command(&self, key: &SnapshotKey) -> Result<Option<Vec<Bytes>>, ExportResult> {
+        self.profile.check_type(key).map_err(|why| ExportResult::Failed(why.to_owned()))?;
+        if payload_bytes(key) > RESTORE_BYTES_MAX {
+            return Ok(None);
         }
+        let Some(payload) = payload(key, self.profile.dialect)? else { return Ok(None) };
         let mut restore =
             command!["RESTORE", key.name(), key.expire_at_ms().unwrap_or(0).to_string()];
-        restore.extend([Bytes::from(payload(key, self.dialect)?), "ABSTTL".into()]);
+        restore.extend([Bytes::from(payload), "ABSTTL".into()]);
         restore.extend(self.replaces.then(|| Bytes::from("REPLACE")));
-        Some(restore)
+        Ok(Some(restore))
     }
 
     fn written(&self, key: &SnapshotKey) -> ExportResult {
-        if !loses_field_ttls(key, self.dialect) {
+        if !loses_field_ttls(key, self.profile.dialect) {
             return ExportResult::Exported;
         }
         let why = "it is copied without the TTLs of its fields, which need Redis 7.4 or Valkey 9";
@@ -255,7 +302,11 @@ impl MasterWriter<'_> {
         key: &SnapshotKey,
         staging: &[u8],
     ) -> anyhow::Result<Option<ExportResult>> {
-        let ValueCommands { commands, length_command, length } = ValueCommands::new(key, staging);
+        let ValueCommands { commands, length_command, length } =
+            match ValueCommands::new(key, staging) {
+                Ok(value) => value,
+                Err(error) => return Ok(Some(error.into())),
+            };
         if let Some(failure) = self.send(commands, staging).await? {
             return Ok(Some(failure));
         }
@@ -267,7 +318,7 @@ impl MasterWriter<'_> {
                 "the server removed the unfinished value".to_owned(),
             )));
         }
-        match self.dialect {
+        match self.profile.dialect {
             RdbDialect::Portable => Ok(None),
             _ => self.send(field_ttl_commands(key, staging), staging).await,
         }
@@ -278,10 +329,12 @@ impl MasterWriter<'_> {
         commands: impl Iterator<Item = Vec<Bytes>>,
         staging: &[u8],
     ) -> anyhow::Result<Option<ExportResult>> {
+        let mut connection = self.connection.clone();
+        connection.timeout = connection.timeout.max(STAGING_TIMEOUT);
         for mut page in pages(commands) {
             // Right after the command that may create the key.
             page.insert(1, command!["EXPIRE", staging, STAGING_TTL_S]);
-            if let Some(error) = first_error(&self.connection.pipeline(&page).await?)? {
+            if let Some(error) = first_error(&connection.pipeline(&page).await?)? {
                 return Ok(Some(refused(&error)));
             }
         }

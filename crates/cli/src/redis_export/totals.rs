@@ -2,6 +2,7 @@
 
 use std::io;
 
+use raftcache_core::rdb;
 use serde::Serialize;
 
 use crate::cluster_snapshot::SnapshotKey;
@@ -16,6 +17,12 @@ pub(super) enum ExportResult {
     Failed(String),
 }
 
+impl From<rdb::Error> for ExportResult {
+    fn from(error: rdb::Error) -> Self {
+        ExportResult::Failed(error.to_string())
+    }
+}
+
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ExportTotals {
     pub exported: u64,
@@ -24,6 +31,9 @@ pub(super) struct ExportTotals {
     locks: u64,
     /// Exported values that were to become stale before they expire.
     soft_ttls: u64,
+    /// Values in the RDB file that a server loads only with their module.
+    pub documents_in_file: u64,
+    pub filters_in_file: u64,
     /// Exported keys, or the server's own.
     pub evicted: u64,
     /// Shards with an unacknowledged alarm of a lost majority.
@@ -81,6 +91,14 @@ impl ExportTotals {
     pub fn text(&self) -> String {
         let others = [
             (self.soft_ttls, "of them had a soft TTL, and keep only their TTL"),
+            (
+                self.documents_in_file,
+                "of them are JSON documents: a server needs RedisJSON or valkey-json to load the file",
+            ),
+            (
+                self.filters_in_file,
+                "of them are Bloom filters: a server needs RedisBloom to load the file",
+            ),
             (self.present, "keys existed and were NOT REPLACED; --replace overwrites them"),
             (self.failed, "keys were NOT EXPORTED whole"),
             (self.locks, "locks were NOT EXPORTED; --skip-locks accepts that"),

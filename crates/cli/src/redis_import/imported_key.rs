@@ -142,9 +142,19 @@ impl ImportRules {
         let value_bytes_max = RequestLimits::CEILING.value_bytes.max(bytes_max as usize);
         let (encoded, mut size) =
             (EncodedValue { layout, bytes, value_bytes_max }, ValueSize::default());
-        if layout != RdbType::String {
+        if let Some(of) = layout.collection_type() {
+            ensure!(
+                of.level() <= self.level,
+                "the type {} needs {}: run `raftcache upgrade finish`",
+                of.name(),
+                of.level()
+            );
             ensure!(encoded.measure(&mut size)?.is_empty(), rdb::Error::Damaged);
-            check_size(size.logical_bytes(layout) / ESTIMATE_FACTOR_MAX, bytes_max)?;
+            let estimate = match layout {
+                RdbType::Json => size.bytes as u64,
+                _ => size.logical_bytes(layout),
+            };
+            check_size(estimate / ESTIMATE_FACTOR_MAX, bytes_max)?;
         }
         match encoded.load(ANY_SEED, RdbClock { log_time_ms: wall_ms, wall_ms })? {
             LoadedValue::String(string) => self.string(string.into_owned().into()).map(Some),

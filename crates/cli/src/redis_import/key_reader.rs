@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
-use raftcache_core::rdb::{self, EncodedValue, RdbType, ValueSize};
+use raftcache_core::rdb::{EncodedValue, ValueSize};
 use raftcache_core::types::{CollectionType, RequestLimits};
 use redis::{Pipeline, Value};
 
@@ -16,7 +16,7 @@ use super::field_ttls::FieldTtlCommand;
 use super::imported_key::ImportedValue;
 use crate::exit;
 use crate::redis_server::connection::{
-    RedisConnection, SlotsMoved, UNEXPECTED, array, bulk, command, integer, lacks_command,
+    RedisConnection, SlotsMoved, UNEXPECTED, command, integer, lacks_command,
 };
 
 /// The source's memory for the keys of one pipeline of `DUMP`s.
@@ -192,18 +192,19 @@ impl KeyReader {
 
     /// `None` if only ordinary commands show the whole value.
     fn found_in(&self, payload: Bytes, deadline_ms: Option<u64>) -> Option<KeyRead> {
-        let (body, version) = rdb::unseal(&payload).ok()?;
-        let (layout, bytes) = (RdbType::new(*body.first()?, version).ok()?, &body[1..]);
+        let encoded =
+            EncodedValue::unmeasured(&payload, RequestLimits::CEILING.value_bytes).ok()?;
+        let EncodedValue { layout, bytes, .. } = encoded;
         let of = layout.collection_type();
         // Dragonfly's payloads are not known to carry the TTLs of members in every version.
         if self.has_member_expiry && matches!(of, Some(CollectionType::Hash | CollectionType::Set))
         {
             return None;
         }
-        // The reader refuses a stream with idempotent producers.
-        if self.has_member_expiry || of == Some(CollectionType::Stream) {
-            let encoded =
-                EncodedValue { layout, bytes, value_bytes_max: RequestLimits::CEILING.value_bytes };
+        // The reader refuses a stream with idempotent producers, and a document in a later encoding.
+        if self.has_member_expiry
+            || matches!(of, Some(CollectionType::Stream | CollectionType::Json))
+        {
             encoded.measure(&mut ValueSize::default()).ok()?;
         }
         Some(KeyRead::Found(ImportedValue::Encoded(layout, payload.slice_ref(bytes)), deadline_ms))
@@ -221,16 +222,25 @@ impl KeyReader {
         }
         let changed =
             || format!("it changed during each of {READ_ATTEMPTS} reads, and DUMP cannot copy it");
+        self.dump_one(key).await?.with_context(changed)
+    }
+
+    /// Reads a key of any size atomically. `None` if the source refuses `DUMP`, or its payload cannot be used.
+    pub async fn dump_one(&self, key: &Bytes) -> anyhow::Result<Option<KeyRead>> {
+        let mut connection = self.connection();
         connection.timeout = connection.timeout.max(RETRY_TIME_MAX);
         let reads =
             [command!["MULTI"], command!["PTTL", key], command!["DUMP", key], command!["EXEC"]];
-        let replies = connection.pipeline(&reads).await?;
-        let [ttl_ms, payload] = array(&replies[3]).with_context(changed)? else {
-            bail!(UNEXPECTED)
+        let Some(Value::Array(mut replies)) = connection.pipeline(&reads).await?.pop() else {
+            return Ok(None);
         };
-        if *payload == Value::Nil {
-            return Ok(KeyRead::Gone);
-        }
-        self.found_in(bulk(payload)?, self.deadline_ms(integer(ttl_ms)?)).with_context(changed)
+        let [ttl_ms, payload] = &mut replies[..] else { bail!(UNEXPECTED) };
+        Ok(match std::mem::take(payload) {
+            Value::Nil => Some(KeyRead::Gone),
+            Value::BulkString(payload) => {
+                self.found_in(payload.into(), self.deadline_ms(integer(ttl_ms)?))
+            }
+            _ => None,
+        })
     }
 }

@@ -9,6 +9,7 @@ mod function_libraries;
 mod import_session;
 mod imported_key;
 mod key_reader;
+mod module_values;
 mod rdb_file;
 mod replication;
 mod scan_import;

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_core::collection::{Collection, StreamMeta};
+use raftcache_core::rdb::RdbType;
 use raftcache_core::types::double::parse_double;
 use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{CollectionType, RequestLimits};
@@ -118,6 +119,13 @@ impl KeyReader {
     pub async fn read_pages(&self, key: &Bytes, is_alone: bool) -> anyhow::Result<Option<KeyRead>> {
         let (mut connection, first) = (self.connection(), PageStart::default());
         let found = connection.ask(command!["TYPE", key]).await?;
+        match &bulk(&found)?[..] {
+            // Their size has no bound, so memory holds one at a time.
+            b"ReJSON-RL" | b"MBbloom--" if !is_alone => return Ok(None),
+            b"ReJSON-RL" => return self.read_module_value(key, RdbType::Json).await.map(Some),
+            b"MBbloom--" => return self.read_module_value(key, RdbType::Bloom).await.map(Some),
+            _ => {}
+        }
         let Some(kind) = SourceType::of(&found)? else { return Ok(Some(KeyRead::Gone)) };
         let Some(page) = self.page(key, kind, &first, false).await? else { return Ok(None) };
         let (is_watched, has_groups) = (page.next.is_some(), page.has_groups());

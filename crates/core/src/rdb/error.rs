@@ -1,4 +1,6 @@
-//! Why bytes are not read as a value.
+//! Why bytes are not read as a value, or a value is not written.
+
+use crate::bloom;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
@@ -11,6 +13,27 @@ pub enum Error {
     /// Valid in Redis, perhaps, but raftcache cannot hold it.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
+    #[error(
+        "the document is not valid JSON, or is deeper than {} levels",
+        raftcache_json::DEPTH_MAX
+    )]
+    InvalidDocument,
+    #[error("BF.LOADCHUNK has not loaded the whole filter")]
+    UnfinishedFilter,
+}
+
+impl Error {
+    pub const MODULE_DATA: Self = Error::Unsupported("the data of a module");
+}
+
+impl From<bloom::Error> for Error {
+    fn from(error: bloom::Error) -> Self {
+        match error {
+            bloom::Error::Unsupported(what) => Error::Unsupported(what),
+            bloom::Error::Loading => Error::UnfinishedFilter,
+            _ => Error::Damaged,
+        }
+    }
 }
 
 pub(super) fn intact(condition: bool) -> Result<(), Error> {

@@ -7,9 +7,11 @@ use bytes::Bytes;
 
 use super::error::{Error, intact, within};
 use super::footer::unseal;
+use super::modules::{ModuleId, ModuleReader};
 use super::parts::{FIELD_DEADLINE_MS_MAX, PartReader, RdbClock, RdbDelivery, ValuePart};
 use super::primitives::RdbReader;
 use super::value_type::RdbType;
+use crate::bloom;
 use crate::collection::{
     Collection, ConsumerId, ConsumerTimes, ElementBatch, Large, PendingEntry, SIDE_TREE_BYTES,
     StreamGroupId, StreamId,
@@ -38,7 +40,7 @@ pub enum LoadedValue<'a> {
 pub struct ValueSize {
     /// Stored elements, with those of deadlines and consumer groups.
     pub elements: usize,
-    /// Upper bound of their bytes; the length of a string.
+    /// Upper bound of their bytes; the length of a string, of a document's text, or of a filter's bits.
     pub bytes: usize,
     /// Decompressed to read it.
     pub inflated_bytes: usize,
@@ -53,6 +55,13 @@ impl ValueSize {
             None => return self.bytes as u64,
             // `bytes` has the framing of entries already.
             Some(CollectionType::Stream) => CollectionType::Hash,
+            Some(CollectionType::Bloom) => {
+                return bloom::logical_bytes_max(self.bytes as u64, self.elements);
+            }
+            Some(of @ CollectionType::Json) => {
+                let most = raftcache_json::footprint_max(self.bytes);
+                return Large::empty(of, 0).view().bytes_after_max(most.records, most.bytes);
+            }
             Some(other) => other,
         };
         Large::empty(sized_as, 0).view().bytes_after_max(self.elements, self.bytes)
@@ -111,10 +120,18 @@ impl<'a> EncodedValue<'a> {
         intact(value.measure(size)?.is_empty()).map(|()| value)
     }
 
-    fn unmeasured(payload: &'a [u8], value_bytes_max: usize) -> Result<Self, Error> {
+    /// The value of a payload of `DUMP`, of which only the footer and the type are checked.
+    ///
+    /// # Errors
+    /// Fails as `RdbType::new` does, or with `Footer`.
+    pub fn unmeasured(payload: &'a [u8], value_bytes_max: usize) -> Result<Self, Error> {
         let (body, version) = unseal(payload)?;
-        let (layout, bytes) = body.split_first().ok_or(Error::Damaged)?;
-        Ok(EncodedValue { layout: RdbType::new(*layout, version)?, bytes, value_bytes_max })
+        let (&type_byte, bytes) = body.split_first().ok_or(Error::Damaged)?;
+        let layout = match ModuleId::of_value(type_byte, bytes).and_then(ModuleId::layout) {
+            Some(layout) => layout,
+            None => RdbType::new(type_byte, version)?,
+        };
+        Ok(EncodedValue { layout, bytes, value_bytes_max })
     }
 
     /// A low limit on strings does not limit collections.
@@ -128,6 +145,18 @@ impl<'a> EncodedValue<'a> {
     ) -> PartReader<'a, 's> {
         let input = RdbReader::new(self.bytes, self.scale_bytes() * EXPANSION_MAX);
         PartReader { input, string_bytes_max: self.scale_bytes(), sink }
+    }
+
+    fn module_reader(self) -> ModuleReader<'a> {
+        let bytes_max = self.scale_bytes() * EXPANSION_MAX;
+        ModuleReader {
+            input: RdbReader::new(self.bytes, bytes_max),
+            string_bytes_max: self.scale_bytes(),
+            bytes: 0,
+            bytes_max,
+            elements: 0,
+            elements_max: self.scale_bytes() / EXPANSION_MAX,
+        }
     }
 
     /// Reads the value without keeping it, and returns the bytes behind it.
@@ -144,6 +173,13 @@ impl<'a> EncodedValue<'a> {
         size: &mut ValueSize,
         mut take: impl FnMut(ValuePart<'_>, ValueSize),
     ) -> Result<&'a [u8], Error> {
+        if self.layout.is_of_module() {
+            let mut reader = self.module_reader();
+            let result = reader.measure(self.layout);
+            (size.elements, size.bytes) = (reader.elements, reader.bytes);
+            size.inflated_bytes = reader.input.inflated_bytes;
+            return result.map(|()| reader.input.rest);
+        }
         let mut count = |part: ValuePart<'_>| {
             within(size.add(&part), self.value_bytes_max)?;
             within(size.bytes, self.scale_bytes() * EXPANSION_MAX)?;
@@ -162,13 +198,16 @@ impl<'a> EncodedValue<'a> {
     /// Builds a value that has passed `measure`. `seed` is the cluster's.
     ///
     /// # Errors
-    /// `Damaged` for duplicate members, fields and groups, and for entries out of order.
+    /// `Damaged` for duplicate members, fields and groups, and for entries out of order. `InvalidDocument`.
     pub fn load(self, seed: u64, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
         let Some(of) = self.layout.collection_type() else {
             return RdbReader::new(self.bytes, self.value_bytes_max)
                 .string()
                 .map(LoadedValue::String);
         };
+        if self.layout.is_of_module() {
+            return self.module_reader().load(self.layout, seed).map(LoadedValue::Collection);
+        }
         let mut builder = ValueBuilder::new(of, seed, clock);
         self.reader(&mut |part| intact(builder.add(part) == Some(true))).value(self.layout)?;
         builder.finish().map(LoadedValue::Collection).ok_or(Error::Damaged)
@@ -209,8 +248,8 @@ impl<'a> ParsedPayload<'a> {
                 prebuilt: None,
             });
         };
-        let mut builder =
-            Some(ValueBuilder::new(of, seed, RdbClock { log_time_ms: 0, wall_ms: 0 }));
+        let mut builder = (!encoded.layout.is_of_module())
+            .then(|| ValueBuilder::new(of, seed, RdbClock { log_time_ms: 0, wall_ms: 0 }));
         let rest = encoded.measure_parts(size, |part, size| {
             let is_kept = !size.has_times
                 && size.elements <= KEPT_ELEMENTS_MAX

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! load, save                    parts to a size or a value; a value to bytes
+//! modules                       JSON documents and Bloom filters, which have no parts
 //! read_value, read_stream       bytes of any type to parts
 //! parts, value_type             the common form of all types; their numbers
 //! packed_list                   listpacks, ziplists and intsets
@@ -10,12 +11,14 @@
 //! ```
 //!
 //! A payload of `DUMP` is a type, a value and a footer. A file has a key between type and value, so the type is passed
-//! apart. `RESTORE` logs its payload: the inputs that the reader accepts are a rule of level 3.
+//! apart. `RESTORE` logs its payload: the inputs that the reader accepts are a rule of level 3, or of
+//! level 4 for `modules`.
 
 mod error;
 mod footer;
 mod load;
 mod lzf;
+mod modules;
 pub mod opcode;
 mod packed_list;
 mod parts;
@@ -28,6 +31,7 @@ mod value_type;
 pub use error::Error;
 pub use footer::{FileChecksum, seal, unseal};
 pub use load::{EncodedValue, LoadedValue, ParsedPayload, PrebuiltPayload, ValueSize};
+pub use modules::{ModuleId, document_text, encode_document};
 pub use parts::RdbClock;
 pub use primitives::{RdbReader, put_string};
 pub use save::{RdbDialect, RdbWriter};

@@ -95,11 +95,24 @@ impl<'a> RdbReader<'a> {
         if let power @ 0..=2 = self.byte()? & 3 {
             return self.signed(1 << power).map(decimal);
         }
+        let (compressed, plain) = self.compressed(bytes_max)?;
+        lzf::inflate(compressed, plain).map(Cow::Owned)
+    }
+
+    /// Passes a string, and returns its declared length. A compressed one counts as if it were read.
+    pub(super) fn skip_string(&mut self) -> Result<usize, Error> {
+        let [0xc3, rest @ ..] = self.rest else { return Ok(self.string()?.len()) };
+        self.rest = rest;
+        self.compressed(usize::MAX).map(|(_, plain)| plain)
+    }
+
+    /// The bytes of a string in LZF, and its plain length.
+    fn compressed(&mut self, bytes_max: usize) -> Result<(&'a [u8], usize), Error> {
         let (stored, plain) = (self.length()?, self.length()?);
         let compressed = self.bytes(stored)?;
         intact(plain <= stored.saturating_mul(lzf::RATIO_MAX))?;
         within(plain, bytes_max.min(self.inflated_bytes_max - self.inflated_bytes))?;
         self.inflated_bytes += plain;
-        lzf::inflate(compressed, plain).map(Cow::Owned)
+        Ok((compressed, plain))
     }
 }

@@ -59,6 +59,8 @@ impl PartReader<'_, '_> {
             | RdbType::StreamWithActiveTimes
             | RdbType::StreamWithProducers
             | RdbType::StreamWithReleased => self.stream(layout),
+            // They have no parts: see `ModuleReader`.
+            RdbType::Json | RdbType::Bloom => Err(Error::Damaged),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Writes a value in the oldest layout that holds it, without compression.
 
+use super::error::Error;
 use super::footer::seal;
+use super::modules::{document_text, encode_document, put_filter};
 use super::packed_list::{PackedItem, to_listpack};
 use super::parts::{ENTRY_HAS_NODE_FIELDS, FIELD_DEADLINE_MS_MAX, RdbClock, implied_entries_read};
 use super::primitives::{put_number, put_string};
@@ -59,7 +61,7 @@ impl<'a, E> RdbWriter<'a, E> {
 
     /// The payload of `DUMP` for the value, whose write returned `layout`.
     pub fn into_payload(mut self, layout: RdbType) -> Vec<u8> {
-        self.out[0] = layout as u8;
+        self.out[0] = layout.byte();
         let version = if self.has_ambiguous_size { REDIS_7_2_VERSION } else { layout.version() };
         seal(&mut self.out, version);
         self.out
@@ -72,8 +74,22 @@ impl<'a, E> RdbWriter<'a, E> {
         Ok(RdbType::String)
     }
 
-    pub fn collection(&mut self, value: CollectionRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
+    /// # Errors
+    /// Also for a document or a filter whose records are damaged or incomplete.
+    pub fn collection(&mut self, value: CollectionRef<'_>, clock: RdbClock) -> Result<RdbType, E>
+    where
+        E: From<Error>,
+    {
         match value.collection_type() {
+            CollectionType::Json => {
+                let text = document_text(value.records().unwrap_or_default(), self.charge)?;
+                self.out = encode_document(std::mem::take(&mut self.out), text);
+                Ok(RdbType::Json)
+            }
+            CollectionType::Bloom => {
+                put_filter(&mut self.out, value.records().unwrap_or_default(), self.charge)?;
+                Ok(RdbType::Bloom)
+            }
             CollectionType::Hash => self.hash(value.hash().unwrap_or_default(), clock),
             CollectionType::Stream => self.stream(value.stream().unwrap_or_default(), clock),
             CollectionType::List => {

@@ -31,11 +31,16 @@ pub enum RdbType {
     HashListpackWithDeadlines = 25,
     StreamWithProducers = 26,
     StreamWithReleased = 27,
+    /// The types of modules share `MODULE_BYTE`. `ModuleId::layout` tells them apart.
+    Json = 256,
+    Bloom = 257,
 }
 
 impl RdbType {
+    pub const MODULE_BYTE: u8 = 7;
+
     /// # Errors
-    /// `Unsupported` for a known type that raftcache lacks, or else `Damaged`.
+    /// `Unsupported` for the value of any module, and for a known type that raftcache lacks. Otherwise `Damaged`.
     pub fn new(byte: u8, version: u16) -> Result<Self, Error> {
         let is_valkey = version >= VALKEY_VERSION_MIN;
         Ok(match byte {
@@ -45,7 +50,7 @@ impl RdbType {
             3 | 9 => return Err(Error::Unsupported("an encoding from before Redis 4")),
             4 => Self::Hash,
             5 => Self::SortedSet,
-            6 | 7 | 243 => return Err(Error::Unsupported("the data of a module")),
+            6 | 7 | 243 => return Err(Error::MODULE_DATA),
             10 => Self::ListZiplist,
             11 => Self::SetIntset,
             12 => Self::SortedSetZiplist,
@@ -69,9 +74,18 @@ impl RdbType {
         })
     }
 
+    pub fn is_of_module(self) -> bool {
+        matches!(self, Self::Json | Self::Bloom)
+    }
+
+    /// The byte before the value.
+    pub fn byte(self) -> u8 {
+        if self.is_of_module() { Self::MODULE_BYTE } else { self as u8 }
+    }
+
     /// The oldest version that has this type, from Redis 6 on.
     pub fn version(self) -> u16 {
-        match self as u8 {
+        match self.byte() {
             ..=15 => 9,
             16..=19 => 10,
             20 | 21 => 11,
@@ -104,6 +118,8 @@ impl RdbType {
             | Self::StreamWithActiveTimes
             | Self::StreamWithProducers
             | Self::StreamWithReleased => CollectionType::Stream,
+            Self::Json => CollectionType::Json,
+            Self::Bloom => CollectionType::Bloom,
         })
     }
 }

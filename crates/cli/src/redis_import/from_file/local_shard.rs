@@ -4,8 +4,6 @@
 //! time stands still at the start of the import, and commands see the wall time 0: a deadline is stored as its distance
 //! from the Unix epoch. Only streams see the true wall time, which their idle times need.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use raftcache_core::rdb::{self, RdbClock, RdbType, RdbWriter};
 use raftcache_core::redis::command_table;
@@ -103,7 +101,7 @@ impl LocalShard {
     /// Why the shard cannot hold it.
     pub fn load(&mut self, key: &RdbKey) -> Result<(), String> {
         let (layout, bytes) = key.value.as_ref().map_err(Clone::clone)?;
-        let mut payload = [&[*layout as u8][..], &bytes[..]].concat();
+        let mut payload = [&[layout.byte()][..], &bytes[..]].concat();
         rdb::seal(&mut payload, layout.version());
         self.restore(key.database, &key.key, payload.into(), key.expire_at_ms)
     }
@@ -129,6 +127,9 @@ impl LocalShard {
             && let Some(ttl) = args.get(at).and_then(|arg| parse_number::<i64>(arg))
         {
             args[at] = ttl.saturating_add_unsigned(self.now_ms / unit_ms).to_string().into();
+        }
+        if matches!(row.name, "bf.madd" | "bf.insert") {
+            return self.add_to_filter(database, &args);
         }
         let wall_time = if row.group == "stream" { WallTime::True } else { WallTime::Epoch };
         self.execute(database, &args, wall_time)
@@ -167,21 +168,24 @@ impl LocalShard {
     }
 
     fn encode(&self, entry: &EntryRef<'_>) -> RdbKey {
-        let mut writer = RdbWriter::<Infallible>::new(&|_| Ok(()));
-        let Ok(layout) = match entry.collection() {
+        let mut writer = RdbWriter::<rdb::Error>::new(&|_| Ok(()));
+        let written = match entry.collection() {
             Some(value) => {
                 let wall_ms = if value.stream().is_some() { self.now_ms } else { 0 };
                 writer.collection(value, RdbClock { log_time_ms: self.now_ms, wall_ms })
             }
             None => writer.string(&entry.string_value()),
         };
-        let payload = Bytes::from(writer.into_payload(layout));
+        let value = written.map(|layout| {
+            let payload = Bytes::from(writer.into_payload(layout));
+            (layout, payload.slice(1..payload.len() - FOOTER_BYTES))
+        });
         RdbKey {
             database: entry.database().number().into(),
             key: Bytes::copy_from_slice(client_key(entry.key())),
             expire_at_ms: (entry.deadline_ms != NEVER)
                 .then(|| entry.deadline_ms.saturating_sub(self.now_ms)),
-            value: Ok((layout, payload.slice(1..payload.len() - FOOTER_BYTES))),
+            value: value.map_err(|error| error.to_string()),
         }
     }
 
@@ -201,6 +205,16 @@ impl LocalShard {
         let Some(at_ms) = expire_at_ms else { return Ok(()) };
         let expire = ["PEXPIREAT".into(), key.clone(), at_ms.to_string().into()];
         self.execute(database, &expire, WallTime::Epoch)
+    }
+
+    /// Fails if one item does. The server's filter may have taken it, because its default capacity is unknown.
+    fn add_to_filter(&mut self, database: u32, args: &[Bytes]) -> Result<(), String> {
+        let RespValue::Array(items) = self.reply_to(database, args, WallTime::Epoch)?.expanded()
+        else {
+            return Err(CANNOT_RUN.to_owned());
+        };
+        let refusal = items.into_iter().find(|item| matches!(item, RespValue::Error(_)));
+        refusal.map_or(Ok(()), |refusal| Err(error_text(refusal)))
     }
 
     fn execute(

@@ -119,8 +119,8 @@ fn a_sort_reads_keys_that_it_does_not_name() {
 fn a_key_with_an_unknown_value_fails_until_it_is_replaced() {
     let lines = "VADD a x, VADD b x, VADD c x, COPY a d, DEL b, SET c 2, SET e 1 NEW, SELECT 16, SET f 1, SET g 1, DEL g";
     assert_eq!(keys_after("", lines), "0:a=! 0:c=2 0:d=! 0:e=! 16:f=!");
-    let error = read_bytes(&log("SET a 1, JSON.SET a $ 1")).unwrap_err();
-    assert!(error.contains("at byte 27: raftcache cannot replay JSON.SET"), "{error}");
+    let error = read_bytes(&log("SET a 1, TS.ADD a 1 1")).unwrap_err();
+    assert!(error.contains("at byte 27: raftcache cannot replay TS.ADD"), "{error}");
 }
 
 #[test]
@@ -214,4 +214,12 @@ fn any_file_of_a_directory_stands_for_all() {
     assert!(refusal().contains("file x.3.incr.aof seq 3 type i"), "{}", refusal());
     fs::remove_file(dir.path().join("x.3.incr.aof.gz")).unwrap();
     assert_eq!(read(dir.path()).unwrap().0, "0:a=1@5");
+}
+
+#[test]
+fn a_filter_that_may_lack_an_item_fails() {
+    let lines = "JSON.MSET a $ [] b $ 1, JSON.ARRAPPEND a $ 1, BF.MADD c 1 2, \
+        BF.INSERT full CAPACITY 1 NONSCALING ITEMS 1 2 3, \
+        BF.INSERT valkey CAPACITY 9 TIGHTENING 0.5 SEED x ITEMS 1, BF.ADD valkey 2";
+    assert_eq!(keys_after("", lines), "0:a=Json 0:b=Json 0:c=Bloom 0:full=! 0:valkey=!");
 }

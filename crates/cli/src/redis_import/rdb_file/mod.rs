@@ -154,7 +154,9 @@ impl<R: Read> RdbFile<R> {
                 opcode::SLOT_SIZES => cursor.skip_numbers(3)?,
                 opcode::PROPERTY => break RdbItem::Property(cursor.string()?, cursor.string()?),
                 opcode::FUNCTION => break RdbItem::Library(cursor.string()?),
-                opcode::MODULE_DATA => break RdbItem::ModuleData(cursor.skip_module_data()?),
+                opcode::MODULE_DATA => {
+                    break RdbItem::ModuleData(cursor.skip_module_data()?.name());
+                }
                 opcode::DIALECT if self.is_valkey => bail!("it was saved during a slot migration"),
                 opcode::DIALECT => bail!("keys with the metadata of a module are not supported"),
                 type_byte => break RdbItem::Key(self.read_key(type_byte, expire_at_ms)?),
@@ -165,17 +167,15 @@ impl<R: Read> RdbFile<R> {
     fn read_key(&mut self, type_byte: u8, expire_at_ms: Option<u64>) -> anyhow::Result<RdbKey> {
         let (cursor, version) = (&mut self.cursor, self.version);
         check_type_known(type_byte, version)?;
-        let layout = RdbType::new(type_byte, version);
         let key = cursor.string()?;
-        let value = match layout {
+        let value = match cursor.skip_any_value(type_byte, version)? {
             Ok(layout) => {
-                cursor.skip_value(layout)?;
                 let value = cursor.cut().map(|bytes| (layout, bytes));
                 value.ok_or_else(|| {
                     format!("its value has more than {} bytes", cursor.record_bytes_max)
                 })
             }
-            Err(_) => Err(format!("{} is not supported", cursor.skip_foreign_value(type_byte)?)),
+            Err(what) => Err(format!("{what} is not supported")),
         };
         Ok(RdbKey { database: self.database, key, expire_at_ms, value })
     }

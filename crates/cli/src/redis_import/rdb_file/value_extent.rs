@@ -4,17 +4,35 @@
 use std::io::Read;
 
 use anyhow::bail;
-use raftcache_core::rdb::RdbType;
+use raftcache_core::rdb::{ModuleId, RdbType};
 
 use super::cursor::FileCursor;
 
 const TIME_BYTES: u64 = 8;
 const STREAM_ID_BYTES: u64 = 16;
-const TYPE_MODULE: u8 = 7;
 const TYPE_ARRAY: u8 = 28;
 
 impl<R: Read> FileCursor<R> {
-    pub fn skip_value(&mut self, layout: RdbType) -> anyhow::Result<()> {
+    /// Passes a value of a known type. Returns its layout, or what it was if raftcache lacks the type.
+    pub fn skip_any_value(
+        &mut self,
+        type_byte: u8,
+        version: u16,
+    ) -> anyhow::Result<Result<RdbType, String>> {
+        match (RdbType::new(type_byte, version), type_byte) {
+            (Ok(layout), _) => self.skip_value(layout).map(|()| Ok(layout)),
+            (_, RdbType::MODULE_BYTE) => {
+                let id = self.skip_module_data()?;
+                Ok(id.layout().ok_or_else(|| format!("the module type {}", id.name())))
+            }
+            (_, TYPE_ARRAY) => self.skip_array().map(|()| Err("an array".to_owned())),
+            _ => bail!(
+                "type {type_byte} is from before Redis 4; load and save the file with a later one"
+            ),
+        }
+    }
+
+    fn skip_value(&mut self, layout: RdbType) -> anyhow::Result<()> {
         match layout {
             RdbType::String
             | RdbType::ListZiplist
@@ -49,6 +67,7 @@ impl<R: Read> FileCursor<R> {
             | RdbType::StreamWithActiveTimes
             | RdbType::StreamWithProducers
             | RdbType::StreamWithReleased => self.skip_stream(layout),
+            RdbType::Json | RdbType::Bloom => self.skip_module_data().map(drop),
         }
     }
 
@@ -89,17 +108,6 @@ impl<R: Read> FileCursor<R> {
         Ok(())
     }
 
-    /// Passes a value of a type that raftcache lacks, and says what it was.
-    pub fn skip_foreign_value(&mut self, type_byte: u8) -> anyhow::Result<String> {
-        match type_byte {
-            TYPE_MODULE => Ok(format!("the module type {}", self.skip_module_data()?)),
-            TYPE_ARRAY => self.skip_array().map(|()| "an array".to_owned()),
-            _ => bail!(
-                "type {type_byte} is from before Redis 4; load and save the file with a later one"
-            ),
-        }
-    }
-
     fn skip_array(&mut self) -> anyhow::Result<()> {
         let (elements, has_insert_index) = (self.number()?, self.number()? != 0);
         self.skip_numbers(has_insert_index.into())?;
@@ -110,11 +118,8 @@ impl<R: Read> FileCursor<R> {
         })
     }
 
-    /// Returns the name of the module's type: nine letters of 6 bits, above a version of 10 bits.
-    pub fn skip_module_data(&mut self) -> anyhow::Result<String> {
-        const LETTERS: &[u8; 64] =
-            b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let id = self.number()?;
+    pub fn skip_module_data(&mut self) -> anyhow::Result<ModuleId> {
+        let id = ModuleId(self.number()?);
         loop {
             // Each item follows a tag: the end, two kinds of integer, a float, a double, a string.
             match self.number()? {
@@ -126,6 +131,6 @@ impl<R: Read> FileCursor<R> {
                 _ => bail!("the data of a module is damaged"),
             }
         }
-        Ok((0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % 64])).collect())
+        Ok(id)
     }
 }

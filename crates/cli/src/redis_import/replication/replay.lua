@@ -4,6 +4,18 @@
 local function score(key, rank)
   return redis.pcall('ZRANGE', key, rank, rank, 'WITHSCORES')[2]
 end
+local function is_error(reply)
+  return type(reply) == 'table' and reply.err
+end
+-- A filter reports errors by item, and a document answers nil for a path that it cannot set.
+local function has_failed(name, reply)
+  if name == 'BF.INSERT' then
+    for _, item in ipairs(reply) do
+      if is_error(item) then return true end
+    end
+  end
+  return is_error(reply) or (not reply and (name == 'JSON.SET' or name == 'JSON.MERGE'))
+end
 local at, place, selected, failed = 2, 0, '0', {}
 for database, keys, fields, words, lexical in string.gmatch(ARGV[1], '(%d+) (%d+) (%d+) (%d+) (%d+),') do
   if database ~= selected then
@@ -23,7 +35,7 @@ for database, keys, fields, words, lexical in string.gmatch(ARGV[1], '(%d+) (%d+
   at = first + words
   if holds then
     local reply = redis.pcall(unpack(ARGV, first, at - 1))
-    holds = not (type(reply) == 'table' and reply.err)
+    holds = not has_failed(ARGV[first], reply)
   end
   if not holds then failed[#failed + 1] = place end
   place = place + 1

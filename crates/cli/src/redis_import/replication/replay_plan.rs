@@ -54,6 +54,7 @@ impl ReplayPlan {
             write.written.iter().filter(is_followed).for_each(|key| self.mark_stale(key));
             return None;
         }
+        write.forbid_new_filter();
         let (mut required, mut before) = (Vec::new(), Volatility::None);
         for key in write.keys() {
             if replaces {
@@ -147,6 +148,26 @@ mod tests {
         let commands = "set nx xx ifeq ex PXAT 5, msetex 2 _a 1 b 2 nx keepttl, xadd x minid = 1 limit 9 2-0 limit 1";
         let expected = "SET nx xx PXAT 5, SET b 2 keepttl, xadd x minid = 1 2-0 limit 1";
         assert_eq!(text(&admit(&mut ReplayPlan::default(), commands)), expected);
+    }
+
+    #[test]
+    fn a_new_filter_is_read_from_the_source() {
+        let mut plan = ReplayPlan::default();
+        let commands = "bf.add a items, bf.madd b 1 2, bf.insert items capacity 9 items items, \
+            bf.reserve r 0.1 9, bf.add r 1, bf.loadchunk l 1 x";
+        let expected = "BF.INSERT a NOCREATE ITEMS items, BF.INSERT b NOCREATE ITEMS 1 2, \
+            BF.INSERT items NOCREATE ITEMS items";
+        assert_eq!(text(&admit(&mut plan, commands)), expected);
+        assert_eq!(stale(&plan), ["l", "r"]);
+    }
+
+    #[test]
+    fn documents_are_replayed_if_all_are_followed() {
+        let mut plan = ReplayPlan::default();
+        let commands = "json.mset a _p 1 b _p 2, json.mset c $ 1 _x $ 2 d $ 3, json.set e $ [0.1] fpha fp16, \
+            json.set f $ 1 nx";
+        assert_eq!(text(&admit(&mut plan, commands)), "json.mset a _p 1 b _p 2, JSON.SET f $ 1 nx");
+        assert_eq!(stale(&plan), ["c", "d", "e"]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_core::rdb::{self, RdbType};
+use raftcache_core::rdb::{self, ModuleId, RdbType};
 use redis::Value;
 
 use super::followed_keys::SourceKey;
@@ -106,5 +106,11 @@ fn value_of(payload: &Bytes) -> anyhow::Result<(RdbType, Bytes)> {
     let (body, version) = rdb::unseal(payload)?;
     let (layout, value) = body.split_first().ok_or(rdb::Error::Damaged)?;
     check_type_known(*layout, version)?;
-    Ok((RdbType::new(*layout, version)?, payload.slice_ref(value)))
+    let layout = match ModuleId::of_value(*layout, value) {
+        Some(id) => id
+            .layout()
+            .with_context(|| format!("the module type {} is not supported", id.name()))?,
+        None => RdbType::new(*layout, version)?,
+    };
+    Ok((layout, payload.slice_ref(value)))
 }

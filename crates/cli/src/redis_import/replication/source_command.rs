@@ -154,6 +154,21 @@ impl SourceWrite {
             && self.bytes() <= REPLAYED_BYTES_MAX
     }
 
+    /// Makes an addition to a Bloom filter fail if the filter is absent. The source's settings decide the shape of a new
+    /// filter. And a filter that could not be copied must not come back without its earlier items.
+    pub fn forbid_new_filter(&mut self) {
+        let args = &mut self.args;
+        let items_at = if is_any(&args[0], &["bf.add", "bf.madd"]) {
+            2
+        } else if is(&args[0], "bf.insert") {
+            (2..args.len()).find(|at| is(&args[*at], "items")).map_or(args.len(), |at| at + 1)
+        } else {
+            return;
+        };
+        args[0] = "BF.INSERT".into();
+        args.splice(2..items_at, ["NOCREATE".into(), "ITEMS".into()]);
+    }
+
     pub fn delete(key: SourceKey) -> Self {
         let (database, args) = (key.database, vec!["DEL".into(), key.name.clone()]);
         SourceWrite {
@@ -276,6 +291,15 @@ impl SourceWrite {
                     self.kind = WriteKind::Foreign;
                 }
             }
+            // The source's settings and its hash decide what these make.
+            b"bf.reserve" | b"bf.loadchunk" => self.kind = WriteKind::Foreign,
+            // `FPHA` rounds numbers.
+            b"json.set" if !args[4..].iter().all(|arg| is_any(arg, &["nx", "xx"])) => {
+                self.kind = WriteKind::Foreign
+            }
+            // The script of the replay knows them by these names.
+            b"json.set" => args[0] = "JSON.SET".into(),
+            b"json.merge" => args[0] = "JSON.MERGE".into(),
             // They depend on undeclared keys and the locale, or on the last digits of trigonometry.
             b"sort" | b"georadius" | b"georadiusbymember" | b"geosearchstore" => {
                 self.kind = WriteKind::Foreign

@@ -1,14 +1,20 @@
 //! Compares two values as clients see them, whatever their encodings.
 
-use raftcache_core::collection::{CollectionRef, GroupRef, HashRef, LiveHash, StreamId, StreamRef};
+use raftcache_core::bloom::{self, Filter, Link};
+use raftcache_core::collection::{
+    CollectionRef, GroupRef, HashRef, LiveHash, RecordsRef, StreamId, StreamRef,
+};
 use raftcache_core::rdb::RdbClock;
 use raftcache_core::redis::is_same_hyperloglog;
 use raftcache_core::types::CollectionType;
+use raftcache_json::{self as json, Node, Unlimited};
 
 pub(super) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
 pub(super) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
 /// Bytes of a field's or a member's name in a message.
 const NAME_BYTES_MAX: usize = 100;
+/// Bytes of a filter's bits that are compared at a time.
+const FILTER_PAGE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy)]
 pub(super) enum ComparedValue<'a> {
@@ -100,6 +106,12 @@ impl ValueComparer {
                     CollectionType::Set => sets(source, cluster),
                     CollectionType::SortedSet => sorted_sets(source, cluster),
                     CollectionType::Stream => streams(source.stream()?, cluster.stream()?),
+                    CollectionType::Json => {
+                        documents(source.records()?, cluster.records()?).unwrap_or_else(unreadable)
+                    }
+                    CollectionType::Bloom => {
+                        filters(source.records()?, cluster.records()?).unwrap_or_else(unreadable)
+                    }
                 }
             }
             _ => unequal("the type", source.type_name(), cluster.type_name()),
@@ -174,6 +186,51 @@ fn sorted_sets(source: CollectionRef<'_>, cluster: CollectionRef<'_>) -> Option<
             source.iter().find(|(member, score)| cluster.score(member) != Some(*score))?;
         unequal(&named("the score of", member), score, cluster.score(member)?)
     })
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Option<String> {
+    Some(format!("it cannot be compared: {error}"))
+}
+
+/// Leaves out the order of members, which not every server keeps.
+fn documents(
+    source: RecordsRef<'_>,
+    cluster: RecordsRef<'_>,
+) -> Result<Option<String>, json::Error> {
+    json::validate(&cluster, cluster.len())?;
+    let is_same = Node::root(&source, &Unlimited)?.equals(&Node::root(&cluster, &Unlimited)?)?;
+    Ok((!is_same).then(|| "the document differs".to_owned()))
+}
+
+/// Leaves out the bits per item. Their last digit depends on the server's logarithm, and no answer depends on them.
+fn filters(
+    source: RecordsRef<'_>,
+    cluster: RecordsRef<'_>,
+) -> Result<Option<String>, bloom::Error> {
+    let (source, cluster) = (Filter::open(source)?, Filter::open(cluster)?);
+    let (theirs, ours) = (source.chain()?, cluster.chain()?);
+    let shape = |link: &Link| (link.capacity, link.error_rate, link.hashes, link.bits, link.items);
+    let has_same_shape = theirs.options() == ours.options()
+        && theirs.links().iter().map(shape).eq(ours.links().iter().map(shape));
+    let difference = unequal("the number of items", theirs.items(), ours.items())
+        .or_else(|| unequal("the capacity", theirs.capacity(), ours.capacity()))
+        .or_else(|| unequal("the expansion", theirs.expansion(), ours.expansion()))
+        .or_else(|| (!has_same_shape).then(|| "the filter's parameters differ".to_owned()));
+    if difference.is_some() {
+        return Ok(difference);
+    }
+    for start in (0..ours.bytes()).step_by(FILTER_PAGE_BYTES as usize) {
+        let page = |filter: Filter<'_>| {
+            let mut bits = Vec::new();
+            filter
+                .read(start..ours.bytes().min(start + FILTER_PAGE_BYTES), &mut bits)
+                .map(|()| bits)
+        };
+        if page(source)? != page(cluster)? {
+            return Ok(Some("the filter's bits differ".to_owned()));
+        }
+    }
+    Ok(None)
 }
 
 /// Leaves out idle times and the counters behind a group's lag, in which the replicas of one Redis differ too.

@@ -328,6 +328,8 @@ pub(crate) fn drop_newer_options(step: &mut TransactionStep, level: Level) {
     }
     if step.level() > level
         && let Some(call) = step.call_mut()
+        // A payload of a newer type is refused for its level, which names the remedy.
+        && call.effect != CallEffect::Loads
         && command_table::call_row(call.id).is_some_and(|row| row.level <= level)
     {
         call.level = call.level.min(level);

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use crate::rdb::{
-    self, EncodedValue, LoadedValue, ParsedPayload, RdbClock, RdbType, RdbWriter, ValueSize,
+    self, EncodedValue, LoadedValue, ModuleId, ParsedPayload, RdbClock, RdbType, RdbWriter,
+    ValueSize,
 };
 use crate::redis::call::{Db, Ttl, View};
 use crate::redis::cause::Cause;
@@ -22,7 +23,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .note("Not compressed. [Some payloads](../guide/migrating.md#copy-single-keys) need a recent Redis."),
     Row::write("restore", -4, RESTORE_ID, Level::THREE, restore).flags(&["write", "denyoom"]).key(&[OVERWRITE])
         .about("generic", "Store a value that DUMP encoded").categories(&["@keyspace", "@dangerous"])
-        .loads(restored_bytes).cause(Cause::RESTORE)
+        .loads(restored_bytes).level_of_options(payload_level).cause(Cause::RESTORE)
         .note("Reads [payloads](../guide/migrating.md#copy-single-keys) of Redis 6 to 8 and Valkey. `FREQ` is capped at \
             31. `IDLETIME` has no effect, because idle times are not replicated."),
 ];
@@ -42,6 +43,9 @@ fn dump(view: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespV
         Ok(Some(value)) => {
             let has_times = !value.side().is_empty();
             view.charge_scan(value.len() + value.side().len(), 0)?;
+            if value.records().is_some() {
+                view.charge_lookups(value.len(), value.logical_bytes() as usize)?;
+            }
             if has_times && value.hash().is_some() {
                 view.charge_lookups(value.len(), 0)?;
             }
@@ -86,16 +90,29 @@ fn invalid(name: &str, upper_bound: &str) -> RespValue {
     RespValue::error(format!("ERR Invalid {name} value, must be >= 0{upper_bound}"))
 }
 
-fn payload_error(error: rdb::Error) -> RespValue {
-    match error {
-        rdb::Error::Footer => RespValue::error("ERR DUMP payload version or checksum are wrong"),
-        rdb::Error::Damaged => RespValue::error("ERR Bad data format"),
-        rdb::Error::TooLarge => {
-            let text = "ERR value: the payload expands beyond the limit (limits.value_max)";
-            RespValue::over_limit(text, LimitSetting::Value)
+impl From<rdb::Error> for RespValue {
+    fn from(error: rdb::Error) -> Self {
+        match error {
+            rdb::Error::Footer => {
+                RespValue::error("ERR DUMP payload version or checksum are wrong")
+            }
+            rdb::Error::Damaged => RespValue::error("ERR Bad data format"),
+            rdb::Error::TooLarge => {
+                let text = "ERR value: the payload expands beyond the limit (limits.value_max)";
+                RespValue::over_limit(text, LimitSetting::Value)
+            }
+            rdb::Error::Unsupported(_) | rdb::Error::InvalidDocument => {
+                RespValue::error(format!("ERR Bad data format: {error}"))
+            }
+            rdb::Error::UnfinishedFilter => RespValue::error(format!("ERR {error}")),
         }
-        rdb::Error::Unsupported(_) => RespValue::error(format!("ERR Bad data format: {error}")),
     }
+}
+
+/// The level that added the payload's type, if it is a module's.
+fn payload_level(args: &[Bytes]) -> Level {
+    let id = args[1].split_first().and_then(|(byte, value)| ModuleId::of_value(*byte, value));
+    id.and_then(|id| id.layout()?.collection_type()).map_or(Level::ONE, |of| of.level())
 }
 
 /// 0 for a payload that `restore` refuses.
@@ -120,18 +137,15 @@ fn restore(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
     let mut size = ValueSize::default();
     let prebuilt = db.prebuilt(&args[1]);
     let parsed = match &prebuilt {
+        // A record of level 3 gets the errors of that level.
+        _ if payload_level(args) > db.call_level() => {
+            rdb::unseal(&args[1]).and(Err(rdb::Error::MODULE_DATA))
+        }
         Some(prebuilt) => Ok(prebuilt.parsed(&mut size)),
         None => ParsedPayload::new(&args[1], db.value_bytes_max(), db.seed(), &mut size),
     };
     db.charge_scan(size.elements, size.inflated_bytes)?;
-    let parsed = parsed.map_err(payload_error)?;
-    db.charge_lookups(size.elements, size.bytes)?;
-    if parsed.encoded.layout != RdbType::String {
-        let bytes = size.logical_bytes(parsed.encoded.layout);
-        db.check_collection_bytes(key, bytes)?;
-        db.charge_memory((bytes as usize).saturating_sub(args[1].len()))?;
-    }
-    let value = parsed.load(clock(db, size.has_times)?).map_err(payload_error)?;
+    let value = load(db, key, parsed?, size, args[1].len())?;
     match (value, ttl) {
         (_, Ttl::AfterMs(0)) if exists => db.delete(key)?,
         (_, Ttl::AfterMs(0)) => {}
@@ -142,4 +156,37 @@ fn restore(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
         db.set_frequency(key, frequency);
     }
     Ok(RespValue::OK)
+}
+
+/// Charges a measured value, and builds it.
+fn load<'a>(
+    db: &dyn Db,
+    key: &[u8],
+    parsed: ParsedPayload<'a>,
+    size: ValueSize,
+    payload_bytes: usize,
+) -> Result<LoadedValue<'a>, RespValue> {
+    let layout = parsed.encoded.layout;
+    if layout == RdbType::Json {
+        // The upper bound is several times the usual size, so the text stands for the document until that is built.
+        db.charge_scan(0, size.bytes)?;
+        db.charge_scratch(size.inflated_bytes)?;
+        db.charge_memory(size.bytes.saturating_sub(payload_bytes))?;
+        let value = parsed.load(clock(db, false)?)?;
+        if let LoadedValue::Collection(document) = &value {
+            let bytes = document.view().logical_bytes() as usize;
+            db.charge_memory(bytes.saturating_sub(size.bytes.max(payload_bytes)))?;
+        }
+        return Ok(value);
+    }
+    db.charge_lookups(size.elements, size.bytes)?;
+    if layout != RdbType::String {
+        let bytes = size.logical_bytes(layout);
+        db.check_collection_bytes(key, bytes)?;
+        db.charge_memory((bytes as usize).saturating_sub(payload_bytes))?;
+    }
+    if layout == RdbType::Bloom {
+        db.charge_scratch(size.inflated_bytes)?;
+    }
+    Ok(parsed.load(clock(db, size.has_times)?)?)
 }
