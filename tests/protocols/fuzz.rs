@@ -157,6 +157,6 @@ tests! {
     resp_requests resp_commands http_requests json_values grpc_operations grpc_many log_records
     applied_batches snapshots store_records forward_frames remembered_replies cluster_records
     raft_frames pubsub_frames wait_frames feed_calls feed_cursors feed_messages link_messages
-    follower_updates compressed_values rdb_payloads
+    follower_updates compressed_values rdb_payloads document_payloads filter_payloads filter_chunks
     acl_rules authorization_headers globs decimals json_paths json_texts json_records
 }

@@ -3,6 +3,8 @@
 mod append_only;
 mod commands;
 mod files;
+mod module_server;
+mod modules;
 mod rig;
 mod round_trip;
 mod sentinels;

@@ -11,6 +11,7 @@ mod grpc;
 mod http;
 mod json;
 mod link_messages;
+mod module_values;
 mod peers;
 mod rdb_payloads;
 mod records;
@@ -78,6 +79,9 @@ targets! {
     follower_updates: follower_updates::applied,
     compressed_values: stored_values::compressed,
     rdb_payloads: rdb_payloads::restored,
+    document_payloads: module_values::documents,
+    filter_payloads: module_values::filters,
+    filter_chunks: module_values::filter_chunks,
     acl_rules: access::acl_rules,
     authorization_headers: access::authorization_headers,
     globs: grammars::globs,

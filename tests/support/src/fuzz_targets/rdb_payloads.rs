@@ -22,11 +22,20 @@ fn rewritten(payload: &[u8]) -> Result<Option<Vec<u8>>, rdb::Error> {
     let LoadedValue::Collection(value) = loaded? else { return Ok(None) };
     assert!(value.view().logical_bytes() <= size.logical_bytes(encoded.layout));
     let mut writer = RdbWriter::<rdb::Error>::new(&|_| Ok(()));
-    let layout = writer.collection(value.view(), CLOCK)?;
+    let layout = writer.collection(value.view(), CLOCK).expect("a loaded value is intact");
     Ok(value.view().is_storable().then(|| writer.into_payload(layout)))
 }
 
 /// A value that loads is within its measured size, and its own payload loads as the same value.
+/// False if the payload is refused.
+pub(super) fn round_trips(payload: &[u8]) -> bool {
+    let Ok(ours) = rewritten(payload) else { return false };
+    if let Some(ours) = ours {
+        assert_eq!(rewritten(&ours), Ok(Some(ours)));
+    }
+    true
+}
+
 pub fn restored() -> Target {
     let sound = SAMPLES.lines().skip(1).filter_map(|line| line.rsplit(' ').next()).map(|text| {
         let payload = BASE64_STANDARD.decode(text).expect("samples are in Base64");
@@ -36,10 +45,6 @@ pub fn restored() -> Target {
         let Some((body, version)) = input.split_last_chunk() else { return false };
         let mut payload = body.to_vec();
         rdb::seal(&mut payload, u16::from_le_bytes(*version));
-        let Ok(ours) = rewritten(&payload) else { return false };
-        if let Some(ours) = ours {
-            assert_eq!(rewritten(&ours), Ok(Some(ours)));
-        }
-        true
+        round_trips(&payload)
     })
 }

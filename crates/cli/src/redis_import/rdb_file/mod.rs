@@ -240,6 +240,24 @@ mod tests {
     }
 
     #[test]
+    fn the_data_of_other_modules_is_passed_over() {
+        let document = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02[]\x00";
+        let other = b"\x81\x6e\x5a\x28\x99\xf9\x6d\xac\x01\x02\x01\x05\x01x\x00";
+        let parts: [&[u8]; 7] = [
+            b"REDIS0012\xf7",
+            other,
+            b"\x07\x01a",
+            other,
+            b"\x07\x01b",
+            document,
+            b"\xff\0\0\0\0\0\0\0\0",
+        ];
+        let keys = keys_of(&parts.concat()).unwrap();
+        assert_eq!(keys[0].value, Err("the module type bloomfltr is not supported".to_owned()));
+        assert_eq!(keys[1].value, Ok((RdbType::Json, Bytes::from_static(document))));
+    }
+
+    #[test]
     fn an_unreadable_type_is_told_from_damage() {
         for (file, cause) in [
             (&b"REDIS0015\xf2\x01"[..], "compact hashes of Redis 8.10"),

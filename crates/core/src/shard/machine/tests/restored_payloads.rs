@@ -119,3 +119,53 @@ fn a_prebuilt_value_is_used_only_where_apply_would_build_the_same() {
         );
     }
 }
+
+fn level_four(bytes_max: u64) -> Machine {
+    Machine { level: Level::FOUR, ..level_two(bytes_max) }
+}
+
+#[test]
+fn only_a_record_of_level_four_restores_the_value_of_a_module() {
+    let mut machine = level_four(8 << 20);
+    let limits = crate::types::commands::fields::Limits::default();
+    let shared = Arc::<SharedValues>::default();
+    machine.shared_values = Some(Arc::clone(&shared));
+    for (key, line) in [("j", r#"json.set j $ {"b":1,"a":2.0}"#), ("b", "bf.madd b x y")] {
+        redis(&mut machine, line);
+        let (payload, sizes) = (dump(&mut machine, key), (limits.value_max, u64::MAX));
+        assert_eq!(restore(&mut machine, "restore copy 0 @ replace", &payload), None);
+        assert_eq!(dump(&mut machine, "copy"), payload);
+        let built = PrebuiltPayload::new(payload.clone(), sizes, machine.hash_seed(), None);
+        let built = Arc::new(built.unwrap());
+        shared.prebuilt.add(&built);
+        for (payload, error) in [
+            (&payload[..], "ERR Bad data format: the data of a module is not supported"),
+            (&payload[..20], "ERR DUMP payload version or checksum are wrong"),
+        ] {
+            let mut plan =
+                crate::redis::tests::planned(&[b"restore", b"k", b"0", payload]).unwrap();
+            assert!(plan.fit_level(Level::THREE).is_err());
+            let call = crate::types::Call::clone(plan.steps()[0].call().unwrap());
+            let mut old =
+                Command::Call(Arc::new(crate::types::Call { level: Level::THREE, ..call }));
+            old.stamp(&limits, &Default::default());
+            let expected = crate::types::PackedResp::new(&RespValue::error(error));
+            assert_eq!(apply(&mut machine, &at(0, vec![write(old)])), [Reply::Resp(expected)]);
+        }
+    }
+}
+
+#[test]
+fn a_document_or_filter_is_restored_only_if_it_fits_the_shard() {
+    for (bytes, fits) in [(300_000, true), (900_000, false)] {
+        let (mut source, mut machine) = (level_four(8 << 20), level_four(1 << 20));
+        one(&mut machine, change(EvictionPolicy::NoEviction, 1_000));
+        redis(&mut source, &format!("json.set j $ \"{}\"", "x".repeat(bytes)));
+        redis(&mut source, &format!("bf.reserve b 0.04 {bytes}"));
+        for key in ["j", "b"] {
+            let error = restore(&mut machine, "restore k 0 @", &dump(&mut source, key));
+            assert_eq!(error.is_none(), fits, "{key}: {error:?}");
+            assert_eq!(redis(&mut machine, "del k"), RespValue::Integer(fits.into()));
+        }
+    }
+}
