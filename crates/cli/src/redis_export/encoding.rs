@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::iter::{from_fn, once};
 
 use bytes::Bytes;
-use raftcache_core::bloom::Filter;
+use raftcache_core::bloom::BloomFilter;
 use raftcache_core::collection::{RecordsRef, StreamRef, StringValue};
 use raftcache_core::rdb::{self, RdbClock, RdbDialect, RdbWriter, document_text};
 use raftcache_core::types::CollectionType;
@@ -29,7 +29,7 @@ pub(super) fn payload_bytes(key: &SnapshotKey) -> u64 {
     let value = key.entry.view().collection();
     let filter = value.filter(|value| value.collection_type() == CollectionType::Bloom);
     // `payload` reports a filter that cannot be read.
-    let chain = filter.and_then(|value| Filter::open(value.records()?).ok()?.chain().ok());
+    let chain = filter.and_then(|value| BloomFilter::open(value.records()?).ok()?.chain().ok());
     chain.map_or(key.plain_bytes(), |chain| chain.bytes())
 }
 
@@ -136,7 +136,7 @@ fn document(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'stati
 
 /// A chunk stays within one link, and its iterator is one more than the offset of its end.
 fn filter(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'static>, rdb::Error> {
-    let filter = Filter::open(records)?;
+    let filter = BloomFilter::open(records)?;
     let chain = filter.chain()?;
     let mut chunks = vec![command!["BF.LOADCHUNK", name, "1", chain.to_header()]];
     let (mut start, mut bits) = (0, Vec::new());

@@ -56,13 +56,13 @@ impl FilterSettings {
 
 /// The parameters of one sub-filter.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Link {
+pub struct FilterLink {
     pub capacity: u64,
     pub error_rate: f64,
     pub hashes: u32,
     pub bits_per_item: f64,
     pub bits: u64,
-    /// Not 0 only in old filters, which a `Chain` refuses.
+    /// Not 0 only in old filters, which a `FilterChain` refuses.
     pub power_of_two: u8,
     pub items: u64,
 }
@@ -71,15 +71,22 @@ fn hashes_for(bits_per_item: f64) -> u32 {
     libm::ceil(LN_2 * bits_per_item) as u32
 }
 
-impl Link {
+impl FilterLink {
     /// `libm` gives the same logarithm on every platform (INV-3).
-    fn sized(capacity: u64, error_rate: f64) -> Result<Link, Error> {
+    fn sized(capacity: u64, error_rate: f64) -> Result<FilterLink, Error> {
         let bits_per_item = -libm::log(error_rate) / LN_2_SQUARED;
         let needed = (capacity as f64 * bits_per_item) as u64;
         let bits = needed.max(1).checked_next_multiple_of(64).ok_or(Error::CannotScale)?;
         let hashes = hashes_for(bits_per_item);
-        let link =
-            Link { capacity, error_rate, hashes, bits_per_item, bits, power_of_two: 0, items: 0 };
+        let link = FilterLink {
+            capacity,
+            error_rate,
+            hashes,
+            bits_per_item,
+            bits,
+            power_of_two: 0,
+            items: 0,
+        };
         link.is_valid().then_some(link).ok_or(Error::CannotScale)
     }
 
@@ -104,9 +111,9 @@ impl Link {
 
     /// Skips the number of bytes, which the bits imply.
     #[inline(always)]
-    pub(super) fn decode(encoded: &[u8; LINK_BYTES]) -> Link {
+    pub(super) fn decode(encoded: &[u8; LINK_BYTES]) -> FilterLink {
         let mut fields = &encoded[8..];
-        Link {
+        FilterLink {
             bits: fields.get_u64_le(),
             items: fields.get_u64_le(),
             error_rate: fields.get_f64_le(),
@@ -131,18 +138,23 @@ impl Link {
 
 /// The parameters of a filter. Invariant: it has 1 to `LINKS_MAX` valid links, with at most `BITS_MAX` together.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Chain {
+pub struct FilterChain {
     options: u32,
     expansion: u32,
-    links: Vec<Link>,
+    links: Vec<FilterLink>,
 }
 
-impl Chain {
+impl FilterChain {
     /// Checks the fields of a dump.
     ///
     /// # Errors
     /// `Unsupported` for a variant whose bit positions no published value confirms; otherwise `Damaged`.
-    pub fn new(items: u64, options: u32, expansion: u32, links: Vec<Link>) -> Result<Chain, Error> {
+    pub fn new(
+        items: u64,
+        options: u32,
+        expansion: u32,
+        links: Vec<FilterLink>,
+    ) -> Result<FilterChain, Error> {
         if options & !(EXACT_SIZE | SIZE_IN_BITS | HASH_64 | NON_SCALING) != 0 {
             return Err(Error::Damaged);
         }
@@ -156,9 +168,9 @@ impl Chain {
                 "a Bloom filter whose size is rounded to a power of two",
             ));
         }
-        let chain = Chain { options, expansion, links };
+        let chain = FilterChain { options, expansion, links };
         let is_valid = (1..=LINKS_MAX).contains(&chain.links.len())
-            && chain.links.iter().all(Link::is_valid)
+            && chain.links.iter().all(FilterLink::is_valid)
             && chain.bytes() <= BITS_MAX / 8
             && chain.items() == items;
         is_valid.then_some(chain).ok_or(Error::Damaged)
@@ -168,17 +180,17 @@ impl Chain {
     ///
     /// # Errors
     /// `CannotScale` if no link has such a rate or size.
-    pub fn with_settings(settings: FilterSettings) -> Result<Chain, Error> {
+    pub fn with_settings(settings: FilterSettings) -> Result<FilterChain, Error> {
         let FilterSettings { error_rate, capacity, expansion, is_non_scaling } = settings;
         let (option, share) =
             if is_non_scaling || expansion == 0 { (NON_SCALING, 1.0) } else { (0, TIGHTENING) };
-        let links = vec![Link::sized(capacity, error_rate * share)?];
-        Ok(Chain { options: EXACT_SIZE | HASH_64 | option, expansion, links })
+        let links = vec![FilterLink::sized(capacity, error_rate * share)?];
+        Ok(FilterChain { options: EXACT_SIZE | HASH_64 | option, expansion, links })
     }
 
     /// The chain of an empty filter, which scales unless `expansion` is 0.
-    pub fn reserve(error_rate: f64, capacity: u64, expansion: u32) -> Result<Chain, Error> {
-        Chain::with_settings(FilterSettings {
+    pub fn reserve(error_rate: f64, capacity: u64, expansion: u32) -> Result<FilterChain, Error> {
+        FilterChain::with_settings(FilterSettings {
             error_rate,
             capacity,
             expansion,
@@ -196,7 +208,7 @@ impl Chain {
 
     /// The bytes that hold the bits of all links.
     pub fn bytes(&self) -> u64 {
-        self.links.iter().map(Link::bytes).sum()
+        self.links.iter().map(FilterLink::bytes).sum()
     }
 
     pub fn options(&self) -> u32 {
@@ -211,11 +223,11 @@ impl Chain {
         self.options & NON_SCALING == 0
     }
 
-    pub fn links(&self) -> &[Link] {
+    pub fn links(&self) -> &[FilterLink] {
         &self.links
     }
 
-    pub(super) fn last(&self) -> &Link {
+    pub(super) fn last(&self) -> &FilterLink {
         self.links.last().expect("a chain has a link")
     }
 
@@ -229,18 +241,18 @@ impl Chain {
     }
 
     /// Sets the number of items in the last link.
-    pub(super) fn with_last_items(mut self, items: u64) -> Chain {
+    pub(super) fn with_last_items(mut self, items: u64) -> FilterChain {
         self.links.last_mut().expect("a chain has a link").items = items.min(LINK_ITEMS_MAX);
         self
     }
 
     /// Appends an empty link.
-    pub(super) fn scaled(mut self) -> Result<Chain, Error> {
+    pub(super) fn scaled(mut self) -> Result<FilterChain, Error> {
         if !self.is_scaling() {
             return Err(Error::Full);
         }
         let capacity = self.last().capacity.saturating_mul(self.expansion.into());
-        self.links.push(Link::sized(capacity, self.last().error_rate * TIGHTENING)?);
+        self.links.push(FilterLink::sized(capacity, self.last().error_rate * TIGHTENING)?);
         let fits = self.links.len() <= LINKS_MAX && self.bytes() <= BITS_MAX / 8;
         fits.then_some(self).ok_or(Error::CannotScale)
     }
@@ -256,7 +268,7 @@ impl Chain {
     }
 
     /// Decodes a header, and checks it as `new` does.
-    pub fn from_header(header: &[u8]) -> Result<Chain, Error> {
+    pub fn from_header(header: &[u8]) -> Result<FilterChain, Error> {
         let (mut fields, rest) = header.split_at_checked(CHAIN_BYTES).ok_or(Error::Damaged)?;
         let items = fields.get_u64_le();
         let count = fields.get_u32_le() as usize;
@@ -267,13 +279,20 @@ impl Chain {
         if links.len() != count
             || count > LINKS_MAX
             || seed.len() != seed_bytes
-            || !links.iter().all(|link| link.starts_with(&Link::decode(link).bytes().to_le_bytes()))
+            || !links
+                .iter()
+                .all(|link| link.starts_with(&FilterLink::decode(link).bytes().to_le_bytes()))
         {
             return Err(Error::Damaged);
         }
         if !seed.is_empty() && seed != SEED.to_le_bytes() {
             return Err(Error::Unsupported("a Bloom filter with its own seed"));
         }
-        Chain::new(items, options & !HAS_SEED, expansion, links.iter().map(Link::decode).collect())
+        FilterChain::new(
+            items,
+            options & !HAS_SEED,
+            expansion,
+            links.iter().map(FilterLink::decode).collect(),
+        )
     }
 }

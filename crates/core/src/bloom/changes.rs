@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::Error;
-use super::chain::Chain;
+use super::chain::FilterChain;
 use super::filter::{
     BLOCK_BYTES, BLOCK_RECORD_BYTES, BlockKey, COUNT_KEY, HEADER_KEY, locate, stored_header,
 };
@@ -28,14 +28,14 @@ pub struct FilterChanges<'a> {
 
 impl<'a> FilterChanges<'a> {
     /// Makes a filter without set bits.
-    pub fn create(chain: &Chain) -> Self {
+    pub fn create(chain: &FilterChain) -> Self {
         let mut changes = FilterChanges::default();
         changes.set_chain(chain, 0);
         changes
     }
 
     /// Makes a filter that waits for its chunks.
-    pub fn begin_load(chain: &Chain) -> Self {
+    pub fn begin_load(chain: &FilterChain) -> Self {
         let mut changes = FilterChanges::default();
         changes.set_chain(chain, chain.bytes());
         changes
@@ -44,7 +44,7 @@ impl<'a> FilterChanges<'a> {
     /// Sets the bits of a chunk that starts at `offset`. A chunk may come twice.
     pub fn load(records: RecordsRef<'_>, offset: u64, bytes: &'a [u8]) -> Result<Self, Error> {
         let (missing, header) = stored_header(records)?;
-        let chain = Chain::from_header(header)?;
+        let chain = FilterChain::from_header(header)?;
         let link_end = chain.rest_of_link(offset).ok_or(Error::NoLink)?.end;
         let end = offset + bytes.len() as u64;
         if end > link_end {
@@ -64,7 +64,7 @@ impl<'a> FilterChanges<'a> {
         records.get(HEADER_KEY).map_or(0, <[u8]>::len)
     }
 
-    pub(super) fn set_chain(&mut self, chain: &Chain, missing_bytes: u64) {
+    pub(super) fn set_chain(&mut self, chain: &FilterChain, missing_bytes: u64) {
         self.header =
             Some(header_record(missing_bytes, &chain.clone().with_last_items(0).to_header()));
         self.bit_bytes = chain.bytes();
@@ -153,7 +153,7 @@ fn set_bits(block: &mut [u8], bits: &[u8; BLOCK_BYTES]) -> bool {
 }
 
 /// Builds a filter from the bits of each link. Equal filters get equal records, however they were made.
-pub fn build(chain: &Chain, bits: &[&[u8]], seed: u64) -> Result<Collection, Error> {
+pub fn build(chain: &FilterChain, bits: &[&[u8]], seed: u64) -> Result<Collection, Error> {
     if !chain.links().iter().map(|link| link.bytes()).eq(bits.iter().map(|it| it.len() as u64)) {
         return Err(Error::Damaged);
     }

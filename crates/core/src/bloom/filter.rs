@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use super::Error;
-use super::chain::{BITS_MAX, CHAIN_BYTES, Chain, LINK_BYTES, LINKS_MAX, Link};
+use super::chain::{BITS_MAX, CHAIN_BYTES, FilterChain, FilterLink, LINK_BYTES, LINKS_MAX};
 use super::hash::ItemHash;
 use crate::collection::{RecordsRef, elements_bytes};
 use crate::types::CollectionType;
@@ -41,7 +41,7 @@ pub fn logical_bytes_max(bit_bytes: u64, links: usize) -> u64 {
     bit_bytes.div_ceil(BLOCK_BYTES as u64).saturating_mul(block).saturating_add(header)
 }
 
-impl Chain {
+impl FilterChain {
     /// An upper bound of the filter's logical size, until it scales.
     pub fn logical_bytes(&self) -> u64 {
         logical_bytes_max(self.bytes(), self.links().len())
@@ -72,7 +72,7 @@ pub(super) fn has_bit(records: RecordsRef<'_>, position: u64) -> Result<bool, Er
 }
 
 /// The links of a header, newest first.
-pub(super) fn links_of(header: &[u8]) -> impl ExactSizeIterator<Item = Link> {
+pub(super) fn links_of(header: &[u8]) -> impl ExactSizeIterator<Item = FilterLink> {
     header
         .get(CHAIN_BYTES..)
         .unwrap_or_default()
@@ -80,7 +80,7 @@ pub(super) fn links_of(header: &[u8]) -> impl ExactSizeIterator<Item = Link> {
         .0
         .iter()
         .rev()
-        .map(Link::decode)
+        .map(FilterLink::decode)
 }
 
 /// Whether one link has all bits of the item. The header's links are searchable, and have `bits` together.
@@ -105,13 +105,13 @@ pub(super) fn search(
 
 /// A complete filter. Invariant: `header` has 1 to `LINKS_MAX` searchable links, with `bits` together.
 #[derive(Clone, Copy, Debug)]
-pub struct Filter<'a> {
+pub struct BloomFilter<'a> {
     pub(super) records: RecordsRef<'a>,
     pub(super) header: &'a [u8],
     pub(super) bits: u64,
 }
 
-impl<'a> Filter<'a> {
+impl<'a> BloomFilter<'a> {
     /// Checks only the fields that a search needs, and allocates nothing.
     ///
     /// # Errors
@@ -123,7 +123,7 @@ impl<'a> Filter<'a> {
             return Err(Error::Damaged);
         }
         match links.try_fold(0, |bits, link| link.is_searchable().then(|| bits + link.bits)) {
-            Some(bits @ 1..=BITS_MAX) => Ok(Filter { records, header, bits }),
+            Some(bits @ 1..=BITS_MAX) => Ok(BloomFilter { records, header, bits }),
             _ => Err(Error::Damaged),
         }
     }
@@ -133,8 +133,8 @@ impl<'a> Filter<'a> {
         self.header.len()
     }
 
-    pub fn chain(&self) -> Result<Chain, Error> {
-        Ok(Chain::from_header(self.header)?.with_last_items(stored_count(self.records)?))
+    pub fn chain(&self) -> Result<FilterChain, Error> {
+        Ok(FilterChain::from_header(self.header)?.with_last_items(stored_count(self.records)?))
     }
 
     pub fn contains(&self, item: &[u8]) -> Result<bool, Error> {

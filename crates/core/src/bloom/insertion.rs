@@ -3,16 +3,16 @@
 use std::borrow::Cow;
 
 use super::Error;
-use super::chain::{Chain, Link};
+use super::chain::{FilterChain, FilterLink};
 use super::changes::FilterChanges;
-use super::filter::{Filter, has_bit, links_of, search, stored_count};
+use super::filter::{BloomFilter, has_bit, links_of, search, stored_count};
 use super::hash::ItemHash;
 use crate::collection::RecordsRef;
 
 /// Scratch memory for one changed word, in a half-filled page of a B-tree.
 const WORD_SCRATCH_BYTES: usize = 40;
 
-/// Invariant: as in `Filter`.
+/// Invariant: as in `BloomFilter`.
 #[derive(Debug)]
 pub struct Insertion<'a> {
     records: RecordsRef<'a>,
@@ -22,15 +22,15 @@ pub struct Insertion<'a> {
 }
 
 impl<'a> Insertion<'a> {
-    pub fn of(filter: Filter<'a>) -> Self {
-        let Filter { records, header, bits } = filter;
+    pub fn of(filter: BloomFilter<'a>) -> Self {
+        let BloomFilter { records, header, bits } = filter;
         let mut changes = FilterChanges::default();
         changes.bit_bytes = bits / 8;
         Insertion { records, header: header.into(), bits, changes }
     }
 
     /// For an absent key.
-    pub fn of_new(chain: &Chain) -> Self {
+    pub fn of_new(chain: &FilterChain) -> Self {
         Insertion {
             records: RecordsRef::default(),
             header: chain.to_header().into(),
@@ -64,13 +64,13 @@ impl<'a> Insertion<'a> {
     }
 
     /// The last link, or a new one if that is full.
-    fn link_with_room(&mut self) -> Result<Link, Error> {
+    fn link_with_room(&mut self) -> Result<FilterLink, Error> {
         let items = self.changes.last_items.map_or_else(|| stored_count(self.records), Ok)?;
         let last = links_of(&self.header).next().ok_or(Error::Damaged)?;
         if items < last.capacity {
-            return Ok(Link { items, ..last });
+            return Ok(FilterLink { items, ..last });
         }
-        let chain = Chain::from_header(&self.header)?.with_last_items(items).scaled()?;
+        let chain = FilterChain::from_header(&self.header)?.with_last_items(items).scaled()?;
         self.changes.set_chain(&chain, 0);
         self.header = chain.to_header().into();
         self.bits = chain.bytes() * 8;

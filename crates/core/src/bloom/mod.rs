@@ -19,9 +19,9 @@ mod insertion;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use chain::{Chain, FilterSettings, LINKS_MAX, Link};
+pub use chain::{FilterChain, FilterLink, FilterSettings, LINKS_MAX};
 pub use changes::{FilterChanges, build};
-pub use filter::{Filter, logical_bytes_max};
+pub use filter::{BloomFilter, logical_bytes_max};
 pub use hash::SEED;
 pub(crate) use hash::murmur64a;
 pub use insertion::Insertion;

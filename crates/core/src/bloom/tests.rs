@@ -11,12 +11,12 @@ pub(crate) const PUBLISHED_HEADER: &[u8] = b"\x01\0\0\0\0\0\0\0\x01\0\0\0\x05\0\
     \x05\0\0\0\n\0\0\0\0\0\0\0\0";
 pub(crate) const PUBLISHED_BITS: &[u8] = b"\x01\x08\0\x80\0\x04 \0";
 
-fn open(value: &Collection) -> Filter<'_> {
-    Filter::open(value.view().records().unwrap()).unwrap()
+fn open(value: &Collection) -> BloomFilter<'_> {
+    BloomFilter::open(value.view().records().unwrap()).unwrap()
 }
 
 /// Adds numbered items, seven to a command, and checks the predicted growth.
-fn filled(chain: &Chain, prefix: &str, items: u64) -> Collection {
+fn filled(chain: &FilterChain, prefix: &str, items: u64) -> Collection {
     let mut value = Collection::new(CollectionType::Bloom, 7);
     FilterChanges::create(chain).apply(&mut value);
     for numbers in Vec::from_iter(0..items).chunks(7) {
@@ -40,7 +40,7 @@ fn filled(chain: &Chain, prefix: &str, items: u64) -> Collection {
 #[test]
 fn false_positives_and_links_are_the_published_ones() {
     let links = |rate, capacity, expansion, items| {
-        let value = filled(&Chain::reserve(rate, capacity, expansion).unwrap(), "", items);
+        let value = filled(&FilterChain::reserve(rate, capacity, expansion).unwrap(), "", items);
         let chain = open(&value).chain().unwrap();
         Vec::from_iter(chain.links().iter().map(|link| (link.bits, link.hashes, link.items)))
     };
@@ -65,8 +65,11 @@ fn false_positives_and_links_are_the_published_ones() {
 /// From `test_insert` and `test_issue178`.
 #[test]
 fn large_sizes_are_the_published_ones() {
-    assert_eq!(Chain::reserve(0.001, 50_000, 2).unwrap().bytes(), 98_880);
-    assert_eq!(Chain::reserve(0.000_001, 300_000_000, 2).unwrap().bytes(), 1_132_420_232 - 96);
+    assert_eq!(FilterChain::reserve(0.001, 50_000, 2).unwrap().bytes(), 98_880);
+    assert_eq!(
+        FilterChain::reserve(0.000_001, 300_000_000, 2).unwrap().bytes(),
+        1_132_420_232 - 96
+    );
 }
 
 /// If a platform or a version of `libm` changes these, replicas differ (INV-3).
@@ -74,9 +77,10 @@ fn large_sizes_are_the_published_ones() {
 fn sizing_and_records_are_golden() {
     let mut sizing = sha1_smol::Sha1::new();
     for n in 4..2_000 {
-        sizing.update(&Chain::reserve(1.0 / (n * n) as f64, n * 1_000, 2).unwrap().to_header());
+        sizing
+            .update(&FilterChain::reserve(1.0 / (n * n) as f64, n * 1_000, 2).unwrap().to_header());
     }
-    let value = filled(&Chain::reserve(0.01, 100, 2).unwrap(), "a longer item ", 1_000);
+    let value = filled(&FilterChain::reserve(0.01, 100, 2).unwrap(), "a longer item ", 1_000);
     let mut records = sha1_smol::Sha1::new();
     sorted_records(&value).iter().for_each(|(key, value)| records.update(&[*key, *value].concat()));
     assert_eq!(
@@ -96,7 +100,8 @@ fn the_error_rate_holds_at_ten_times_the_first_capacity() {
     for (rate, capacity, trials) in
         [(0.1, 1_000, 20_000), (0.01, 100, 50_000), (0.01, 1_000, 50_000), (0.001, 1_000, 400_000)]
     {
-        let value = filled(&Chain::reserve(rate, capacity, 2).unwrap(), "item:", 10 * capacity);
+        let value =
+            filled(&FilterChain::reserve(rate, capacity, 2).unwrap(), "item:", 10 * capacity);
         let filter = open(&value);
         let has = |item: String| filter.contains(item.as_bytes()).unwrap();
         assert!((0..10 * capacity).all(|n| has(format!("item:{n}"))));
@@ -110,7 +115,7 @@ fn the_error_rate_holds_at_ten_times_the_first_capacity() {
 #[test]
 fn a_built_filter_has_the_records_of_its_source() {
     for (capacity, items) in [(10, 0), (10, 900), (100_000, 20)] {
-        let value = filled(&Chain::reserve(0.01, capacity, 2).unwrap(), "", items);
+        let value = filled(&FilterChain::reserve(0.01, capacity, 2).unwrap(), "", items);
         let chain = open(&value).chain().unwrap();
         let mut all = Vec::new();
         open(&value).read(0..chain.bytes(), &mut all).unwrap();
@@ -126,7 +131,7 @@ fn a_built_filter_has_the_records_of_its_source() {
 #[test]
 fn an_add_gives_a_small_patch() {
     use crate::collection::{CollectionRef, Large};
-    let mut value = filled(&Chain::reserve(0.01, 1_000_000, 2).unwrap(), "", 2_000);
+    let mut value = filled(&FilterChain::reserve(0.01, 1_000_000, 2).unwrap(), "", 2_000);
     let tree = |value: &Collection| match value.view() {
         CollectionRef::Large(tree) => tree.clone(),
         CollectionRef::Small(_) => panic!("still small"),
@@ -142,24 +147,24 @@ fn an_add_gives_a_small_patch() {
 #[test]
 fn scaling_ends_at_each_limit() {
     for (rate, expansion, links) in [(0.01, 1, LINKS_MAX), (0.01, 32_768, 3), (2e-323, 1, 2)] {
-        let first = Chain::reserve(rate, 1, expansion).ok();
+        let first = FilterChain::reserve(rate, 1, expansion).ok();
         let last =
             std::iter::successors(first, |chain| chain.clone().scaled().ok()).last().unwrap();
         assert_eq!(last.links().len(), links);
-        assert_eq!(Chain::from_header(&last.to_header()).as_ref(), Ok(&last));
+        assert_eq!(FilterChain::from_header(&last.to_header()).as_ref(), Ok(&last));
         assert_eq!(last.scaled(), Err(Error::CannotScale));
     }
 }
 
 #[test]
 fn damaged_records_give_errors() {
-    let value = filled(&Chain::reserve(0.1, 2, 1).unwrap(), "", 4);
+    let value = filled(&FilterChain::reserve(0.1, 2, 1).unwrap(), "", 4);
     let use_all = |key: &[u8], record: &[u8]| {
         let mut damaged = value.view().to_collection(7);
         damaged.records_mut().unwrap().put(key, record);
         let records = damaged.view().records().unwrap();
         let loaded = FilterChanges::load(records, 0, b"1").map(drop);
-        let filter = Filter::open(records)?;
+        let filter = BloomFilter::open(records)?;
         let read = filter.chain().and_then(|_| filter.read(0..8, &mut Vec::new()));
         let mut insertion = Insertion::of(filter);
         insertion.add(b"new", &mut 0)?;

@@ -1,7 +1,7 @@
 //! Builds greedy command lines for a row from its syntax, and the keys that they meet.
 
 use bytes::Bytes;
-use raftcache_core::bloom::{Chain, FilterSettings};
+use raftcache_core::bloom::{FilterChain, FilterSettings};
 use raftcache_core::rdb::seal;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::syntax::argument_docs;
@@ -190,7 +190,10 @@ impl Generator {
             "json" => return format!(r#""{}""#, member.repeat(8)).into(),
             "item" => return self.below(1 << 30).to_string().into(),
             "data" => {
-                return Chain::with_settings(FilterSettings::DEFAULT).unwrap().to_header().into();
+                return FilterChain::with_settings(FilterSettings::DEFAULT)
+                    .unwrap()
+                    .to_header()
+                    .into();
             }
             "path" => &["$", "$..*", "$..s", "$..a", "$..[?(@.s=~'1')]"],
             "indent" | "newline" | "space" => &[&member],

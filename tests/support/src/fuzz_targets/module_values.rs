@@ -1,7 +1,7 @@
 //! The encodings of RedisJSON and RedisBloom, in `RESTORE` and `BF.LOADCHUNK`.
 
 use bytes::Bytes;
-use raftcache_core::bloom::Chain;
+use raftcache_core::bloom::FilterChain;
 use raftcache_core::rdb::{self, RdbReader, put_string};
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
@@ -109,7 +109,7 @@ pub fn filters() -> Target {
 /// An input is iterators and chunks in turn, as strings of RDB.
 pub fn filter_chunks() -> Target {
     let sound = [(1, 2), (200, 0)].map(|(capacity, expansion)| {
-        let chain = Chain::reserve(0.01, capacity, expansion).expect("a small filter");
+        let chain = FilterChain::reserve(0.01, capacity, expansion).expect("a small filter");
         let (half, mut input) = (chain.bytes() as usize / 2, Vec::new());
         let chunks = [chain.to_header(), vec![0; half], vec![0x11; half]];
         for (number, chunk) in chunks.iter().enumerate() {

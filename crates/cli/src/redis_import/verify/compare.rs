@@ -1,6 +1,6 @@
 //! Compares two values as clients see them, whatever their encodings.
 
-use raftcache_core::bloom::{self, Filter, Link};
+use raftcache_core::bloom::{self, BloomFilter, FilterLink};
 use raftcache_core::collection::{
     CollectionRef, GroupRef, HashRef, LiveHash, RecordsRef, StreamId, StreamRef,
 };
@@ -207,9 +207,10 @@ fn filters(
     source: RecordsRef<'_>,
     cluster: RecordsRef<'_>,
 ) -> Result<Option<String>, bloom::Error> {
-    let (source, cluster) = (Filter::open(source)?, Filter::open(cluster)?);
+    let (source, cluster) = (BloomFilter::open(source)?, BloomFilter::open(cluster)?);
     let (theirs, ours) = (source.chain()?, cluster.chain()?);
-    let shape = |link: &Link| (link.capacity, link.error_rate, link.hashes, link.bits, link.items);
+    let shape =
+        |link: &FilterLink| (link.capacity, link.error_rate, link.hashes, link.bits, link.items);
     let has_same_shape = theirs.options() == ours.options()
         && theirs.links().iter().map(shape).eq(ours.links().iter().map(shape));
     let difference = unequal("the number of items", theirs.items(), ours.items())
@@ -220,7 +221,7 @@ fn filters(
         return Ok(difference);
     }
     for start in (0..ours.bytes()).step_by(FILTER_PAGE_BYTES as usize) {
-        let page = |filter: Filter<'_>| {
+        let page = |filter: BloomFilter<'_>| {
             let mut bits = Vec::new();
             filter
                 .read(start..ours.bytes().min(start + FILTER_PAGE_BYTES), &mut bits)

@@ -3,7 +3,7 @@
 use super::items::{
     DeferredString, ModuleId, ModuleReader, TAG_END, put_double, put_integer, put_string_length,
 };
-use crate::bloom::{self, Chain, Filter, LINKS_MAX, Link};
+use crate::bloom::{self, BloomFilter, FilterChain, FilterLink, LINKS_MAX};
 use crate::collection::{Collection, RecordsRef};
 use crate::rdb::error::{Error, intact};
 use crate::rdb::primitives::put_number;
@@ -23,7 +23,7 @@ impl<'a> ModuleReader<'a> {
     }
 
     /// The chain, and the bits of each link.
-    fn chain(&mut self, version: u64) -> Result<(Chain, Vec<DeferredString<'a>>), Error> {
+    fn chain(&mut self, version: u64) -> Result<(FilterChain, Vec<DeferredString<'a>>), Error> {
         // No published values confirm how the filters of other versions hash.
         if version != ModuleId::BLOOM.version() {
             return Err(Error::Unsupported("this encoding version of the module type MBbloom--"));
@@ -37,14 +37,14 @@ impl<'a> ModuleReader<'a> {
         let links = (0..count).map(|_| self.link());
         let (links, bits) = links.collect::<Result<(Vec<_>, Vec<_>), _>>()?;
         self.tag(TAG_END)?;
-        let chain = Chain::new(items, options, expansion, links)?;
+        let chain = FilterChain::new(items, options, expansion, links)?;
         let lengths = bits.iter().map(|bits| bits.length as u64);
         intact(lengths.eq(chain.links().iter().map(|link| link.bytes())))?;
         Ok((chain, bits))
     }
 
-    fn link(&mut self) -> Result<(Link, DeferredString<'a>), Error> {
-        let link = Link {
+    fn link(&mut self) -> Result<(FilterLink, DeferredString<'a>), Error> {
+        let link = FilterLink {
             capacity: self.integer()?,
             error_rate: self.double()?,
             hashes: self.integer()?,
@@ -54,7 +54,7 @@ impl<'a> ModuleReader<'a> {
             items: 0,
         };
         let bits = self.deferred_string()?;
-        Ok((Link { items: self.integer()?, ..link }, bits))
+        Ok((FilterLink { items: self.integer()?, ..link }, bits))
     }
 }
 
@@ -64,7 +64,7 @@ pub(in crate::rdb) fn put_filter<E: From<Error>>(
     records: RecordsRef<'_>,
     charge: &dyn Fn(usize) -> Result<(), E>,
 ) -> Result<(), E> {
-    let filter = Filter::open(records).map_err(Error::from)?;
+    let filter = BloomFilter::open(records).map_err(Error::from)?;
     let chain = filter.chain().map_err(Error::from)?;
     let count = chain.links().len();
     let bytes = (chain.bytes() as usize).saturating_add((count + 1) * FRAMING_BYTES);

@@ -1,6 +1,6 @@
 use super::items::{put_double, put_integer, put_string_length};
 use super::*;
-use crate::bloom::Filter;
+use crate::bloom::BloomFilter;
 use crate::rdb::primitives::put_number;
 use crate::rdb::{EncodedValue, LoadedValue, RdbClock, RdbWriter, ValueSize, seal};
 
@@ -156,7 +156,7 @@ const TWO_LINKS: &str = "3 2 5 2  2 0.05 5 6.235224229572683 64 0 'abcdefgh 2  \
 fn a_filter_is_written_as_it_was_read() {
     let payload = payload(ModuleId::BLOOM, 4, &items(TWO_LINKS));
     let (value, mut bits) = (load(&payload).unwrap(), Vec::new());
-    let filter = Filter::open(value.view().records().unwrap()).unwrap();
+    let filter = BloomFilter::open(value.view().records().unwrap()).unwrap();
     let chain = filter.chain().unwrap();
     filter.read(0..16, &mut bits).unwrap();
     assert_eq!((chain.items(), chain.capacity(), chain.expansion()), (3, 6, 2));

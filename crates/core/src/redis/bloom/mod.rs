@@ -12,7 +12,7 @@ use super::cause::{Cause, causes};
 use super::parse::{is, parse_i64, wrong_arity};
 use super::row::access::{INSERT, LENGTH, READ, UPDATE};
 use super::row::{ChangeProof, Row};
-use crate::bloom::{Chain, Error, Filter, FilterChanges, FilterSettings, Insertion};
+use crate::bloom::{BloomFilter, Error, FilterChain, FilterChanges, FilterSettings, Insertion};
 use crate::collection::{CollectionRef, RecordsRef};
 use crate::types::CallEffect::Writes;
 use crate::types::CollectionType::Bloom;
@@ -86,14 +86,15 @@ fn records<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<RecordsRef<'a>>,
     Ok(view.collection(key, Bloom)?.and_then(CollectionRef::records))
 }
 
-fn open<'a>(view: &dyn View, records: RecordsRef<'a>) -> Result<Filter<'a>, RespValue> {
-    let filter = Filter::open(records).map_err(failure)?;
+fn open<'a>(view: &dyn View, records: RecordsRef<'a>) -> Result<BloomFilter<'a>, RespValue> {
+    let filter = BloomFilter::open(records).map_err(failure)?;
     view.charge_scan(0, filter.header_bytes())?;
     Ok(filter)
 }
 
-fn new_chain(settings: FilterSettings) -> Result<Chain, RespValue> {
-    Chain::with_settings(settings).map_err(|_| RespValue::error("ERR could not create filter"))
+fn new_chain(settings: FilterSettings) -> Result<FilterChain, RespValue> {
+    FilterChain::with_settings(settings)
+        .map_err(|_| RespValue::error("ERR could not create filter"))
 }
 
 /// Checks all limits, then writes.
@@ -184,13 +185,13 @@ fn insert(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
 }
 
 /// As in Redis, a key of another type has no items.
-fn searched<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<Filter<'a>>, RespValue> {
+fn searched<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<BloomFilter<'a>>, RespValue> {
     records(view, key).unwrap_or(None).map(|records| open(view, records)).transpose()
 }
 
 fn test_item(
     view: &dyn View,
-    filter: Option<Filter<'_>>,
+    filter: Option<BloomFilter<'_>>,
     item: &[u8],
 ) -> Result<RespValue, RespValue> {
     let mut probes = 0;
@@ -212,7 +213,7 @@ fn mexists(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
     Ok(RespValue::Array(answers))
 }
 
-fn chain_of(view: &dyn View, key: &[u8]) -> Result<Option<Chain>, RespValue> {
+fn chain_of(view: &dyn View, key: &[u8]) -> Result<Option<FilterChain>, RespValue> {
     records(view, key)?.map(|records| open(view, records)?.chain().map_err(failure)).transpose()
 }
 
@@ -274,7 +275,7 @@ fn loadchunk(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
         parse_i64(&args[0]).map_err(|_| RespValue::error("ERR Second argument must be numeric"))?;
     let data = &args[1];
     let changes = match records(db, &keys[0])? {
-        None if iterator == HEADER_ITERATOR => match Chain::from_header(data) {
+        None if iterator == HEADER_ITERATOR => match FilterChain::from_header(data) {
             Ok(chain) => FilterChanges::begin_load(&chain),
             Err(Error::Damaged) => return Err(bad_data()),
             Err(error) => return Err(failure(error)),
