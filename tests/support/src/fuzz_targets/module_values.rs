@@ -70,7 +70,7 @@ impl FilterShard {
         items.retain(|item| self.run("BF.ADD f", &[item]).is_some());
         for item in items {
             let found = self.run("BF.EXISTS f", &[item]).map(RespValue::expanded);
-            assert_eq!(found, Some(RespValue::Boolean(true)));
+            assert_eq!(found, Some(RespValue::Bool(true)));
         }
         let RespValue::Bulk(payload) = self.run("DUMP f", &[])? else { return None };
         assert!(round_trips(&payload));
