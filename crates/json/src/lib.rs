@@ -41,3 +41,6 @@ pub use records::{Footprint, RECORD_BYTES_MAX, ROOT_KEY, RecordSource, WriteSet}
 pub use text::{TextFormat, TextWriter};
 pub use validate::validate;
 pub use value::Value;
+
+#[cfg(test)]
+mod tests;
