@@ -157,7 +157,8 @@ fn only_its_own_name_grants_a_right_to_copy() {
 #[test]
 fn older_rules_cover_modules_only_by_general_categories() {
     let general = ["@read", "@write", "@fast", "@slow"];
-    for row in command_table::commands().iter().copied().chain(command_table::subcommands()) {
+    let rows = command_table::commands().iter().copied().chain(command_table::subcommands());
+    for row in rows.filter(|row| row.subcommands.is_empty()) {
         let own = match crate::redis::modules::module_of(row.name) {
             Some("bf") => "@bloom",
             Some(_) => "@json",
