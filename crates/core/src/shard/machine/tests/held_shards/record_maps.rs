@@ -16,7 +16,7 @@ fn with_record_maps() -> ThreeShards {
 fn an_edit_logs_only_its_call() {
     let mut three = with_record_maps();
     let run = three.run(vec![write_of("json.mset a $[7].n 2 b $[7].n 3; bf.add c second")]);
-    let writes = run.shards.values().flat_map(|effects| &effects.body.writes);
+    let writes = run.shards.values().flat_map(|effects| effects.body.writes());
     assert!(writes.map(|write| write.command.encoded_bytes()).sum::<usize>() < 1_000);
     let replies = three.exec("json.get a $[7].n; json.get b $[7].n; bf.card c");
     assert_eq!(replies, [RespValue::text("[2]"), RespValue::text("[3]"), RespValue::Integer(2)]);
@@ -43,7 +43,7 @@ fn unexpected_growth_asks_for_quota_and_is_then_refused_whole() {
     batch.requests[0].growth = growth;
     let run = batch.run(None, &three, &mut Commands);
     assert_eq!(reply_of(&run.outcomes[0]), Reply::Refused(Refusal::OutOfMemory));
-    assert!(run.shards.values().all(|effects| effects.body.writes.is_empty()));
+    assert!(run.shards.values().all(|effects| effects.body.writes().next().is_none()));
 }
 
 /// Shards reach a new level one after the other.
@@ -60,6 +60,9 @@ fn a_request_waits_for_a_shard_below_level_four() {
         three.machines[1].level = Level::THREE;
         let run = batch_of(vec![write_of(lines)]).run(None, &three, &mut Commands);
         assert!(!matches!(run.outcomes[0], CrossOutcome::Replied(_)), "{lines}: {run:?}");
-        assert!(run.shards.values().all(|effects| effects.body.writes.is_empty()), "{lines}");
+        assert!(
+            run.shards.values().all(|effects| effects.body.writes().next().is_none()),
+            "{lines}"
+        );
     }
 }
