@@ -98,7 +98,7 @@ fn the_records_and_charges_of_edits_are_fixed() {
     let records = editor.finish();
     let bytes: Vec<u8> = records.puts().flat_map(|(key, record)| [key, record].concat()).collect();
     let hash = xxhash_rust::xxh3::xxh3_64(&bytes);
-    assert_eq!((records.len(), hash, budget.spent()), (0, 0, 0));
+    assert_eq!((records.len(), hash, budget.spent()), (306, 1_871_509_059_821_479_710, 1_986_110));
 }
 
 #[test]
