@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 /// The positions on the way from the root to a value, in arrays and objects alike. Sorts in document order.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Location(SmallVec<[u32; 6]>);
+pub struct Location(SmallVec<[u32; 5]>);
 
 impl Location {
     #[inline]

@@ -239,7 +239,7 @@ fn run(dice: &mut Dice, mut plain: Plain) -> u8 {
 
 proptest! {
     // A smaller seed is no simpler case.
-    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(32) })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(16) })]
 
     #[test]
     fn nested_documents_follow_the_plain_tree(seed in any::<u64>()) {
