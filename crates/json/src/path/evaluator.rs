@@ -9,8 +9,6 @@ use crate::{Error, Kind, Location, Node};
 
 /// Work for a look-up, a visit or a comparison, besides the bytes that it reads.
 const STEP_WORK: usize = 8;
-/// A slice with a longer step looks up each element, and does not pass over those between.
-const SCANNED_STEP_MAX: usize = 32;
 
 /// Takes a match, and returns true to stop the walk.
 type Visitor<'v, 'a, 'c> = dyn FnMut(&mut Evaluator<'a, 'c>, &Node<'a>) -> Result<bool, Error> + 'v;
@@ -127,17 +125,8 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         if node.kind() != Kind::Array || range.is_empty() {
             return Ok(false);
         }
-        if step > SCANNED_STEP_MAX {
-            for index in range.step_by(step) {
-                if visit(self, &node.element(index)?.ok_or(Error::Damaged)?)? {
-                    return Ok(true);
-                }
-            }
-            return Ok(false);
-        }
-        for (offset, child) in node.children(range.start).take(range.len()).enumerate() {
-            let child = child?;
-            if offset.is_multiple_of(step) && visit(self, &child)? {
+        for child in node.children(range.start).step_by(step).take(range.len().div_ceil(step)) {
+            if visit(self, &child?)? {
                 return Ok(true);
             }
         }

@@ -212,3 +212,22 @@ fn ordinary_paths_fit_the_default_budget_in_ten_megabytes() {
         assert_eq!(count(&document, path, &FixedBudget::new(WORK_BYTES)), Ok(expected), "{path}");
     }
 }
+
+/// INV-3: replicas of different builds must refuse the same requests.
+#[test]
+fn charges_are_fixed() {
+    let document = document(r#"{"max":2,"a":[{"n":1,"s":"Café 1"},{"n":3,"s":"tea"}]}"#);
+    let paths = [
+        "$.a[0].n",
+        "$..*",
+        "$.a[::2]['n','s']",
+        "$.a[?(@.n < $.max)]",
+        r"$..[?(@ =~ '(?i)c\\w+\\b')]",
+    ];
+    let spent = paths.map(|path| {
+        let budget = FixedBudget::new(WORK_BYTES);
+        count(&document, path, &budget).unwrap();
+        budget.spent()
+    });
+    assert_eq!(spent, [0; 5]);
+}
