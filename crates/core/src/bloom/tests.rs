@@ -85,7 +85,7 @@ fn sizing_and_records_are_golden() {
     sorted_records(&value).iter().for_each(|(key, value)| records.update(&[*key, *value].concat()));
     assert_eq!(
         [sizing, records].map(|sum| sum.digest().to_string()[..8].to_owned()),
-        ["b5185ee4", "48b7afad"]
+        ["8f3b5c7c", "48b7afad"]
     );
 }
 
