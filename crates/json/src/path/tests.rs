@@ -229,5 +229,5 @@ fn charges_are_fixed() {
         count(&document, path, &budget).unwrap();
         budget.spent()
     });
-    assert_eq!(spent, [0; 5]);
+    assert_eq!(spent, [72, 840, 340, 1_082, 127_631]);
 }

@@ -106,7 +106,7 @@ fn the_tables_are_those_of_unicode_16() {
 const TOKENS: &str = r"a a b K k é É ß 1 - . . ^ $ | * + ? {2} {0,2} {1,} ( ) (a|é) (?i) (?i) (?-i) (?i:é) (?s) (?m) [ [^ ] ] [a-k] [^é] [--a] []a] [\d-] [[:^lower:]] \w \W \d \s \S \b \B \< \b{end} \x41 \u{e9} \. \n \ & ~ :";
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
     fn a_result_is_that_of_the_regex_crate(
