@@ -112,7 +112,8 @@ fn run(seed: u64, is_large: bool, steps: usize) -> BTreeSet<&'static str> {
         let Some(root) = document.take().filter(|root| sizes.contains(&root.to_string().len()))
         else {
             let root = document.insert(generator.container(4));
-            assert_eq!(send(machine, &["json.set", "k", "$", &root.to_string()]), RespValue::OK);
+            let reply = send(machine, &["json.set", "k", "$", &root.to_string()]);
+            assert_eq!(reply, RespValue::Status("OK".into()));
             continue;
         };
         let command = generator.command(&root);
