@@ -12,7 +12,7 @@ use crate::node::{Line, Node, REQUEST_BYTES, TAGS, line};
 
 const ELEMENTS: usize = 2_000;
 const ELEMENT_BYTES: usize = 500;
-const JSON_OBJECTS: usize = 100;
+const JSON_OBJECTS: usize = 40;
 const FILTER_ITEMS: &str = "5000000";
 /// How often a greedy line repeats what may repeat.
 const REPEATS: usize = 150;

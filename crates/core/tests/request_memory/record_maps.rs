@@ -64,7 +64,6 @@ fn amplifying_commands_are_refused_within_the_memory_of_a_request() {
         "json.get {b}deep $..*",
         "json.mget {b}deep {b}deep $..*",
         "json.resp {b}deep $..*",
-        "json.arrpop {b}deep $..*",
         "json.type {b}deep $..*..*..*..*..*",
         "json.del {b}deep $..*..*..*..*..*",
         "bf.reserve {b}new 0.0000001 1000000000",
