@@ -15,11 +15,11 @@ async fn run(cluster: &ProcessCluster, line: &str, code: i32, text: &str) -> Str
     RunningCommand::start(cluster, line).expect(code, text).await
 }
 
-/// Two documents and two filters. The large ones have `bytes`, or a little more.
+/// Two documents and two filters. The larger filter has about `bytes`.
 fn fill(session: &mut RespSession, bytes: usize) {
     session.ask::<()>(r#"JSON.SET cart $ {"z":1,"a":[1.0,"é"]}"#);
     let element = format!("\"{}\",", "x".repeat(97));
-    session.ask::<()>(&format!("JSON.SET large $ [{}0]", element.repeat(bytes / 100)));
+    session.ask::<()>(&format!("JSON.SET large $ [{}0]", element.repeat(1_500)));
     session.run(&format!("BF.RESERVE wide 0.04 {bytes}, BF.MADD wide a b c, EXPIRE cart 9000"));
     session.run("BF.INSERT seen CAPACITY 2 ITEMS a b c d e f g");
 }
@@ -59,6 +59,7 @@ async fn documents_and_filters_pass_through_a_file() {
 async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
     let _turn = crate::half_a_turn().await;
     let ((cluster, mut ours), dir) = (six_shards().await, tempfile::tempdir().unwrap());
+    // The filter goes out in chunks.
     fill(&mut ours, 4_300_000);
     let (expected, path) = (payloads(&mut ours), dir.path().join("dump.rdb"));
     run(&cluster, &format!("export --match cart --file {}", path.display()), 0, "").await;
