@@ -10,7 +10,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 
-use raftcache_json::{self as json, Budget, Node, Value};
+use raftcache_json::{self as json, Budget, FixedBudget, Node, Value};
 
 use super::cbor;
 use super::document_text::DocumentText;
@@ -31,6 +31,9 @@ const NODE_ARRAY: u8 = 0x40;
 const NODE_MEMBER: u8 = 0x80;
 /// The type byte, the id, the tags, the length and the footer of a payload.
 const FRAMING_BYTES: usize = 32;
+/// More than twice the work of printing an intact document, for each record and each byte.
+const WORK_PER_RECORD_MAX: usize = 512;
+const WORK_PER_BYTE_MAX: usize = 16;
 
 impl<'a> ModuleReader<'a> {
     pub(super) fn measure_document(&mut self, version: u64) -> Result<(), Error> {
@@ -122,25 +125,27 @@ pub fn document_text<E: From<Error>>(
     records: RecordsRef<'_>,
     charge: &dyn Fn(usize) -> Result<(), E>,
 ) -> Result<Vec<u8>, E> {
-    let budget = OutputBudget { charge, refusal: Cell::new(None) };
     // Forged records could name one page many times.
-    let text = json::validate(&records, records.len())
-        .and_then(|()| Node::root(&records, &budget)?.to_text());
+    let bytes = records.collection().logical_bytes() as usize;
+    let work = FixedBudget::new(records.len() * WORK_PER_RECORD_MAX + bytes * WORK_PER_BYTE_MAX);
+    let budget = OutputBudget { work, charge, refusal: Cell::new(None) };
+    let text = Node::root(&records, &budget).and_then(|root| root.to_text());
     text.map_err(|_| budget.refusal.take().unwrap_or_else(|| Error::Damaged.into()))
 }
 
 struct OutputBudget<'a, E> {
+    work: FixedBudget,
     charge: &'a dyn Fn(usize) -> Result<(), E>,
     refusal: Cell<Option<E>>,
 }
 
 impl<E> Budget for OutputBudget<'_, E> {
-    fn charge_work(&self, _bytes: usize) -> Result<(), json::Error> {
-        Ok(())
+    fn charge_work(&self, bytes: usize) -> Result<(), json::Error> {
+        self.work.charge_work(bytes)
     }
 
-    fn charge_scratch(&self, _bytes: usize) -> Result<(), json::Error> {
-        Ok(())
+    fn charge_scratch(&self, bytes: usize) -> Result<(), json::Error> {
+        self.work.charge_scratch(bytes)
     }
 
     fn charge_output(&self, bytes: usize) -> Result<(), json::Error> {

@@ -149,6 +149,14 @@ fn a_document_is_written_as_its_text_unless_a_record_is_missing() {
     assert_eq!(dump(&value), Err(Error::Damaged));
 }
 
+#[test]
+fn the_densest_documents_are_within_the_bound_on_work() {
+    for element in ["null,", "0,", "[[[]]],", r#"{"":""},"#] {
+        let dense = format!("[{}0]", element.repeat(20_000));
+        assert!(text(3, &string(dense.as_bytes())) == Ok(dense), "{element}");
+    }
+}
+
 const TWO_LINKS: &str = "3 2 5 2  2 0.05 5 6.235224229572683 64 0 'abcdefgh 2  \
     4 0.025 6 7.677919270461647 64 0 'ijklmnop 1";
 
