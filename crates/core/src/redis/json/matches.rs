@@ -5,7 +5,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use raftcache_json::path::{self, Match, Path};
-use raftcache_json::{Budget, Edit, Editor, Kind, Location, Node};
+use raftcache_json::{Budget, Edit, Editor, Kind, Location, Node, Value};
 use smallvec::{SmallVec, smallvec};
 
 use super::document::{DocumentChange, ViewBudget, records_at};
@@ -17,6 +17,8 @@ use crate::types::limits::WORK_LOOKUP_BYTES;
 
 /// Scratch memory of the edit of one match, with its part of the buffers for sorting.
 const EDIT_BYTES: usize = 128;
+/// Work for each byte that is copied to several matches. The limit on work then allows about as much as that on memory.
+const COPY_WORK_FACTOR: usize = 16;
 
 pub(super) type EditList<'v> = SmallVec<[(Location, Edit<'v>); 1]>;
 
@@ -94,6 +96,18 @@ fn charge_edits(budget: &dyn Budget, count: usize) -> Result<(), RespValue> {
     Ok(())
 }
 
+/// Refuses too many copies of a command's value before the first is made. All `edits` store the same value.
+pub(super) fn charge_copies(budget: &dyn Budget, edits: &EditList<'_>) -> Result<(), RespValue> {
+    let Some((_, edit)) = edits.get(1) else { return Ok(()) };
+    let bytes: usize = match *edit {
+        Edit::Replace(value) | Edit::Merge(value) => value.packed_bytes(),
+        Edit::Insert(_, values) => values.iter().map(Value::packed_bytes).sum(),
+        Edit::AppendString(suffix) => suffix.len(),
+        _ => 0,
+    };
+    Ok(budget.charge_work(bytes.saturating_mul(edits.len()).saturating_mul(COPY_WORK_FACTOR))?)
+}
+
 /// The same edit for all matches.
 pub(super) fn edits_of<'v>(
     budget: &dyn Budget,
@@ -159,6 +173,7 @@ fn plan_edits(
             results[at] = Some(result);
         }
         if !edits.is_empty() {
+            charge_copies(&budget, &edits)?;
             editor.apply(&mut edits)?;
             is_changed = true;
         }

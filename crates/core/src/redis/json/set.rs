@@ -6,7 +6,7 @@ use raftcache_json::{Edit, Editor, Kind, Node, Value};
 
 use super::document::{DocumentChange, ViewBudget, parse_value, records_at};
 use super::errors::not_at_root;
-use super::matches::{EditList, edits_of, keep_outermost};
+use super::matches::{EditList, charge_copies, edits_of, keep_outermost};
 use crate::redis::call::{Db, View};
 use crate::redis::parse::{is, syntax_error};
 use crate::types::RespValue;
@@ -95,7 +95,9 @@ pub(super) fn store_in(
     value: &Value,
     mode: StoreMode,
 ) -> Result<bool, RespValue> {
-    let mut edits = edits_at(editor.root()?, path, value, mode)?;
+    let root = editor.root()?;
+    let mut edits = edits_at(root, path, value, mode)?;
+    charge_copies(root.budget(), &edits)?;
     if edits.is_empty() {
         return Ok(false);
     }

@@ -297,6 +297,19 @@ fn the_deepest_document_can_be_read_and_not_deepened() {
     ));
 }
 
+/// INV-8.
+#[test]
+fn a_long_value_for_many_matches_is_refused_for_its_work() {
+    let machine = &mut shard(Level::FOUR);
+    let document = format!("[{}[]]", "[],".repeat(4_000));
+    must(machine, &format!("json.set k $ {document}"));
+    for name in ["set", "merge", "arrappend"] {
+        let reply = redis(machine, &format!("json.{name} k $[*] \"{}\"", "v".repeat(100_000)));
+        assert!(shown(&reply).starts_with("-ERR work: "), "{name}: {reply:?}");
+    }
+    assert_eq!(redis(machine, "json.get k"), RespValue::text(document));
+}
+
 /// INV-6.
 #[test]
 fn a_retry_gets_the_first_reply_and_changes_nothing() {
