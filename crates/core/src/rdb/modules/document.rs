@@ -31,8 +31,8 @@ const NODE_ARRAY: u8 = 0x40;
 const NODE_MEMBER: u8 = 0x80;
 /// The type byte, the id, the tags, the length and the footer of a payload.
 const FRAMING_BYTES: usize = 32;
-/// More than twice the work of printing an intact document, for each record and each byte.
-const WORK_PER_RECORD_MAX: usize = 512;
+/// Above the work of printing an intact document, for each record and each byte. Each leaf costs a descent from its root.
+const WORK_PER_RECORD_MAX: usize = 4096;
 const WORK_PER_BYTE_MAX: usize = 16;
 
 impl<'a> ModuleReader<'a> {
