@@ -4,6 +4,10 @@
 pub(super) const NESTING_MAX: usize = 64;
 /// Levels that a path and the paths in its filters descend together. It bounds the stack.
 pub(super) const DESCENT_MAX: usize = 2 * crate::DEPTH_MAX;
+/// Work that a path may spend on any document.
+pub(super) const WORK_BASE: usize = 32 << 20;
+/// Further work for each stored byte of the document.
+pub(super) const WORK_PER_BYTE: usize = 512;
 /// Groups of a regular expression inside each other.
 pub(super) const PATTERN_NESTING_MAX: usize = 32;
 /// States of a regular expression, with its repetitions written out.
@@ -21,6 +25,8 @@ pub enum PathError {
     Nesting,
     #[error("JSON path and its filters descend too deeply: the limit is {max} levels", max = DESCENT_MAX)]
     Descent,
+    #[error("JSON path takes too much work: the limit is {base} bytes and {factor} times the document's size", base = WORK_BASE, factor = WORK_PER_BYTE)]
+    Work,
     #[error("regular expression nests groups too deeply: the limit is {max}", max = PATTERN_NESTING_MAX)]
     PatternNesting,
     #[error("regular expression is too large: the limit is {max} states", max = PATTERN_STATES_MAX)]

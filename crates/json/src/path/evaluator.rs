@@ -5,10 +5,13 @@ use std::cmp::Ordering;
 use super::error::{DESCENT_MAX, PathError};
 use super::pattern::PatternCache;
 use super::syntax::{Condition, Key, Operand, Operator, Segment, is_static};
-use crate::{Error, Kind, Location, Node};
+use super::work::PathBudget;
+use crate::{Budget, Error, Kind, Location, Node};
 
 /// Work for a look-up, a visit or a comparison, besides the bytes that it reads.
 const STEP_WORK: usize = 8;
+/// A look-up passes over about so many entries at most, because larger containers are paged.
+const LOOKUP_ENTRIES_MAX: usize = 128;
 
 /// Takes a match, and returns true to stop the walk.
 type Visitor<'v, 'a, 'c> = dyn FnMut(&mut Evaluator<'a, 'c>, &Node<'a>) -> Result<bool, Error> + 'v;
@@ -18,6 +21,7 @@ type Predicate<'v, 'a, 'c> =
 
 pub(super) struct Evaluator<'a, 'c> {
     root: Node<'a>,
+    budget: PathBudget<'a>,
     patterns: &'c PatternCache,
     /// The steps to the current node. Paths in filters add theirs, so its depth measures the recursion.
     location: Location,
@@ -27,7 +31,8 @@ pub(super) struct Evaluator<'a, 'c> {
 
 impl<'a, 'c> Evaluator<'a, 'c> {
     pub(super) fn new(root: Node<'a>, patterns: &'c PatternCache) -> Self {
-        Evaluator { root, patterns, location: Location::root(), roots: Vec::new() }
+        let budget = PathBudget::new(root);
+        Evaluator { root, budget, patterns, location: Location::root(), roots: Vec::new() }
     }
 
     /// The location of the match that is being visited.
@@ -78,7 +83,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         if self.location.depth() == DESCENT_MAX {
             return Err(PathError::Descent.into());
         }
-        self.root.budget().charge_work(STEP_WORK)?;
+        self.budget.charge_work(STEP_WORK)?;
         self.location.push(child.position());
         let is_stopped = self.walk(segments, child, visit);
         self.location.pop();
@@ -93,6 +98,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         visit: &mut Visitor<'_, 'a, 'c>,
     ) -> Result<bool, Error> {
         for key in keys {
+            self.budget.count(STEP_WORK + node.len().min(LOOKUP_ENTRIES_MAX))?;
             if let Some(child) = child(node, key)?
                 && self.enter(rest, &child, visit)?
             {
@@ -108,6 +114,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         visit: &mut Visitor<'_, 'a, 'c>,
     ) -> Result<bool, Error> {
         for child in node.children(0) {
+            self.budget.count(STEP_WORK)?;
             if visit(self, &child?)? {
                 return Ok(true);
             }
@@ -134,7 +141,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
     }
 
     fn holds(&mut self, condition: &Condition<'_>, current: &Node<'a>) -> Result<bool, Error> {
-        self.root.budget().charge_work(STEP_WORK)?;
+        self.budget.charge_work(STEP_WORK)?;
         match condition {
             Condition::Or(conditions) | Condition::And(conditions) => {
                 let decisive = matches!(condition, Condition::Or(_));
@@ -175,7 +182,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
             Operand::Literal(value) => return test(self, &value.node(root.budget())),
             Operand::Current(segments) => (segments, current),
             Operand::Root { number, segments } => {
-                root.budget().charge_work(segments.len())?;
+                self.budget.charge_work(segments.len())?;
                 if is_static(segments) {
                     let found = self.root_operand(*number, segments)?;
                     return found.map_or(Ok(false), |node| test(self, &node));
@@ -211,6 +218,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         operator: Operator,
         right: &Node<'_>,
     ) -> Result<bool, Error> {
+        let (left, right) = (&self.budget.metered(*left), &self.budget.metered(*right));
         let accepts = match operator {
             Operator::Matches => return self.patterns.is_match(right, left),
             Operator::Equal | Operator::NotEqual if left.len() != right.len() => return Ok(false),

@@ -10,6 +10,7 @@ mod pattern;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod work;
 
 use smallvec::SmallVec;
 

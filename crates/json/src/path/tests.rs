@@ -4,7 +4,7 @@ use super::error::NESTING_MAX;
 use super::*;
 use crate::{DEPTH_MAX, FixedBudget, Unlimited, WriteSet, records_from_text};
 
-/// The default limit on the work of a request.
+/// The lowest limit on the work of a request.
 const WORK_BYTES: usize = 64 << 20;
 
 fn document(text: &str) -> WriteSet {
@@ -190,6 +190,21 @@ fn paths_that_multiply_work_exhaust_the_budget() {
             "{path}"
         );
     }
+}
+
+#[test]
+fn the_work_of_a_path_is_bounded_by_its_document() {
+    let run = |document, path: &str| count(&document, path, &FixedBudget::new(WORK_BYTES));
+    let too_much = Err(PathError::Work.into());
+    assert_eq!(run(deepest(), "$..*..*..*..*..*..*..none"), too_much);
+    let letters = document(&format!(r#"["{}"]"#, "a".repeat(20_000)));
+    assert_eq!(run(letters, "$[?@ =~ '(a?){5000}b']"), too_much);
+
+    let long = document(&format!(r#"["{}"]"#, "a".repeat(20_000)));
+    let root = Node::root(&long, &Unlimited).unwrap();
+    let budget = work::PathBudget::new(root);
+    assert_eq!(budget.count((32 << 20) + 512 * root.footprint().unwrap().bytes), Ok(()));
+    assert_eq!(budget.count(1), Err(PathError::Work.into()));
 }
 
 /// Work and memory together fit the limit on work.
