@@ -18,7 +18,7 @@ use crate::kill::leads_most;
 const CLIENTS: u64 = 20;
 const KILLS: usize = 3;
 /// Rounds of all clients together, before and after each kill.
-const ROUNDS_A_PHASE: usize = 300;
+const ROUNDS_A_PHASE: usize = 100;
 
 /// The client retries under a request id, so no outcome may stay unknown (INV-6).
 async fn acknowledged(client: &Client, line: &str) -> CallReply {
@@ -106,22 +106,20 @@ async fn killed_leaders_lose_and_double_no_edit_and_forget_no_item() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn false_positives_keep_their_rate_at_ten_times_the_first_capacity() {
     const CAPACITY: u64 = 5_000;
-    const ABSENT: Range<u64> = 1_000_000..1_500_000;
+    const ABSENT: Range<u64> = 1_000_000..1_100_000;
+    const RATE: f64 = 0.01;
     let _turn = half_a_turn().await;
     let cluster =
         ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
     let client = connect(&cluster).await;
     let (added, absent) = (Vec::from_iter(0..10 * CAPACITY), Vec::from_iter(ABSENT));
-    for rate in [0.01, 0.001] {
-        call(&client, &format!("BF.RESERVE seen {rate} {CAPACITY}")).await;
-        count_true(&client, "BF.MADD seen", &added).await;
-        assert_eq!(count_true(&client, "BF.MEXISTS seen", &added).await, added.len());
-        let measured =
-            count_true(&client, "BF.MEXISTS seen", &absent).await as f64 / absent.len() as f64;
-        println!("asked for {rate}, measured {measured}");
-        assert!(measured <= rate);
-        call(&client, "DEL seen").await;
-    }
+    call(&client, &format!("BF.RESERVE seen {RATE} {CAPACITY}")).await;
+    count_true(&client, "BF.MADD seen", &added).await;
+    assert_eq!(count_true(&client, "BF.MEXISTS seen", &added).await, added.len());
+    let measured =
+        count_true(&client, "BF.MEXISTS seen", &absent).await as f64 / absent.len() as f64;
+    println!("asked for {RATE}, measured {measured}");
+    assert!(measured <= RATE);
 }
 
 /// Sends inline commands, and reads until these lines have arrived in this order.

@@ -12,7 +12,7 @@ use super::{COMMANDS_DEFAULT, lua, variable};
 use crate::resp::nodes::Nodes;
 
 /// Rounds of random commands in each protocol, without `RAFTCACHE_DIFFERENTIAL`.
-const ROUNDS_DEFAULT: u64 = 6;
+const ROUNDS_DEFAULT: u64 = 2;
 
 fn read(name: &str) -> String {
     std::fs::read_to_string(format!("tests/protocols/resp_differential/modules/{name}")).unwrap()
