@@ -291,6 +291,18 @@ impl SourceWrite {
                     self.kind = WriteKind::Foreign;
                 }
             }
+            // They depend on undeclared keys and the locale, or on the last digits of trigonometry.
+            b"sort" | b"georadius" | b"georadiusbymember" | b"geosearchstore" => {
+                self.kind = WriteKind::Foreign
+            }
+            _ => self.adapt_module_command(name),
+        }
+        Ok(())
+    }
+
+    fn adapt_module_command(&mut self, name: &[u8]) {
+        let args = &mut self.args;
+        match name {
             // The source's settings and its hash decide what these make.
             b"bf.reserve" | b"bf.loadchunk" => self.kind = WriteKind::Foreign,
             // `FPHA` rounds numbers.
@@ -300,13 +312,8 @@ impl SourceWrite {
             // The script of the replay knows them by these names.
             b"json.set" => args[0] = "JSON.SET".into(),
             b"json.merge" => args[0] = "JSON.MERGE".into(),
-            // They depend on undeclared keys and the locale, or on the last digits of trigonometry.
-            b"sort" | b"georadius" | b"georadiusbymember" | b"geosearchstore" => {
-                self.kind = WriteKind::Foreign
-            }
             _ => {}
         }
-        Ok(())
     }
 }
 

@@ -31,8 +31,8 @@ const NODE_ARRAY: u8 = 0x40;
 const NODE_MEMBER: u8 = 0x80;
 /// The type byte, the id, the tags, the length and the footer of a payload.
 const FRAMING_BYTES: usize = 32;
-/// Above the work of printing an intact document, for each record and each byte. Each leaf costs a descent from its root.
-const WORK_PER_RECORD_MAX: usize = 4096;
+/// Above the work of printing an intact document, for each record and each byte. A leaf can cost a descent from its root.
+const WORK_PER_RECORD_MAX: usize = 1024;
 const WORK_PER_BYTE_MAX: usize = 16;
 
 impl<'a> ModuleReader<'a> {
