@@ -36,7 +36,7 @@ async fn acknowledged(client: &Client, line: &str) -> CallReply {
 /// Runs a command on many items, and counts the replies that are true.
 async fn count_true(client: &Client, command: &str, items: &[u64]) -> usize {
     let mut count = 0;
-    for part in items.chunks(1_000) {
+    for part in items.chunks(250) {
         let items = String::from_iter(part.iter().map(|item| format!(" {item}")));
         let reply = call(client, &format!("{command}{items}")).await;
         let CallReply::Array(flags) = reply else { panic!("{reply:?}") };

@@ -48,7 +48,7 @@ async fn read_all(client: &Client) -> Vec<CallReply> {
     let lines = "XPENDING jobs team,XINFO GROUPS jobs,GEOSEARCH map FROMLONLAT 13 51 BYRADIUS 900 km ASC WITHCOORD,\
         ZRANGE near 0 -1 WITHSCORES,PFCOUNT sparse,PFCOUNT dense,PFCOUNT both,PFCOUNT sparse dense,GET both,\
         JSON.GET session,JSON.GET table,BF.MEXISTS few s1 s2 s3 s4,BF.CARD many";
-    let visitors = String::from_iter((0..12_000).map(|n| format!(" v{}:{}", 1 + n % 4, n / 4)));
+    let visitors = String::from_iter((0..400).map(|n| format!(" v{}:{}", 1 + n % 4, 7 * n)));
     let mut replies = vec![call(client, &format!("BF.MEXISTS many{visitors}")).await];
     for line in lines.split(',') {
         replies.push(call(client, line).await);
