@@ -42,8 +42,6 @@ pub enum Edit<'v> {
     Clear,
     /// Applies a merge patch (RFC 7396). The patch `null` stores `null`.
     Merge(&'v Value),
-    /// Applies the merge patch `{name: value}` to the object.
-    MergeMember(&'v str, &'v Value),
 }
 
 impl Edit<'_> {
@@ -51,7 +49,7 @@ impl Edit<'_> {
     fn depth(&self) -> usize {
         match self {
             Edit::Replace(value) | Edit::Merge(value) => value.depth,
-            Edit::SetMember(_, value) | Edit::MergeMember(_, value) => 1 + value.depth,
+            Edit::SetMember(_, value) => 1 + value.depth,
             Edit::Insert(_, values) => {
                 1 + values.iter().map(|value| value.depth).max().unwrap_or(0)
             }
@@ -209,11 +207,16 @@ fn edit_value(
         }
         Edit::SetNumber(_) | Edit::Remove => Err(Error::InvalidEdit),
         Edit::Merge(patch) => merge(store, old, depth, &patch.packed, out),
-        Edit::SetMember(name, value) | Edit::MergeMember(name, value) => {
-            let is_merge = matches!(edit, Edit::MergeMember(..));
-            let mode = if is_merge { MemberMode::Merge } else { MemberMode::Replace };
+        Edit::SetMember(name, value) => {
             let members = &mut [PatchMember::new(name.as_bytes(), &value.packed)];
-            set_members(store, require(old, Kind::Object)?, depth, members, mode, out)
+            set_members(
+                store,
+                require(old, Kind::Object)?,
+                depth,
+                members,
+                MemberMode::Replace,
+                out,
+            )
         }
         Edit::Insert(index, values) => {
             let mut inserted = NewEntries::default();

@@ -139,7 +139,6 @@ fn depth_is_limited_in_text_and_across_edits() {
         (innermost.clone(), Edit::Replace(&two[0])),
         (innermost.clone(), Edit::Merge(&two[0])),
         (innermost.clone(), Edit::SetMember("a", &one)),
-        (innermost.clone(), Edit::MergeMember("a", &one)),
         (at(&[0; DEPTH_MAX - 2]), Edit::Insert(0, &two)),
     ] {
         assert_eq!(commit(&mut records, &mut [edit]), Err(Error::TooDeep));

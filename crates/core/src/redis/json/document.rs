@@ -14,7 +14,7 @@ pub(super) struct ViewBudget<'a>(pub(super) &'a dyn View);
 
 impl Budget for ViewBudget<'_> {
     fn charge_work(&self, bytes: usize) -> Result<(), Error> {
-        self.0.charge_scan(0, bytes).map_err(|_| Error::OverBudget)
+        self.0.charge_computation(bytes).map_err(|_| Error::OverBudget)
     }
 
     fn charge_scratch(&self, bytes: usize) -> Result<(), Error> {

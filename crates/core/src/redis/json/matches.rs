@@ -96,16 +96,22 @@ fn charge_edits(budget: &dyn Budget, count: usize) -> Result<(), RespValue> {
     Ok(())
 }
 
-/// Refuses too many copies of a command's value before the first is made. All `edits` store the same value.
-pub(super) fn charge_copies(budget: &dyn Budget, edits: &EditList<'_>) -> Result<(), RespValue> {
-    let Some((_, edit)) = edits.get(1) else { return Ok(()) };
-    let bytes: usize = match *edit {
+/// Refuses too many copies of a command's value before the first is made.
+pub(super) fn charge_copies(
+    budget: &dyn Budget,
+    edit: Edit<'_>,
+    count: usize,
+) -> Result<(), RespValue> {
+    if count < 2 {
+        return Ok(());
+    }
+    let bytes: usize = match edit {
         Edit::Replace(value) | Edit::Merge(value) => value.packed_bytes(),
         Edit::Insert(_, values) => values.iter().map(Value::packed_bytes).sum(),
         Edit::AppendString(suffix) => suffix.len(),
         _ => 0,
     };
-    Ok(budget.charge_work(bytes.saturating_mul(edits.len()).saturating_mul(COPY_WORK_FACTOR))?)
+    Ok(budget.charge_work(bytes.saturating_mul(count).saturating_mul(COPY_WORK_FACTOR))?)
 }
 
 /// The same edit for all matches.
@@ -160,7 +166,8 @@ fn plan_edits(
     let mut results: MatchResults = smallvec![None; matches.len()];
     let mut editor = Editor::new(&records, &budget);
     let mut is_changed = false;
-    for round in schedule(&matches, kinds).chunk_by(|a, b| a.round == b.round) {
+    let order = schedule(&matches, kinds);
+    for round in order.chunk_by(|a, b| a.round == b.round) {
         let mut edits = EditList::with_capacity(round.len());
         for &ScheduledEdit { at, .. } in round {
             let location = take(&mut matches[at].location);
@@ -172,8 +179,10 @@ fn plan_edits(
             edits.extend(own.map(|own| (location, own)));
             results[at] = Some(result);
         }
-        if !edits.is_empty() {
-            charge_copies(&budget, &edits)?;
+        if let Some(&(_, first)) = edits.first() {
+            if !is_changed {
+                charge_copies(&budget, first, order.len())?;
+            }
             editor.apply(&mut edits)?;
             is_changed = true;
         }

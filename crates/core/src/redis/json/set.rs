@@ -97,10 +97,8 @@ pub(super) fn store_in(
 ) -> Result<bool, RespValue> {
     let root = editor.root()?;
     let mut edits = edits_at(root, path, value, mode)?;
-    charge_copies(root.budget(), &edits)?;
-    if edits.is_empty() {
-        return Ok(false);
-    }
+    let Some(&(_, first)) = edits.first() else { return Ok(false) };
+    charge_copies(root.budget(), first, edits.len())?;
     editor.apply(&mut edits)?;
     Ok(true)
 }

@@ -18,7 +18,9 @@ use crate::redis::cause::Cause;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
 use crate::shard::replies::popped_keys::PoppedKey;
-use crate::types::limits::{DRAIN_RESERVE_SHARE, WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
+use crate::types::limits::{
+    DRAIN_RESERVE_SHARE, ORDINARY_COMPUTATION_BYTES_MAX, WORK_LOOKUP_BYTES, WORK_SCAN_BYTES,
+};
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Condition, Level, Refusal, RespValue, ValueKind,
 };
@@ -88,6 +90,19 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
 
     fn charge_scan(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
         self.meter.charge_work(elements, WORK_SCAN_BYTES, bytes)
+    }
+
+    fn charge_computation(&self, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_work(0, 0, bytes)?;
+        let (bytes, bytes_max) = (self.meter.work() as u64, ORDINARY_COMPUTATION_BYTES_MAX);
+        // A long read has its limits only in its meter.
+        if bytes > bytes_max
+            && self.machine.may_go_long()
+            && self.meter.work_max < self.machine.long_limits().work_bytes
+        {
+            return Err(self.meter.refuse(Refusal::TooMuchWork { bytes, bytes_max }));
+        }
+        Ok(())
     }
 
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {

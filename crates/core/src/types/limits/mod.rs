@@ -143,6 +143,8 @@ pub const REPLY_ELEMENT_BYTES: usize = 4;
 pub const WORK_SCAN_BYTES: usize = 16;
 /// Counted against the limits on work for each element that a call looks up, sorts, inserts or removes, besides its bytes.
 pub const WORK_LOOKUP_BYTES: usize = 128;
+/// A request on JSON documents with more work runs as a long one. A rule of level 4.
+pub const ORDINARY_COMPUTATION_BYTES_MAX: u64 = 8 << 20;
 
 /// Keys of one call or script.
 pub const CALL_KEYS_MAX: usize = 1024;

@@ -70,7 +70,7 @@ pub(in crate::shard::machine) struct CallMeter {
     /// Allocated bytes that the call frees when it ends.
     scratch: Cell<usize>,
     memory_max: usize,
-    work_max: usize,
+    pub(in crate::shard::machine) work_max: usize,
     reply_bytes_max: usize,
     refusal: Cell<Option<Refusal>>,
     /// Invariant: 0 in a logged call.

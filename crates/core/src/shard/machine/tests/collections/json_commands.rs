@@ -303,8 +303,11 @@ fn a_long_value_for_many_matches_is_refused_for_its_work() {
     let machine = &mut shard(Level::FOUR);
     let document = format!("[{}[]]", "[],".repeat(4_000));
     must(machine, &format!("json.set k $ {document}"));
-    for name in ["set", "merge", "arrappend"] {
-        let reply = redis(machine, &format!("json.{name} k $[*] \"{}\"", "v".repeat(100_000)));
+    let repeated = format!("$[{}0]", "0,".repeat(4_000));
+    for (name, path) in
+        [("set", "$[*]"), ("merge", "$[*]"), ("arrappend", "$[*]"), ("arrappend", &repeated)]
+    {
+        let reply = redis(machine, &format!("json.{name} k {path} \"{}\"", "v".repeat(100_000)));
         assert!(shown(&reply).starts_with("-ERR work: "), "{name}: {reply:?}");
     }
     assert_eq!(redis(machine, "json.get k"), RespValue::text(document));

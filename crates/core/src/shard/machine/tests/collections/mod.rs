@@ -7,7 +7,7 @@ mod consumer_groups;
 mod element_commands;
 mod expiring_fields;
 mod hash_pops;
-mod json_model;
 mod json_commands;
+mod json_model;
 pub(super) mod record_maps;
 mod sorted_commands;

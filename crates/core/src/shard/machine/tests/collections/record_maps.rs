@@ -107,6 +107,15 @@ fn a_small_edit_asks_for_little_room_and_needs_no_long_entry() {
     }
 }
 
+/// INV-8: an ordinary entry is applied on a worker thread.
+#[test]
+fn a_costly_path_needs_a_long_entry() {
+    let mut machine = with_all_forms();
+    let line = "json.numincrby {t}j1 $[?(@.n>$[0:400].n)].n 1";
+    assert_eq!(one(&mut machine, command(line)), NEEDS_LONG);
+    must(&mut machine, line);
+}
+
 #[test]
 fn unexpected_growth_is_measured_before_its_long_entry() {
     for line in amplifying() {
