@@ -22,6 +22,8 @@ use crate::resp::shared::Resp;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// While the cluster has no Sentinel clients.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node that seems cut off checks its peer connections.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Connects a node's `Sentinel` to the other nodes.
 #[derive(Debug)]
@@ -42,6 +44,21 @@ pub struct SentinelMonitor {
 fn advertised(address: &str, bound: u16) -> HostPort {
     let (host, port) = split_address(address).unwrap_or_default();
     (host.to_owned(), if port == 0 { bound } else { port })
+}
+
+/// Resolves when a lost connection may confirm a cut-off. Clients with running commands wait for that.
+async fn peer_lost_while_cut_off(resp: &Resp) {
+    let view = resp.sentinel.port.view();
+    if !view.is_cut_off || view.is_cut_off_confirmed {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(CONFIRM_INTERVAL).await;
+        let service = &resp.front.service;
+        if view.nodes.values().any(|node| node.is_connected && !service.is_connected(node.id)) {
+            return;
+        }
+    }
 }
 
 impl SentinelMonitor {
@@ -117,6 +134,7 @@ impl SentinelMonitor {
                 () = resp.cancel.cancelled() => {}
                 () = pause => {}
                 () = self.sentinel.port.changed.notified() => {}
+                () = peer_lost_while_cut_off(&resp) => {}
             }
         }
     }
