@@ -145,9 +145,11 @@ fn header_record(missing_bytes: u64, header: &[u8]) -> Vec<u8> {
 /// Returns whether a bit was new. A damaged block keeps its length, so reads keep refusing it.
 fn set_bits(block: &mut [u8], bits: &[u8; BLOCK_BYTES]) -> bool {
     let mut new_bits = 0;
-    for (byte, added) in block.iter_mut().zip(bits) {
-        new_bits |= added & !*byte;
-        *byte |= added;
+    const { assert!(BLOCK_BYTES.is_multiple_of(size_of::<u128>())) };
+    for (word, added) in block.as_chunks_mut().0.iter_mut().zip(bits.as_chunks().0) {
+        let (old, added) = (u128::from_le_bytes(*word), u128::from_le_bytes(*added));
+        new_bits |= added & !old;
+        *word = (old | added).to_le_bytes();
     }
     new_bits != 0
 }
