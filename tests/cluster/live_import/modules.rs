@@ -79,7 +79,14 @@ async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
     until("the filter arrives", FORMS, async || ours.ask::<bool>("EXISTS seen").then_some(()))
         .await;
     source().write("BF.MADD seen b c d e; JSON.NUMINCRBY cart $.z 5; JSON.DEL cart $.a[0]");
+    {
+        // As a server that keeps an emptied document.
+        let mut source = source();
+        source.write("JSON.DEL other $[*]");
+        source.keys.run("JSON.SET other $ []");
+    }
     import.finish("").await;
+    assert_eq!(ours.ask::<String>("JSON.GET other"), "[]");
     assert_eq!(ours.ask::<String>("JSON.GET cart"), r#"{"z":7,"a":["é"]}"#);
     assert_eq!(ours.ask::<Vec<u64>>("BF.INFO seen CAPACITY"), [15]);
 

@@ -131,6 +131,9 @@ impl LocalShard {
         if matches!(row.name, "bf.madd" | "bf.insert") {
             return self.add_to_filter(database, &args);
         }
+        if row.name == "json.del" {
+            return self.prune_document(database, &args);
+        }
         let wall_time = if row.group == "stream" { WallTime::True } else { WallTime::Epoch };
         self.execute(database, &args, wall_time)
     }
@@ -215,6 +218,17 @@ impl LocalShard {
         };
         let refusal = items.into_iter().find(|item| matches!(item, RespValue::Error(_)));
         refusal.map_or(Ok(()), |refusal| Err(error_text(refusal)))
+    }
+
+    /// Fails if the document loses its last value. Some servers then keep the key, and others delete it.
+    fn prune_document(&mut self, database: u32, args: &[Bytes]) -> Result<(), String> {
+        let removed = self.reply_to(database, args, WallTime::Epoch)?;
+        let exists =
+            self.reply_to(database, &["EXISTS".into(), args[1].clone()], WallTime::Epoch)?;
+        if removed != RespValue::Integer(0) && exists == RespValue::Integer(0) {
+            return Err("the server may have kept the empty document; run BGREWRITEAOF".to_owned());
+        }
+        Ok(())
     }
 
     fn execute(

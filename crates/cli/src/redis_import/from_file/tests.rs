@@ -223,3 +223,10 @@ fn a_filter_that_may_lack_an_item_fails() {
         BF.INSERT valkey CAPACITY 9 TIGHTENING 0.5 SEED x ITEMS 1, BF.ADD valkey 2";
     assert_eq!(keys_after("", lines), "0:a=Json 0:b=Json 0:c=Bloom 0:full=! 0:valkey=!");
 }
+
+#[test]
+fn an_emptied_document_is_named() {
+    let lines =
+        "JSON.MSET a $ [1] b $ [1] c $ [[1]], JSON.FORGET a $[0], JSON.DEL b $, JSON.DEL c $[0][0]";
+    assert_eq!(keys_after("", lines), "0:a=! 0:c=Json");
+}

@@ -8,7 +8,9 @@ local function is_error(reply)
   return type(reply) == 'table' and reply.err
 end
 -- A filter reports errors by item, and a document answers nil for a path that it cannot set.
-local function has_failed(name, reply)
+local function has_failed(name, key, reply)
+  -- Some sources keep a document that has lost its last value.
+  if name == 'JSON.DEL' and redis.pcall('EXISTS', key) ~= 1 then return true end
   if name == 'BF.INSERT' then
     for _, item in ipairs(reply) do
       if is_error(item) then return true end
@@ -35,7 +37,7 @@ for database, keys, fields, words, lexical in string.gmatch(ARGV[1], '(%d+) (%d+
   at = first + words
   if holds then
     local reply = redis.pcall(unpack(ARGV, first, at - 1))
-    holds = not has_failed(ARGV[first], reply)
+    holds = not has_failed(ARGV[first], ARGV[first + 1], reply)
   end
   if not holds then failed[#failed + 1] = place end
   place = place + 1

@@ -165,9 +165,9 @@ mod tests {
     fn documents_are_replayed_if_all_are_followed() {
         let mut plan = ReplayPlan::default();
         let commands = "json.mset a _p 1 b _p 2, json.mset c $ 1 _x $ 2 d $ 3, json.set e $ [0.1] fpha fp16, \
-            json.set f $ 1 nx";
+            json.set f $ 1 nx, json.mset g $ 1 g $ 2";
         assert_eq!(text(&admit(&mut plan, commands)), "json.mset a _p 1 b _p 2, JSON.SET f $ 1 nx");
-        assert_eq!(stale(&plan), ["c", "d", "e"]);
+        assert_eq!(stale(&plan), ["c", "d", "e", "g"]);
     }
 
     #[test]

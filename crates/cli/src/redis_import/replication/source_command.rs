@@ -3,6 +3,7 @@
 //! A master has resolved blocking, chance and scripts, and from Redis 7.0 on relative times. It leaves out a write whose
 //! condition failed, but often keeps the condition of one that succeeded.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -72,6 +73,11 @@ pub(in crate::redis_import) struct SourceWrite {
 
 fn is_any(arg: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| is(arg, word))
+}
+
+/// Whether a JSON command names less than its whole document.
+fn has_inner_path(args: &[Bytes]) -> bool {
+    args.get(2).is_some_and(|path| !is_any(path, &["$", "."]))
 }
 
 fn number_at(args: &[Bytes], at: usize) -> anyhow::Result<u32> {
@@ -309,8 +315,18 @@ impl SourceWrite {
             b"json.set" if !args[4..].iter().all(|arg| is_any(arg, &["nx", "xx"])) => {
                 self.kind = WriteKind::Foreign
             }
+            // Servers differ in whether a path sees the earlier values of its command.
+            b"json.mset"
+                if BTreeSet::from_iter(args[1..].iter().step_by(3)).len() < args.len() / 3 =>
+            {
+                self.kind = WriteKind::Foreign
+            }
+            b"json.del" | b"json.forget" if !has_inner_path(args) => {
+                *args = vec!["DEL".into(), args[1].clone()]
+            }
             // The script of the replay knows them by these names.
             b"json.set" => args[0] = "JSON.SET".into(),
+            b"json.del" | b"json.forget" => args[0] = "JSON.DEL".into(),
             b"json.merge" => args[0] = "JSON.MERGE".into(),
             _ => {}
         }
