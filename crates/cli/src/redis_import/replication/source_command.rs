@@ -3,8 +3,7 @@
 //! A master has resolved blocking, chance and scripts, and from Redis 7.0 on relative times. It leaves out a write whose
 //! condition failed, but often keeps the condition of one that succeeded.
 
-use std::collections::BTreeSet;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use anyhow::{Context as _, bail};
