@@ -20,7 +20,9 @@ const SORT: Family = Family {
     ],
     generic: &["TYPE|TTL $key"],
     rules: &[
-        ("source", &["$key", "$key", "f:numbers|f:ranked"]),
+        // Without the set of texts: a mistake in `BY` or `STORE` would return it unsorted.
+        ("source", &["f:a|f:b|f:c", "f:a|f:b|f:c|$odd_source", "f:numbers|f:ranked"]),
+        ("odd_source", &["f:absent|", "f:string|f:hash|f:list|f:zset|f:stream"]),
         ("by", &["BY w_*|h_*->n|w_*->n|none_*", "BY w_*|h_*|o_*"]),
         ("get", &["GET #|o_*|w_*|h_*->t|h_*->|fixed|*"]),
         ("option", &["ASC|DESC", "LIMIT $index $count", "$get"]),
@@ -33,6 +35,7 @@ const SORT: Family = Family {
          SORT l LIMIT 1\nSORT l LIMIT a 1\nCOMMAND GETKEYS SORT l GET store STORE a STORE b",
         "SELECT 3\nRPUSH l 1 2\nMSET w1 2 w2 1 a1-> x\nSORT l BY w* GET a*-> GET # STORE d\nLRANGE d 0 -1\nSELECT 0\nEXISTS d",
         "RPUSH l 1 2 3\nMSET w1 3 w2 2 w3 1\nMULTI\nSET w3 9\nDEL w1\nHSET h2 f x\nSORT l BY w* GET w* GET h*->f\nEXEC",
+        "SADD s b c a\nSET w_a 2\nSORT s\nSORT s ALPHA DESC\nSORT s BY w_* GET # GET w_*\nSORT s BY nosort STORE d\nLRANGE d 0 -1",
         "SADD s b c a\nEVAL return\\x20redis.call('sort','s','by','nosort','desc') 0",
     ],
     ..Family::DEFAULT
