@@ -237,6 +237,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             } else if silent >= self.silence_max {
                 let what = format!("the peer was silent for {} ms", silent.as_millis());
                 return Err(io::Error::new(io::ErrorKind::TimedOut, what));
+            } else if self.silence_max - silent < self.keepalive_timer.period() {
+                // Sentinel clients wait for this verdict, so it must not wait for the next tick.
+                self.keepalive_timer.reset_after(self.silence_max - silent);
             }
         }
         Ok(())
@@ -329,6 +332,16 @@ mod tests {
         let mut said = Vec::new();
         raw.read_to_end(&mut said).await.unwrap();
         assert_eq!(said.len(), 5 * HEAD_BYTES, "each quarter of a second but the first");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silence_that_begins_between_ticks_is_noticed_on_time() {
+        let (one, _raw) = duplex(1 << 10);
+        let mut one = socket(one);
+        let silent_from = now() + Duration::from_millis(10);
+        one.peer_active_at = silent_from;
+        poll_fn(|cx| one.poll_keepalive(cx, true).err().map_or(Poll::Pending, Poll::Ready)).await;
+        assert_eq!(silent_from.elapsed(), Duration::from_millis(1_500));
     }
 
     /// One that does not listen because the peer takes no answers must not wait for it for ever.
