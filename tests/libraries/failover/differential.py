@@ -72,6 +72,10 @@ class Transcript:
             pass
         elif line in INFO_FIELDS:
             reply = {name: info_fields(reply).get(name) for name in INFO_FIELDS[line]}
+        elif line == "HELLO 2" and fields(reply)["mode"] != "sentinel":
+            # The real servers run without the modules that raftcache has built in.
+            at = reply.index("modules") + 1
+            reply[at] = [module for module in reply[at] if fields(module)["name"] not in ("bf", "ReJSON")]
         elif re.match("SENTINEL (REPLICAS|SLAVES|SENTINELS)", line):
             reply.sort(key=lambda state: self.anonymous(fields(state)["port"]))
         self.replies.setdefault(title, []).extend(f"{line} -> {self.anonymous(text)}" for text in render(reply))
