@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
-use raftcache_controller::{Controller, MoveAlarm, MoveProgress};
+use raftcache_controller::{Controller, MoveAlarm};
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_front::metrics::status_counters;
 use raftcache_raft::cross_shard;
@@ -91,6 +91,9 @@ impl Handler for PeerHandler {
                 let broker = self.service.broker().cloned().expect("a node's service has a broker");
                 broker.handle(from, kind, payload)
             }
+            FrameKind::MoveProgress => {
+                Box::pin(std::future::ready(Ok(self.move_alarm.progress().report())))
+            }
             FrameKind::Status => Box::pin(std::future::ready(self.status(&payload))),
         }
     }
@@ -100,9 +103,6 @@ impl PeerHandler {
     fn status(&self, payload: &[u8]) -> Result<Bytes, PeerRefusal> {
         if let Some(payload) = payload.strip_prefix(exchange::TAG) {
             return exchange::serve(&self.host, payload);
-        }
-        if payload == MoveProgress::REQUEST {
-            return Ok(self.move_alarm.progress().report());
         }
         if payload == KeyReport::REQUEST {
             let report = KeyReport::new(&StatusSource::replicas(&*self.host), &self.host.metrics);

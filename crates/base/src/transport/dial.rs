@@ -19,7 +19,7 @@ use super::link::{Link, QueueStatus};
 use super::peer_security::PeerSecurity;
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
-use super::{RefusedRedials, other_cluster, other_protocol};
+use super::{DisconnectSignal, RefusedRedials, other_cluster, other_protocol};
 use crate::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
@@ -52,6 +52,7 @@ pub struct Dialer {
     /// Limits the log lines about refused handshakes.
     pub warned: Arc<LogLimit<String>>,
     pub refused: crate::runtime::watch::Sender<RefusedRedials>,
+    pub(super) disconnects: DisconnectSignal,
 }
 
 impl Dialer {
@@ -59,8 +60,16 @@ impl Dialer {
     pub async fn run(self, link: Arc<Link>, address: String, cancel: CancellationToken) {
         tokio::select! {
             biased;
-            () = cancel.cancelled() => link.down("the transport to it is closed"),
+            () = cancel.cancelled() => self.mark_down(&link, "the transport to it is closed"),
             () = self.reconnect_loop(&link, &address) => {}
+        }
+    }
+
+    fn mark_down(&self, link: &Link, detail: &str) {
+        let was_up = link.is_up();
+        link.down(detail);
+        if was_up {
+            self.disconnects.notify();
         }
     }
 
@@ -76,12 +85,12 @@ impl Dialer {
             let (outcome, detail) = tokio::select! {
                 biased;
                 () = changed(&mut cluster) => {
-                    link.down("reconnecting to announce the cluster id");
+                    self.mark_down(link, "reconnecting to announce the cluster id");
                     continue;
                 }
                 ended = self.connection(link, address, logged) => ended,
             };
-            link.down(&detail);
+            self.mark_down(link, &detail);
             if outcome == DialOutcome::Refused && was_ever_up && since.elapsed() < REDIAL_WINDOW {
                 self.refused.send_modify(|refused| {
                     refused.insert(link.peer(), now());

@@ -104,6 +104,8 @@ pub enum FrameKind {
     BusyFunction = 45,
     /// Count the replicas that hold an entry, or flush one of them. Sent from level 4 on.
     Holders = 50,
+    /// Read when a migration last advanced at a node. A build below level 4 refuses it as unknown.
+    MoveProgress = 51,
 }
 
 impl FrameKind {
@@ -142,6 +144,7 @@ impl FrameKind {
             37 => FrameKind::EarlyVote,
             45 => FrameKind::BusyFunction,
             50 => FrameKind::Holders,
+            51 => FrameKind::MoveProgress,
             _ => return None,
         })
     }
@@ -235,6 +238,23 @@ pub trait Handler: Send + Sync + 'static {
 /// nothing: a firewall can do the same.
 pub type RefusedRedials = BTreeMap<NodeId, Instant>;
 
+/// Wakes the callers of `Transport::next_disconnect`.
+#[derive(Clone, Debug, Default)]
+struct DisconnectSignal(watch::Sender<()>);
+
+impl DisconnectSignal {
+    /// Call it after `is_connected` has changed.
+    fn notify(&self) {
+        self.0.send_replace(());
+    }
+
+    fn notified(&self) -> BoxFuture<'static, ()> {
+        let mut disconnects = self.0.subscribe();
+        // A dropped transport has lost its connections too.
+        Box::pin(async move { disconnects.changed().await.unwrap_or(()) })
+    }
+}
+
 /// Calls peers. One multiplexed, ordered connection for each ordered pair of nodes; frames queued
 /// together travel together. Connections are kept and re-made with back-off; a call to a peer that
 /// is known to be down fails at once.
@@ -277,6 +297,11 @@ pub trait Transport: Send + Sync + Debug + 'static {
     fn is_relayed(&self, peer: NodeId) -> bool {
         let _ = peer;
         false
+    }
+
+    /// Resolves once a connection or a route is lost after this call, also before the first poll. By default never.
+    fn next_disconnect(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
     }
 
     /// Watches the refused redials. By default there are none, and the watch is closed.

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all, ready};
+use futures_util::future::{BoxFuture, join_all, ready, select};
 use parking_lot::RwLock;
 use raftcache_core::types::{GroupId, NodeId};
 
-use super::{Error, FrameKind, Handler, PeerRefusal, Pieces, SharedTransport, Transport};
+use super::{
+    DisconnectSignal, Error, FrameKind, Handler, PeerRefusal, Pieces, SharedTransport, Transport,
+};
 use crate::runtime::clock::{Instant, now};
 
 const PROBE_EVERY: Duration = Duration::from_millis(250);
@@ -64,11 +66,17 @@ pub struct RelayTransport {
     direct: SharedTransport,
     /// The third node for each peer that needs one. Held briefly, never across an await.
     routes: RwLock<BTreeMap<NodeId, NodeId>>,
+    lost_routes: DisconnectSignal,
 }
 
 impl RelayTransport {
     pub fn new(node: NodeId, direct: SharedTransport) -> Arc<Self> {
-        Arc::new(RelayTransport { node, direct, routes: RwLock::default() })
+        Arc::new(RelayTransport {
+            node,
+            direct,
+            routes: RwLock::default(),
+            lost_routes: DisconnectSignal::default(),
+        })
     }
 
     /// Describes each route, for the node's status.
@@ -105,8 +113,8 @@ impl RelayTransport {
                 .is_ok()
         {
             self.routes.write().insert(peer, via);
-        } else {
-            self.routes.write().remove(&peer);
+        } else if self.routes.write().remove(&peer).is_some() {
+            self.lost_routes.notify();
         }
     }
 
@@ -200,6 +208,10 @@ impl Transport for RelayTransport {
         self.route(peer).is_some()
     }
 
+    fn next_disconnect(&self) -> BoxFuture<'static, ()> {
+        select(self.direct.next_disconnect(), self.lost_routes.notified()).map(drop).boxed()
+    }
+
     fn set_address(&self, peer: NodeId, address: &str) {
         self.direct.set_address(peer, address);
     }
@@ -217,7 +229,41 @@ impl Transport for RelayTransport {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+    use tokio::time::timeout_at;
+
     use super::*;
+    use crate::transport::PROTOCOL_VERSION;
+    use crate::transport::frame::{HELLO_BYTES, Hello};
+    use crate::transport::tests::tcp::{soon, transport_to};
+    use crate::transport::transport_options::PeerOptions;
+
+    #[tokio::test]
+    async fn a_lost_connection_or_route_is_a_disconnect_and_a_failed_attempt_is_none() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (direct, _) = transport_to(listener.local_addr().unwrap(), PeerOptions::default());
+        let relay = RelayTransport::new(NodeId(1), direct);
+        let mut disconnect = relay.next_disconnect();
+        for greets in [false, true] {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_exact(&mut [0; HELLO_BYTES]).await.unwrap();
+            assert_eq!((&mut disconnect).now_or_never(), None);
+            if greets {
+                let hello = Hello { protocol: PROTOCOL_VERSION, node: 2, cluster_id: 0 };
+                socket.write_all(&hello.encode()).await.unwrap();
+            }
+        }
+        timeout_at(soon(), disconnect).await.unwrap();
+        assert!(!relay.is_connected(NodeId(2)));
+
+        relay.routes.write().insert(NodeId(3), NodeId(2));
+        for expected in [Some(()), None] {
+            let disconnect = relay.next_disconnect();
+            relay.probe(NodeId(3), None).await;
+            assert_eq!(disconnect.now_or_never(), expected);
+        }
+    }
 
     #[test]
     fn golden_bytes_and_malformed_envelopes() {

@@ -65,6 +65,7 @@ impl TcpTransport {
                 security,
                 warned,
                 refused: Default::default(),
+                disconnects: Default::default(),
             },
             cluster,
             peers: RwLock::new(HashMap::new()),
@@ -121,6 +122,10 @@ impl Transport for TcpTransport {
 
     fn is_connected(&self, peer: NodeId) -> bool {
         self.peers.read().get(&peer).is_some_and(|peer| peer.link.is_up())
+    }
+
+    fn next_disconnect(&self) -> BoxFuture<'static, ()> {
+        self.dialer.disconnects.notified()
     }
 
     fn refused_redials(&self) -> crate::runtime::watch::Receiver<RefusedRedials> {

@@ -30,16 +30,13 @@ struct ProgressState {
 }
 
 impl MoveProgress {
-    /// The payload of a `FrameKind::Status` that asks for `report`.
-    pub const REQUEST: &[u8] = b"move progress";
-
-    /// Milliseconds since a migration of this node advanced, in eight bytes. Empty if none has.
+    /// Answers a `FrameKind::MoveProgress`: milliseconds since a migration of this node advanced, in eight bytes.
+    /// Empty if none has.
     pub fn report(&self) -> Bytes {
         let age_ms = self.0.lock().here.map(|at| millis(at.elapsed()));
         age_ms.map_or_else(Bytes::new, |ms| Bytes::copy_from_slice(&ms.to_le_bytes()))
     }
 
-    /// An older build answers with its status, which has another length.
     pub(super) fn on_report(&self, report: &[u8]) {
         let Ok(age_ms) = report.try_into().map(u64::from_le_bytes) else { return };
         let mut state = self.0.lock();
@@ -88,16 +85,15 @@ impl MoveProgress {
             }
             peers.remove(&own);
             let calls = Vec::from_iter(peers.into_iter().map(|peer| {
-                let request = Bytes::from_static(Self::REQUEST);
                 transport.call(
                     peer,
                     GroupId::CONTROLLER,
-                    FrameKind::Status,
-                    request,
+                    FrameKind::MoveProgress,
+                    Bytes::new(),
                     now() + ASK_EVERY,
                 )
             }));
-            // A node that does not answer shows no progress.
+            // A node that does not answer, or whose build refuses the frame, shows no progress.
             join_all(calls).await.iter().flatten().for_each(|report| self.on_report(report));
             earlier = table;
         }

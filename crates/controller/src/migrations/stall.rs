@@ -149,7 +149,7 @@ mod tests {
             }
             source.on_part(ShardId(0));
             observer.progress.on_report(&source.report());
-            observer.progress.on_report(br#"{"node":1}"#);
+            observer.progress.on_report(&MoveProgress::default().report());
             table(1, Some(second / attempt_s))
         };
         assert_eq!(raised_at(watch, |second| send(second, u64::MAX)).await, None);

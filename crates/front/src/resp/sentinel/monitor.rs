@@ -22,8 +22,6 @@ use crate::resp::shared::Resp;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// While the cluster has no Sentinel clients.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node that seems cut off checks its peer connections.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Connects a node's `Sentinel` to the other nodes.
 #[derive(Debug)]
@@ -47,17 +45,19 @@ fn advertised(address: &str, bound: u16) -> HostPort {
 }
 
 /// Resolves when a lost connection may confirm a cut-off. Clients with running commands wait for that.
-async fn peer_lost_while_cut_off(resp: &Resp) {
+async fn peer_lost_while_cut_off(resp: &Resp, transport: &SharedTransport) {
     let view = resp.sentinel.port.view();
     if !view.is_cut_off || view.is_cut_off_confirmed {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep(CONFIRM_INTERVAL).await;
+        // Before the check, so that no loss is missed.
+        let disconnect = transport.next_disconnect();
         let service = &resp.front.service;
         if view.nodes.values().any(|node| node.is_connected && !service.is_connected(node.id)) {
             return;
         }
+        disconnect.await;
     }
 }
 
@@ -89,7 +89,8 @@ impl SentinelMonitor {
         while !resp.cancel.is_cancelled() {
             let table = resp.front.table();
             let mut report = self.report(&resp, &table);
-            if announcer.is_needed(&resp) {
+            let updates_view = announcer.is_needed(&resp);
+            if updates_view {
                 report.details = announcer.update(&resp, &table, &report);
             }
             self.sentinel.record(resp.node, self.sentinel.report_for(resp.node, &report));
@@ -134,7 +135,8 @@ impl SentinelMonitor {
                 () = resp.cancel.cancelled() => {}
                 () = pause => {}
                 () = self.sentinel.port.changed.notified() => {}
-                () = peer_lost_while_cut_off(&resp) => {}
+                // A view that is not updated would show the same loss again and again.
+                () = peer_lost_while_cut_off(&resp, &self.transport), if updates_view => {}
             }
         }
     }
