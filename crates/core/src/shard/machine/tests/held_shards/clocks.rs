@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::shard::machine::tests::call_rows::restored;
+use crate::shard::machine::tests::transfers::integers;
 
 /// The microseconds of each `TIME` among these replies.
 fn times_us(replies: &[RespValue]) -> Vec<u64> {
@@ -102,5 +103,30 @@ fn a_live_key_arrives_at_a_shard_whose_time_is_past_its_deadline() {
         let mut three = ThreeShards::at_level_four([40, 0, 0]);
         let replies = three.exec(&format!("{write}; rename a b; exists a; exists b"));
         assert_eq!(replies[replies.len() - 2..], numbers([0, 1]), "{write}");
+    }
+}
+
+/// INV-4: the wall times disagree and the stamps may be 20 ms apart, so a value's clock waits that long at each new shard.
+#[test]
+fn field_deadlines_and_idle_times_survive_a_change_of_shard() {
+    for (from, to) in [("b", "c"), ("c", "b"), ("a", "b"), ("b", "a")] {
+        let mut three = ThreeShards { held_us: 20_000, ..ThreeShards::new() };
+        let mut exec_at = |now_ms, lines: &str| {
+            three.now_ms = now_ms;
+            let lines =
+                lines.replace("OLD", &format!("{{{from}}}")).replace("NEW", &format!("{{{to}}}"));
+            integers(RespValue::Array(three.exec(&lines)))
+        };
+        exec_at(
+            0,
+            "hset OLDh gone v f v; hpexpire OLDh 300 fields 1 gone; hpexpire OLDh 1000 fields 1 f",
+        );
+        exec_at(0, "xadd OLDx 1 f v; xgroup create OLDx g 0; xreadgroup group g c streams OLDx >");
+        let times = "hpttl NEWh fields 2 gone f; xpending NEWx g - + 1";
+        assert_eq!(
+            exec_at(300, &format!("rename OLDh NEWh; copy OLDx NEWx; {times}")),
+            [1, -2, 720, 300, 1]
+        );
+        assert_eq!(exec_at(350, times), [-2, 670, 330, 1], "from {from} to {to}");
     }
 }
