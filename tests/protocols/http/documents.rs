@@ -27,6 +27,10 @@ async fn a_document_is_read_as_json_with_its_own_version() {
     let entry = http.get("/cache/doc?consistency=stale").await;
     assert!(entry.json()["ttl"].as_f64().unwrap() > 900.0, "{entry:?}");
 
+    let batch = json!({ "operations": [{ "op": "get", "key": "doc" }] });
+    let answer = http.post("/cache/batch", &batch).await.json();
+    assert!(answer["results"][0]["detail"].as_str().unwrap().contains("call JSON.GET"), "{answer}");
+
     call(http, json!(["BF.ADD", "filter", "a"])).await;
     assert_eq!(http.get("/cache/filter").await.json()["reason"], "wrong_kind");
 
