@@ -230,6 +230,22 @@ impl ScanImport<'_> {
         self.reported = now();
         Ok(self
             .progress
-            .show(keys.saturating_sub(done) as usize, format!("{done} of {keys} keys{remark}"))?)
+            .show(keys.saturating_sub(done) as usize, progress_text(done, keys) + remark)?)
+    }
+}
+
+/// The source's `total` can be too low: keys arrive during the scan, and Kvrocks counts them only on request.
+fn progress_text(done: u64, total: u64) -> String {
+    if done <= total { format!("{done} of {total} keys") } else { format!("{done} keys") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::progress_text;
+
+    #[test]
+    fn a_total_below_the_count_is_not_shown() {
+        let texts = [0, 14, 15, 16].map(|total| progress_text(15, total));
+        assert_eq!(texts, ["15 keys", "15 keys", "15 of 15 keys", "15 of 16 keys"]);
     }
 }
