@@ -186,7 +186,7 @@ impl SourceStream {
             let Ok(update) = timeout_at(until, self.watch.next()).await else { break };
             match update? {
                 WatchUpdate::Changes(events) => {
-                    self.check_types(&events)?;
+                    check_types(&events, self.has_record_maps)?;
                     bytes += events.iter().map(FeedEvent::encoded_bytes).sum::<usize>();
                     bytes += work_bytes(&events);
                     self.trees.extend(trees(&events));
@@ -200,20 +200,6 @@ impl SourceStream {
             }
         }
         Ok(())
-    }
-
-    /// Ends the stream before a key whose type the follower may not be able to decode.
-    fn check_types(&self, events: &[FeedEvent]) -> Result<(), Error> {
-        if self.has_record_maps
-            || !events.iter().filter_map(key_effect).any(KeyEffect::needs_record_maps)
-        {
-            return Ok(());
-        }
-        let problem = format!(
-            "needs {} for the source's JSON documents and Bloom filters; upgrade it, then run raftcache upgrade finish",
-            Level::RECORD_MAPS
-        );
-        Err(invalid("follower", problem))
     }
 
     /// If the replica has dropped that state of the collection, the step is read again and the slot is listed.
@@ -255,5 +241,65 @@ impl SourceStream {
             sent_ms: millis(self.greeted.elapsed()),
             age_ms: self.as_of.take().map(|as_of| millis(as_of.elapsed())),
         })
+    }
+}
+
+/// Ends the stream before a key whose type the follower may not be able to decode.
+fn check_types(events: &[FeedEvent], has_record_maps: bool) -> Result<(), Error> {
+    if has_record_maps || !events.iter().filter_map(key_effect).any(KeyEffect::needs_record_maps) {
+        return Ok(());
+    }
+    let problem = format!(
+        "needs {} for the source's JSON documents and Bloom filters; upgrade it, then run raftcache upgrade finish",
+        Level::RECORD_MAPS
+    );
+    Err(invalid("follower", problem))
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::feed::{Cause, Content, EffectKind, ValueType};
+    use raftcache_core::types::{CollectionType, Deadline, Version};
+
+    use super::*;
+
+    fn listed(of: CollectionType) -> FeedEvent {
+        FeedEvent::Listed(KeyEffect {
+            kind: EffectKind::Set,
+            key: "key".into(),
+            scan_position: 0,
+            version: Version(1),
+            value_type: ValueType::Collection(of),
+            deadline: Deadline::NEVER,
+            is_new: true,
+            cause: Cause::RESTORE,
+            content: Content::None,
+        })
+    }
+
+    #[test]
+    fn a_follower_of_an_older_format_is_refused_at_the_first_document_or_filter() {
+        for format in 1..=4_u8 {
+            let request = LinkRequest {
+                slots: SlotSet::all(),
+                cursor: Cursor::new(1),
+                bytes_per_second: 0,
+                is_extended: format >= 2,
+                libraries_after: (format >= 3).then_some(RoutingEpoch(0)),
+                has_record_maps: format >= 4,
+            };
+            assert_eq!(request.encode()[0], format);
+            let received = LinkRequest::decode(request.encode()).unwrap();
+            for of in CollectionType::ALL {
+                let events = [CollectionType::Hash, of].map(listed);
+                let checked = check_types(&events, received.has_record_maps);
+                if format < 4 && matches!(of, CollectionType::Json | CollectionType::Bloom) {
+                    let problem = checked.unwrap_err().to_string();
+                    assert!(problem.contains("raftcache upgrade finish"), "{problem}");
+                } else {
+                    assert!(checked.is_ok(), "{of:?} in format {format}: {checked:?}");
+                }
+            }
+        }
     }
 }
