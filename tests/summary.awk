@@ -1,5 +1,6 @@
 # Sums up the output of `cargo test` and cargo-nextest: seconds and counts of each test binary, and the name of each
-# test that failed or skipped. The input after `in_skips=1` holds the lines of tests/support/src/skip.rs.
+# test that failed or skipped, with the start of its panic. The input after `in_skips=1` holds the lines of
+# tests/support/src/skip.rs.
 
 function add(binary, time, good, bad) {
   if (good + bad == 0) return
@@ -8,7 +9,7 @@ function add(binary, time, good, bad) {
 }
 
 function fail(binary, name) {
-  notes[++count] = "FAILED " binary ": " name; has_failed[name]
+  notes[++count] = "FAILED " binary ": " name; has_failed[name]; failure[count] = name
 }
 
 # The harness has counted a test that skipped as passed.
@@ -17,6 +18,11 @@ in_skips {
   if (!($2 in has_skipped) && !($2 in has_failed)) { has_skipped[$2]; skipped++; passed-- }
   next
 }
+
+# A test runs in a thread of its name. The message ends with a note or a backtrace.
+/^ *(note: run with|stack backtrace:|failures:|---- )/ { panic_lines = 0 }
+/^ *thread '[^']*' .*panicked at / { split($0, quoted, "'"); panicked = quoted[2]; panic_lines = (panicked in panic) ? 0 : 12 }
+panic_lines > 0 { panic[panicked] = panic[panicked] substr($0, 1, 300) "\n"; panic_lines-- }
 
 # cargo-nextest: "  PASS [  0.1s] (1/2) BINARY TEST". It repeats the failures after its summary.
 FNR == 1 { repeats = 0 }
@@ -45,5 +51,5 @@ repeats { next }
 END {
   for (i = 1; i <= binaries; i++) printf "%9.1f s %5d tests  %s\n", seconds[order[i]], ran[order[i]], order[i]
   printf "%d passed, %d failed, %d skipped\n", passed, wrong, skipped
-  for (i = 1; i <= count; i++) print notes[i]
+  for (i = 1; i <= count; i++) printf "%s\n%s", notes[i], (i in failure) ? panic[failure[i]] : ""
 }
