@@ -1,10 +1,10 @@
 //! Encodes a value as a payload of `RESTORE`, or as the commands that build it.
 
 use std::convert::Infallible;
-use std::iter::{from_fn, once};
+use std::iter::{from_fn, once, successors};
 
 use bytes::Bytes;
-use raftcache_core::bloom::BloomFilter;
+use raftcache_core::bloom::{BloomFilter, HEADER_ITERATOR};
 use raftcache_core::collection::{RecordsRef, StreamRef, StringValue};
 use raftcache_core::rdb::{self, RdbClock, RdbDialect, RdbWriter, document_text};
 use raftcache_core::types::CollectionType;
@@ -134,23 +134,22 @@ fn document(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'stati
     Ok(Box::new(once(set)))
 }
 
-/// A chunk stays within one link, and its iterator is one more than the offset of its end.
-fn filter(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'static>, rdb::Error> {
+/// Loads the chunks that `BF.SCANDUMP` would return, and holds one at a time.
+fn filter<'a>(records: RecordsRef<'a>, name: &'a [u8]) -> Result<RedisCommands<'a>, rdb::Error> {
     let filter = BloomFilter::open(records)?;
     let chain = filter.chain()?;
-    let mut chunks = vec![command!["BF.LOADCHUNK", name, "1", chain.to_header()]];
-    let (mut start, mut bits) = (0, Vec::new());
-    for link in chain.links() {
-        let link_end = start + link.bytes();
-        while start < link_end {
-            let end = link_end.min(start + PAGE_BYTES as u64);
-            bits.clear();
-            filter.read(start..end, &mut bits)?;
-            chunks.push(command!["BF.LOADCHUNK", name, (end + 1).to_string(), bits]);
-            start = end;
-        }
-    }
-    Ok(Box::new(chunks.into_iter()))
+    let header = command!["BF.LOADCHUNK", name, HEADER_ITERATOR.to_string(), chain.to_header()];
+    let ranges = successors(chain.chunk_at(0), move |last| chain.chunk_at(last.end));
+    let chunks = ranges.map(move |range| {
+        let iterator = HEADER_ITERATOR + range.end as i64;
+        let mut bits = Vec::with_capacity((range.end - range.start) as usize);
+        filter
+            .read(range, &mut bits)
+            .map(|()| command!["BF.LOADCHUNK", name, iterator.to_string(), bits])
+    });
+    // A damaged filter fails before its first command is written.
+    chunks.clone().try_for_each(|chunk| chunk.map(drop))?;
+    Ok(Box::new(once(header).chain(chunks.map(|chunk| chunk.expect("it was read above")))))
 }
 
 fn appends(string: StringValue, name: &[u8]) -> RedisCommands<'_> {

@@ -14,12 +14,17 @@ use super::hash::SEED;
 
 /// Each link halves the error rate, so a double has no rate left soon after so many.
 pub const LINKS_MAX: usize = 1024;
-/// Of all links together.
+/// Most bits of all links together.
 pub(super) const BITS_MAX: u64 = 1 << 42;
 /// The smallest double needs this many.
 const HASHES_MAX: u32 = 1075;
 /// The sum over all links fits a reply.
 const LINK_ITEMS_MAX: u64 = 1 << 52;
+
+/// Most bytes in a chunk of a dump. `BF.LOADCHUNK` takes so many in an ordinary log entry.
+const CHUNK_BYTES_MAX: u64 = 512 * 1024;
+/// The iterator that comes with the header of a dump. A chunk's iterator is higher by the offset of the chunk's end.
+pub const HEADER_ITERATOR: i64 = 1;
 
 pub(super) const CHAIN_BYTES: usize = 20;
 pub(super) const LINK_BYTES: usize = 53;
@@ -232,12 +237,17 @@ impl FilterChain {
     }
 
     /// The offsets from `offset` to the end of its link; `None` behind the last link.
-    pub fn rest_of_link(&self, offset: u64) -> Option<Range<u64>> {
+    pub(super) fn rest_of_link(&self, offset: u64) -> Option<Range<u64>> {
         let mut end = 0;
         self.links.iter().find_map(|link| {
             end += link.bytes();
             (offset < end).then_some(offset..end)
         })
+    }
+
+    /// The offsets of the chunk of a dump that starts at `offset`; `None` behind the last link. A chunk stays within one link.
+    pub fn chunk_at(&self, offset: u64) -> Option<Range<u64>> {
+        self.rest_of_link(offset).map(|rest| offset..rest.end.min(offset + CHUNK_BYTES_MAX))
     }
 
     /// Sets the number of items in the last link.

@@ -5,21 +5,35 @@
 use std::collections::BTreeMap;
 
 use super::Error;
-use super::chain::FilterChain;
+use super::chain::{BITS_MAX, FilterChain};
 use super::filter::{
     BLOCK_BYTES, BLOCK_RECORD_BYTES, BlockKey, COUNT_KEY, HEADER_KEY, locate, stored_header,
 };
-use crate::collection::{Collection, RecordsRef};
+use crate::collection::{Collection, RecordsRef, ordering_hash};
 use crate::types::CollectionType;
+
+/// The index of a 64-bit word fits these bits.
+const WORD_INDEX_MASK: u64 = BITS_MAX / 64 - 1;
+const BLOCK_WORDS: usize = BLOCK_BYTES / 8;
+
+const _: () = assert!(BITS_MAX.is_power_of_two() && BLOCK_BYTES.is_multiple_of(8));
+
+/// The index of a word in its block, and the bits to set in that word.
+type BlockWord = (usize, u64);
+
+/// The key in `FilterChanges::words` for the bit at `position`. The words of a block are adjacent, and the blocks sort as in the
+/// tree. So a command with many items passes each leaf once.
+pub(super) fn word_key(position: u64, seed: u64) -> u64 {
+    let (block, _) = locate(position / 8);
+    (ordering_hash(&block, seed) & !WORD_INDEX_MASK) | (position / 64)
+}
 
 #[derive(Default, Debug)]
 pub struct FilterChanges<'a> {
     /// A new header record.
     header: Option<Vec<u8>>,
-    /// The bytes that hold the bits of all links.
-    pub(super) bit_bytes: u64,
     pub(super) last_items: Option<u64>,
-    /// The bits to set, by the index of their 64-bit word.
+    /// The bits to set, by `word_key`.
     pub(super) words: BTreeMap<u64, u64>,
     /// The bits of a dump, and their offset in bytes.
     chunk: (u64, &'a [u8]),
@@ -56,7 +70,7 @@ impl<'a> FilterChanges<'a> {
             return Err(Error::SkippedChunk);
         }
         let header = (end > loaded).then(|| header_record(bit_bytes - end, header));
-        Ok(FilterChanges { header, bit_bytes, chunk: (offset, bytes), ..FilterChanges::default() })
+        Ok(FilterChanges { header, chunk: (offset, bytes), ..FilterChanges::default() })
     }
 
     /// The stored bytes that `load` reads, however short its chunk is.
@@ -67,7 +81,6 @@ impl<'a> FilterChanges<'a> {
     pub(super) fn set_chain(&mut self, chain: &FilterChain, missing_bytes: u64) {
         self.header =
             Some(header_record(missing_bytes, &chain.clone().with_last_items(0).to_header()));
-        self.bit_bytes = chain.bytes();
         self.last_items = Some(chain.last().items);
         self.logical_bytes_max = Some(chain.logical_bytes());
     }
@@ -82,14 +95,17 @@ impl<'a> FilterChanges<'a> {
     }
 
     /// Visits each block that gets bits once, with those bits.
-    fn for_each_block(&self, visit: &mut dyn FnMut(BlockKey, &[u8; BLOCK_BYTES])) {
-        let mut words = self.words.iter().map(|(index, word)| (locate(index * 8), word)).peekable();
+    fn for_each_block(&self, visit: &mut dyn FnMut(BlockKey, &[BlockWord])) {
+        let mut in_block = [(0, 0); BLOCK_WORDS];
+        let place = |key: &u64| locate((key & WORD_INDEX_MASK) * 8);
+        let mut words = self.words.iter().map(|(key, word)| (place(key), *word)).peekable();
         while let Some(&((key, _), _)) = words.peek() {
-            let mut bits = [0; BLOCK_BYTES];
+            let mut count = 0;
             while let Some(((_, at), word)) = words.next_if(|((next, _), _)| *next == key) {
-                bits[at..at + 8].copy_from_slice(&word.to_le_bytes());
+                in_block[count] = (at / 8, word);
+                count += 1;
             }
-            visit(key, &bits);
+            visit(key, &in_block[..count]);
         }
         let (mut offset, mut rest) = self.chunk;
         while !rest.is_empty() {
@@ -98,7 +114,10 @@ impl<'a> FilterChanges<'a> {
             let mut bits = [0; BLOCK_BYTES];
             bits[at..at + part.len()].copy_from_slice(part);
             if bits != [0; BLOCK_BYTES] {
-                visit(key, &bits);
+                for (index, word) in bits.as_chunks().0.iter().enumerate() {
+                    in_block[index] = (index, u64::from_le_bytes(*word));
+                }
+                visit(key, &in_block);
             }
             offset += part.len() as u64;
             rest = later;
@@ -107,11 +126,10 @@ impl<'a> FilterChanges<'a> {
 
     /// Upper bounds of the records that `apply` adds, and of their bytes.
     pub fn growth(&self, records: RecordsRef<'_>) -> (usize, usize) {
-        let mut blocks = 0;
-        // A filter soon has all its blocks, besides the header and the count.
-        if records.len() as u64 != 2 + self.bit_bytes.div_ceil(BLOCK_BYTES as u64) {
-            self.for_each_block(&mut |key, _| blocks += usize::from(records.get(&key).is_none()));
-        }
+        let mut keys = Vec::with_capacity(self.words.len());
+        self.for_each_block(&mut |key, _| keys.push(key));
+        // This also pays when the filter has all its blocks: `apply` then finds them in the processor's cache.
+        let blocks = records.count_absent(&keys);
         let bytes = blocks * BLOCK_RECORD_BYTES;
         match &self.header {
             Some(header) if records.get(HEADER_KEY).is_none_or(|old| old.len() != header.len()) => {
@@ -127,12 +145,16 @@ impl<'a> FilterChanges<'a> {
         if let Some(header) = &self.header {
             records.put(HEADER_KEY, header);
         }
-        if let Some(items) = self.last_items {
+        if let Some(items) = self.last_items
+            && records.edit(COUNT_KEY, &mut |count| set_count(count, items)).is_none()
+        {
             records.put(COUNT_KEY, &items.to_le_bytes());
         }
-        self.for_each_block(&mut |key, bits| {
-            if records.edit(&key, &mut |block| set_bits(block, bits)).is_none() {
-                records.put(&key, bits);
+        self.for_each_block(&mut |key, words| {
+            if records.edit(&key, &mut |block| set_bits(block, words)).is_none() {
+                let mut block = [0; BLOCK_BYTES];
+                set_bits(&mut block, words);
+                records.put(&key, &block);
             }
         });
     }
@@ -142,14 +164,21 @@ fn header_record(missing_bytes: u64, header: &[u8]) -> Vec<u8> {
     [&missing_bytes.to_le_bytes()[..], header].concat()
 }
 
+/// Returns whether the count has changed.
+fn set_count(record: &mut [u8], items: u64) -> bool {
+    let new = items.to_le_bytes();
+    record.first_chunk_mut().is_some_and(|count| std::mem::replace(count, new) != new)
+}
+
 /// Returns whether a bit was new. A damaged block keeps its length, so reads keep refusing it.
-fn set_bits(block: &mut [u8], bits: &[u8; BLOCK_BYTES]) -> bool {
+fn set_bits(block: &mut [u8], words: &[BlockWord]) -> bool {
     let mut new_bits = 0;
-    const { assert!(BLOCK_BYTES.is_multiple_of(size_of::<u128>())) };
-    for (word, added) in block.as_chunks_mut().0.iter_mut().zip(bits.as_chunks().0) {
-        let (old, added) = (u128::from_le_bytes(*word), u128::from_le_bytes(*added));
-        new_bits |= added & !old;
-        *word = (old | added).to_le_bytes();
+    for &(index, added) in words {
+        if let Some(word) = block.as_chunks_mut().0.get_mut(index) {
+            let old = u64::from_le_bytes(*word);
+            new_bits |= added & !old;
+            *word = (old | added).to_le_bytes();
+        }
     }
     new_bits != 0
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::Error;
 use super::chain::{FilterChain, FilterLink};
-use super::changes::FilterChanges;
+use super::changes::{FilterChanges, word_key};
 use super::filter::{BloomFilter, has_bit, links_of, search, stored_count};
 use super::hash::ItemHash;
 use crate::collection::RecordsRef;
@@ -12,29 +12,30 @@ use crate::collection::RecordsRef;
 /// Scratch memory for one changed word, in a half-filled page of a B-tree.
 const WORD_SCRATCH_BYTES: usize = 40;
 
-/// Invariant: as in `BloomFilter`.
+/// The adds of one command. Invariant: `header` has 1 to `LINKS_MAX` searchable links, with `bits` together.
 #[derive(Debug)]
 pub struct Insertion<'a> {
     records: RecordsRef<'a>,
     header: Cow<'a, [u8]>,
     bits: u64,
+    seed: u64,
     changes: FilterChanges<'static>,
 }
 
 impl<'a> Insertion<'a> {
-    pub fn of(filter: BloomFilter<'a>) -> Self {
+    /// Starts from a stored filter. `seed` is the cluster's, and only orders the writes.
+    pub fn of(filter: BloomFilter<'a>, seed: u64) -> Self {
         let BloomFilter { records, header, bits } = filter;
-        let mut changes = FilterChanges::default();
-        changes.bit_bytes = bits / 8;
-        Insertion { records, header: header.into(), bits, changes }
+        Insertion { records, header: header.into(), bits, seed, changes: FilterChanges::default() }
     }
 
-    /// For an absent key.
-    pub fn of_new(chain: &FilterChain) -> Self {
+    /// Starts from an empty filter, for an absent key.
+    pub fn of_new(chain: &FilterChain, seed: u64) -> Self {
         Insertion {
             records: RecordsRef::default(),
             header: chain.to_header().into(),
             bits: chain.bytes() * 8,
+            seed,
             changes: FilterChanges::create(chain),
         }
     }
@@ -47,7 +48,7 @@ impl<'a> Insertion<'a> {
         let hash = ItemHash::of(item);
         let is_present = search(&self.header, self.bits, hash, |position| {
             *probes += 1;
-            let word = self.changes.words.get(&(position / 64)).copied().unwrap_or(0);
+            let word = self.changes.words.get(&word_key(position, self.seed)).copied().unwrap_or(0);
             Ok(word & (1 << (position % 64)) != 0 || has_bit(self.records, position)?)
         })?;
         if is_present {
@@ -56,7 +57,8 @@ impl<'a> Insertion<'a> {
         let link = self.link_with_room()?;
         let start = self.bits - link.bits;
         for position in hash.positions(link.hashes, link.bits).map(|position| start + position) {
-            *self.changes.words.entry(position / 64).or_default() |= 1 << (position % 64);
+            *self.changes.words.entry(word_key(position, self.seed)).or_default() |=
+                1 << (position % 64);
         }
         *probes += link.hashes as usize;
         self.changes.last_items = Some(link.items + 1);

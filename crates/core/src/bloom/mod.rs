@@ -19,7 +19,7 @@ mod insertion;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use chain::{FilterChain, FilterLink, FilterSettings, LINKS_MAX};
+pub use chain::{FilterChain, FilterLink, FilterSettings, HEADER_ITERATOR, LINKS_MAX};
 pub use changes::{FilterChanges, build};
 pub use filter::{BloomFilter, logical_bytes_max};
 pub use hash::SEED;

@@ -20,7 +20,7 @@ fn filled(chain: &FilterChain, prefix: &str, items: u64) -> Collection {
     let mut value = Collection::new(CollectionType::Bloom, 7);
     FilterChanges::create(chain).apply(&mut value);
     for numbers in Vec::from_iter(0..items).chunks(7) {
-        let mut insertion = Insertion::of(open(&value));
+        let mut insertion = Insertion::of(open(&value), 7);
         for n in numbers {
             insertion.add(format!("{prefix}{n}").as_bytes(), &mut 0).unwrap();
         }
@@ -137,11 +137,20 @@ fn an_add_gives_a_small_patch() {
         CollectionRef::Small(_) => panic!("still small"),
     };
     let before = tree(&value);
-    let mut insertion = Insertion::of(open(&value));
+    let mut insertion = Insertion::of(open(&value), 7);
     assert_eq!(insertion.add(b"new", &mut 0), Ok(true));
     insertion.finish().apply(&mut value);
     let bytes: usize = Large::diff(&before, &tree(&value), 1 << 20).map(|page| page.len()).sum();
     assert!((240..2_048).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn blocks_are_written_in_the_order_of_the_tree() {
+    let value = filled(&FilterChain::reserve(0.01, 100_000, 2).unwrap(), "", 50);
+    let keys = value.view().records().unwrap().iter().filter_map(|(key, _)| key.try_into().ok());
+    let first_bit = |key| u64::from(u32::from_le_bytes(key)) * filter::BLOCK_BYTES as u64 * 8;
+    let order = Vec::from_iter(keys.map(|key| changes::word_key(first_bit(key), 7)));
+    assert!(order.len() > 200 && order.is_sorted());
 }
 
 #[test]
@@ -166,7 +175,7 @@ fn damaged_records_give_errors() {
         let loaded = FilterChanges::load(records, 0, b"1").map(drop);
         let filter = BloomFilter::open(records)?;
         let read = filter.chain().and_then(|_| filter.read(0..8, &mut Vec::new()));
-        let mut insertion = Insertion::of(filter);
+        let mut insertion = Insertion::of(filter, 7);
         insertion.add(b"new", &mut 0)?;
         insertion.finish().apply(&mut damaged);
         read.and(loaded)

@@ -382,9 +382,9 @@ impl Collection {
     }
 }
 
-/// Declares the reader and the writer of one type. `$item` is what `$read` makes of an element.
+/// Declares the reader and the writer of types with one layout. `$item` is what `$read` makes of an element.
 macro_rules! typed_access {
-    ($type:ident, $as_ref:ident -> $reader:ident, $as_mut:ident -> $writer:ident, $read:ident -> $item:ty) => {
+    ($type:ident $(| $other:ident)*, $as_ref:ident -> $reader:ident, $as_mut:ident -> $writer:ident, $read:ident -> $item:ty) => {
         /// Reads either form. The default is empty.
         #[derive(Clone, Copy, Debug)]
         pub struct $reader<'a>(CollectionRef<'a>);
@@ -396,14 +396,16 @@ macro_rules! typed_access {
         impl<'a> CollectionRef<'a> {
             /// `None` for another type.
             pub fn $as_ref(self) -> Option<$reader<'a>> {
-                (self.collection_type() == CollectionType::$type).then_some($reader(self))
+                matches!(self.collection_type(), CollectionType::$type $(| CollectionType::$other)*)
+                    .then_some($reader(self))
             }
         }
 
         impl Collection {
             /// `None` for another type.
             pub fn $as_mut(&mut self) -> Option<$writer<'_>> {
-                (self.view().collection_type() == CollectionType::$type).then_some($writer(self))
+                matches!(self.view().collection_type(), CollectionType::$type $(| CollectionType::$other)*)
+                    .then_some($writer(self))
             }
         }
 

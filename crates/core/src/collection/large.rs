@@ -178,6 +178,12 @@ impl fmt::Debug for Large {
     }
 }
 
+/// The hash whose high bits sort the keys of a large value, unless that is a list or a stream.
+#[inline]
+pub fn ordering_hash(key: &[u8], seed: u64) -> u64 {
+    xxh3_64_with_seed(key, seed)
+}
+
 impl Trees {
     /// The tree whose ranks a client sees.
     pub fn ranked(&self) -> &Tree {
@@ -187,7 +193,7 @@ impl Trees {
     pub fn order_of(&self, key: &[u8]) -> u64 {
         match self.collection_type {
             CollectionType::Stream => StreamId::from_key(key).ms,
-            _ => xxh3_64_with_seed(key, self.seed) >> (u64::BITS - CURSOR_BITS),
+            _ => ordering_hash(key, self.seed) >> (u64::BITS - CURSOR_BITS),
         }
     }
 

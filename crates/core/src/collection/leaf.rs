@@ -99,6 +99,13 @@ impl Leaf {
         found.map(|index| start + index).map_err(|index| start + index)
     }
 
+    /// Finds an element by its `order` alone, and so reads no inline key.
+    #[inline]
+    pub fn first_with_order(&self, order: u64) -> Option<Element<'_>> {
+        let index = self.locators.partition_point(|locator| locator.order < order);
+        (self.locators.get(index)?.order == order).then(|| self.get(index))
+    }
+
     pub fn insert(&mut self, index: usize, element: &Element<'_>) {
         let Element { order, key, value, blob } = *element;
         let (at, key_len, value_len) = if let Some(blob) = blob {

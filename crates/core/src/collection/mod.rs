@@ -44,7 +44,7 @@ pub use element_batch::ElementBatch;
 pub use field_deadlines::FieldDeadlines;
 pub use forms::{Collection, CollectionRef, ElementIter, Form};
 pub use hash::{HashMut, HashRef, LiveHash, deadlines_size};
-pub use large::{DamagedPage, Large};
+pub use large::{DamagedPage, Large, ordering_hash};
 pub use list::{ListMut, ListRef};
 pub use paged_string::{PagedString, STRING_CHUNK_BYTES};
 pub use patch::{

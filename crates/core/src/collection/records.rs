@@ -1,66 +1,44 @@
 //! Record maps: JSON documents and Bloom filters, stored as a hash is. A format of level 4.
 //!
 //! Nothing here interprets a record. Pages and snapshots check only the map, so a type's commands must check what they read.
+//! The order of the records depends on the form and on the cluster's seed.
 
 use raftcache_json::RecordSource;
 
-use super::element::ValueEdit;
-use super::forms::{Collection, CollectionRef, ElementIter, Form};
+use super::element::{Element, ValueEdit};
+use super::forms::{Collection, CollectionRef, ElementIter, Form, typed_access};
 use super::large::EMPTY_BYTES;
 use super::small;
 use super::summary::logical_bytes;
+use super::tree::SEARCH_BATCH;
 use crate::types::CollectionType;
 
-/// Reads either form.
-#[derive(Clone, Copy, Debug)]
-pub struct RecordsRef<'a>(CollectionRef<'a>);
+typed_access!(Json | Bloom, records -> RecordsRef, records_mut -> RecordsMut, read -> (&'a [u8], &'a [u8]));
 
-/// Writes either form.
-#[derive(Debug)]
-pub struct RecordsMut<'a>(&'a mut Collection);
-
-impl<'a> CollectionRef<'a> {
-    /// `None` unless the type is a record map.
-    pub fn records(self) -> Option<RecordsRef<'a>> {
-        self.collection_type().is_record_map().then_some(RecordsRef(self))
-    }
-}
-
-impl Collection {
-    /// `None` unless the type is a record map.
-    pub fn records_mut(&mut self) -> Option<RecordsMut<'_>> {
-        self.view().collection_type().is_record_map().then_some(RecordsMut(self))
-    }
-}
-
-/// Stands for an absent JSON document.
-impl Default for RecordsRef<'_> {
-    fn default() -> Self {
-        RecordsRef(CollectionRef::empty(CollectionType::Json))
-    }
+fn read(record: Element<'_>) -> (&[u8], &[u8]) {
+    (record.key, record.value)
 }
 
 impl<'a> RecordsRef<'a> {
-    pub fn collection(self) -> CollectionRef<'a> {
-        self.0
-    }
-
-    pub fn len(self) -> usize {
-        self.0.len()
-    }
-
-    pub fn is_empty(self) -> bool {
-        self.0.is_empty()
-    }
-
     #[inline]
     pub fn get(self, key: &[u8]) -> Option<&'a [u8]> {
         self.0.get(key).map(|record| record.value)
     }
 
-    /// The order depends on the form and on the cluster's seed.
-    pub fn iter(self) -> impl ElementIter<(&'a [u8], &'a [u8])> {
-        self.0.range(0..self.len()).map(|record| (record.key, record.value))
+    /// Counts the keys without a record. It loads the other records into the processor's cache, for the edits that follow.
+    pub fn count_absent<const N: usize>(self, keys: &[[u8; N]]) -> usize {
+        let CollectionRef::Large(large) = self.0 else {
+            return keys.iter().filter(|key| self.get(&key[..]).is_none()).count();
+        };
+        let mut absent = 0;
+        for batch in keys.chunks(SEARCH_BATCH) {
+            let mut searches: [(u64, &[u8]); SEARCH_BATCH] = [(0, &[]); SEARCH_BATCH];
+            for (search, key) in searches.iter_mut().zip(batch) {
+                *search = (large.0.order_of(key), &key[..]);
+            }
+            absent += large.0.elements.count_absent(&searches[..batch.len()]);
+        }
+        absent
     }
 
     /// The exact logical size after these changes, made in this order. `None` removes a record. No key may repeat.
@@ -111,10 +89,6 @@ impl RecordSource for RecordsRef<'_> {
 }
 
 impl RecordsMut<'_> {
-    pub fn view(&self) -> RecordsRef<'_> {
-        RecordsRef(self.0.view())
-    }
-
     /// Adds or replaces a record.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.0.put(key, value);

@@ -5,6 +5,7 @@
 //!
 //! Invariant: all leaves have one depth, and only the root may be empty.
 
+use std::hint::black_box;
 use std::iter::successors;
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use super::summary::RunSummary;
 use crate::types::CollectionType;
 
 pub const CHILDREN_MAX: usize = 32;
+/// Most keys that are searched together. A processor overlaps about so many cache misses.
+pub const SEARCH_BATCH: usize = 16;
 
 #[derive(Clone, Debug)]
 pub enum TreePage {
@@ -111,6 +114,14 @@ fn child_for(children: &[Tree], order: u64, key: &[u8]) -> (usize, usize) {
     (index + passed, before + children[index..index + passed].iter().map(Tree::len).sum::<usize>())
 }
 
+/// Loads the cache lines of an inline element with a short key. Safe Rust has no instruction for that, so it reads them.
+#[inline]
+fn prefetch(element: &Element<'_>) {
+    let Element { key, value, .. } = element;
+    let at = |offset: usize| value.get(offset).copied().unwrap_or(0);
+    black_box((key.first().copied(), at(48) ^ at(112) ^ at(176), value.last().copied()));
+}
+
 impl Default for Tree {
     fn default() -> Self {
         let page = Arc::new(TreePage::Leaf(Leaf::default()));
@@ -184,6 +195,34 @@ impl Tree {
             let (index, skipped) = child_for(children, order, key);
             (tree, before) = (&children[index], before + skipped);
         }
+    }
+
+    /// Counts the absent ones among at most `SEARCH_BATCH` keys, each with its `order`.
+    ///
+    /// A search in a large tree mostly waits for memory. So all searches take each step together, and short loops load the
+    /// memory of the next step: their cache misses overlap.
+    pub fn count_absent(&self, keys: &[(u64, &[u8])]) -> usize {
+        let pages = &mut [&*self.page; SEARCH_BATCH][..keys.len()];
+        while let Some(TreePage::Branch(_)) = pages.first() {
+            for (page, &(order, key)) in pages.iter_mut().zip(keys) {
+                if let TreePage::Branch(children) = *page {
+                    *page = &*children[child_for(children, order, key).0].page;
+                }
+            }
+            black_box(pages.iter().fold(0, |loaded, page| loaded ^ page.first_order()));
+        }
+        let candidates = &mut [None; SEARCH_BATCH][..keys.len()];
+        for (index, page) in pages.iter().enumerate() {
+            if let TreePage::Leaf(leaf) = page {
+                candidates[index] = leaf.first_with_order(keys[index].0);
+            }
+        }
+        candidates.iter().flatten().for_each(prefetch);
+        let absent = candidates.iter().zip(keys).filter(|&(candidate, &(order, key))| {
+            // Two keys can have one order.
+            candidate.is_none_or(|first| first.key != key && self.search(order, key).1.is_none())
+        });
+        absent.count()
     }
 
     /// The number of elements from these ranks on that lie in one subtree of both trees.

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
+use crate::collection::element::Element;
 use crate::types::Level;
 
 const TYPES: [CollectionType; 2] = [CollectionType::Json, CollectionType::Bloom];
@@ -43,6 +44,8 @@ proptest! {
             assert_eq!(value.view().logical_bytes(), expected);
             mirror.check(&value);
             let mut records = value.records_mut().unwrap();
+            let absent = model.values().filter(|held| held.is_none()).count();
+            assert_eq!(records.view().count_absent(&Vec::from_iter(model.keys().copied())), absent);
             for (key, held) in &mut model {
                 assert_eq!(records.edit(key, &mut invert), held.as_deref_mut().map(invert));
                 assert_eq!(records.view().get(key), held.as_deref());
@@ -50,6 +53,15 @@ proptest! {
             mirror.check(&value);
         }
     }
+}
+
+#[test]
+fn searches_in_a_batch_tell_apart_keys_with_one_order() {
+    let keys = Vec::from_iter((0..6_000_u16).map(u16::to_be_bytes));
+    let searches = Vec::from_iter((0..).zip(&keys).map(|(n, key)| (n / 200, &key[..])));
+    let held = searches.iter().step_by(2).map(|&(order, key)| Element::new(order, key, b""));
+    let tree = Tree::from_sorted(held, CollectionType::Bloom);
+    assert!(searches.chunks(10).all(|batch| tree.count_absent(batch) == 5));
 }
 
 #[test]

@@ -12,17 +12,15 @@ use super::cause::{Cause, causes};
 use super::parse::{is, parse_i64, wrong_arity};
 use super::row::access::{INSERT, LENGTH, READ, UPDATE};
 use super::row::{ChangeProof, Row};
-use crate::bloom::{BloomFilter, Error, FilterChain, FilterChanges, FilterSettings, Insertion};
+use crate::bloom::{
+    BloomFilter, Error, FilterChain, FilterChanges, FilterSettings, HEADER_ITERATOR, Insertion,
+};
 use crate::collection::{CollectionRef, RecordsRef};
 use crate::types::CallEffect::Writes;
 use crate::types::CollectionType::Bloom;
 use crate::types::{Level, RespValue};
 
 const GROUP: &str = "bloom";
-/// Most bytes in a reply of `BF.SCANDUMP`. `BF.LOADCHUNK` takes so many in an ordinary log entry.
-const CHUNK_BYTES_MAX: u64 = 512 * 1024;
-/// The iterator that comes with the header. That of a chunk is higher by the offset of the chunk's end.
-const HEADER_ITERATOR: i64 = 1;
 /// `BF.INFO` adds the sizes of Redis's structures to the bytes of the bits.
 const INFO_CHAIN_BYTES: u64 = 32;
 const INFO_LINK_BYTES: u64 = 64;
@@ -136,8 +134,8 @@ fn add_items(
 ) -> Result<(), RespValue> {
     let view: &dyn View = db;
     let mut insertion = match records(view, key)? {
-        Some(records) => Insertion::of(open(view, records)?),
-        None => Insertion::of_new(&new_chain(settings.ok_or_else(not_found)?)?),
+        Some(records) => Insertion::of(open(view, records)?, view.seed()),
+        None => Insertion::of_new(&new_chain(settings.ok_or_else(not_found)?)?, view.seed()),
     };
     for item in items {
         let mut probes = 0;
@@ -184,7 +182,7 @@ fn insert(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
     Ok(RespValue::Array(answers))
 }
 
-/// As in Redis, a key of another type has no items.
+/// The filter that a look-up searches. A key of another type has no items, as in Redis.
 fn searched<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<BloomFilter<'a>>, RespValue> {
     records(view, key).unwrap_or(None).map(|records| open(view, records)).transpose()
 }
@@ -256,13 +254,13 @@ fn scandump(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue
     if iterator == 0 {
         return reply(HEADER_ITERATOR, view.bulk(&chain.to_header())?);
     }
-    let Some(rest) = offset_of(iterator).and_then(|offset| chain.rest_of_link(offset)) else {
+    let Some(range) = offset_of(iterator).and_then(|offset| chain.chunk_at(offset)) else {
         return reply(0, RespValue::Bulk(Bytes::new()));
     };
-    let length = (rest.end - rest.start).min(CHUNK_BYTES_MAX);
+    let length = range.end - range.start;
     view.charge_reply(2, length as usize)?;
     let mut chunk = Vec::with_capacity(length as usize);
-    filter.read(rest.start..rest.start + length, &mut chunk).map_err(failure)?;
+    filter.read(range, &mut chunk).map_err(failure)?;
     reply(iterator + length as i64, RespValue::Bulk(chunk.into()))
 }
 
