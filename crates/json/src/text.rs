@@ -12,6 +12,8 @@ use crate::records::RecordReader;
 
 /// Output is charged in steps of this size.
 const UNCHARGED_BYTES_MAX: usize = 4096;
+/// Longer whitespace is inserted last, so a text that exceeds its budget never allocates it.
+const DIRECT_WHITESPACE_BYTES_MAX: usize = 512;
 
 /// The options of `JSON.GET`. The default is compact.
 #[derive(Clone, Copy, Default, Debug)]
@@ -30,11 +32,21 @@ enum LastToken {
     Value,
 }
 
+/// Whitespace that is charged, and not yet written.
+struct DeferredWhitespace<'a> {
+    /// Its offset in the written text.
+    at: usize,
+    text: &'a [u8],
+    times: usize,
+}
+
 /// Writes commas and indentation itself, and charges the text as it grows.
 pub struct TextWriter<'a> {
     format: TextFormat<'a>,
     budget: &'a dyn Budget,
     out: Vec<u8>,
+    deferred: Vec<DeferredWhitespace<'a>>,
+    deferred_bytes: usize,
     charged_bytes: usize,
     depth: usize,
     last: LastToken,
@@ -56,7 +68,16 @@ impl serde_json::ser::Formatter for Unquoted {
 impl<'a> TextWriter<'a> {
     pub fn new(format: TextFormat<'a>, budget: &'a dyn Budget) -> Self {
         let out = Vec::with_capacity(64);
-        TextWriter { format, budget, out, charged_bytes: 0, depth: 0, last: LastToken::Name }
+        TextWriter {
+            format,
+            budget,
+            out,
+            deferred: Vec::new(),
+            deferred_bytes: 0,
+            charged_bytes: 0,
+            depth: 0,
+            last: LastToken::Name,
+        }
     }
 
     pub fn value(&mut self, node: &Node<'_>) -> Result<(), Error> {
@@ -100,9 +121,28 @@ impl<'a> TextWriter<'a> {
         self.colon()
     }
 
-    pub fn finish(self) -> Result<Vec<u8>, Error> {
-        self.budget.charge_output(self.out.len().saturating_sub(self.charged_bytes))?;
+    pub fn finish(mut self) -> Result<Vec<u8>, Error> {
+        let total = self.out.len() + self.deferred_bytes;
+        self.budget.charge_output(total.saturating_sub(self.charged_bytes))?;
+        if self.deferred_bytes > 0 {
+            self.insert_deferred();
+        }
         Ok(self.out)
+    }
+
+    /// Works from the end, so that each byte moves once.
+    fn insert_deferred(&mut self) {
+        let mut end = self.out.len();
+        let mut shift = self.deferred_bytes;
+        self.out.resize(end + shift, 0);
+        for &DeferredWhitespace { at, text, times } in self.deferred.iter().rev() {
+            self.out.copy_within(at..end, at + shift);
+            for _ in 0..times {
+                shift -= text.len();
+                self.out[at + shift..][..text.len()].copy_from_slice(text);
+            }
+            end = at;
+        }
     }
 
     /// `depth` counts the containers around the value in its document.
@@ -211,9 +251,16 @@ impl<'a> TextWriter<'a> {
     }
 
     #[inline]
-    fn whitespace(&mut self, text: &[u8], times: usize) -> Result<(), Error> {
-        if !text.is_empty() {
-            self.charge(text.len() * times)?;
+    fn whitespace(&mut self, text: &'a [u8], times: usize) -> Result<(), Error> {
+        if text.is_empty() {
+            return Ok(());
+        }
+        let bytes = text.len() * times;
+        self.charge(bytes)?;
+        if bytes > DIRECT_WHITESPACE_BYTES_MAX {
+            self.deferred.push(DeferredWhitespace { at: self.out.len(), text, times });
+            self.deferred_bytes += bytes;
+        } else {
             (0..times).for_each(|_| self.out.extend_from_slice(text));
         }
         Ok(())
@@ -222,7 +269,7 @@ impl<'a> TextWriter<'a> {
     /// Charges the text so far and `coming_bytes`, once they make up a step.
     #[inline]
     fn charge(&mut self, coming_bytes: usize) -> Result<(), Error> {
-        let total = self.out.len() + coming_bytes;
+        let total = self.out.len() + self.deferred_bytes + coming_bytes;
         if total > self.charged_bytes + UNCHARGED_BYTES_MAX {
             self.budget.charge_output(total - self.charged_bytes)?;
             self.charged_bytes = total;
@@ -237,5 +284,32 @@ impl Node<'_> {
         let mut writer = TextWriter::new(TextFormat::default(), self.budget());
         writer.value(self)?;
         writer.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{FixedBudget, Unlimited, Value};
+
+    #[test]
+    fn long_whitespace_is_allocated_only_after_the_whole_text_is_charged() {
+        let value = Value::parse(br#"{"a":[1,[]],"b":2}"#).unwrap();
+        // One indent is written at once, and two are deferred.
+        let indent = "<>".repeat(200);
+        let newline = "/|".repeat(5_000);
+        let expected = r#"{NI"a":_[NII1,NII[]NI],NI"b":_2N}"#;
+        let expected = expected.replace('I', &indent).replace('N', &newline).into_bytes();
+        let format =
+            TextFormat { indent: indent.as_bytes(), newline: newline.as_bytes(), space: b"_" };
+        let print = |bytes_max| {
+            let budget = FixedBudget::new(bytes_max);
+            let mut writer = TextWriter::new(format, &budget);
+            let written = writer.value(&value.node(&Unlimited));
+            assert!(writer.out.capacity() < newline.len());
+            written.and_then(|()| writer.finish())
+        };
+        assert_eq!(print(expected.len() - 1), Err(Error::OverBudget));
+        assert_eq!(print(expected.len()), Ok(expected));
     }
 }
