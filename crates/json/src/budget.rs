@@ -63,6 +63,19 @@ pub trait Budget {
     fn charge_records(&self, bytes: usize) -> Result<(), Error> {
         self.charge_scratch(bytes)
     }
+
+    /// The count that a command's paths in one document share. With `None`, each path has the whole limit.
+    fn path_work(&self) -> Option<&PathWork> {
+        None
+    }
+}
+
+/// The work that paths have spent on one document.
+#[derive(Default)]
+pub struct PathWork {
+    pub(crate) spent: Cell<usize>,
+    /// The part of the limit that follows from the document's size; 0 until that is measured.
+    pub(crate) size_allowance: Cell<usize>,
 }
 
 /// For parsed values and validated documents only: forged records can describe an exponentially large document.

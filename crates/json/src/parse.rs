@@ -40,7 +40,7 @@ struct Packer {
     out: Vec<u8>,
     depth: usize,
     depth_max: usize,
-    /// Of the members of all open objects.
+    /// The hashes of the member names in all open objects.
     name_hashes: SmallVec<[u64; 16]>,
     may_have_duplicates: bool,
 }

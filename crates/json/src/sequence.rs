@@ -182,7 +182,7 @@ pub fn visit_pages(
     Ok(())
 }
 
-/// As `visit_pages`, for entries of a container at `depth`.
+/// Visits all pages of the names and values in `entries`, whose container is at `depth`.
 fn visit_entries(
     reader: RecordReader<'_>,
     layout: Layout,

@@ -43,7 +43,7 @@ pub type ChildEdit<'c> =
 pub struct ContainerUpdate<'u> {
     pub container: Sequence<'u>,
     pub depth: usize,
-    /// Of the changed children, ascending.
+    /// The positions of the changed children, ascending.
     pub positions: &'u [usize],
     /// Members for the end of an object.
     pub added: &'u NewEntries,

@@ -32,7 +32,7 @@ pub struct PatchMember<'p> {
     name: &'p [u8],
     /// A part of a `Value`.
     value: &'p [u8],
-    /// In the target, once it is found there.
+    /// The member's position in the target, once it is found there.
     position: Option<usize>,
 }
 

@@ -4,7 +4,7 @@
 pub(super) const NESTING_MAX: usize = 64;
 /// Levels that a path and the paths in its filters descend together. It bounds the stack.
 pub(super) const DESCENT_MAX: usize = 2 * crate::DEPTH_MAX;
-/// Work that a path may spend on any document.
+/// Work that a command's paths may spend on any document.
 pub(super) const WORK_BASE: usize = 32 << 20;
 /// Further work for each stored byte of the document.
 pub(super) const WORK_PER_BYTE: usize = 512;

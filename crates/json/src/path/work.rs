@@ -1,45 +1,39 @@
-//! Bounds the work of a path by the size of its document.
+//! Bounds the work of a command's paths by the size of their document.
 //!
 //! The request's limit is made for the largest values. Without this one, `$..*..*..*..*..*..*` would spend all of it on a
 //! document of a few hundred bytes.
 
-use std::cell::Cell;
-
 use super::error::{PathError, WORK_BASE, WORK_PER_BYTE};
-use crate::{Budget, Error, Node};
+use crate::{Budget, Error, Node, PathWork};
 
 /// Counts the work of one evaluation, and passes its charges on to the request.
 pub(super) struct PathBudget<'a> {
     root: Node<'a>,
-    spent: Cell<usize>,
-    /// Measuring reads the document, so it waits until `WORK_BASE` is spent.
-    work_max: Cell<Option<usize>>,
+    shared: Option<&'a PathWork>,
+    /// Counts instead of `shared`, if the root's budget has none.
+    own: PathWork,
 }
 
 impl<'a> PathBudget<'a> {
     pub(super) fn new(root: Node<'a>) -> Self {
-        PathBudget { root, spent: Cell::new(0), work_max: Cell::new(None) }
+        PathBudget { root, shared: root.budget().path_work(), own: PathWork::default() }
     }
 
     /// Counts work for which a node charges the request itself.
     #[inline]
     pub(super) fn count(&self, work: usize) -> Result<(), Error> {
-        self.spent.set(self.spent.get().saturating_add(work));
-        if self.spent.get() <= WORK_BASE { Ok(()) } else { self.check() }
+        let PathWork { spent, size_allowance } = self.shared.unwrap_or(&self.own);
+        spent.set(spent.get().saturating_add(work));
+        let fits = || spent.get().saturating_sub(WORK_BASE) <= size_allowance.get();
+        if fits() {
+            return Ok(());
+        }
+        // Measuring reads the document, so it waits until the known limit is spent.
+        size_allowance.set(self.root.footprint()?.bytes.saturating_mul(WORK_PER_BYTE));
+        if fits() { Ok(()) } else { Err(PathError::Work.into()) }
     }
 
-    fn check(&self) -> Result<(), Error> {
-        let work_max = match self.work_max.get() {
-            Some(work_max) => work_max,
-            None => {
-                self.root.footprint()?.bytes.saturating_mul(WORK_PER_BYTE).saturating_add(WORK_BASE)
-            }
-        };
-        self.work_max.set(Some(work_max));
-        if self.spent.get() <= work_max { Ok(()) } else { Err(PathError::Work.into()) }
-    }
-
-    /// The same value, whose reads count here.
+    /// Returns a handle of `node` whose reads count in this budget.
     pub(super) fn metered<'n>(&'n self, mut node: Node<'n>) -> Node<'n> {
         node.reader.budget = self;
         node

@@ -58,7 +58,7 @@ fn string_text(bytes: usize) -> String {
     format!("\"{}\"", "x".repeat(bytes))
 }
 
-/// Of the highest page.
+/// The height of the highest page.
 fn height(records: &RecordMap) -> u8 {
     records.iter().filter(|(key, _)| *key != ROOT_KEY).map(|(_, page)| page[0]).max().unwrap_or(0)
 }

@@ -52,7 +52,7 @@ fn random_text(dice: &mut Dice, bytes: usize) -> String {
 }
 
 impl Plain {
-    /// Of roughly `bytes` at most.
+    /// A value of roughly `bytes` at most.
     fn random(dice: &mut Dice, bytes: usize) -> Plain {
         let len = dice.pick(&[2, 5, 40, 300, 1000]).min(bytes / 12);
         let child = |dice: &mut Dice| {

@@ -24,7 +24,7 @@ const _: () = assert!(2 * INLINE_BYTES_MAX + 64 + 2 * LEAF_BYTES_MIN <= RECORD_B
 #[derive(Default)]
 struct PendingPages {
     entries: Vec<u8>,
-    /// Of replaced pages. A page that keeps its id, length and first key leaves its parent unchanged.
+    /// The ids of replaced pages. A page that keeps its id, length and first key leaves its parent unchanged.
     free_ids: Vec<u64>,
 }
 

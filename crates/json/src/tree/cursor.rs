@@ -15,7 +15,7 @@ enum SeekTarget {
 pub struct Cursor<'a> {
     reader: RecordReader<'a>,
     tree: Tree,
-    /// Of the next entry. Invariant: `position <= leaf_end <= tree.len`.
+    /// The position of the next entry. Invariant: `position <= leaf_end <= tree.len`.
     position: usize,
     leaf_end: usize,
     /// The rest of the current leaf.

@@ -34,10 +34,10 @@ pub fn splice(
 struct Splicer<'s> {
     tree: Tree,
     builder: TreeBuilder,
-    /// Those that are not complete.
+    /// The splices that are not complete.
     splices: &'s [Splice],
     inserted: &'s [u8],
-    /// Of the next old entry.
+    /// The position of the next old entry.
     position: usize,
 }
 

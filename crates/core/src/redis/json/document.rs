@@ -1,6 +1,6 @@
 //! A document in a shard: its records, the budget of the call that reads them, and the commit of a change.
 
-use raftcache_json::{Budget, Editor, Error, Value, WriteSet};
+use raftcache_json::{Budget, Editor, Error, PathWork, Value, WriteSet};
 
 use crate::collection::{Collection, CollectionRef, RecordsRef};
 use crate::redis::call::{Db, Ttl, View};
@@ -9,20 +9,33 @@ use crate::types::{CollectionType, RespValue};
 /// Scratch memory of a parsed value besides its bytes.
 const VALUE_BYTES: usize = 48;
 
-/// Charges a call for the work on its documents. The call's meter keeps the reason of a refusal.
-pub(super) struct ViewBudget<'a>(pub(super) &'a dyn View);
+/// Charges a call for the work on one document. The call's meter keeps the reason of a refusal.
+pub(super) struct ViewBudget<'a> {
+    view: &'a dyn View,
+    path_work: PathWork,
+}
+
+impl<'a> ViewBudget<'a> {
+    pub(super) fn new(view: &'a dyn View) -> Self {
+        ViewBudget { view, path_work: PathWork::default() }
+    }
+}
 
 impl Budget for ViewBudget<'_> {
     fn charge_work(&self, bytes: usize) -> Result<(), Error> {
-        self.0.charge_computation(bytes).map_err(|_| Error::OverBudget)
+        self.view.charge_computation(bytes).map_err(|_| Error::OverBudget)
     }
 
     fn charge_scratch(&self, bytes: usize) -> Result<(), Error> {
-        self.0.charge_scratch(bytes).map_err(|_| Error::OverBudget)
+        self.view.charge_scratch(bytes).map_err(|_| Error::OverBudget)
     }
 
     fn charge_output(&self, bytes: usize) -> Result<(), Error> {
-        self.0.charge_reply(0, bytes).map_err(|_| Error::OverBudget)
+        self.view.charge_reply(0, bytes).map_err(|_| Error::OverBudget)
+    }
+
+    fn path_work(&self) -> Option<&PathWork> {
+        Some(&self.path_work)
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn read_matches(
     read: ReadMatchFn<'_>,
 ) -> Result<PathRead, RespValue> {
     let Some(records) = records_at(view, key)? else { return Ok(PathRead::NoKey) };
-    let budget = ViewBudget(view);
+    let budget = ViewBudget::new(view);
     let path = Path::parse(path, &budget)?;
     let root = Node::root(&records, &budget)?;
     let fits = |node: &Node<'_>| kind.is_none_or(|kind| node.kind() == kind);
@@ -114,7 +114,7 @@ pub(super) fn charge_copies(
     Ok(budget.charge_work(bytes.saturating_mul(count).saturating_mul(COPY_WORK_FACTOR))?)
 }
 
-/// The same edit for all matches.
+/// Pairs the location of each match with `edit`.
 pub(super) fn edits_of<'v>(
     budget: &dyn Budget,
     matches: SmallVec<[Match<'_>; 1]>,
@@ -158,7 +158,7 @@ fn plan_edits(
     edit: EditMatchFn<'_, '_>,
 ) -> Result<(Option<DocumentChange>, MatchResults), RespValue> {
     let records = records_at(view, key)?.ok_or_else(no_key)?;
-    let budget = ViewBudget(view);
+    let budget = ViewBudget::new(view);
     let path = Path::parse(path, &budget)?;
     let mut matches = path.locate(Node::root(&records, &budget)?)?;
     charge_edits(&budget, matches.len())?;

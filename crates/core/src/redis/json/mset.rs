@@ -59,7 +59,7 @@ impl KeyAssignments<'_> {
             return set::plan(view, self.key, path, text, StoreMode::Always);
         }
         let stored = records_at(view, self.key)?;
-        let budget = ViewBudget(view);
+        let budget = ViewBudget::new(view);
         let mut editor = stored.as_ref().map(|records| Editor::new(records, &budget));
         let mut base = stored;
         let mut is_changed = false;

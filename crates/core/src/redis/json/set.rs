@@ -75,7 +75,7 @@ pub(super) fn plan(
 ) -> Result<Option<DocumentChange>, RespValue> {
     let stored = records_at(view, key)?;
     let value = parse_value(view, text)?;
-    let budget = ViewBudget(view);
+    let budget = ViewBudget::new(view);
     let path = Path::parse(path, &budget)?;
     let records = match (stored, path.is_root(), mode) {
         (None, _, StoreMode::IfPresent) | (Some(_), true, StoreMode::IfAbsent) => return Ok(None),

@@ -313,6 +313,22 @@ fn a_long_value_for_many_matches_is_refused_for_its_work() {
     assert_eq!(redis(machine, "json.get k"), RespValue::text(document));
 }
 
+/// INV-8.
+#[test]
+fn the_paths_of_a_command_share_the_work_limit_of_their_document() {
+    // The search is charged for about 24 MB in advance, and ends at the first character.
+    let path = "$[?@=~'a|b{4000}']";
+    let text = format!("\"{}\"", "a".repeat(6_000));
+    let refusal = "-ERR JSON path takes too much work: the limit is 33554432 bytes and 512 times the document's size";
+    check(&format!(
+        "json.mset k $ [{text}] j $ [{text}]
+        json.mget k j {path}.x => ([] [])
+        json.get k {path}.x {path}.y => {refusal}
+        json.mset k {path} {text} k {path} 1 => {refusal}
+        json.mset k {path} 1 j {path} 1"
+    ));
+}
+
 /// INV-6.
 #[test]
 fn a_retry_gets_the_first_reply_and_changes_nothing() {
