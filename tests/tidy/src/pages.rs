@@ -7,6 +7,7 @@ pub fn documents() -> Vec<String> {
     let beside =
         ["README.md", "client/README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md"];
     let mut documents = Vec::from(beside.map(str::to_owned));
+    documents.push("docs/guarantees.md".to_owned());
     for dir in ["guide", "reference", "operate", "internals", "adr"] {
         for entry in std::fs::read_dir(repository().join("docs").join(dir)).expect(dir) {
             let name = entry.expect("a page").file_name();
