@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes dashboards/NAME.json for each panels/NAME.toml. docs/operate/monitoring.md describes the format."""
+"""Writes dashboards/NAME.json for each panels/NAME.toml. tests/monitoring/README.md describes the format."""
 
 import argparse
 import json

@@ -9,7 +9,7 @@ shift
 cd "$(dirname "$0")/../.."
 
 skip() {
-  echo "skipped: $1; see docs/operate/kubernetes.md"
+  echo "skipped: $1; see tests/kubernetes/README.md"
   exit 0
 }
 programs=(openssl ip iptables dnsmasq etcd containerd ctr runc helm kubectl kubelet kube-{apiserver,controller-manager,scheduler,proxy})
