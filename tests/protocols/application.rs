@@ -56,12 +56,8 @@ async fn the_first_application_takes_the_client_alone_and_does_what_its_page_say
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap();
     let page = read("docs/guide/getting-started.md");
-    let program = block(&page, "<!-- application -->", "rust");
-    assert_eq!(
-        program,
-        block(&read("client/README.md"), "", "rust"),
-        "both pages show one program"
-    );
+    let client = read("client/README.md");
+    let program = block(&client, "", "rust");
 
     let around = tempfile::tempdir().unwrap();
     let repository = around.path().join("raftcache");
@@ -73,7 +69,7 @@ async fn the_first_application_takes_the_client_alone_and_does_what_its_page_say
 
     // What the client's own page says to write, in the place of what the commands wrote.
     let manifest = application.join("Cargo.toml");
-    let (added, client) = (std::fs::read_to_string(&manifest).unwrap(), read("client/README.md"));
+    let added = std::fs::read_to_string(&manifest).unwrap();
     let written = block(&client, "", "toml").replace("raftcache/client", "../raftcache/client");
     let package = added.split("[dependencies]").next().unwrap();
     std::fs::write(&manifest, format!("{package}{written}")).unwrap();

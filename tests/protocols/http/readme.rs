@@ -162,7 +162,8 @@ async fn follow(command: &str, terminal: &Terminal) -> Option<String> {
     let here = here.replacen("redis-cli ", "redis-cli --no-raw ", 1);
     let printed = shell(here, terminal).await;
     if command.starts_with("kill ") {
-        every_shard_is_served(&terminal.grpc[0]).await;
+        // The guide kills node 1.
+        every_shard_is_served(&terminal.grpc[1]).await;
     }
     Some(printed)
 }
