@@ -63,6 +63,8 @@ VOLUMES ?=
 # Seconds that make fuzz spends on each target, and the targets (empty: all).
 FUZZ_S ?= 600
 FUZZ_TARGETS ?=
+# Seconds of load in make test-soak. A shorter run does not judge memory, files, threads and disk.
+SOAK_S ?= 3600
 # Seconds that make profile looks at a node.
 PROFILE_S ?= 10
 # make test-partition: how long clients work, on `containers` or `processes` (empty: containers where a
@@ -168,7 +170,7 @@ cover: ## Say which lines the tests within the library reach; wants cargo-llvm-c
 	@$(call with,CARGO) tests/cover.sh
 
 ##@ Test under faults
-.PHONY: test-chaos test-seeds test-partition test-campaign test-upgrade mutants fuzz
+.PHONY: test-chaos test-seeds test-partition test-campaign test-soak test-upgrade mutants fuzz
 
 test-chaos: ## Run whole clusters under faults in virtual time: partitions, crashes, wrong clocks
 	@$(call with,CARGO) tests/run.sh --test simulation
@@ -187,6 +189,11 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, and go on where it ends: docs/internals/testing.md
 	@$(PROGRAMS)
 	BINARY="$$binary" JEPSEN="$$jepsen" exec jepsen-like/campaign.sh $(ENTRIES)
+
+test-soak: ## An hour of mixed load and kills on a full cache; memory, files, threads and disk must level off: docs/internals/testing.md
+	@python3 -B -m unittest --quiet tests.soak.test_checkers
+	$(SERVER)
+	exec python3 -B -m tests.soak --binary "$$binary" --seconds "$(SOAK_S)" --run-dir "$(RUN_DIR)"
 
 test-upgrade: PROFILE = dev
 test-upgrade: ## Upgrade a cluster of each release while clients work and nodes fail: docs/internals/testing.md
@@ -262,38 +269,42 @@ $(DEMOS):
 	exec python3 -B benches/demos.py $(@:-demo=) "$$binary"
 
 ##@ Measure
-.PHONY: bench bench-load bench-table bench-valkey bench-shapes bench-commands bench-modules bench-scaling bench-compare bench-long bench-instructions profile
+.PHONY: bench bench-load bench-manual bench-table bench-valkey bench-shapes bench-commands bench-modules bench-scaling bench-compare bench-long bench-instructions profile
 
 bench: ## Put load on a running cluster (make run) and measure it
 	@$(if $(BINARY),"$(BINARY)",$(CARGO) run --release --locked --) bench
 
 bench-load: bench ## The same as bench
 
+bench-manual: ## Measure and write all tables of docs/operate/performance.md and README.md
+	@$(SERVER)
+	exec tests/libraries/python.sh -m benches.compare.manual --binary "$$binary" $(BENCH_FLAGS)
+
 bench-table: ## Measure gRPC with 1 to 1,000 callers (three processes, memory and wal)
 	@$(SERVER)
 	BINARY="$$binary" benches/table.sh
 
-bench-valkey: ## Measure beside Valkey; writes the tables of README.md and docs/operate/performance.md
+bench-valkey: ## Measure beside Valkey
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows valkey --seconds 1 $(BENCH_FLAGS)
 
-bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey; writes docs/operate/performance.md
+bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey
 	@$(SERVER)
 	exec tests/libraries/python.sh -m benches.compare.shapes --binary "$$binary" $(BENCH_FLAGS)
 
-bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey; writes docs/operate/performance.md
+bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows commands --shards 6 --seconds 1 $(BENCH_FLAGS)
 
-bench-modules: ## Measure JSON documents and Bloom filters beside SET and GET; writes docs/operate/performance.md
+bench-modules: ## Measure JSON documents and Bloom filters beside SET and GET
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows modules --seconds 1 $(BENCH_FLAGS)
 
-bench-scaling: ## Count CPU and messages at 3, 5 and 9 nodes, and the serial work; writes docs/operate/performance.md
+bench-scaling: ## Count CPU and messages at 3, 5 and 9 nodes, and the serial work
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows nodes,serial-share --seconds 1 $(BENCH_FLAGS)
 
-bench-compare: ## Measure beside etcd and Valkey, or else Redis (as root: installs etcd and Redis); writes docs/operate/performance.md
+bench-compare: ## Measure beside etcd and Valkey, or else Redis (as root: installs etcd and Redis)
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)
 

@@ -1,4 +1,4 @@
-"""Measures raftcache beside etcd and Valkey (or else Redis), and writes the tables of docs/operate/performance.md.
+"""Measures raftcache beside etcd and Valkey (or else Redis), and prints a table.
 
 The exit code is 1 if an operation failed or a row ended with an error. A missed target is only reported.
 """
@@ -9,7 +9,7 @@ import signal
 import sys
 from pathlib import Path
 
-from . import builds, document, machine, report, row_names
+from . import machine, report, row_names
 from .bench import Bench
 from .figures import sides, verdict
 from .rows import ROWS, WITHOUT_PEER
@@ -31,9 +31,9 @@ def shard_counts(text: str) -> list[int | str]:
 
 def arguments():
     parser = argparse.ArgumentParser(prog="python3 -m benches.compare", description=__doc__)
-    add, target = parser.add_argument, document.ROOT / "target"
+    add, target = parser.add_argument, machine.ROOT / "target"
     add("--binary", type=path, default=target / "release/raftcache", help="server and load generator")
-    add("--against", type=path, metavar="BINARY", help="another build of the server as the peer; writes nothing")
+    add("--against", type=path, metavar="BINARY", help="another build of the server as the peer")
     add("--rows", type=row_names.parse, default="compare", help=f"{row_names.CHOICES} (compare)")
     add("--shards", type=shard_counts, default="auto,6", help="of the clusters in the suite valkey (auto,6)")
     add("--settle", type=positive, default=70, help="most seconds for leaders to follow plain clients (70)")
@@ -45,14 +45,13 @@ def arguments():
     add("--kills", type=positive, default=20, help="of a leader in the row failover (20)")
     add("--threads", type=positive, default=max(1, machine.CORES // 2), help="of the generator (half the cores)")
     add("--data-dir", type=path, default=target, help="a directory on the disk to measure (target)")
-    add("--no-write", action="store_true", help="only print")
+    add("--no-write", action="store_true", help="has no effect: only make bench-manual writes the manual")
     return parser.parse_args()
 
 
 def measure(options, row, server):
     """Lines that were measured before a problem are kept."""
-    result = {"lines": [], "build": builds.identify(server)}
-    result.update(build_name=options.build_name, cores=machine.CORES)
+    result = {"lines": []}
     bench, left_out = Bench(options, server), []
     with bench.noting_failure("ended early"), bench:
         try:
@@ -94,16 +93,12 @@ def main():
     # Unwinds, so that the clusters are stopped.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     options.data_dir.mkdir(parents=True, exist_ok=True)
-    if not options.no_write and not options.against:
-        document.check_markers()
     results = {}
     for row in options.rows:
         if options.against:
             results[row] = measure_against(options, row)
         else:
             results[row] = measure(options, row, options.binary)
-            if results[row]["lines"] and not options.no_write:
-                document.update(row, results[row])
     print(report.markdown(results))
     failed = any(side["failed"] for _, line in report.lines(results) for side in sides(line))
     return int(failed or any(result["broken"] for result in results.values()))

@@ -14,8 +14,11 @@ SETTLE_S = 3
 SIGTERM_LOAD_S = 8
 
 
-def kill_leader_ms(cluster, key):
-    """Time from kill -9 of the key's leader until another node acknowledges a write. Restarts the node."""
+def kill_leader_ms(cluster, key, is_silent=False):
+    """Time from kill -9 of the key's leader until another node acknowledges a write. Restarts the node.
+
+    A silent leader gets SIGSTOP instead, so its sockets stay open, as after a loss of power.
+    """
     # Lets the last restart settle, and puts the kill anywhere between two heartbeats.
     time.sleep(SETTLE_S + random.uniform(0, 0.3))
     cluster.write(0, key)
@@ -32,12 +35,17 @@ def kill_leader_ms(cluster, key):
     # Attempts overlap: one that went to the dead leader may wait until its time-out.
     with ThreadPoolExecutor(round(2 * TIMEOUT_S / ATTEMPT_EVERY_S)) as attempts:
         killed = time.monotonic()
-        cluster.stop(leader, signal.SIGKILL)
+        if is_silent:
+            cluster.processes[leader].send_signal(signal.SIGSTOP)
+        else:
+            cluster.stop(leader, signal.SIGKILL)
         while not acknowledged:
             if time.monotonic() > killed + GIVE_UP_S:
                 raise RuntimeError(f"{cluster.name} is not writable {GIVE_UP_S} s after a kill")
             attempts.submit(attempt)
             time.sleep(ATTEMPT_EVERY_S)
+        if is_silent:
+            cluster.stop(leader, signal.SIGKILL)
         cluster.restart(leader)
     return (min(acknowledged) - killed) * 1000
 

@@ -1,4 +1,4 @@
-"""Medians, targets and verdicts, as the plain data that results.json holds."""
+"""Medians, targets and verdicts, as plain data."""
 
 import operator
 import statistics

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[2]
 DEBIAN_PACKAGES = {
     "etcd": "etcd-server", "redis-server": "redis-server", "redis-cli": "redis-tools", "redis-benchmark": "redis-tools",
 }

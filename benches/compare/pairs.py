@@ -26,12 +26,12 @@ def generator(bench: Bench, *, is_plain: bool) -> PeerGenerator:
 
 
 def of_cluster(ours: Raftcache, measured: Line) -> Line:
-    """Lines of one workload share a row of the table, with columns by `shards`."""
+    """Names the shards in the line, and scales its target."""
     target = measured["target"]
     if ours.shards != "auto" and target and measured["unit"] == "op/s":
         target = f">= {FIXED_SHARDS_SHARE * float(target.strip('>= x')):.2g}x"
     work = f"{measured['work']}, shards: {ours.shards}"
-    return measured | {"work": work, "workload": measured["work"], "shards": str(ours.shards), "target": target}
+    return measured | {"work": work, "target": target}
 
 
 def paired(measured: Line, ours: Sequence[float], peer: Sequence[float]) -> Line:

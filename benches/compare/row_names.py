@@ -9,8 +9,7 @@ NAMES = {
     20: "size-shift", 21: "many-keys", 22: "plain", 23: "leader-kill", 24: "ttl-memory", 25: "nodes", 26: "serial-share",
     27: "commands", 28: "modules",
 }
-# The rows of each table in docs/operate/performance.md.
-TABLES = {
+GROUPS = {
     "valkey": [17, 18, 19, 22, 23],
     "compare": [1, 2, 4, 5, 6, 7, 13, 14],
     "long": [3, 8, 9, 10, 11, 12, 15, 16],
@@ -20,7 +19,7 @@ TABLES = {
     "commands": [27],
     "modules": [28],
 }
-SUITES = TABLES | {"compare": TABLES["valkey"] + TABLES["compare"] + TABLES["growth"]}
+SUITES = GROUPS | {"compare": GROUPS["valkey"] + GROUPS["compare"] + GROUPS["growth"]}
 # These repeat by --fills, and no load generator runs.
 FILLED_ONLY = {19, 20, 24}
 CHOICES = f"suites ({', '.join(SUITES)}), rows ({', '.join(NAMES.values())}), or their numbers such as 1,4-7"

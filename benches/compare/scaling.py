@@ -41,7 +41,7 @@ def _counted_run(bench: Bench, ours: Raftcache, op: str) -> Report:
 
 def _cell(workload: str, column: str, unit: str, values: list[float], runs: list[Report]) -> Line:
     measured: Line = line(f"{workload}, {column}", unit, figure("raftcache", values, runs))
-    return measured | {"workload": workload, "column": column}
+    return measured
 
 
 def nodes(bench: Bench) -> Iterator[Line]:

@@ -1,7 +1,6 @@
 """Measures pipelines, transactions, blocked pops and job queues beside a Valkey primary with two replicas.
 
-A run of all shapes, with the default shards, delays and settings, writes its tables to docs/operate/performance.md.
-After an error or a wrong reply, nothing is written, and the exit code is 1.
+After an error or a wrong reply, the exit code is 1.
 """
 
 import argparse
@@ -16,8 +15,7 @@ from pathlib import Path
 
 from ..bench import Bench
 from ..clusters import Primary, Raftcache
-from ..document import DOCUMENT, ROOT, check_markers, replace
-from ..machine import describe, output
+from ..machine import ROOT, describe, output
 from ..protocols import resp
 from . import table, workloads
 from .network import Network
@@ -53,7 +51,7 @@ def arguments() -> argparse.Namespace:
     add("--against", type=path, metavar="BINARY", help="adds columns for another build, which gets no --set")
     add("--build-name", default="release build", help="how the tables name the build (release build)")
     add("--data-dir", type=path, default=ROOT / "target", help="for the nodes' files and the generator (target)")
-    add("--no-write", action="store_true", help="only print")
+    add("--no-write", action="store_true", help="has no effect: only make bench-manual writes the manual")
     options = parser.parse_args()
     if not all(0 < value < math.inf for value in (options.rounds, options.seconds, *options.shards)):
         parser.error("--turns, --seconds and --shards must be positive")
@@ -139,19 +137,9 @@ def main() -> int:
         print("\n".join(f"{name:15}{work.title}" for name, work in known.items()))
         return 0
     chosen = {name: known[name] for name in select(options.shapes, list(shapes))}
-    is_complete = (chosen, options.shards, options.delay) == (known, SHARDS, DELAYS_MS)
-    writes = is_complete and not (options.no_write or options.set or options.against)
-    if writes:
-        check_markers()
     bench = Bench(options, options.binary)
-    lines = []
     for line in page(bench, program, chosen):
         print(line, flush=True)
-        lines.append(line)
-    if writes and not bench.failures:
-        replace(DOCUMENT, "shapes", "\n".join(lines))
-    elif not options.no_write:
-        print(f"{DOCUMENT.name} keeps its tables: only a complete run with default settings replaces them", file=sys.stderr)
     return int(bool(bench.failures))
 
 

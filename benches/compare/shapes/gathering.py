@@ -14,8 +14,7 @@ from pathlib import Path
 from statistics import median
 
 from ..clusters import Primary, Raftcache, addresses
-from ..document import ROOT
-from ..machine import cpu_s, describe, output
+from ..machine import ROOT, cpu_s, describe, output
 from ..protocols import http, resp
 from . import workloads
 from .workloads import HERE, Library, Shape, Side

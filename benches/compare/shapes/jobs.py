@@ -30,11 +30,6 @@ async def run_bullmq(url: str, jobs: int, prefix: str = "bull") -> tuple[float, 
         await ended.acquire()
     seconds = time.perf_counter() - began
     completed = await queue.getJobCountByTypes("completed")
-    # `close` cancels only a wait that has begun. A later one would fail on the closed connection, with a traceback.
-    while not worker.waiting or worker.waiting.done():
-        await asyncio.sleep(0)
-    await worker.close(force=True)
-    await queue.close()
     return seconds, completed
 
 
@@ -53,10 +48,16 @@ def run_rq(url: str, jobs: int) -> tuple[float, int]:
 def main() -> None:
     url = os.environ["REDIS_URL"]
     jobs = int(os.environ["JOBS"])
-    seconds, completed = run_rq(url, jobs) if sys.argv[1] == "rq" else asyncio.run(run_bullmq(url, jobs, *sys.argv[2:]))
+    if sys.argv[1] == "rq":
+        seconds, completed = run_rq(url, jobs)
+    else:
+        loop = asyncio.new_event_loop()
+        seconds, completed = loop.run_until_complete(run_bullmq(url, jobs, *sys.argv[2:]))
     if completed != jobs:
         sys.exit(f"{completed} of {jobs} jobs completed")
-    print(seconds)
+    print(seconds, flush=True)
+    # Closing a BullMQ worker races with its blocking read, and can print a traceback.
+    os._exit(0)
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from importlib import import_module
 
 from ..clusters import Raftcache
-from ..document import ROOT
+from ..machine import ROOT
 from ..protocols import resp
 from . import workloads
 from .__main__ import numbers, path

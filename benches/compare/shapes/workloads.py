@@ -7,8 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..clusters import Cluster, Raftcache
-from ..document import ROOT
-from ..machine import cpu_s, output
+from ..machine import ROOT, cpu_s, output
 
 HERE = Path(__file__).resolve().parent
 LIBRARY_TIMEOUT_S = 120

@@ -1,0 +1,1 @@
+"""The figures of the manual, all from one binary. Run it as `make bench-manual`."""

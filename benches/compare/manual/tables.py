@@ -1,0 +1,147 @@
+"""The results as Markdown: one text for each generated block."""
+
+import textwrap
+from collections.abc import Callable, Iterable
+from statistics import median
+
+from . import modules
+from .beside_valkey import ONE, SIX, VALKEY, WAITING
+from .results import Results, Row
+
+NOT_MEASURED = "Not measured yet: run `make bench-manual`."
+BESIDE_VALKEY = {
+    "wal-loopback": "`wal` on loopback",
+    "wal-1ms": "`wal` and 1 ms between nodes",
+    "memory-loopback": "`memory` on loopback",
+    "memory-1ms": "`memory` and 1 ms between nodes",
+}
+# The README has the rows of `wal-loopback` whose titles start so.
+SUMMARY_ROWS = ("`SET` (50)", "`SET`, leaders spread", "`GET` (50)", "50 `HSET`s", "BullMQ")
+
+
+def _number(value: float) -> str:
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def _median(values: list[float]) -> str:
+    return _number(median(values))
+
+
+def _range(values: list[float]) -> str:
+    return f"{_median(values)} ({_number(min(values))} to {_number(max(values))})"
+
+
+def _ratio(row: Row, column: str, baseline: str) -> float:
+    return median(row[column]) / median(row[baseline])
+
+
+def _paragraph(text: str) -> str:
+    return textwrap.fill(text, 130, break_on_hyphens=False)
+
+
+def _table(head: list[str], rows: Iterable[list[str]]) -> str:
+    if not (body := list(rows)):
+        return NOT_MEASURED
+    rule = ["---", *["---:"] * (len(head) - 1)]
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [head, rule, *body])
+
+
+def _plain(corner: str, rows: dict[str, Row], cell: Callable[[list[float]], str] = _median) -> str:
+    columns = list(dict.fromkeys(column for row in rows.values() for column in row))
+    body = ([title, *(cell(row[column]) if column in row else "-" for column in columns)] for title, row in rows.items())
+    return _table([corner, *columns], body)
+
+
+def _beside_valkey(rows: dict[str, Row]) -> str:
+    columns = [SIX, ONE, VALKEY, WAITING]
+    body = (
+        [title, *(_median(row[column]) if column in row else "-" for column in columns), f"{_ratio(row, SIX, VALKEY):.2f}"]
+        for title, row in rows.items()
+    )
+    return _table(["workload (clients)", *columns, "ratio"], body)
+
+
+def _modules(rows: dict[str, Row]) -> str:
+    def cell(row: Row | None, name: str, baseline: str) -> str:
+        if not row:
+            return "-"
+        return _median(row[name]) + ("" if name == baseline else f" ({_ratio(row, name, baseline):.2f})")
+
+    variants = [variant for variant, _, _ in modules.VARIANTS]
+    body = []
+    for kind, commands in modules.KINDS.items():
+        names = list(map(modules.title, commands))
+        body += [[name, *(cell(rows.get(f"{kind}, {variant}"), name, names[0]) for variant in variants)] for name in names]
+    return _table(["command", *variants], body if rows else [])
+
+
+def _latency(rows: dict[str, Row]) -> str:
+    by_system: dict[str, Row] = {}
+    for operation, row in rows.items():
+        for column, values in row.items():
+            system, percentile = column.split(": ")
+            by_system.setdefault(system, {})[f"{operation} {percentile}"] = values
+    return _plain("milliseconds", by_system)
+
+
+def _conditions(results: Results) -> str:
+    rates = [values for name in BESIDE_VALKEY for row in results.part(name).rows.values() for values in row.values()]
+    if not rates:
+        return NOT_MEASURED
+    spreads = [100 * (max(values) - min(values)) / median(values) for values in rates]
+    run = results.conditions
+    keys = int(run["keys"])
+    return _table_of_facts({
+        "machine": run["machine"],
+        "raftcache": f"{run['raftcache']}, {results.build_name}; worker threads a node: {run['workers']}",
+        "others": run["others"],
+        "turns": f"{run['turns']} a side, of {run['seconds']} s for single commands and {run['shape_seconds']} s for other requests",
+        "jobs a turn": run["jobs"],
+        "keys": f"{keys:,} for single commands and documents, {10 * keys:,} for the memory of strings",
+        "spread": f"beside Valkey, the best and worst turn differ by {median(spreads):.0f} % of a typical figure, "
+        f"and by {max(spreads):.0f} % at most",
+    })
+
+
+def _table_of_facts(facts: dict[str, str]) -> str:
+    return "\n".join(["| condition | value |", "| --- | --- |", *(f"| {name} | {text} |" for name, text in facts.items())])
+
+
+def summary(results: Results) -> str:
+    """For the README. The worst ratio is known only once all tables beside Valkey are complete."""
+    if not all(results.part(name).is_complete for name in BESIDE_VALKEY):
+        return NOT_MEASURED
+    rows = results.part("wal-loopback").rows
+    shown = {title: row for start in SUMMARY_ROWS for title, row in rows.items() if title.startswith(start)}
+    ratio, title, column, setting = min(
+        (_ratio(row, column, VALKEY), title, column, setting)
+        for name, setting in BESIDE_VALKEY.items()
+        for title, row in results.part(name).rows.items()
+        for column in (SIX, ONE)
+    )
+    before = (
+        "`make bench-manual` measured these commands, pipelines or jobs a second. Three nodes and their clients share "
+        f"{results.conditions['cores']} cores, on loopback. Six shards and durability `wal` are the defaults. The clients' node "
+        "leads every shard, unless a row says otherwise. Valkey has two replicas and `appendfsync always`. "
+        "The ratio is six shards to Valkey without `WAIT`."
+    )
+    after = f"**The worst ratio of all measured workloads is {ratio:.2f}:** {title}, with {column}, {setting}."
+    return "\n\n".join([_paragraph(before), _beside_valkey(shown), _paragraph(after)])
+
+
+def page(results: Results) -> dict[str, str]:
+    """For the manual, by the name of the block."""
+    documents = {title: row for title, row in results.part("modules").rows.items() if title == modules.DOCUMENT_MEMORY}
+    blocks = {name: _beside_valkey(results.part(name).rows) for name in BESIDE_VALKEY} | {
+        "conditions": _conditions(results),
+        "modules": _modules(results.part("modules").rows),
+        "etcd": _plain("operations a second", results.part("etcd").rows),
+        "latency": _latency(results.part("latency").rows),
+        "key-memory": _plain("resident memory of", results.part("key-memory").rows | documents),
+        "failover": _plain("the leader", results.part("failover").rows, _range),
+    }
+    for name, part in results.parts.items():
+        if part.rows and not part.is_complete:
+            blocks[name] += "\n\nThis table lacks rows whose measurement did not finish."
+    return blocks
