@@ -93,6 +93,8 @@ trap 'rm -f "$notices"' EXIT
   echo "raftcache includes the following works. Where one offers a choice of licences, every text that it ships is here."
   printf '\n=== The Rust standard library\nLicence: MIT OR Apache-2.0\nSource: https://github.com/rust-lang/rust\n'
   standard_text "The Rust standard library" Apache-2.0
+  printf '\n=== The Unicode Character Database, in raftcache-json\nLicence: Unicode-3.0\nSource: https://www.unicode.org/ucd/\n'
+  quote "The Unicode Character Database" "$(< crates/json/LICENSE-UNICODE)"
   while IFS='|' read -r package licence url; do
     read -r name version path <<< "$package"
     if [[ -z "$name" || "$path" == "($repository"[/\)]* ]]; then continue; fi

@@ -32,7 +32,8 @@ put $crates/twin-1/LICENSE 'of both'
 put $crates/bare-1/Cargo.toml 'authors = ["An Author"]'
 
 collect "raftcache v1 ($(pwd -P))||" 'sys v1|MIT|' 'sys v1|MIT| (*)' 'twin v1||' 'bare v1|MIT|'
-for once in 'of Lua' 'of both' 'of a notice' 'of C code' '=== sys 1' 'same text as sys 1' 'An Author' 'Permission is hereby'; do
+for once in 'of Lua' 'of both' 'of a notice' 'of C code' '=== sys 1' 'same text as sys 1' 'An Author' \
+  'The above copyright notice' 'UNICODE LICENSE V3'; do
   [[ "$(grep -cF "$once" "$work/out/THIRD-PARTY-NOTICES")" == 1 ]] || { echo "not once in the notices: $once" >&2; exit 1; }
 done
 grep -q 'of std' "$work/out/RUST-COPYRIGHT-library.html"
