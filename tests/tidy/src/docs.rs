@@ -116,7 +116,7 @@ fn no_page_names_a_commit() {
         let text = read(&document);
         let mut ids = commit_ids(&text);
         // The releases that users upgrade from have no other name.
-        if document == "docs/operate/upgrade.md" {
+        if document == "docs/operate/upgrade.md" || document == "CHANGELOG.md" {
             ids.retain(|id| !["f2fd0264", "0fc70c6e", "c01588b", "4a3c642"].contains(id));
         }
         assert_eq!(ids, [""; 0], "{document}");
