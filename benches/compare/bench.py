@@ -39,7 +39,7 @@ class Bench(ExitStack):
     def raftcache(self, **settings):
         return self.start(Raftcache(self.options.data_dir, self.server, **settings))
 
-    def _peer(self, ours, make, kind=None):
+    def _peer(self, ours, make, kind):
         key = ours if self.options.against else kind
         if key not in self.peers:
             self.peers[key] = self.start(ours.with_binary(self.options.against) if key is ours else make())
@@ -48,11 +48,11 @@ class Bench(ExitStack):
 
     def etcd(self, ours):
         """The peer of `ours`: etcd, or with --against the other build."""
-        return self._peer(ours, lambda: Etcd(ours.parent if ours.durability == "wal" else machine.tmpfs()))
+        return self._peer(ours, lambda: Etcd(ours.parent if ours.durability == "wal" else machine.tmpfs()), Etcd)
 
     def redis(self, ours):
         """The peer of `ours`: a cluster of Valkey or Redis, or with --against the other build."""
-        return self._peer(ours, lambda: RedisCluster(ours.parent))
+        return self._peer(ours, lambda: RedisCluster(ours.parent), RedisCluster)
 
     def primary(self, ours: Raftcache) -> Raftcache | Primary:
         """The peer of `ours`: Valkey or Redis with two replicas, or with --against the other build."""
@@ -60,7 +60,7 @@ class Bench(ExitStack):
 
     def single_server(self, ours: Raftcache) -> Raftcache | SingleServer:
         """The peer of `ours`: one process of Valkey or Redis, or with --against the other build."""
-        return self._peer(ours, lambda: SingleServer(ours.parent))
+        return self._peer(ours, lambda: SingleServer(ours.parent), SingleServer)
 
     def spawn(self, cluster, load):
         options = self.options
