@@ -8,6 +8,7 @@ use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, RedisResult, Value};
 
+use crate::following::catch_up;
 use crate::half_a_turn;
 use crate::orders::{ask, raftcache};
 
@@ -163,7 +164,7 @@ async fn a_restore_passes_no_right_and_locks_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_needs_only_its_preset() {
+async fn a_follower_needs_only_its_preset_and_refuses_a_restore() {
     let _turn = half_a_turn().await;
     let shape = Shape { nodes: 1, shards: 2, ..Shape::new("memory") };
     let (source, follower) =
@@ -173,6 +174,8 @@ async fn a_follower_needs_only_its_preset() {
     let file = path_in(&source, "password");
     std::fs::write(&file, raftcache(&source, 0, &add)).unwrap();
     raftcache(&source, 0, &["set", "k", "v"]);
+    let path = path_in(&source, "backup");
+    raftcache(&source, 0, &["backup", "create", &path]);
     raftcache(&source, 0, &["user", "passwd", "default", "--generate"]);
     let from = &source.members[0].grpc;
     raftcache(
@@ -193,6 +196,18 @@ async fn a_follower_needs_only_its_preset() {
         ask(&follower, 0, &["get", "k"]).status.success().then_some(())
     })
     .await;
+
+    let restore = ["backup", "restore", &path, "--settings"];
+    let refusal = ["raftcache follow promote", "nothing was restored"];
+    let has_saved_user = || raftcache(&follower, 0, &["user", "list"]).contains("link");
+    catch_up(&follower).await;
+    expect(&ask(&follower, 0, &restore), 2, &refusal);
+    raftcache(&follower, 0, &["follow", "stop"]);
+    expect(&ask(&follower, 0, &restore), 2, &refusal);
+    assert!(!has_saved_user());
+    raftcache(&follower, 0, &["follow", "promote", "--yes"]);
+    expect(&ask(&follower, 0, &restore), 0, &["1 were there already"]);
+    assert!(has_saved_user());
 }
 
 /// The logical bytes of all shards, and the sum of their limits.

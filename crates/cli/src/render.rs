@@ -46,6 +46,10 @@ pub fn cluster(status: &ClusterStatus) -> String {
         text.push('\n');
         text.push_str(&eviction(page));
     }
+    for node in table.nodes.iter().filter(|node| node.state == NodeState::Maintenance) {
+        let id = node.node.0;
+        text += &format!("\nnode {id} is in maintenance; raftcache node join {id} ends it\n");
+    }
     if !table.follows.is_empty() {
         let source = table.follows.join(",");
         text += &format!("\nread-only follower of {source}; see raftcache follow status\n");

@@ -54,6 +54,7 @@ impl NodeConnection {
 pub(super) struct Connections<'a> {
     target: &'a Target,
     cluster_id: String,
+    is_follower: bool,
     /// Advertised gRPC addresses by node id.
     advertised: BTreeMap<u64, String>,
     /// The newest routing epoch that a node has shown.
@@ -78,6 +79,7 @@ impl<'a> Connections<'a> {
         Ok(Connections {
             target,
             cluster_id: table.cluster_id,
+            is_follower: !table.follows.is_empty(),
             advertised,
             epoch_seen,
             level_seen,
@@ -88,6 +90,11 @@ impl<'a> Connections<'a> {
 
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    /// Whether the cluster had a source at discovery. A stopped follower keeps its source, and refuses writes too.
+    pub fn is_follower(&self) -> bool {
+        self.is_follower
     }
 
     /// The highest cluster level that a node has shown. Every node knows the calls of this level.

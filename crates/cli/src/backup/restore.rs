@@ -175,8 +175,8 @@ impl Restored {
 /// refuses keys, or evicts without `allow_eviction`.
 ///
 /// # Errors
-/// If the backup is incomplete, damaged or too large; no key was written then. If the import stalls; the command can
-/// then be repeated.
+/// If the cluster is a follower, or the backup is incomplete, damaged or too large; no key was written then. If the
+/// import stalls; the command can then be repeated.
 pub async fn run_restore(
     target: &Target,
     dir: &Location,
@@ -187,6 +187,12 @@ pub async fn run_restore(
     let directory = BackupDirectory::open(dir)?;
     let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
     let connections = Connections::discover(target).await?;
+    // A follower would take the settings, but refuse every key.
+    if connections.is_follower() {
+        let problem =
+            "the cluster is a read-only follower; raftcache follow promote makes it writable";
+        return Err(Error::Usage(format!("{problem} (nothing was restored)")).into());
+    }
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     let with_level = async |node: NodeConnection, page: StatusPage| {
         let level = page.status.levels.level;

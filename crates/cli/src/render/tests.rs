@@ -104,6 +104,14 @@ fn three_nodes() -> ClusterStatus {
 }
 
 #[test]
+fn a_node_in_maintenance_is_named_although_it_is_down() {
+    let mut status = three_nodes();
+    status.table.nodes[2].state = NodeState::Maintenance;
+    let text = cluster(&status);
+    assert!(text.contains("node 3 is in maintenance; raftcache node join 3 ends it"), "{text}");
+}
+
+#[test]
 fn a_cluster_is_rendered_in_aligned_columns() {
     let golden = "\
 cluster 0123456789abcdef0123456789abcdef epoch 4
