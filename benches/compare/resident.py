@@ -3,9 +3,9 @@
 import statistics
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from . import machine, pairs
 from .bench import Bench
@@ -33,6 +33,20 @@ def settled_bytes(*clusters: Cluster) -> list[float]:
     return [statistics.fmean(map(_process_bytes, cluster.pids())) for cluster in clusters]
 
 
+class Footprint(NamedTuple):
+    idle_mib: float
+    key_bytes: float
+
+
+def measure_fill(clusters: Sequence[Cluster], keys: int, *, expires: bool) -> dict[Cluster, Footprint]:
+    """Fills empty clusters with keys of 16 bytes and values of 32."""
+    idle = settled_bytes(*clusters)
+    for cluster in clusters:
+        write_keys(cluster.resp_ports(), KEY_OF_16_BYTES, keys, 32, [b"EX", b"3600"] if expires else [])
+    grown = zip(clusters, idle, settled_bytes(*clusters), strict=True)
+    return {cluster: Footprint(before / MIB, (after - before) / keys) for cluster, before, after in grown}
+
+
 def _note_method(bench: Bench) -> None:
     bench.systems.add(f"resident memory of one process, its code included, after {SETTLE_S} s without load")
 
@@ -46,14 +60,11 @@ def key_memory(bench: Bench, *, expires: bool = False) -> Iterator[dict[str, Any
     for _ in range(bench.options.fills):
         both = [(ours, bench.single_server(ours)) for ours in pairs.clusters(bench)]
         sides = list({side for pair in both for side in pair})
-        idle = dict(zip(sides, settled_bytes(*sides), strict=True))
-        for side in sides:
-            write_keys(side.resp_ports(), KEY_OF_16_BYTES, keys, 32, [b"EX", b"3600"] if expires else [])
-        full = dict(zip(sides, settled_bytes(*sides), strict=True))
+        footprints = measure_fill(sides, keys, expires=expires)
         for place, pair in enumerate(both):
             for at, side in enumerate(pair):
-                idle_mib[place][at].append(idle[side] / MIB)
-                key_bytes[place][at].append((full[side] - idle[side]) / keys)
+                idle_mib[place][at].append(footprints[side].idle_mib)
+                key_bytes[place][at].append(footprints[side].key_bytes)
         bench.close()
     work = f"memory a key, {keys:,} keys of 16 + 32 bytes"
     kinds = [(work, "B", key_bytes, "<= 1.2x"), ("memory of an idle node", "MiB", idle_mib, "<= 30")]

@@ -2,14 +2,14 @@
 
 from functools import partial
 
+from .. import module_speed
 from ..clusters import Raftcache
-from ..fill import run_on_keys
-from ..module_speed import DOCUMENT, FILTER_CAPACITY, READS, WRITES
-from ..peer_generator import GET, SET, Load
-from ..protocols import resp
+from ..module_speed import DOCUMENT, READS, WRITES, Command
+from ..peer_generator import GET, SET
 from ..resident import NO_EVICTION, settled_bytes
 from .plain_load import PlainLoad
 from .recorder import Recorder
+from .results import Row
 
 HSET = ("hset", "hash:__rand_int__", "token", "__rand_int__")
 HGET = ("hget", "hash:__rand_int__", "token")
@@ -17,13 +17,13 @@ DOCUMENT_MEMORY = f"a JSON document of {len(DOCUMENT):,} bytes, in bytes"
 # The title of each, whether it uses `per-shard`, and the commands in flight.
 VARIANTS = [("1 in flight", False, 1), ("16 in flight", False, 16), ("16 in flight, `per-shard`", True, 16)]
 # The first command of a kind is its baseline.
-KINDS: dict[str, list[tuple[str, ...]]] = {
-    "writes": [SET, HSET, *(tuple(text.split()) for text in WRITES.values())],
-    "reads": [GET, HGET, *(tuple(text.split()) for text in READS.values())],
+KINDS: dict[str, list[Command]] = {
+    "writes": [SET, HSET, *WRITES.values()],
+    "reads": [GET, HGET, *READS.values()],
 }
 
 
-def title(command: tuple[str, ...]) -> str:
+def title(command: Command) -> str:
     name = next(word for word in command if word != "-t")
     return f"`{name.upper()}`"
 
@@ -37,17 +37,21 @@ def rates(recorder: Recorder) -> None:
     [idle] = settled_bytes(default)
     for cluster in (default, per_shard):
         cluster.gather_leaders()
-        run_on_keys(cluster.resp_ports(), b"JSON.SET", b"cart:%012d", keys, [b"$", DOCUMENT])
-    recorder.record(DOCUMENT_MEMORY, lambda: {"raftcache": [(settled_bytes(default)[0] - idle) / keys]})
+        module_speed.fill_documents(cluster, keys)
+    recorder.record(DOCUMENT_MEMORY, lambda: {"raftcache": [module_speed.document_bytes(default, idle, keys)]})
     for cluster in (default, per_shard):
         plain.fill(cluster, SET)
         # A second placeholder would advance the sequence of keys.
         plain.fill(cluster, (*HSET[:-1], "0" * 12))
-        resp(cluster.resp_ports()[cluster.entry], f"BF.RESERVE seen 0.01 {FILTER_CAPACITY}")
+        module_speed.reserve_filter(cluster)
+
+    def measure(cluster: Raftcache, commands: list[Command], depth: int) -> Row:
+        turns = module_speed.turns(bench, cluster, commands, depth, plain.rate)
+        return dict(zip(map(title, commands), turns, strict=True))
+
     for kind, commands in KINDS.items():
         for variant, is_per_shard, depth in VARIANTS:
             if kind == "reads" and is_per_shard:
                 continue
             cluster = per_shard if is_per_shard else default
-            sides = {title(command): partial(plain.rate, cluster, Load(command, depth=depth)) for command in commands}
-            recorder.compare(f"{kind}, {variant}", sides)
+            recorder.record(f"{kind}, {variant}", partial(measure, cluster, commands, depth))
