@@ -1,6 +1,6 @@
 """Single commands, shapes and job queues beside a Valkey primary with two replicas."""
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from ..clusters import Primary, Raftcache
@@ -13,19 +13,28 @@ from ..shapes.workloads import LIBRARIES, Library, Shape, Side
 from .plain_load import PlainLoad
 from .recorder import Recorder
 
+
+@dataclass(frozen=True)
+class CommandRow:
+    title: str
+    load: Load
+    # The clients' node leads only its share of the shards.
+    is_spread: bool = False
+
+
 SIX = "six shards"
 ONE = "one shard"
 VALKEY = "Valkey"
 WAITING = "Valkey with `WAIT`"
 COMMANDS = {
-    "set": ("`SET` (50)", Load(SET)),
-    "get": ("`GET` (50)", Load(GET)),
-    "spread-set": ("`SET`, leaders spread (50)", Load(SET)),
-    "spread-get": ("`GET`, leaders spread (50)", Load(GET)),
-    "lone-set": ("`SET` (1)", Load(SET, clients=1)),
-    "lone-get": ("`GET` (1)", Load(GET, clients=1)),
-    "pipelined-set": ("`SET`, 16 in flight (50)", Load(SET, depth=16)),
-    "pipelined-get": ("`GET`, 16 in flight (50)", Load(GET, depth=16)),
+    "set": CommandRow("`SET` (50)", Load(SET)),
+    "get": CommandRow("`GET` (50)", Load(GET)),
+    "spread-set": CommandRow("`SET`, leaders spread (50)", Load(SET), is_spread=True),
+    "spread-get": CommandRow("`GET`, leaders spread (50)", Load(GET), is_spread=True),
+    "lone-set": CommandRow("`SET` (1)", Load(SET, clients=1)),
+    "lone-get": CommandRow("`GET` (1)", Load(GET, clients=1)),
+    "pipelined-set": CommandRow("`SET`, 16 in flight (50)", Load(SET, depth=16)),
+    "pipelined-get": CommandRow("`GET`, 16 in flight (50)", Load(GET, depth=16)),
 }
 # Names of COMMANDS, and of `make bench-shapes`. Rows with spread leaders must come first.
 WORKLOADS = {
@@ -45,15 +54,16 @@ def _commands(recorder: Recorder, names: list[str], ours: dict[str, Raftcache], 
     wait = ("WAITAOF", "1", "1", "0") if primary.is_durable else ("WAIT", "1", "0")
     is_spread = True
     for name in names:
-        title, load = COMMANDS[name]
-        if is_spread and not name.startswith("spread-"):
+        row = COMMANDS[name]
+        load = row.load
+        if is_spread and not row.is_spread:
             is_spread = False
             for own in ours.values():
                 own.gather_leaders()
         sides = {column: partial(plain.rate, cluster, load, is_spread=is_spread) for column, cluster in clusters.items()}
         if load.command == SET and load.depth == 1:
             sides[WAITING] = partial(plain.rate, primary, replace(load, command=("set", KEY, "__data__", ";", *wait)))
-        recorder.compare(title, sides)
+        recorder.compare(row.title, sides)
 
 
 def _shape_rate(work: Shape | Library, seconds: float, side: Side) -> float:
