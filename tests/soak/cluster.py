@@ -18,15 +18,27 @@ RECOVERY_S = 180
 # The shares of the time between two kills for which a node stays down. After the longest, some replicas may need a snapshot.
 DOWN_SHARES = (0, 0.05, 0.2)
 CLIENT_GAUGES = ("blocked_clients", "pubsub_subscribers", "pubsub_channels", "requests_in_flight")
-# Metrics restart with their node, but its log stays.
+# Found only by text: a panic, which may bypass the logger, and the refusal that a leader gets from a differing replica.
+# A replica that is already stopping sends this refusal, but neither logs nor counts the mismatch.
 FATAL_MESSAGES = ("panic", "differs from its leader")
+
+
+def is_fatal(log_line: str) -> bool:
+    """True for a panic or a differing replica. `digest_mismatches_total` restarts with its node, but the log stays."""
+    try:
+        event = json.loads(log_line)
+    except json.JSONDecodeError:
+        event = None
+    has_mismatch = isinstance(event, dict) and "mismatch" in event
+    return has_mismatch or any(message in log_line for message in FATAL_MESSAGES)
 
 
 class SoakCluster(LocalCluster):
     def __init__(self, binary: Path, directory: Path, size_mib: int, kill_every_s: float) -> None:
         ports = (port for port in unused_ports() if port >= PORT_MIN)
         nodes = [Node(number, ports, directory, LISTENERS) for number in (1, 2, 3)]
-        super().__init__(binary, nodes, ["--expected-nodes=3", "--durability=wal", f"--maxmemory={size_mib}MiB"], isolated=True)
+        flags = ["--expected-nodes=3", "--durability=wal", f"--maxmemory={size_mib}MiB", "--log-format=json"]
+        super().__init__(binary, nodes, flags, isolated=True)
         self.defaults = {}
         # Never killed, because a restart hides a leak.
         self.spared = nodes[0]
@@ -108,7 +120,7 @@ class SoakCluster(LocalCluster):
         detail = f": {verified.stdout}{verified.stderr}" if verified.returncode else ""
         checks.append(Check(verified.returncode == 0, f"raftcache check{detail}"))
         lines = [line for node in self.nodes for line in node.log.read_text(errors="replace").splitlines()]
-        fatal = [line for line in lines if any(message in line for message in FATAL_MESSAGES)]
+        fatal = [line for line in lines if is_fatal(line)]
         checks.append(Check(not fatal, "\n".join([f"{len(fatal)} panics or differing replicas in the logs", *fatal[:3]])))
         self.assert_alive()
         return [*checks, Check(self.kills > 0, f"{self.kills} kills, and no node ended by itself")]

@@ -8,6 +8,7 @@ from pathlib import Path
 from benches.local_cluster import Node
 from tests.libraries.failover.wire import ErrorReply
 from tests.soak.client import Client, Rejected, Unknown, checked
+from tests.soak.cluster import is_fatal
 from tests.soak.levels import (
     JUDGED_S,
     Series,
@@ -112,3 +113,16 @@ class Clients(unittest.TestCase):
         self.tally.started -= STALL_MAX_S + 1
         self.tally.completed_step("test")
         self.assertFalse(self.tally.progress("test", 0).passed)
+
+
+class Logs(unittest.TestCase):
+    def test_a_mismatch_is_fatal_whatever_its_message(self) -> None:
+        self.assertTrue(is_fatal('{"message":"reworded","mismatch":"Mismatch { index: 7 }"}'))
+
+    def test_a_refusal_and_a_panic_need_no_field(self) -> None:
+        self.assertTrue(is_fatal('{"error":"replica 2 differs from its leader at index 7"}'))
+        self.assertTrue(is_fatal("thread 'main' panicked"))
+
+    def test_other_lines_pass(self) -> None:
+        for line in ('{"message":"mismatch"}', '{"message":"cut', "7", ""):
+            self.assertFalse(is_fatal(line), line)
