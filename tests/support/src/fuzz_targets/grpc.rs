@@ -114,7 +114,9 @@ fn operations() -> Vec<PipelineOperation> {
             soft_ttl: Some(ttl()),
         }
     );
+    let empty_key = Some(pb::get_request::KeyForm::Key(String::new()));
     let others = [
+        PipelineOperation::Get(pb::GetRequest { key_form: empty_key, ..Default::default() }),
         PipelineOperation::Get(get),
         PipelineOperation::Delete(delete),
         PipelineOperation::Expire(expire),
@@ -146,7 +148,7 @@ fn judge(checked: Result<Checked, Error>, one_key: bool) -> bool {
                 Operation::Shard(ShardOp::GetOrFill(ask)) => Some(&ask.key),
                 _ => None,
             };
-            assert!(!one_key || key.is_some_and(|key| (1..=64).contains(&client_key(key).len())));
+            assert!(!one_key || key.is_some_and(|key| client_key(key).len() <= 64));
             if let Operation::Shard(ShardOp::Write(write)) = &operation
                 && let Command::Set(set) | Command::GetSet(set) = &write.command
             {
