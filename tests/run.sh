@@ -46,7 +46,12 @@ select_tier() {
   local kept=/dev/null
   case "$TIER" in
     all) kept="$output/long" ;;
-    ci) kept="$output/ci"; export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}" ;;
+    ci)
+      kept="$output/ci"
+      export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}"
+      # CI judges a change, so its random input repeats. The other tiers draw new seeds.
+      export RAFTCACHE_SEED="${RAFTCACHE_SEED:-1}" RAFTCACHE_FUZZ_SEED="${RAFTCACHE_FUZZ_SEED:-1}"
+      export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}" ;;
     quick) export SEEDS="${SEEDS:-10}" ;;
   esac
   tier=(--exact) filter='all()'
