@@ -138,18 +138,17 @@ fn document(records: RecordsRef<'_>, name: &[u8]) -> Result<RedisCommands<'stati
 fn filter<'a>(records: RecordsRef<'a>, name: &'a [u8]) -> Result<RedisCommands<'a>, rdb::Error> {
     let filter = BloomFilter::open(records)?;
     let chain = filter.chain()?;
+    // A damaged filter fails before its first command is written.
+    filter.check_blocks()?;
     let header = command!["BF.LOADCHUNK", name, HEADER_ITERATOR.to_string(), chain.to_header()];
     let ranges = successors(chain.chunk_at(0), move |last| chain.chunk_at(last.end));
     let chunks = ranges.map(move |range| {
         let iterator = HEADER_ITERATOR + range.end as i64;
         let mut bits = Vec::with_capacity((range.end - range.start) as usize);
-        filter
-            .read(range, &mut bits)
-            .map(|()| command!["BF.LOADCHUNK", name, iterator.to_string(), bits])
+        filter.read(range, &mut bits).expect("the blocks are checked, and the range is in a link");
+        command!["BF.LOADCHUNK", name, iterator.to_string(), bits]
     });
-    // A damaged filter fails before its first command is written.
-    chunks.clone().try_for_each(|chunk| chunk.map(drop))?;
-    Ok(Box::new(once(header).chain(chunks.map(|chunk| chunk.expect("it was read above")))))
+    Ok(Box::new(once(header).chain(chunks)))
 }
 
 fn appends(string: StringValue, name: &[u8]) -> RedisCommands<'_> {

@@ -162,4 +162,10 @@ impl<'a> BloomFilter<'a> {
         }
         Ok(())
     }
+
+    /// Checks that `read` will find no damaged block.
+    pub fn check_blocks(&self) -> Result<(), Error> {
+        let mut keys = self.records.iter().filter_map(|(key, _)| BlockKey::try_from(key).ok());
+        keys.try_for_each(|key| block(self.records, key).map(drop))
+    }
 }
