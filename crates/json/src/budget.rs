@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use crate::Node;
 use crate::path::PathError;
 
 /// Most containers around a value.
@@ -64,18 +65,10 @@ pub trait Budget {
         self.charge_scratch(bytes)
     }
 
-    /// The count that a command's paths in one document share. With `None`, each path has the whole limit.
-    fn path_work(&self) -> Option<&PathWork> {
-        None
+    /// Is told the part of the work that a path spends below `root`. See `PathWork`.
+    fn count_path_work(&self, _work: usize, _root: &Node<'_>) -> Result<(), Error> {
+        Ok(())
     }
-}
-
-/// The work that paths have spent on one document.
-#[derive(Default)]
-pub struct PathWork {
-    pub(crate) spent: Cell<usize>,
-    /// The part of the limit that follows from the document's size; 0 until that is measured.
-    pub(crate) size_allowance: Cell<usize>,
 }
 
 /// For parsed values and validated documents only: forged records can describe an exponentially large document.

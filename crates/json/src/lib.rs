@@ -31,7 +31,7 @@ mod tree;
 mod validate;
 mod value;
 
-pub use budget::{Budget, DEPTH_MAX, Error, FixedBudget, PathWork, Unlimited};
+pub use budget::{Budget, DEPTH_MAX, Error, FixedBudget, Unlimited};
 pub use edit::{Edit, Editor, footprint_max, records_from_text};
 pub use location::Location;
 pub use node::{Children, Members, Node};

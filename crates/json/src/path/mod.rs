@@ -18,6 +18,7 @@ pub use self::error::PathError;
 use self::evaluator::{Evaluator, child};
 use self::pattern::PatternCache;
 use self::syntax::{Key, Segment, Segments};
+pub use self::work::PathWork;
 use crate::{Budget, Error, Location, Node};
 
 /// Scratch bytes of a node in a list of matches.

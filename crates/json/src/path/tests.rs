@@ -7,6 +7,27 @@ use crate::{DEPTH_MAX, FixedBudget, Unlimited, WriteSet, records_from_text};
 /// The lowest limit on the work of a request.
 const WORK_BYTES: usize = 64 << 20;
 
+/// The lowest limits of a command.
+struct CommandBudget(FixedBudget, PathWork);
+
+fn command_budget() -> CommandBudget {
+    CommandBudget(FixedBudget::new(WORK_BYTES), PathWork::default())
+}
+
+impl Budget for CommandBudget {
+    fn charge_work(&self, bytes: usize) -> Result<(), Error> {
+        self.0.charge_work(bytes)
+    }
+
+    fn charge_scratch(&self, bytes: usize) -> Result<(), Error> {
+        self.0.charge_scratch(bytes)
+    }
+
+    fn count_path_work(&self, work: usize, root: &Node<'_>) -> Result<(), Error> {
+        self.1.count(work, root)
+    }
+}
+
 fn document(text: &str) -> WriteSet {
     records_from_text(text.as_bytes()).unwrap()
 }
@@ -158,7 +179,7 @@ fn deepest() -> WriteSet {
 #[test]
 fn the_deepest_paths_fit_half_of_a_default_stack() {
     let test = || {
-        let run = |path: String| count(&deepest(), &path, &FixedBudget::new(WORK_BYTES));
+        let run = |path: String| count(&deepest(), &path, &command_budget());
         let nested = |open: &str, depth| format!("${}{}", open.repeat(depth), "]".repeat(depth));
         assert_eq!(run(nested("[?@", NESTING_MAX)), Ok(1));
         assert_eq!(run(nested("[?@", NESTING_MAX + 1)), Err(PathError::Nesting.into()));
@@ -194,7 +215,7 @@ fn paths_that_multiply_work_exhaust_the_budget() {
 
 #[test]
 fn the_work_of_a_path_is_bounded_by_its_document() {
-    let run = |document, path: &str| count(&document, path, &FixedBudget::new(WORK_BYTES));
+    let run = |document, path: &str| count(&document, path, &command_budget());
     let too_much = Err(PathError::Work.into());
     assert_eq!(run(deepest(), "$..*..*..*..*..*..*..none"), too_much);
     let letters = document(&format!(r#"["{}"]"#, "a".repeat(20_000)));
@@ -202,9 +223,9 @@ fn the_work_of_a_path_is_bounded_by_its_document() {
 
     let long = document(&format!(r#"["{}"]"#, "a".repeat(20_000)));
     let root = Node::root(&long, &Unlimited).unwrap();
-    let budget = work::PathBudget::new(root);
-    assert_eq!(budget.count((32 << 20) + 512 * root.footprint().unwrap().bytes), Ok(()));
-    assert_eq!(budget.count(1), Err(PathError::Work.into()));
+    let work = PathWork::default();
+    assert_eq!(work.count((32 << 20) + 512 * root.footprint().unwrap().bytes, &root), Ok(()));
+    assert_eq!(work.count(1, &root), Err(PathError::Work.into()));
 }
 
 /// Work and memory together fit the limit on work.
@@ -224,7 +245,7 @@ fn ordinary_paths_fit_the_default_budget_in_ten_megabytes() {
         (r"$.items[?(@.name =~ '(?i)^item 9\\d+7$')]", 1_110),
         ("$.items[?(@.note =~ '(?i)aluminium')]", 0),
     ] {
-        assert_eq!(count(&document, path, &FixedBudget::new(WORK_BYTES)), Ok(expected), "{path}");
+        assert_eq!(count(&document, path, &command_budget()), Ok(expected), "{path}");
     }
 }
 

@@ -3,34 +3,49 @@
 //! The request's limit is made for the largest values. Without this one, `$..*..*..*..*..*..*` would spend all of it on a
 //! document of a few hundred bytes.
 
-use super::error::{PathError, WORK_BASE, WORK_PER_BYTE};
-use crate::{Budget, Error, Node, PathWork};
+use std::cell::Cell;
 
-/// Counts the work of one evaluation, and passes its charges on to the request.
-pub(super) struct PathBudget<'a> {
-    root: Node<'a>,
-    shared: Option<&'a PathWork>,
-    /// Counts instead of `shared`, if the root's budget has none.
-    own: PathWork,
+use super::error::{PathError, WORK_BASE, WORK_PER_BYTE};
+use crate::{Budget, Error, Node};
+
+/// The work that a command's paths have spent on one document.
+#[derive(Default)]
+pub struct PathWork {
+    spent: Cell<usize>,
+    /// The part of the limit that follows from the document's size; 0 until that is measured.
+    size_allowance: Cell<usize>,
 }
 
-impl<'a> PathBudget<'a> {
-    pub(super) fn new(root: Node<'a>) -> Self {
-        PathBudget { root, shared: root.budget().path_work(), own: PathWork::default() }
-    }
-
-    /// Counts work for which a node charges the request itself.
+impl PathWork {
+    /// Fails with `PathError::Work` past the limit of the document at `root`.
     #[inline]
-    pub(super) fn count(&self, work: usize) -> Result<(), Error> {
-        let PathWork { spent, size_allowance } = self.shared.unwrap_or(&self.own);
+    pub fn count(&self, work: usize, root: &Node<'_>) -> Result<(), Error> {
+        let PathWork { spent, size_allowance } = self;
         spent.set(spent.get().saturating_add(work));
         let fits = || spent.get().saturating_sub(WORK_BASE) <= size_allowance.get();
         if fits() {
             return Ok(());
         }
         // Measuring reads the document, so it waits until the known limit is spent.
-        size_allowance.set(self.root.footprint()?.bytes.saturating_mul(WORK_PER_BYTE));
+        size_allowance.set(root.footprint()?.bytes.saturating_mul(WORK_PER_BYTE));
         if fits() { Ok(()) } else { Err(PathError::Work.into()) }
+    }
+}
+
+/// Passes the charges of one evaluation on to the root's budget, as the work of a path.
+pub(super) struct PathBudget<'a> {
+    root: Node<'a>,
+}
+
+impl<'a> PathBudget<'a> {
+    pub(super) fn new(root: Node<'a>) -> Self {
+        PathBudget { root }
+    }
+
+    /// Counts work for which a node charges the request itself.
+    #[inline]
+    pub(super) fn count(&self, work: usize) -> Result<(), Error> {
+        self.root.budget().count_path_work(work, &self.root)
     }
 
     /// Returns a handle of `node` whose reads count in this budget.

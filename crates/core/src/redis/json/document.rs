@@ -1,6 +1,7 @@
 //! A document in a shard: its records, the budget of the call that reads them, and the commit of a change.
 
-use raftcache_json::{Budget, Editor, Error, PathWork, Value, WriteSet};
+use raftcache_json::path::PathWork;
+use raftcache_json::{Budget, Editor, Error, Node, Value, WriteSet};
 
 use crate::collection::{Collection, CollectionRef, RecordsRef};
 use crate::redis::call::{Db, Ttl, View};
@@ -34,8 +35,9 @@ impl Budget for ViewBudget<'_> {
         self.view.charge_reply(0, bytes).map_err(|_| Error::OverBudget)
     }
 
-    fn path_work(&self) -> Option<&PathWork> {
-        Some(&self.path_work)
+    fn count_path_work(&self, work: usize, root: &Node<'_>) -> Result<(), Error> {
+        self.path_work.count(work, root)?;
+        self.view.surcharge_path(work).map_err(|_| Error::OverBudget)
     }
 }
 

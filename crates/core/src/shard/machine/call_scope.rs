@@ -105,6 +105,10 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         Ok(())
     }
 
+    fn surcharge_path(&self, bytes: usize) -> Result<(), RespValue> {
+        self.meter.surcharge_path(bytes)
+    }
+
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
         self.meter.charge_work(elements, WORK_LOOKUP_BYTES, bytes)
     }

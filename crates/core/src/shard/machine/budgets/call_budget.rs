@@ -19,6 +19,8 @@ use crate::types::{CollectionType, Level, Refusal, RequestLimits, RespValue};
 /// A long request may have this many trims of any size. They are not free: a copy of a collection costs little, so a
 /// request could trim one again and again.
 const LARGE_TRIMS_MAX: usize = 4;
+/// The work of a JSON path takes about this many times as long as other work. A rule of level 4.
+const PATH_WORK_WEIGHT: usize = 8;
 
 /// The counts that outlast one call. None of them passes from one log entry to the next.
 #[derive(Debug, Default)]
@@ -164,6 +166,13 @@ impl CallMeter {
             return Err(self.refuse(Refusal::TooMuchWork { bytes, bytes_max }));
         }
         Ok(())
+    }
+
+    /// Raises work that is charged once to its weight. The weight is lower where paths would not get the lowest limit.
+    #[inline]
+    pub(in crate::shard::machine) fn surcharge_path(&self, bytes: usize) -> Result<(), RespValue> {
+        let weight = (self.work_max / RequestLimits::SMALL.work_bytes).clamp(1, PATH_WORK_WEIGHT);
+        self.charge_work(weight - 1, bytes, 0)
     }
 
     pub(in crate::shard::machine) fn charge_trim(

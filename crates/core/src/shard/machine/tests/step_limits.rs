@@ -131,6 +131,29 @@ fn in_mode(machine: &mut Machine, lines: &[&str], mode: TransactionMode) -> Repl
     machine.with_limits(limits, |machine| apply(machine, &batch).remove(0))
 }
 
+/// INV-8.
+#[test]
+fn json_paths_get_an_eighth_of_the_work_of_a_request() {
+    // The search is charged for about 24 MB in advance, and ends at the first character.
+    let path = "$[?@=~'a|b{4000}'].x";
+    let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
+    let set = format!("json.set k $ [\"{}\"]", "a".repeat(6_000));
+    in_mode(machine, &[&set], TransactionMode::Pipeline);
+    for (count, is_refused) in [(4, false), (7, true)] {
+        let many_keys = format!("json.mget {}{path}", "k ".repeat(count));
+        let write = format!("json.del k {path}");
+        for lines in [vec![&many_keys[..]], vec![&write[..]; count]] {
+            let reply = in_mode(machine, &lines, TransactionMode::default());
+            let last = match &reply {
+                Reply::Transaction(replies) => replies.last().unwrap(),
+                whole => whole,
+            };
+            let has_work_error = matches!(last, Reply::Refused(Refusal::TooMuchWork { .. }));
+            assert_eq!(has_work_error, is_refused, "{lines:?}: {reply:?}");
+        }
+    }
+}
+
 #[test]
 fn a_batch_continues_behind_a_refused_read() {
     let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
