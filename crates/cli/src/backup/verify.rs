@@ -10,6 +10,7 @@ use raftcache_admin_model::ImportNeeds;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::text::units::size;
+use raftcache_core::types::database::key_level;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
 use raftcache_storage::snapshot::files;
@@ -48,6 +49,8 @@ pub struct Inventory {
     pub with_side: u64,
     /// The JSON documents and Bloom filters that a restore would write.
     pub record_maps: u64,
+    /// The keys that a restore would write and that are empty or above 4 KiB.
+    pub extended_keys: u64,
 }
 
 impl Inventory {
@@ -65,6 +68,7 @@ impl Inventory {
             libraries: Vec::new(),
             with_side: 0,
             record_maps: 0,
+            extended_keys: 0,
         }
     }
 
@@ -88,7 +92,7 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// Refuses a cluster whose level lacks a type or a database of the backup.
+    /// Refuses a cluster whose level lacks a type, a key length or a database of the backup.
     pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
         for (count, what, needed) in [
             (self.collections, "collections", Level::COLLECTIONS),
@@ -97,6 +101,7 @@ impl Inventory {
             (self.paged, "strings above 1 MiB", Level::PAGED_STRINGS),
             (self.with_side, "keys with consumer groups or expiring fields", Level::SIDE_TREES),
             (self.record_maps, "JSON documents or Bloom filters", Level::RECORD_MAPS),
+            (self.extended_keys, "keys that are empty or above 4 KiB", Level::EXTENDED_KEYS),
         ] {
             if let (1.., Err(error)) = (count, level.allows(needed)) {
                 return Err(Error::Usage(format!(
@@ -154,6 +159,7 @@ impl Inventory {
 
     fn add_restored(&mut self, entry: &EntryRef<'_>) {
         self.database_max = self.database_max.max(entry.database());
+        self.extended_keys += u64::from(key_level(entry.key()) == Level::EXTENDED_KEYS);
         self.compressed += u64::from(entry.kind.is_compressed());
         self.paged += u64::from(entry.is_paged());
         self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
@@ -254,7 +260,23 @@ fn row(part: &BackupPart, counts: anyhow::Result<KeyCounts>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::collection::{PagedString, STRING_CHUNK_BYTES};
+    use raftcache_core::shard::keyspace::{Entry, NEVER};
+    use raftcache_core::types::ValueKind;
+
     use super::*;
+
+    #[test]
+    fn an_empty_or_long_key_needs_level_four() {
+        for (length, fits_level_three) in [(0, false), (4096, true), (4097, false)] {
+            let value = PagedString::new(b"v", STRING_CHUNK_BYTES, 0).into_tree(ValueKind::Bytes);
+            let entry = Entry::of_tree(0, &vec![b'k'; length], value, NEVER, 1);
+            let mut inventory = Inventory::empty();
+            inventory.add_restored(&entry.view());
+            assert_eq!(inventory.check_level(Level::THREE).is_ok(), fits_level_three, "{length}");
+            assert!(inventory.check_level(Level::FOUR).is_ok());
+        }
+    }
 
     #[test]
     fn a_collection_above_the_limit_is_refused_with_both_sizes() {
