@@ -6,12 +6,16 @@ use super::error::{DESCENT_MAX, PathError};
 use super::pattern::PatternCache;
 use super::syntax::{Condition, Key, Operand, Operator, Segment, is_static};
 use super::work::PathBudget;
+use crate::budget::{ENTRY_WORK, SKIP_WORK};
+use crate::packed::INLINE_BYTES_MAX;
 use crate::{Budget, Error, Kind, Location, Node};
 
 /// Work for a look-up, a visit or a comparison, besides the bytes that it reads.
 const STEP_WORK: usize = 8;
-/// A look-up passes over about so many entries at most, because larger containers are paged.
-const LOOKUP_ENTRIES_MAX: usize = 128;
+/// A seek passes over at most so many elements, because larger arrays are paged. An element can have one byte.
+const PASSED_ELEMENTS_MAX: usize = INLINE_BYTES_MAX;
+/// A look-up passes over at most so many members, because larger objects are paged. A member can have three bytes.
+const PASSED_MEMBERS_MAX: usize = INLINE_BYTES_MAX / 3;
 
 /// Takes a match, and returns true to stop the walk.
 type Visitor<'v, 'a, 'c> = dyn FnMut(&mut Evaluator<'a, 'c>, &Node<'a>) -> Result<bool, Error> + 'v;
@@ -98,7 +102,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         visit: &mut Visitor<'_, 'a, 'c>,
     ) -> Result<bool, Error> {
         for key in keys {
-            self.budget.count(STEP_WORK + node.len().min(LOOKUP_ENTRIES_MAX))?;
+            self.budget.count(lookup_work(node, key))?;
             if let Some(child) = child(node, key)?
                 && self.enter(rest, &child, visit)?
             {
@@ -132,7 +136,10 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         if node.kind() != Kind::Array || range.is_empty() {
             return Ok(false);
         }
+        let mut skipped = range.start;
         for child in node.children(range.start).step_by(step).take(range.len().div_ceil(step)) {
+            self.budget.count(seek_work(skipped))?;
+            skipped = step - 1;
             if visit(self, &child?)? {
                 return Ok(true);
             }
@@ -260,6 +267,23 @@ pub(super) fn child<'a>(node: &Node<'a>, key: &Key<'_>) -> Result<Option<Node<'a
             node.element(position(*index, node))
         }
     }
+}
+
+/// Estimates the work that `child` charges.
+fn lookup_work(node: &Node<'_>, key: &Key<'_>) -> usize {
+    match (key, node.kind()) {
+        (Key::Name(name), Kind::Object) => {
+            STEP_WORK + name.len() / 8 + ENTRY_WORK * node.len().min(PASSED_MEMBERS_MAX)
+        }
+        (Key::Name(name), _) => STEP_WORK + name.len() / 8,
+        (Key::Index(index), Kind::Array) => seek_work(position(*index, node)),
+        (Key::Index(_), _) => STEP_WORK,
+    }
+}
+
+/// Estimates the work of reading an element behind `skipped` others.
+fn seek_work(skipped: usize) -> usize {
+    STEP_WORK + SKIP_WORK * skipped.min(PASSED_ELEMENTS_MAX)
 }
 
 /// Clamps an index to `0..=len`. As in Redis, an index before the start means the first element.

@@ -228,6 +228,28 @@ fn the_work_of_a_path_is_bounded_by_its_document() {
     assert_eq!(work.count(1, &root), Err(PathError::Work.into()));
 }
 
+/// INV-8: work that a path does not count would end only at the request's far higher limit.
+#[test]
+fn seeks_and_lookups_count_against_the_limit_of_the_document() {
+    let zeros = format!("[{}0]", "0,".repeat(1_399));
+    let members = Vec::from_iter((0..300).map(|number| format!(r#""{number:x}":0"#)));
+    let members = format!("{{{}}}", members.join(","));
+    let long_name = format!(".{}", "n".repeat(20_000));
+    // Each selector is applied 40,000 times.
+    let repeat = format!("[{}0]", "0,".repeat(199)).repeat(2);
+    for (value, selector) in [
+        (&zeros, "[1399:].x"),
+        (&zeros, "[::1399].x"),
+        (&zeros, "[1399].x"),
+        (&zeros, &long_name[..]),
+        (&members, ".none"),
+    ] {
+        let document = document(&format!("[[{value}]]"));
+        let result = count(&document, &format!("${repeat}{selector}"), &command_budget());
+        assert_eq!(result, Err(PathError::Work.into()), "{selector:.20}");
+    }
+}
+
 /// Work and memory together fit the limit on work.
 #[test]
 fn ordinary_paths_fit_the_default_budget_in_ten_megabytes() {
