@@ -172,17 +172,14 @@ def run_removal(report, cluster, spare):
 def run_clusters(report, binary, selected, kills):
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), unused_ports()
     clusters = [Cluster(binary, shards, ports, root / f"shards{shards}") for shards in SHARDS]
-    threads = [threading.Thread(target=run_cluster, args=(report, cluster, selected, kills), daemon=True) for cluster in clusters]
-    if selected(REMOVAL_ROW):
-        clusters.append(Cluster(binary, max(SHARDS), ports, root / "removal"))
-        spare = Node(4, ports, root / "removal")
-        threads.append(threading.Thread(target=run_removal, args=(report, clusters[-1], spare), daemon=True))
     try:
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        # These rows have limits of wall time, and the clusters and workers above saturate a small machine.
+        # In turn: the libraries keep their own time-outs, and the workers of one cluster saturate a small machine.
+        for cluster in clusters:
+            run_cluster(report, cluster, selected, kills)
+        if selected(REMOVAL_ROW):
+            clusters.append(Cluster(binary, max(SHARDS), ports, root / "removal"))
+            run_removal(report, clusters[-1], Node(4, ports, root / "removal"))
+        # These rows have limits of wall time, so they run without the workers above.
         for cluster in clusters[: len(SHARDS)]:
             target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
             if selected(BULK_ROW):
