@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-use crate::Node;
 use crate::path::PathError;
 
 /// Most containers around a value.
@@ -65,10 +64,8 @@ pub trait Budget {
         self.charge_scratch(bytes)
     }
 
-    /// Is told the part of the work that a path spends below `root`. See `PathWork`.
-    fn count_path_work(&self, _work: usize, _root: &Node<'_>) -> Result<(), Error> {
-        Ok(())
-    }
+    /// Announces the evaluation of a path that can have several matches. See `PathWork`.
+    fn begin_search(&self) {}
 }
 
 /// For parsed values and validated documents only: forged records can describe an exponentially large document.

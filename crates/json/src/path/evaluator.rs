@@ -5,17 +5,10 @@ use std::cmp::Ordering;
 use super::error::{DESCENT_MAX, PathError};
 use super::pattern::PatternCache;
 use super::syntax::{Condition, Key, Operand, Operator, Segment, is_static};
-use super::work::PathBudget;
-use crate::budget::{ENTRY_WORK, SKIP_WORK};
-use crate::packed::INLINE_BYTES_MAX;
 use crate::{Budget, Error, Kind, Location, Node};
 
 /// Work for a look-up, a visit or a comparison, besides the bytes that it reads.
 const STEP_WORK: usize = 8;
-/// A seek passes over at most so many elements, because larger arrays are paged. An element can have one byte.
-const PASSED_ELEMENTS_MAX: usize = INLINE_BYTES_MAX;
-/// A look-up passes over at most so many members, because larger objects are paged. A member can have three bytes.
-const PASSED_MEMBERS_MAX: usize = INLINE_BYTES_MAX / 3;
 
 /// Takes a match, and returns true to stop the walk.
 type Visitor<'v, 'a, 'c> = dyn FnMut(&mut Evaluator<'a, 'c>, &Node<'a>) -> Result<bool, Error> + 'v;
@@ -25,7 +18,7 @@ type Predicate<'v, 'a, 'c> =
 
 pub(super) struct Evaluator<'a, 'c> {
     root: Node<'a>,
-    budget: PathBudget<'a>,
+    budget: &'a dyn Budget,
     patterns: &'c PatternCache,
     /// The steps to the current node. Paths in filters add theirs, so its depth measures the recursion.
     location: Location,
@@ -35,7 +28,8 @@ pub(super) struct Evaluator<'a, 'c> {
 
 impl<'a, 'c> Evaluator<'a, 'c> {
     pub(super) fn new(root: Node<'a>, patterns: &'c PatternCache) -> Self {
-        let budget = PathBudget::new(root);
+        let budget = root.budget();
+        budget.begin_search();
         Evaluator { root, budget, patterns, location: Location::root(), roots: Vec::new() }
     }
 
@@ -102,7 +96,6 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         visit: &mut Visitor<'_, 'a, 'c>,
     ) -> Result<bool, Error> {
         for key in keys {
-            self.budget.count(lookup_work(node, key))?;
             if let Some(child) = child(node, key)?
                 && self.enter(rest, &child, visit)?
             {
@@ -118,7 +111,6 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         visit: &mut Visitor<'_, 'a, 'c>,
     ) -> Result<bool, Error> {
         for child in node.children(0) {
-            self.budget.count(STEP_WORK)?;
             if visit(self, &child?)? {
                 return Ok(true);
             }
@@ -136,10 +128,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         if node.kind() != Kind::Array || range.is_empty() {
             return Ok(false);
         }
-        let mut skipped = range.start;
         for child in node.children(range.start).step_by(step).take(range.len().div_ceil(step)) {
-            self.budget.count(seek_work(skipped))?;
-            skipped = step - 1;
             if visit(self, &child?)? {
                 return Ok(true);
             }
@@ -160,7 +149,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
                 Ok(!decisive)
             }
             Condition::Exists(Operand::Literal(value)) => {
-                Ok(value.node(self.root.budget()).as_bool() != Some(false))
+                Ok(value.node(self.budget).as_bool() != Some(false))
             }
             Condition::Exists(operand) => self.any(operand, current, &mut |_, _| Ok(true)),
             // Redis searches only in values of the document.
@@ -210,7 +199,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         }
         if self.roots.len() <= number {
             let added = number + 1 - self.roots.len();
-            self.root.budget().charge_scratch(added * 3 * super::NODE_BYTES)?;
+            self.budget.charge_scratch(added * 3 * super::NODE_BYTES)?;
             self.roots.resize(number + 1, None);
         }
         let found = follow(segments, &self.root)?;
@@ -225,7 +214,6 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         operator: Operator,
         right: &Node<'_>,
     ) -> Result<bool, Error> {
-        let (left, right) = (&self.budget.metered(*left), &self.budget.metered(*right));
         let accepts = match operator {
             Operator::Matches => return self.patterns.is_match(right, left),
             Operator::Equal | Operator::NotEqual if left.len() != right.len() => return Ok(false),
@@ -267,23 +255,6 @@ pub(super) fn child<'a>(node: &Node<'a>, key: &Key<'_>) -> Result<Option<Node<'a
             node.element(position(*index, node))
         }
     }
-}
-
-/// Estimates the work that `child` charges.
-fn lookup_work(node: &Node<'_>, key: &Key<'_>) -> usize {
-    match (key, node.kind()) {
-        (Key::Name(name), Kind::Object) => {
-            STEP_WORK + name.len() / 8 + ENTRY_WORK * node.len().min(PASSED_MEMBERS_MAX)
-        }
-        (Key::Name(name), _) => STEP_WORK + name.len() / 8,
-        (Key::Index(index), Kind::Array) => seek_work(position(*index, node)),
-        (Key::Index(_), _) => STEP_WORK,
-    }
-}
-
-/// Estimates the work of reading an element behind `skipped` others.
-fn seek_work(skipped: usize) -> usize {
-    STEP_WORK + SKIP_WORK * skipped.min(PASSED_ELEMENTS_MAX)
 }
 
 /// Clamps an index to `0..=len`. As in Redis, an index before the start means the first element.

@@ -10,12 +10,14 @@ const WORK_BYTES: usize = 64 << 20;
 /// The lowest limits of a command.
 struct CommandBudget(FixedBudget, PathWork);
 
-fn command_budget() -> CommandBudget {
-    CommandBudget(FixedBudget::new(WORK_BYTES), PathWork::default())
+fn count_as_command(document: &WriteSet, path: &str) -> Result<usize, Error> {
+    let work = PathWork::new(document.footprint().bytes);
+    count(document, path, &CommandBudget(FixedBudget::new(WORK_BYTES), work))
 }
 
 impl Budget for CommandBudget {
     fn charge_work(&self, bytes: usize) -> Result<(), Error> {
+        self.1.count(bytes)?;
         self.0.charge_work(bytes)
     }
 
@@ -23,8 +25,8 @@ impl Budget for CommandBudget {
         self.0.charge_scratch(bytes)
     }
 
-    fn count_path_work(&self, work: usize, root: &Node<'_>) -> Result<(), Error> {
-        self.1.count(work, root)
+    fn begin_search(&self) {
+        self.1.begin();
     }
 }
 
@@ -179,7 +181,7 @@ fn deepest() -> WriteSet {
 #[test]
 fn the_deepest_paths_fit_half_of_a_default_stack() {
     let test = || {
-        let run = |path: String| count(&deepest(), &path, &command_budget());
+        let run = |path: String| count_as_command(&deepest(), &path);
         let nested = |open: &str, depth| format!("${}{}", open.repeat(depth), "]".repeat(depth));
         assert_eq!(run(nested("[?@", NESTING_MAX)), Ok(1));
         assert_eq!(run(nested("[?@", NESTING_MAX + 1)), Err(PathError::Nesting.into()));
@@ -215,17 +217,18 @@ fn paths_that_multiply_work_exhaust_the_budget() {
 
 #[test]
 fn the_work_of_a_path_is_bounded_by_its_document() {
-    let run = |document, path: &str| count(&document, path, &command_budget());
+    let run = |document, path: &str| count_as_command(&document, path);
     let too_much = Err(PathError::Work.into());
     assert_eq!(run(deepest(), "$..*..*..*..*..*..*..none"), too_much);
     let letters = document(&format!(r#"["{}"]"#, "a".repeat(20_000)));
     assert_eq!(run(letters, "$[?@ =~ '(a?){5000}b']"), too_much);
 
-    let long = document(&format!(r#"["{}"]"#, "a".repeat(20_000)));
-    let root = Node::root(&long, &Unlimited).unwrap();
-    let work = PathWork::default();
-    assert_eq!(work.count((32 << 20) + 512 * root.footprint().unwrap().bytes, &root), Ok(()));
-    assert_eq!(work.count(1, &root), Err(PathError::Work.into()));
+    let work = PathWork::new(20_000);
+    assert_eq!(work.count(usize::MAX), Ok(false));
+    work.begin();
+    work.add_bytes(100);
+    assert_eq!(work.count((32 << 20) + 512 * 20_100), Ok(true));
+    assert_eq!(work.count(1), Err(PathError::Work.into()));
 }
 
 /// INV-8: work that a path does not count would end only at the request's far higher limit.
@@ -245,7 +248,7 @@ fn seeks_and_lookups_count_against_the_limit_of_the_document() {
         (&members, ".none"),
     ] {
         let document = document(&format!("[[{value}]]"));
-        let result = count(&document, &format!("${repeat}{selector}"), &command_budget());
+        let result = count_as_command(&document, &format!("${repeat}{selector}"));
         assert_eq!(result, Err(PathError::Work.into()), "{selector:.20}");
     }
 }
@@ -267,7 +270,7 @@ fn ordinary_paths_fit_the_default_budget_in_ten_megabytes() {
         (r"$.items[?(@.name =~ '(?i)^item 9\\d+7$')]", 1_110),
         ("$.items[?(@.note =~ '(?i)aluminium')]", 0),
     ] {
-        assert_eq!(count(&document, path, &command_budget()), Ok(expected), "{path}");
+        assert_eq!(count_as_command(&document, path), Ok(expected), "{path}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! A document in a shard: its records, the budget of the call that reads them, and the commit of a change.
 
 use raftcache_json::path::PathWork;
-use raftcache_json::{Budget, Editor, Error, Node, Value, WriteSet};
+use raftcache_json::{Budget, Edit, Editor, Error, Value, WriteSet};
 
 use crate::collection::{Collection, CollectionRef, RecordsRef};
 use crate::redis::call::{Db, Ttl, View};
@@ -9,6 +9,8 @@ use crate::types::{CollectionType, RespValue};
 
 /// Scratch memory of a parsed value besides its bytes.
 const VALUE_BYTES: usize = 48;
+/// Work for each byte that is copied to several matches. The limit on work then allows about as much as that on memory.
+const COPY_WORK_FACTOR: usize = 16;
 
 /// Charges a call for the work on one document. The call's meter keeps the reason of a refusal.
 pub(super) struct ViewBudget<'a> {
@@ -17,13 +19,40 @@ pub(super) struct ViewBudget<'a> {
 }
 
 impl<'a> ViewBudget<'a> {
-    pub(super) fn new(view: &'a dyn View) -> Self {
-        ViewBudget { view, path_work: PathWork::default() }
+    pub(super) fn new(view: &'a dyn View, records: RecordsRef<'_>) -> Self {
+        let bytes = usize::try_from(records.collection().logical_bytes()).unwrap_or(usize::MAX);
+        ViewBudget { view, path_work: PathWork::new(bytes) }
+    }
+
+    /// The budget for parsing a path or writing a reply, where no document is read.
+    pub(super) fn without_document(view: &'a dyn View) -> Self {
+        ViewBudget { view, path_work: PathWork::new(0) }
+    }
+
+    /// Refuses too many copies of a command's value before the first is made. The copies count as part of the document.
+    pub(super) fn charge_copies(&self, edit: Edit<'_>, count: usize) -> Result<(), RespValue> {
+        let bytes: usize = match edit {
+            Edit::Replace(value) | Edit::Merge(value) | Edit::SetMember(_, value) => {
+                value.packed_bytes()
+            }
+            Edit::Insert(_, values) => values.iter().map(Value::packed_bytes).sum(),
+            Edit::AppendString(suffix) => suffix.len(),
+            _ => 0,
+        };
+        let bytes = bytes.saturating_mul(count);
+        if count > 1 {
+            self.view.charge_computation(bytes.saturating_mul(COPY_WORK_FACTOR))?;
+        }
+        self.path_work.add_bytes(bytes);
+        Ok(())
     }
 }
 
 impl Budget for ViewBudget<'_> {
     fn charge_work(&self, bytes: usize) -> Result<(), Error> {
+        if self.path_work.count(bytes)? {
+            self.view.surcharge_path(bytes).map_err(|_| Error::OverBudget)?;
+        }
         self.view.charge_computation(bytes).map_err(|_| Error::OverBudget)
     }
 
@@ -35,9 +64,8 @@ impl Budget for ViewBudget<'_> {
         self.view.charge_reply(0, bytes).map_err(|_| Error::OverBudget)
     }
 
-    fn count_path_work(&self, work: usize, root: &Node<'_>) -> Result<(), Error> {
-        self.path_work.count(work, root)?;
-        self.view.surcharge_path(work).map_err(|_| Error::OverBudget)
+    fn begin_search(&self) {
+        self.path_work.begin();
     }
 }
 

@@ -71,7 +71,7 @@ pub(super) fn get(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<Res
     }
     let args = GetArguments::parse(args)?;
     let Some(records) = records_at(view, &keys[0])? else { return Ok(RespValue::Null) };
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::new(view, records);
     let root = Node::root(&records, &budget)?;
     if args.format != ValueFormat::Text {
         return args.expanded(view, root);
@@ -133,12 +133,12 @@ pub(super) fn mget(
     keys: &[Bytes],
     args: &[Bytes],
 ) -> Result<RespValue, RespValue> {
-    let path = Path::parse(&args[0], &ViewBudget::new(view))?;
+    let path = Path::parse(&args[0], &ViewBudget::without_document(view))?;
     charge_elements(view, keys.len())?;
     let mut texts = vec![RespValue::Null; keys.len()];
     for (key, text) in keys.iter().zip(&mut texts) {
         let Ok(Some(records)) = records_at(view, key) else { continue };
-        let budget = ViewBudget::new(view);
+        let budget = ViewBudget::new(view, records);
         let mut writer = TextWriter::new(TextFormat::default(), &budget);
         if write_matches(&mut writer, Node::root(&records, &budget)?, &path, path.is_legacy())? {
             *text = kept_text(view, writer)?;

@@ -5,7 +5,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use raftcache_json::path::{self, Match, Path};
-use raftcache_json::{Budget, Edit, Editor, Kind, Location, Node, Value};
+use raftcache_json::{Budget, Edit, Editor, Kind, Location, Node};
 use smallvec::{SmallVec, smallvec};
 
 use super::document::{DocumentChange, ViewBudget, records_at};
@@ -17,8 +17,6 @@ use crate::types::limits::WORK_LOOKUP_BYTES;
 
 /// Scratch memory of the edit of one match, with its part of the buffers for sorting.
 const EDIT_BYTES: usize = 128;
-/// Work for each byte that is copied to several matches. The limit on work then allows about as much as that on memory.
-const COPY_WORK_FACTOR: usize = 16;
 
 pub(super) type EditList<'v> = SmallVec<[(Location, Edit<'v>); 1]>;
 
@@ -57,7 +55,7 @@ pub(super) fn read_matches(
     read: ReadMatchFn<'_>,
 ) -> Result<PathRead, RespValue> {
     let Some(records) = records_at(view, key)? else { return Ok(PathRead::NoKey) };
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::new(view, records);
     let path = Path::parse(path, &budget)?;
     let root = Node::root(&records, &budget)?;
     let fits = |node: &Node<'_>| kind.is_none_or(|kind| node.kind() == kind);
@@ -94,24 +92,6 @@ fn charge_edits(budget: &dyn Budget, count: usize) -> Result<(), RespValue> {
         budget.charge_scratch(count.saturating_mul(EDIT_BYTES))?;
     }
     Ok(())
-}
-
-/// Refuses too many copies of a command's value before the first is made.
-pub(super) fn charge_copies(
-    budget: &dyn Budget,
-    edit: Edit<'_>,
-    count: usize,
-) -> Result<(), RespValue> {
-    if count < 2 {
-        return Ok(());
-    }
-    let bytes: usize = match edit {
-        Edit::Replace(value) | Edit::Merge(value) => value.packed_bytes(),
-        Edit::Insert(_, values) => values.iter().map(Value::packed_bytes).sum(),
-        Edit::AppendString(suffix) => suffix.len(),
-        _ => 0,
-    };
-    Ok(budget.charge_work(bytes.saturating_mul(count).saturating_mul(COPY_WORK_FACTOR))?)
 }
 
 /// Pairs the location of each match with `edit`.
@@ -158,7 +138,7 @@ fn plan_edits(
     edit: EditMatchFn<'_, '_>,
 ) -> Result<(Option<DocumentChange>, MatchResults), RespValue> {
     let records = records_at(view, key)?.ok_or_else(no_key)?;
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::new(view, records);
     let path = Path::parse(path, &budget)?;
     let mut matches = path.locate(Node::root(&records, &budget)?)?;
     charge_edits(&budget, matches.len())?;
@@ -181,7 +161,7 @@ fn plan_edits(
         }
         if let Some(&(_, first)) = edits.first() {
             if !is_changed {
-                charge_copies(&budget, first, order.len())?;
+                budget.charge_copies(first, order.len())?;
             }
             editor.apply(&mut edits)?;
             is_changed = true;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raftcache_json::Editor;
 use raftcache_json::path::Path;
+use raftcache_json::{Edit, Editor};
 
 use super::document::{DocumentChange, ViewBudget, parse_value, records_at};
 use super::errors::not_at_root;
@@ -59,7 +59,7 @@ impl KeyAssignments<'_> {
             return set::plan(view, self.key, path, text, StoreMode::Always);
         }
         let stored = records_at(view, self.key)?;
-        let budget = ViewBudget::new(view);
+        let budget = ViewBudget::new(view, stored.unwrap_or_default());
         let mut editor = stored.as_ref().map(|records| Editor::new(records, &budget));
         let mut base = stored;
         let mut is_changed = false;
@@ -67,12 +67,13 @@ impl KeyAssignments<'_> {
             let value = parse_value(view, text)?;
             let path = Path::parse(path, &budget)?;
             if path.is_root() {
+                budget.charge_copies(Edit::Replace(&value), 1)?;
                 editor = Some(Editor::create(&value, &budget)?);
                 base = None;
                 is_changed = true;
             } else {
                 let editor = editor.as_mut().ok_or_else(not_at_root)?;
-                is_changed |= store_in(editor, &path, &value, StoreMode::Always)?;
+                is_changed |= store_in(editor, &budget, &path, &value, StoreMode::Always)?;
             }
         }
         Ok(editor.filter(|_| is_changed).map(|editor| match base {

@@ -18,7 +18,7 @@ pub(super) fn del(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<Res
     let mut edits = outermost(db, records, path_or_root(args), |_| true, Edit::Remove)?;
     let Some((first, _)) = edits.first() else { return Ok(number(0)) };
     let from_root = edits.iter().filter(|(location, _)| location.depth() == 1).count();
-    if first.is_root() || from_root == Node::root(&records, &ViewBudget::new(db))?.len() {
+    if first.is_root() || from_root == Node::root(&records, &ViewBudget::new(db, records))?.len() {
         db.delete(&keys[0])?;
     } else {
         change_of(db, records, &mut edits)?.commit(db, &keys[0])?;
@@ -54,7 +54,7 @@ fn outermost(
     is_edited: fn(&Node<'_>) -> bool,
     edit: Edit<'static>,
 ) -> Result<EditList<'static>, RespValue> {
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::new(view, records);
     let path = Path::parse(path, &budget)?;
     let mut matches = path.locate(Node::root(&records, &budget)?)?;
     matches.retain(|found| is_edited(&found.node));
@@ -68,7 +68,7 @@ fn change_of(
     records: RecordsRef<'_>,
     edits: &mut EditList<'_>,
 ) -> Result<DocumentChange, RespValue> {
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::new(view, records);
     let mut editor = Editor::new(&records, &budget);
     editor.apply(edits)?;
     Ok(DocumentChange::patch(records, editor))

@@ -99,7 +99,7 @@ fn numbers_text(
     path: &[u8],
     results: &MatchResults,
 ) -> Result<RespValue, RespValue> {
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::without_document(view);
     let mut writer = TextWriter::new(TextFormat::default(), &budget);
     let numbers = results.iter().map(|result| match result {
         Some(RespValue::Integer(integer)) => Some(Number::Int(*integer)),

@@ -6,7 +6,7 @@ use raftcache_json::{Edit, Editor, Kind, Node, Value};
 
 use super::document::{DocumentChange, ViewBudget, parse_value, records_at};
 use super::errors::not_at_root;
-use super::matches::{EditList, charge_copies, edits_of, keep_outermost};
+use super::matches::{EditList, edits_of, keep_outermost};
 use crate::redis::call::{Db, View};
 use crate::redis::parse::{is, syntax_error};
 use crate::types::RespValue;
@@ -75,7 +75,7 @@ pub(super) fn plan(
 ) -> Result<Option<DocumentChange>, RespValue> {
     let stored = records_at(view, key)?;
     let value = parse_value(view, text)?;
-    let budget = ViewBudget::new(view);
+    let budget = ViewBudget::new(view, stored.unwrap_or_default());
     let path = Path::parse(path, &budget)?;
     let records = match (stored, path.is_root(), mode) {
         (None, _, StoreMode::IfPresent) | (Some(_), true, StoreMode::IfAbsent) => return Ok(None),
@@ -84,13 +84,14 @@ pub(super) fn plan(
         (_, true, _) => return Ok(Some(DocumentChange::replacement(value.to_records()?))),
     };
     let mut editor = Editor::new(&records, &budget);
-    let is_changed = store_in(&mut editor, &path, &value, mode)?;
+    let is_changed = store_in(&mut editor, &budget, &path, &value, mode)?;
     Ok(is_changed.then(|| DocumentChange::patch(records, editor)))
 }
 
 /// Returns whether the path led to a place for the value.
 pub(super) fn store_in(
     editor: &mut Editor<'_>,
+    budget: &ViewBudget<'_>,
     path: &Path<'_>,
     value: &Value,
     mode: StoreMode,
@@ -98,7 +99,7 @@ pub(super) fn store_in(
     let root = editor.root()?;
     let mut edits = edits_at(root, path, value, mode)?;
     let Some(&(_, first)) = edits.first() else { return Ok(false) };
-    charge_copies(root.budget(), first, edits.len())?;
+    budget.charge_copies(first, edits.len())?;
     editor.apply(&mut edits)?;
     Ok(true)
 }

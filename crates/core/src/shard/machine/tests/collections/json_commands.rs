@@ -329,6 +329,24 @@ fn the_paths_of_a_command_share_the_work_limit_of_their_document() {
     ));
 }
 
+/// INV-8: a short path can list one large value thousands of times.
+#[test]
+fn the_reads_and_edits_of_repeated_matches_count_against_the_limit_of_their_document() {
+    let machine = &mut shard(Level::FOUR);
+    let repeat = format!("[{}0]", "0,".repeat(109)).repeat(2);
+    for (zeros, line) in [
+        (10_000, format!("json.arrindex k ${repeat} 1")),
+        (10_000, format!("json.debug memory k ${repeat}")),
+        (1_400, format!("json.arrtrim k ${repeat} 0 -1")),
+    ] {
+        let document = format!("[[[{}0]]]", "0,".repeat(zeros - 1));
+        must(machine, &format!("json.set k $ {document}"));
+        let reply = shown(&redis(machine, &line));
+        assert!(reply.starts_with("-ERR JSON path takes too much work"), "{line:.20}: {reply:.99}");
+        assert_eq!(redis(machine, "json.get k"), RespValue::text(document));
+    }
+}
+
 /// INV-6.
 #[test]
 fn a_retry_gets_the_first_reply_and_changes_nothing() {
