@@ -341,7 +341,7 @@ fn the_reads_and_edits_of_repeated_matches_count_against_the_limit_of_their_docu
     ] {
         let document = format!("[[[{}0]]]", "0,".repeat(zeros - 1));
         must(machine, &format!("json.set k $ {document}"));
-        let reply = shown(&redis(machine, &line));
+        let reply = shown(&machine.as_long(|machine| redis(machine, &line)));
         assert!(reply.starts_with("-ERR JSON path takes too much work"), "{line:.20}: {reply:.99}");
         assert_eq!(redis(machine, "json.get k"), RespValue::text(document));
     }
