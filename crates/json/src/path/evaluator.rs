@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::error::{DESCENT_MAX, PathError};
 use super::pattern::PatternCache;
 use super::syntax::{Condition, Key, Operand, Operator, Segment, is_static};
-use crate::{Budget, Error, Kind, Location, Node};
+use crate::{Error, Kind, Location, Node};
 
 /// Work for a look-up, a visit or a comparison, besides the bytes that it reads.
 const STEP_WORK: usize = 8;
@@ -18,7 +18,6 @@ type Predicate<'v, 'a, 'c> =
 
 pub(super) struct Evaluator<'a, 'c> {
     root: Node<'a>,
-    budget: &'a dyn Budget,
     patterns: &'c PatternCache,
     /// The steps to the current node. Paths in filters add theirs, so its depth measures the recursion.
     location: Location,
@@ -28,9 +27,8 @@ pub(super) struct Evaluator<'a, 'c> {
 
 impl<'a, 'c> Evaluator<'a, 'c> {
     pub(super) fn new(root: Node<'a>, patterns: &'c PatternCache) -> Self {
-        let budget = root.budget();
-        budget.begin_search();
-        Evaluator { root, budget, patterns, location: Location::root(), roots: Vec::new() }
+        root.budget().begin_search();
+        Evaluator { root, patterns, location: Location::root(), roots: Vec::new() }
     }
 
     /// The location of the match that is being visited.
@@ -81,7 +79,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         if self.location.depth() == DESCENT_MAX {
             return Err(PathError::Descent.into());
         }
-        self.budget.charge_work(STEP_WORK)?;
+        self.root.budget().charge_work(STEP_WORK)?;
         self.location.push(child.position());
         let is_stopped = self.walk(segments, child, visit);
         self.location.pop();
@@ -137,7 +135,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
     }
 
     fn holds(&mut self, condition: &Condition<'_>, current: &Node<'a>) -> Result<bool, Error> {
-        self.budget.charge_work(STEP_WORK)?;
+        self.root.budget().charge_work(STEP_WORK)?;
         match condition {
             Condition::Or(conditions) | Condition::And(conditions) => {
                 let decisive = matches!(condition, Condition::Or(_));
@@ -149,7 +147,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
                 Ok(!decisive)
             }
             Condition::Exists(Operand::Literal(value)) => {
-                Ok(value.node(self.budget).as_bool() != Some(false))
+                Ok(value.node(self.root.budget()).as_bool() != Some(false))
             }
             Condition::Exists(operand) => self.any(operand, current, &mut |_, _| Ok(true)),
             // Redis searches only in values of the document.
@@ -178,7 +176,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
             Operand::Literal(value) => return test(self, &value.node(root.budget())),
             Operand::Current(segments) => (segments, current),
             Operand::Root { number, segments } => {
-                self.budget.charge_work(segments.len())?;
+                self.root.budget().charge_work(segments.len())?;
                 if is_static(segments) {
                     let found = self.root_operand(*number, segments)?;
                     return found.map_or(Ok(false), |node| test(self, &node));
@@ -199,7 +197,7 @@ impl<'a, 'c> Evaluator<'a, 'c> {
         }
         if self.roots.len() <= number {
             let added = number + 1 - self.roots.len();
-            self.budget.charge_scratch(added * 3 * super::NODE_BYTES)?;
+            self.root.budget().charge_scratch(added * 3 * super::NODE_BYTES)?;
             self.roots.resize(number + 1, None);
         }
         let found = follow(segments, &self.root)?;

@@ -87,11 +87,11 @@ pub trait View {
     /// Fails as `charge_scan` does.
     fn charge_computation(&self, bytes: usize) -> Result<(), RespValue>;
 
-    /// Counts the further cost of computation that a JSON path does. A short request can repeat a path without end.
+    /// Counts the computation of a JSON path, which weighs more than other work. A short request can repeat a path without end.
     ///
     /// # Errors
     /// Fails as `charge_scan` does.
-    fn surcharge_path(&self, bytes: usize) -> Result<(), RespValue>;
+    fn charge_path(&self, bytes: usize) -> Result<(), RespValue>;
 
     /// Counts elements that the call looks up, sorts, inserts or removes one by one.
     ///

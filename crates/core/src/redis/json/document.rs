@@ -29,6 +29,11 @@ impl<'a> ViewBudget<'a> {
         ViewBudget { view, path_work: PathWork::new(0) }
     }
 
+    /// Raises the document's limit on work for a value that becomes its root.
+    pub(super) fn add_root(&self, value: &Value) {
+        self.path_work.add_bytes(value.packed_bytes());
+    }
+
     /// Refuses too many copies of a command's value before the first is made. The copies count as part of the document.
     pub(super) fn charge_copies(&self, edit: Edit<'_>, count: usize) -> Result<(), RespValue> {
         let bytes: usize = match edit {
@@ -50,10 +55,11 @@ impl<'a> ViewBudget<'a> {
 
 impl Budget for ViewBudget<'_> {
     fn charge_work(&self, bytes: usize) -> Result<(), Error> {
-        if self.path_work.count(bytes)? {
-            self.view.surcharge_path(bytes).map_err(|_| Error::OverBudget)?;
-        }
-        self.view.charge_computation(bytes).map_err(|_| Error::OverBudget)
+        let charged = match self.path_work.count(bytes)? {
+            true => self.view.charge_path(bytes),
+            false => self.view.charge_computation(bytes),
+        };
+        charged.map_err(|_| Error::OverBudget)
     }
 
     fn charge_scratch(&self, bytes: usize) -> Result<(), Error> {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use raftcache_json::Editor;
 use raftcache_json::path::Path;
-use raftcache_json::{Edit, Editor};
 
 use super::document::{DocumentChange, ViewBudget, parse_value, records_at};
 use super::errors::not_at_root;
@@ -67,7 +67,7 @@ impl KeyAssignments<'_> {
             let value = parse_value(view, text)?;
             let path = Path::parse(path, &budget)?;
             if path.is_root() {
-                budget.charge_copies(Edit::Replace(&value), 1)?;
+                budget.add_root(&value);
                 editor = Some(Editor::create(&value, &budget)?);
                 base = None;
                 is_changed = true;

@@ -114,7 +114,13 @@ fn edits_at<'v>(
     let matches = path.locate(root)?;
     let exists = !matches.is_empty();
     match (mode, exists) {
-        (StoreMode::Merge, true) => edits_of(root.budget(), matches, Edit::Merge(value)),
+        (StoreMode::Merge, true) => {
+            let mut edits = edits_of(root.budget(), matches, Edit::Merge(value))?;
+            // A second merge of the same patch changes nothing, and must not count as a copy.
+            edits.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+            edits.dedup_by(|later, kept| later.0 == kept.0);
+            Ok(edits)
+        }
         (StoreMode::Always, true) | (StoreMode::IfPresent, _) => {
             let mut edits = edits_of(root.budget(), matches, Edit::Replace(value))?;
             keep_outermost(&mut edits);

@@ -168,11 +168,10 @@ impl CallMeter {
         Ok(())
     }
 
-    /// Raises work that is charged once to its weight. The weight is lower where paths would not get the lowest limit.
+    /// The factor on the work of a JSON path. It is lower where paths would not get the lowest limit.
     #[inline]
-    pub(in crate::shard::machine) fn surcharge_path(&self, bytes: usize) -> Result<(), RespValue> {
-        let weight = (self.work_max / RequestLimits::SMALL.work_bytes).clamp(1, PATH_WORK_WEIGHT);
-        self.charge_work(weight - 1, bytes, 0)
+    pub(in crate::shard::machine) fn path_weight(&self) -> usize {
+        (self.work_max / RequestLimits::SMALL.work_bytes).clamp(1, PATH_WORK_WEIGHT)
     }
 
     pub(in crate::shard::machine) fn charge_trim(

@@ -131,6 +131,15 @@ fn in_mode(machine: &mut Machine, lines: &[&str], mode: TransactionMode) -> Repl
     machine.with_limits(limits, |machine| apply(machine, &batch).remove(0))
 }
 
+fn takes_too_much_work(machine: &mut Machine, lines: &[&str]) -> bool {
+    let reply = in_mode(machine, lines, TransactionMode::default());
+    let last = match &reply {
+        Reply::Transaction(replies) => replies.last().unwrap(),
+        whole => whole,
+    };
+    matches!(last, Reply::Refused(Refusal::TooMuchWork { .. }))
+}
+
 /// INV-8.
 #[test]
 fn json_paths_get_an_eighth_of_the_work_of_a_request() {
@@ -143,14 +152,21 @@ fn json_paths_get_an_eighth_of_the_work_of_a_request() {
         let many_keys = format!("json.mget {}{path}", "k ".repeat(count));
         let write = format!("json.del k {path}");
         for lines in [vec![&many_keys[..]], vec![&write[..]; count]] {
-            let reply = in_mode(machine, &lines, TransactionMode::default());
-            let last = match &reply {
-                Reply::Transaction(replies) => replies.last().unwrap(),
-                whole => whole,
-            };
-            let has_work_error = matches!(last, Reply::Refused(Refusal::TooMuchWork { .. }));
-            assert_eq!(has_work_error, is_refused, "{lines:?}: {reply:?}");
+            assert_eq!(takes_too_much_work(machine, &lines), is_refused, "{lines:?}");
         }
+    }
+}
+
+/// INV-8: each level of the path passes over a thousand elements, and the reply is one digit.
+#[test]
+fn a_static_path_over_many_keys_weighs_as_a_search() {
+    let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
+    let level = format!("[{}", "0,".repeat(1_000));
+    let set = format!("json.set k $ {}1{}", level.repeat(100), "]".repeat(100));
+    in_mode(machine, &[&set], TransactionMode::Pipeline);
+    for (count, is_refused) in [(10, false), (3_000, true)] {
+        let line = format!("json.mget {}${}", "k ".repeat(count), "[-1]".repeat(100));
+        assert_eq!(takes_too_much_work(machine, &[&line]), is_refused, "{count} keys");
     }
 }
 

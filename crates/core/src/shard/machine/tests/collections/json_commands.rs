@@ -347,6 +347,19 @@ fn the_reads_and_edits_of_repeated_matches_count_against_the_limit_of_their_docu
     }
 }
 
+/// INV-8: 400 copies of the patch would exceed the limit on work.
+#[test]
+fn a_repeated_match_is_merged_once() {
+    let machine = &mut shard(Level::FOUR);
+    let repeat = format!("[{}0]", "0,".repeat(19)).repeat(2);
+    let text = "x".repeat(20_000);
+    must(machine, r#"json.set k $ [[{"a":1,"b":2}]]"#);
+    let merge = format!(r#"json.merge k ${repeat} {{"a":null,"c":"{text}"}}"#);
+    assert_eq!(redis(machine, &merge), RespValue::OK);
+    let merged = format!(r#"[[{{"b":2,"c":"{text}"}}]]"#);
+    assert_eq!(redis(machine, "json.get k"), RespValue::text(merged));
+}
+
 /// INV-6.
 #[test]
 fn a_retry_gets_the_first_reply_and_changes_nothing() {
