@@ -16,7 +16,13 @@ for manifest in jepsen-like/Cargo.toml tests/*/Cargo.toml; do
 done
 # An earlier `cargo package` may have left other members or versions.
 rm -f "$target"/package/raftcache-*.crate
-"${cargo[@]}" package --workspace --locked "${unpublished[@]}" "$@"
+package=("${cargo[@]}" package --workspace --locked "${unpublished[@]}" "$@")
+if [[ " $* " == *" --no-verify "* ]]; then
+  "${package[@]}"
+else
+  "${package[@]}" --no-verify
+  deploy/check-crates.sh "$target" "$target"/package/raftcache-*.crate
+fi
 mkdir -p "$DIST"
 cp "$target"/package/raftcache-*.crate "$DIST"
 deploy/package.sh "$binary" "$DIST"
