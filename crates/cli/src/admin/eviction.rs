@@ -40,7 +40,7 @@ pub struct EvictionArgs {
     /// Size of the whole cache, such as 2GiB
     #[arg(long)]
     size: Option<String>,
-    /// Average size of a shard, as cluster.shard_size_max
+    /// Average size of the current shards; sets the size of the cache
     #[arg(long, value_name = "SIZE", conflicts_with = "size")]
     shard_size: Option<String>,
     /// Most data of a shard that cannot spill to the disk tier; 0 for no limit
