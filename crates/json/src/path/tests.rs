@@ -224,10 +224,10 @@ fn the_work_of_a_path_is_bounded_by_its_document() {
     assert_eq!(run(letters, "$[?@ =~ '(a?){5000}b']"), too_much);
 
     let work = PathWork::new(20_000);
-    assert_eq!(work.count(usize::MAX), Ok(false));
+    assert_eq!(work.count(usize::MAX), Ok(()));
     work.begin();
     work.add_bytes(100);
-    assert_eq!(work.count((32 << 20) + 512 * 20_100), Ok(true));
+    assert_eq!(work.count((32 << 20) + 512 * 20_100), Ok(()));
     assert_eq!(work.count(1), Err(PathError::Work.into()));
 }
 

@@ -33,13 +33,12 @@ impl PathWork {
         self.is_counting.set(true);
     }
 
-    /// Returns whether the work counts. Fails with `PathError::Work` past the limit.
+    /// Counts work, once a search has begun. Fails with `PathError::Work` past the limit.
     #[inline]
-    pub fn count(&self, work: usize) -> Result<bool, Error> {
-        if !self.is_counting.get() {
-            return Ok(false);
+    pub fn count(&self, work: usize) -> Result<(), Error> {
+        if self.is_counting.get() {
+            self.left.set(self.left.get().checked_sub(work).ok_or(PathError::Work)?);
         }
-        self.left.set(self.left.get().checked_sub(work).ok_or(PathError::Work)?);
-        Ok(true)
+        Ok(())
     }
 }

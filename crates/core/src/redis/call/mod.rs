@@ -87,11 +87,11 @@ pub trait View {
     /// Fails as `charge_scan` does.
     fn charge_computation(&self, bytes: usize) -> Result<(), RespValue>;
 
-    /// Counts the computation of a JSON path, which weighs more than other work. A short request can repeat a path without end.
+    /// Counts computation on a JSON document. It weighs more than other work, because it takes longer for each byte.
     ///
     /// # Errors
     /// Fails as `charge_scan` does.
-    fn charge_path(&self, bytes: usize) -> Result<(), RespValue>;
+    fn charge_json(&self, bytes: usize) -> Result<(), RespValue>;
 
     /// Counts elements that the call looks up, sorts, inserts or removes one by one.
     ///

@@ -55,11 +55,8 @@ impl<'a> ViewBudget<'a> {
 
 impl Budget for ViewBudget<'_> {
     fn charge_work(&self, bytes: usize) -> Result<(), Error> {
-        let charged = match self.path_work.count(bytes)? {
-            true => self.view.charge_path(bytes),
-            false => self.view.charge_computation(bytes),
-        };
-        charged.map_err(|_| Error::OverBudget)
+        self.path_work.count(bytes)?;
+        self.view.charge_json(bytes).map_err(|_| Error::OverBudget)
     }
 
     fn charge_scratch(&self, bytes: usize) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raftcache_json::path::{Path, is_legacy};
-use raftcache_json::{Budget, Node, TextFormat, TextWriter};
+use raftcache_json::{Node, TextFormat, TextWriter};
 use smallvec::SmallVec;
 
 use super::document::{ViewBudget, records_at};
@@ -139,10 +139,6 @@ pub(super) fn mget(
     for (key, text) in keys.iter().zip(&mut texts) {
         let Ok(Some(records)) = records_at(view, key) else { continue };
         let budget = ViewBudget::new(view, records);
-        if !path.is_root() {
-            // Each key repeats the path's look-ups, and the size of the reply does not bound them.
-            budget.begin_search();
-        }
         let mut writer = TextWriter::new(TextFormat::default(), &budget);
         if write_matches(&mut writer, Node::root(&records, &budget)?, &path, path.is_legacy())? {
             *text = kept_text(view, writer)?;

@@ -105,8 +105,8 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         Ok(())
     }
 
-    fn charge_path(&self, bytes: usize) -> Result<(), RespValue> {
-        self.charge_computation(bytes.saturating_mul(self.meter.path_weight()))
+    fn charge_json(&self, bytes: usize) -> Result<(), RespValue> {
+        self.charge_computation(bytes.saturating_mul(self.meter.json_weight()))
     }
 
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {

@@ -19,8 +19,8 @@ use crate::types::{CollectionType, Level, Refusal, RequestLimits, RespValue};
 /// A long request may have this many trims of any size. They are not free: a copy of a collection costs little, so a
 /// request could trim one again and again.
 const LARGE_TRIMS_MAX: usize = 4;
-/// The work of a JSON path takes about this many times as long as other work. A rule of level 4.
-const PATH_WORK_WEIGHT: usize = 8;
+/// Work on a JSON document takes about this many times as long as other work. A rule of level 4.
+const JSON_WORK_WEIGHT: usize = 8;
 
 /// The counts that outlast one call. None of them passes from one log entry to the next.
 #[derive(Debug, Default)]
@@ -168,10 +168,10 @@ impl CallMeter {
         Ok(())
     }
 
-    /// The factor on the work of a JSON path. It is lower where paths would not get the lowest limit.
+    /// The weight of work on a JSON document. It is lower where that work would not get the lowest limit.
     #[inline]
-    pub(in crate::shard::machine) fn path_weight(&self) -> usize {
-        (self.work_max / RequestLimits::SMALL.work_bytes).clamp(1, PATH_WORK_WEIGHT)
+    pub(in crate::shard::machine) fn json_weight(&self) -> usize {
+        (self.work_max / RequestLimits::SMALL.work_bytes).clamp(1, JSON_WORK_WEIGHT)
     }
 
     pub(in crate::shard::machine) fn charge_trim(

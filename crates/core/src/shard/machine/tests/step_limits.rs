@@ -170,6 +170,18 @@ fn a_static_path_over_many_keys_weighs_as_a_search() {
     }
 }
 
+/// INV-8.
+#[test]
+fn scans_behind_a_static_path_weigh_as_a_search() {
+    let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
+    let set = format!("json.set k $ [[{}0]]", "0,".repeat(100_000));
+    in_mode(machine, &[&set], TransactionMode::Pipeline);
+    for (count, is_refused) in [(3, false), (500, true)] {
+        let lines = vec!["json.arrindex k $[0] -1"; count];
+        assert_eq!(takes_too_much_work(machine, &lines), is_refused, "{count} scans");
+    }
+}
+
 #[test]
 fn a_batch_continues_behind_a_refused_read() {
     let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());

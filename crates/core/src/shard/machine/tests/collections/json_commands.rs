@@ -355,7 +355,7 @@ fn a_repeated_match_is_merged_once() {
     let text = "x".repeat(20_000);
     must(machine, r#"json.set k $ [[{"a":1,"b":2}]]"#);
     let merge = format!(r#"json.merge k ${repeat} {{"a":null,"c":"{text}"}}"#);
-    assert_eq!(redis(machine, &merge), RespValue::OK);
+    assert_eq!(shown(&redis(machine, &merge)), "+OK");
     let merged = format!(r#"[[{{"b":2,"c":"{text}"}}]]"#);
     assert_eq!(redis(machine, "json.get k"), RespValue::text(merged));
 }
