@@ -11,7 +11,7 @@ use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
-use raftcache_core::types::{GroupId, NodeId, ShardId};
+use raftcache_core::types::{GroupId, NodeId, Outcome, ShardId};
 
 use crate::book::Book;
 use crate::cluster::Cluster;
@@ -88,7 +88,13 @@ async fn kill_at(step: Probe, who: Victim, plan: Plan) -> Vec<String> {
     let order = ChangeNode { node: NodeId(leaves), change: NodeChange::Drain };
     let asked = cluster.life(spare).expect("it runs");
     let ordered = asked.service.order(Order::ChangeNode(order), now() + REACHED).await;
-    violations.extend(ordered.err().map(|error| format!("not drained: {error}")));
+    if let Err(error) = ordered {
+        // The move can reach its step before the asked node has the reply. That node cannot answer once it is killed.
+        let is_reply_lost = *killed.lock() == Some(spare) && error.outcome() == Outcome::Unknown;
+        if !is_reply_lost {
+            violations.push(format!("not drained: {error}"));
+        }
+    }
     let until = now() + REACHED;
     while !done.load(Ordering::SeqCst) && now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
