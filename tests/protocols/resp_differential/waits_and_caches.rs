@@ -74,6 +74,18 @@ async fn until_info_has(client: &mut Client, section: &str, field: &str) {
         .await;
 }
 
+/// An invalidation does not wait for a running command, so it can pass the reply of the write that caused it. This undoes
+/// that race. The order of invalidations and the replies of reads stays as it was received.
+fn with_write_replies_first(mut frames: Vec<String>) -> Vec<String> {
+    for at in (1..frames.len()).rev() {
+        let is_write_reply = frames[at] == "+OK" || frames[at].starts_with(':');
+        if is_write_reply && frames[at - 1].starts_with('>') {
+            frames.swap(at - 1, at);
+        }
+    }
+    frames
+}
+
 /// What the tracking client receives, also for a last write of another client. `None` if everything was invalidated.
 async fn invalidations(port: u16, case: &str, key: &str) -> Option<Vec<String>> {
     let mut tracking = connect(port, "HELLO 3;CLIENT TRACKING on").await;
@@ -82,7 +94,7 @@ async fn invalidations(port: u16, case: &str, key: &str) -> Option<Vec<String>> 
     for (number, steps) in [case, "w SET KEY last"].into_iter().enumerate() {
         for step in steps.replace("KEY", key).split('|') {
             let client = if step.starts_with('t') { &mut tracking } else { &mut writer };
-            frames.extend(run(client, &step[2..]).await);
+            frames.extend(with_write_replies_first(run(client, &step[2..]).await));
         }
         // The feed has passed the steps when it reports a later write of their slot.
         let marker = format!("{{{key}}}{number}");
