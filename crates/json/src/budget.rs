@@ -13,6 +13,8 @@ pub(crate) const RECORD_WORK: usize = 128;
 pub(crate) const ENTRY_WORK: usize = 4;
 /// Work of passing over an element or member.
 pub(crate) const SKIP_WORK: usize = 2;
+/// Work of comparing two values, besides decoding them.
+pub(crate) const COMPARE_WORK: usize = 12;
 /// Work of editing one value, besides its bytes.
 pub(crate) const EDIT_WORK: usize = 32;
 

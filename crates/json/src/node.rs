@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::budget::{Budget, DEPTH_MAX, Error, ensure};
+use crate::budget::{Budget, COMPARE_WORK, DEPTH_MAX, Error, ensure};
 use crate::location::Location;
 use crate::number::Number;
 use crate::packed::{self, Decoded, Kind, Sequence};
@@ -145,6 +145,7 @@ impl<'a> Node<'a> {
         other: &Node<'_>,
         are_equal: fn(Number, Number) -> bool,
     ) -> Result<bool, Error> {
+        self.budget().charge_work(COMPARE_WORK)?;
         match self.kind {
             Kind::Integer | Kind::Float => {
                 return Ok(self

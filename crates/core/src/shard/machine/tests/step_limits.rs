@@ -131,13 +131,15 @@ fn in_mode(machine: &mut Machine, lines: &[&str], mode: TransactionMode) -> Repl
     machine.with_limits(limits, |machine| apply(machine, &batch).remove(0))
 }
 
-fn takes_too_much_work(machine: &mut Machine, lines: &[&str]) -> bool {
+#[track_caller]
+fn check_work_limit(machine: &mut Machine, lines: &[&str], is_refused: bool) {
     let reply = in_mode(machine, lines, TransactionMode::default());
     let last = match &reply {
         Reply::Transaction(replies) => replies.last().unwrap(),
         whole => whole,
     };
-    matches!(last, Reply::Refused(Refusal::TooMuchWork { .. }))
+    let was_refused = matches!(last, Reply::Refused(Refusal::TooMuchWork { .. }));
+    assert_eq!(was_refused, is_refused, "{} of {:.40}: {last:?}", lines.len(), lines[0]);
 }
 
 /// INV-8.
@@ -152,7 +154,7 @@ fn json_paths_get_an_eighth_of_the_work_of_a_request() {
         let many_keys = format!("json.mget {}{path}", "k ".repeat(count));
         let write = format!("json.del k {path}");
         for lines in [vec![&many_keys[..]], vec![&write[..]; count]] {
-            assert_eq!(takes_too_much_work(machine, &lines), is_refused, "{lines:?}");
+            check_work_limit(machine, &lines, is_refused);
         }
     }
 }
@@ -166,7 +168,7 @@ fn a_static_path_over_many_keys_weighs_as_a_search() {
     in_mode(machine, &[&set], TransactionMode::Pipeline);
     for (count, is_refused) in [(10, false), (3_000, true)] {
         let line = format!("json.mget {}${}", "k ".repeat(count), "[-1]".repeat(100));
-        assert_eq!(takes_too_much_work(machine, &[&line]), is_refused, "{count} keys");
+        check_work_limit(machine, &[&line], is_refused);
     }
 }
 
@@ -176,9 +178,9 @@ fn scans_behind_a_static_path_weigh_as_a_search() {
     let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
     let set = format!("json.set k $ [[{}0]]", "0,".repeat(100_000));
     in_mode(machine, &[&set], TransactionMode::Pipeline);
-    for (count, is_refused) in [(3, false), (500, true)] {
+    for (count, is_refused) in [(3, false), (100, true)] {
         let lines = vec!["json.arrindex k $[0] -1"; count];
-        assert_eq!(takes_too_much_work(machine, &lines), is_refused, "{count} scans");
+        check_work_limit(machine, &lines, is_refused);
     }
 }
 
