@@ -80,14 +80,8 @@ pub trait View {
     /// The work would exceed its limit. The call must end with this error.
     fn charge_scan(&self, elements: usize, bytes: usize) -> Result<(), RespValue>;
 
-    /// Counts work that takes far longer than a copy of so many bytes, as that of a JSON path does. Much of it makes the
-    /// request long, so that it does not block a worker thread.
-    ///
-    /// # Errors
-    /// Fails as `charge_scan` does.
-    fn charge_computation(&self, bytes: usize) -> Result<(), RespValue>;
-
     /// Counts computation on a JSON document. It weighs more than other work, because it takes longer for each byte.
+    /// Much of it makes the request long, so that it does not block a worker thread.
     ///
     /// # Errors
     /// Fails as `charge_scan` does.

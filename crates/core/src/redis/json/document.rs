@@ -46,7 +46,7 @@ impl<'a> ViewBudget<'a> {
         };
         let bytes = bytes.saturating_mul(count);
         if count > 1 {
-            self.view.charge_computation(bytes.saturating_mul(COPY_WORK_FACTOR))?;
+            self.view.charge_scan(0, bytes.saturating_mul(COPY_WORK_FACTOR))?;
         }
         self.path_work.add_bytes(bytes);
         Ok(())

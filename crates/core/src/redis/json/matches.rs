@@ -106,9 +106,15 @@ pub(super) fn edits_of<'v>(
     Ok(edits)
 }
 
+/// Sorts the edits by location, and drops those that repeat one.
+pub(super) fn keep_distinct(edits: &mut EditList<'_>) {
+    edits.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    edits.dedup_by(|later, kept| later.0 == kept.0);
+}
+
 /// Drops the edits that repeat a location or lie within another, for an edit that discards its whole value.
 pub(super) fn keep_outermost(edits: &mut EditList<'_>) {
-    edits.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    keep_distinct(edits);
     edits.dedup_by(|later, kept| later.0.starts_with(&kept.0));
 }
 

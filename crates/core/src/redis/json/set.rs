@@ -6,7 +6,7 @@ use raftcache_json::{Edit, Editor, Kind, Node, Value};
 
 use super::document::{DocumentChange, ViewBudget, parse_value, records_at};
 use super::errors::not_at_root;
-use super::matches::{EditList, edits_of, keep_outermost};
+use super::matches::{EditList, edits_of, keep_distinct, keep_outermost};
 use crate::redis::call::{Db, View};
 use crate::redis::parse::{is, syntax_error};
 use crate::types::RespValue;
@@ -117,8 +117,7 @@ fn edits_at<'v>(
         (StoreMode::Merge, true) => {
             let mut edits = edits_of(root.budget(), matches, Edit::Merge(value))?;
             // A second merge of the same patch changes nothing, and must not count as a copy.
-            edits.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-            edits.dedup_by(|later, kept| later.0 == kept.0);
+            keep_distinct(&mut edits);
             Ok(edits)
         }
         (StoreMode::Always, true) | (StoreMode::IfPresent, _) => {

@@ -92,8 +92,8 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         self.meter.charge_work(elements, WORK_SCAN_BYTES, bytes)
     }
 
-    fn charge_computation(&self, bytes: usize) -> Result<(), RespValue> {
-        self.meter.charge_work(0, 0, bytes)?;
+    fn charge_json(&self, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_work(bytes, self.meter.json_weight(), 0)?;
         let (bytes, bytes_max) = (self.meter.work() as u64, ORDINARY_COMPUTATION_BYTES_MAX);
         // A long read has its limits only in its meter.
         if bytes > bytes_max
@@ -103,10 +103,6 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
             return Err(self.meter.refuse(Refusal::TooMuchWork { bytes, bytes_max }));
         }
         Ok(())
-    }
-
-    fn charge_json(&self, bytes: usize) -> Result<(), RespValue> {
-        self.charge_computation(bytes.saturating_mul(self.meter.json_weight()))
     }
 
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
