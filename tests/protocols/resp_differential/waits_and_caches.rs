@@ -76,14 +76,17 @@ async fn until_info_has(client: &mut Client, section: &str, field: &str) {
 
 /// An invalidation does not wait for a running command, so it can pass the reply of the write that caused it. This undoes
 /// that race. The order of invalidations and the replies of reads stays as it was received.
-fn with_write_replies_first(mut frames: Vec<String>) -> Vec<String> {
-    for at in (1..frames.len()).rev() {
-        let is_write_reply = frames[at] == "+OK" || frames[at].starts_with(':');
-        if is_write_reply && frames[at - 1].starts_with('>') {
-            frames.swap(at - 1, at);
-        }
+fn with_write_replies_first(line: &str, frames: Vec<String>) -> Vec<String> {
+    let (mut commands, mut ordered) = (line.split(';'), Vec::<String>::new());
+    for frame in frames {
+        let command = if frame.starts_with('>') { "" } else { commands.next().unwrap() };
+        let is_write =
+            ["SET ", "HSET ", "INCR ", "DEL "].iter().any(|name| command.starts_with(name));
+        let passed = ordered.iter().rev().take_while(|frame| frame.starts_with('>')).count();
+        let has_written = is_write && frame != "+QUEUED";
+        ordered.insert(ordered.len() - if has_written { passed } else { 0 }, frame);
     }
-    frames
+    ordered
 }
 
 /// What the tracking client receives, also for a last write of another client. `None` if everything was invalidated.
@@ -94,7 +97,8 @@ async fn invalidations(port: u16, case: &str, key: &str) -> Option<Vec<String>> 
     for (number, steps) in [case, "w SET KEY last"].into_iter().enumerate() {
         for step in steps.replace("KEY", key).split('|') {
             let client = if step.starts_with('t') { &mut tracking } else { &mut writer };
-            frames.extend(with_write_replies_first(run(client, &step[2..]).await));
+            let line = &step[2..];
+            frames.extend(with_write_replies_first(line, run(client, line).await));
         }
         // The feed has passed the steps when it reports a later write of their slot.
         let marker = format!("{{{key}}}{number}");
