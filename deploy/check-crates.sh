@@ -17,6 +17,8 @@ for archive in "$@"; do
   # Cargo would take files with the archive's fixed time for unchanged since the last check.
   tar --extract --touch --file "$archive" --directory "$work"
   directory="$(basename "$archive" .crate)"
+  # Cargo ignores the profiles of a member, with a warning.
+  sed --in-place '/^\[profile\./,/^$/d' "$work/$directory/Cargo.toml"
   printf '%s = { path = "%s" }\n' "${directory%%-[0-9]*}" "$directory" >> "$work/Cargo.toml"
 done
 
