@@ -367,7 +367,7 @@ async fn a_follower_needs_the_ca_and_a_user_of_its_source_and_shows_no_secret() 
         rc user add reader --preset read-only < password => 0
         rc set k copied => 0
         rc user passwd default --generate => 0
-        {start} => 2 TLS
+        {start} => 2 the source requires TLS: use --source-cacert
         {start} --source-cacert other/ca.crt => 2 unknown CA
         {start} --source-cacert ca.crt => 2 authentication required
         {start} {login} reader => 2 permissions

@@ -21,6 +21,9 @@ const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Another cluster's error text reaches this cluster's status and log.
 const PROBLEM_CHARS_MAX: usize = 300;
+/// Replaces the source's advice of `--tls`, which in `follow start` applies to the connection to the follower.
+const SOURCE_NEEDS_TLS: &str = "the source requires TLS: use --source-cacert, or --source-tls for the system's CAs \
+    (cacert or tls in the API)";
 
 /// Gives each stream its own connection, so that a lost packet or a slow shard delays no other shard.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +52,9 @@ async fn call(uri: String, access: SourceAccess, request: Bytes) -> Result<LinkS
     let chunks = client.replicate(pb::ReplicateRequest { request }).await.map_err(|status| {
         let problem = problem_of(&status);
         match status.code() {
+            _ if !security.has_tls() && TlsFailure::of_status(&status).is_some() => {
+                SOURCE_NEEDS_TLS.to_owned()
+            }
             Code::Unimplemented => "the node cannot be a source; upgrade it".to_owned(),
             Code::Unknown | Code::Internal | Code::Cancelled if !security.has_tls() => {
                 format!("{problem}; the port may need TLS, or may not serve gRPC")
