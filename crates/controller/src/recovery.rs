@@ -60,7 +60,8 @@ fn check(
     if !lost.is_empty() && !accept_data_loss {
         let nodes = gone.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ");
         let problem = format!(
-            "{} would have no majority without nodes {nodes} and start again empty; accept_data_loss allows it",
+            "{} would have no majority without nodes {nodes} and start again empty; \
+             --accept-data-loss (accept_data_loss in the API) allows it",
             names(&lost)
         );
         return Err(refused("gone", problem));
@@ -231,11 +232,9 @@ mod tests {
         table.shards.insert(ShardId(0), placement);
         assert_eq!(said(&table, &[2, 4]), Ok(()));
         table.lost.insert(ReplicaId(5));
-        assert!(
-            said(&table, &[2, 4])
-                .unwrap_err()
-                .contains("shard 0 would have no majority without nodes 2, 4")
-        );
+        let refusal = said(&table, &[2, 4]).unwrap_err();
+        assert!(refusal.contains("shard 0 would have no majority without nodes 2, 4"), "{refusal}");
+        assert!(refusal.contains("--accept-data-loss (accept_data_loss in the API)"), "{refusal}");
         assert_eq!(check(&table, NodeId(1), &[2, 4].map(NodeId).into(), true), Ok(()));
     }
 }
