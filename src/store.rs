@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use raftcache_cli::format3;
+use raftcache_cli::{format3, render};
 use raftcache_node::store_list::StoreList;
 
 #[derive(Debug, clap::Args)]
@@ -54,7 +54,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut out = stdout().lock();
     match args.command {
         Command::List { data_dir, json: true } => write_json(&StoreList::read(&data_dir)?, out)?,
-        Command::List { data_dir, json: false } => StoreList::read(&data_dir)?.write(&mut out)?,
+        Command::List { data_dir, json: false } => {
+            StoreList::read(&data_dir)?.write(render::utc, &mut out)?
+        }
         Command::Export { data_dir, to, json } => {
             crate::local_files::make_new_files_private();
             let exported = format3::export(&data_dir, &to)?;

@@ -238,7 +238,7 @@ pub fn nodes(nodes: &[NodeSummary]) -> String {
 }
 
 /// Milliseconds since 1970 as a time of day in UTC (RFC 3339), to the second.
-pub(crate) fn utc(unix_ms: u64) -> String {
+pub fn utc(unix_ms: u64) -> String {
     let (days, second) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
     let (year, month, day) = civil(days);
     let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);

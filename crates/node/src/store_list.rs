@@ -92,11 +92,11 @@ impl StoreList {
         })
     }
 
-    /// Prints the listing as text.
+    /// Prints the listing as text. `render_time` gets milliseconds since 1970.
     ///
     /// # Errors
     /// Writing to `out` fails.
-    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+    pub fn write(&self, render_time: fn(u64) -> String, out: &mut impl Write) -> io::Result<()> {
         let cluster = if self.cluster.is_empty() { "none yet" } else { &self.cluster };
         let stopped =
             if self.clean { "stopped in order" } else { "running, or not stopped in order" };
@@ -109,7 +109,8 @@ impl StoreList {
         let count = self.replicas_set_aside.len() + self.stores_set_aside.len();
         writeln!(out, "set aside {count}")?;
         for ReplicaAside { replica, at_ms, snapshot_bytes } in &self.replicas_set_aside {
-            writeln!(out, "  replica {replica}  at {at_ms} ms, snapshot {snapshot_bytes} bytes")?;
+            let at = render_time(*at_ms);
+            writeln!(out, "  replica {replica}  at {at}, snapshot {snapshot_bytes} bytes")?;
         }
         for StoreAside { path, bytes } in &self.stores_set_aside {
             writeln!(out, "  store   {}  {bytes} bytes", path.display())?;
@@ -156,7 +157,7 @@ mod tests {
         set_aside(dir.path(), &["wal"], SetAsideReason::Damaged).unwrap();
         let list = StoreList::read(dir.path()).unwrap();
         let mut out = Vec::new();
-        list.write(&mut out).unwrap();
+        list.write(|unix_ms| format!("second {}", unix_ms / 1_000), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         for line in [
             "node      7\n",
@@ -165,7 +166,7 @@ mod tests {
             "replicas  1 of shard 0\n",
             "lost      2 of shard 0\n",
             "set aside 2\n",
-            "  replica 3 of shard 0  at 1700000000000 ms, snapshot 0 bytes\n",
+            "  replica 3 of shard 0  at second 1700000000, snapshot 0 bytes\n",
             "/set-aside/1-damaged  ",
         ] {
             assert!(text.contains(line), "{line:?} in\n{text}");
