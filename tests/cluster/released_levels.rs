@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::{YEAR_2100_MS, connect, verify};
 use crate::moves::moving;
-use crate::orders::raftcache;
+use crate::orders::{ask, raftcache};
 use crate::pages::total;
 use crate::{following, half_a_turn};
 
@@ -365,7 +365,11 @@ async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]
     })
     .await;
     assert!(raftcache(cluster, 0, &["status"]).contains("run raftcache upgrade finish"));
+    let unconfirmed = ask(cluster, 0, &["upgrade", "finish"]);
+    assert_eq!(unconfirmed.status.code(), Some(2), "{unconfirmed:?}");
     raftcache(cluster, 0, &["upgrade", "finish", "--yes"]);
+    let repeated = raftcache(cluster, 0, &["upgrade", "finish"]);
+    assert!(repeated.contains("nothing to finish"), "{repeated}");
     assert_eq!(redis::<String>(cluster, set).unwrap(), "OK");
     let before = (versions(cluster).await, key_counts(cluster).await);
 

@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const NO_WAY_BACK: &str = "there is no way back: after finish, older builds do not start on these data \
     directories and cannot join this cluster";
+const NOTHING_TO_FINISH: &str = "nothing to finish: no node that answers offers a higher level\n";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -53,8 +54,7 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
         Command::Finish(FinishArgs { yes, target }) => {
-            confirm(yes, NO_WAY_BACK, "Finish the upgrade?")?;
-            block_on(run_finish(&target.try_into()?, &mut stdout()))
+            block_on(run_finish(&target.try_into()?, yes, &mut stdout()))
         }
     }
 }
@@ -85,8 +85,18 @@ async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_finish(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let (mut admin, until) = (connect(target).await?.0, now() + SHARDS_TIMEOUT);
+async fn run_finish(target: &Target, yes: bool, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let (mut admin, before) = connect(target).await?;
+    if before.finished {
+        target.show(&before, |page| text(page) + NOTHING_TO_FINISH, out)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    confirm(yes, NO_WAY_BACK, "Finish the upgrade?")?;
+    if !yes {
+        // The node may have closed the connection during the question.
+        admin = connect(target).await?.0;
+    }
+    let until = now() + SHARDS_TIMEOUT;
     poll_until(POLL_INTERVAL, async |_| {
         let answer = admin.upgrade_finish(target.request(pb::UpgradeFinishRequest {})).await;
         let answer = answer.map_err(|status| refused(&status, "finished"))?;
