@@ -173,6 +173,12 @@ async fn a_port_explains_refusals_and_keeps_its_certificate_if_the_new_one_is_ba
     page_has(&node.http, &anonymous, "/ready", "").await;
     page_has(&node.http, &app, "/metrics", "timestamp_seconds{file=\"cert\"} 4102444800").await;
 
+    let mut abandoned = TcpStream::connect(&node.grpc).await.unwrap();
+    abandoned.write_all(&[0x16, 3, 1]).await.unwrap();
+    drop(abandoned);
+    let counted = "handshakes_failed_total{protocol=\"grpc\"} 1";
+    page_has(&node.http, &anonymous, "/metrics", counted).await;
+
     let mut unfinished = Vec::new();
     for sent in [&[][..], &[0x16, 3, 1]].repeat(150) {
         unfinished.push(TcpStream::connect(&node.resp).await.unwrap());
@@ -191,6 +197,7 @@ async fn a_port_explains_refusals_and_keeps_its_certificate_if_the_new_one_is_ba
         assert_ne!(ask(&node.resp, &security, "PING").await, "+PONG");
         logs(&mut cluster, 0, reason, 1).await;
     }
+    assert!(!cluster.process(0).err().contains("handshake eof"), "a disconnect is no warning");
     for reply in [
         ask(&node.resp, &Security::default(), "PING").await,
         cluster.page(0, "/ready").await.1,

@@ -67,7 +67,13 @@ impl ClientHandshake {
             }
             Ok(stream)
         });
-        identified.inspect_err(|error| self.report(explain(error), client.address.get()))
+        identified.inspect_err(|error| match error.kind() {
+            // No warning: a client that dials several nodes, as the CLI does, drops the slower connections.
+            io::ErrorKind::UnexpectedEof
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::BrokenPipe => self.failed.inc(),
+            _ => self.report(explain(error), client.address.get()),
+        })
     }
 
     fn report(&self, reason: String, client: Option<&SocketAddr>) {
