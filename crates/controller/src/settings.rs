@@ -81,6 +81,9 @@ section! {
         /// to spread them.
         #[serde(skip)]
         allows_gathering: Option<bool> = None;
+        /// Whether `shards` replaces a configured `auto`, because each shard has its own size.
+        #[serde(skip)]
+        replaces_auto_shards: bool = false;
         /// What the machine or container offers.
         #[serde(skip)]
         node_memory: NodeMemory = NodeMemory::default();

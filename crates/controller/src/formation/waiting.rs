@@ -78,8 +78,8 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
     };
     let is_auto =
         own.has_auto_shards() && table.level.has_slot_gathering() && table.is_sized_by_nodes();
-    let shards =
-        if is_auto || own.first_shards() == formed.shards { formed.shards } else { own.shards };
+    let fits = is_auto || own.replaces_auto_shards || own.first_shards() == formed.shards;
+    let shards = if fits { formed.shards } else { own.shards };
     // A cluster that was resized has outgrown its founders.
     let founders = if table.resizes_groups() { formed.nodes_min.into() } else { own.expected() };
     let settings = [
@@ -212,6 +212,18 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_that_replaces_auto_shards_is_no_ignored_setting() {
+        let mut table = RoutingTable::default();
+        table.formed.shards = 1;
+        let warns = |replaces_auto_shards| {
+            let own = Cluster { replaces_auto_shards, ..Cluster::default() };
+            ignored(&own, &table).iter().any(|text| text.starts_with("cluster.shards is 6 here"))
+        };
+        assert!(warns(false));
+        assert!(!warns(true));
+    }
 
     #[test]
     fn a_wait_is_told_after_5_s_and_then_every_30_s() {

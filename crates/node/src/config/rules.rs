@@ -341,6 +341,7 @@ impl Config {
         self.cluster.allows_gathering = Some(own_size.is_none() && (is_auto || !is_given));
         let (key, _) = own_size.filter(|_| is_auto)?;
         self.cluster.shards = Config::default().cluster.shards;
+        self.cluster.replaces_auto_shards = true;
         Some(format!("cluster.shards is auto, which means {} with {key}", self.cluster.shards))
     }
 

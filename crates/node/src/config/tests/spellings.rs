@@ -325,6 +325,7 @@ fn shards_may_be_auto_unless_each_has_a_size() {
     }
     let sized = loaded(vec![set("cluster.shards", "auto"), set("cluster.shard_size_max", "8MiB")]);
     assert_eq!(sized.config.cluster.shards, 6);
+    assert!(sized.config.cluster.replaces_auto_shards);
     assert_eq!(
         sized.warnings,
         ["cluster.shards is auto, which means 6 with cluster.shard_size_max"]
