@@ -24,7 +24,7 @@ struct Visit {
     findings: Vec<Finding>,
     status: Option<NodeStatus>,
     /// Advertised addresses for HTTP and Redis clients, with their keys.
-    addrs: Vec<(&'static str, String)>,
+    addrs: Vec<(String, String)>,
     /// The least and the most by which its clock is ahead of ours, microseconds. They differ by the round trip.
     ahead_us: Option<(i64, i64)>,
 }
@@ -59,7 +59,7 @@ async fn visit(
     visit.findings = health(&page.status);
     visit.status = Some(page.status);
     let listed = table.nodes.iter().find(|listed| listed.node == node);
-    visit.addrs.extend(listed.map(|listed| ("http", listed.http_addr.clone())));
+    visit.addrs.extend(listed.map(|listed| ("http".to_owned(), listed.http_addr.clone())));
     let sent_us = SystemClock.wall_us();
     let answer = admin.doctor(pb::DoctorRequest {}).await;
     match answer.map_err(|status| every_node::call_failed(&status, "checked")) {
@@ -68,7 +68,11 @@ async fn visit(
             let least = page.finished_us.saturating_sub(SystemClock.wall_us());
             visit.ahead_us = Some((least, page.started_us.saturating_sub(sent_us)));
             visit.findings.extend(page.findings);
-            visit.addrs.extend(page.resp_addr.map(|addr| ("resp", addr)));
+            // An older node reports only one address.
+            if page.redis_addrs.is_empty() {
+                visit.addrs.extend(page.resp_addr.map(|addr| ("resp".to_owned(), addr)));
+            }
+            visit.addrs.extend(page.redis_addrs);
         }
         Err(error @ Error::Usage(_)) => return Err(error.into()),
         Err(error) => {

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use raftcache_cli::connection::http_client::{http_call, http_get};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 
 use crate::half_a_turn;
@@ -134,6 +135,9 @@ async fn the_doctor_finds_mistakes_before_and_after_the_start() {
     let first = &cluster.members[0];
     let copied =
         [format!("advertise.grpc={}", first.grpc), format!("advertise.resp={}", first.resp)];
+    let sentinel = format!("127.0.0.1:{}", free_ports(1, 1)[0]);
+    let reached = format!("ok addresses sentinel {sentinel} is reachable");
+    cluster.members[0].sentinel = Some(sentinel);
     (0..2).for_each(|at| cluster.launch(at));
     cluster.launch_with(2, &["--set", &copied[0], &copied[1]]);
     cluster.all_ready().await;
@@ -147,6 +151,7 @@ async fn the_doctor_finds_mistakes_before_and_after_the_start() {
         "node 2 ERROR node",
         "leads to node 1",
         "nodes 1 and 3 both advertise",
+        reached.as_str(),
         "ok clock the clocks",
     ];
     expect(&cluster, &line, 1, &parts);

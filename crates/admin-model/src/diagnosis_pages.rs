@@ -1,5 +1,7 @@
 //! The bodies of `/admin/doctor` and `/admin/log-level`.
 
+use std::collections::BTreeMap;
+
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::diagnostics::live_filter::FilterState;
 use raftcache_core::types::NodeId;
@@ -14,6 +16,9 @@ pub struct DoctorPage {
     pub finished_us: i64,
     /// The address that the cluster gives to Redis clients; `None` until the node has joined.
     pub resp_addr: Option<String>,
+    /// The addresses of all open Redis and Sentinel ports, by their keys in `advertise`. Older nodes send none.
+    #[serde(default)]
+    pub redis_addrs: BTreeMap<String, String>,
     pub findings: Vec<Finding>,
 }
 

@@ -100,6 +100,7 @@ impl Node {
             metrics: Arc::clone(&metrics),
             status: Arc::new(NodeStatusSource {
                 checkup: Checkup::new(config),
+                advertised: config.advertised(),
                 host: Arc::clone(&host),
                 controller: controller.clone(),
                 stops: Arc::clone(&stops),

@@ -15,6 +15,7 @@ use raftcache_service::{
 };
 
 use crate::above_quota;
+use crate::config::Addresses;
 use crate::doctor::Checkup;
 use crate::guards::memory_check;
 use crate::host::Host;
@@ -22,6 +23,7 @@ use crate::host::Host;
 /// The host's status, extended by the controller's view and the shutdown phase.
 pub(crate) struct NodeStatusSource {
     pub(crate) checkup: Checkup,
+    pub(crate) advertised: Addresses,
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Controller,
     pub(crate) stops: Arc<Mutex<ShutdownPhase>>,
@@ -133,6 +135,17 @@ impl StatusSource for NodeStatusSource {
 
     fn storage_problem(&self) -> Option<String> {
         self.host.storage_problem()
+    }
+
+    fn redis_addrs(&self) -> Vec<(String, String)> {
+        let all = [
+            ("resp", &self.advertised.resp),
+            ("resp_cluster", &self.advertised.resp_cluster),
+            ("resp_sentinel", &self.advertised.resp_sentinel),
+            ("sentinel", &self.advertised.sentinel),
+        ];
+        let open = all.into_iter().filter(|(_, addr)| !addr.is_empty());
+        open.map(|(key, addr)| (key.to_owned(), addr.clone())).collect()
     }
 
     fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {

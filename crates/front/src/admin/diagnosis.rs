@@ -14,7 +14,9 @@ pub async fn doctor_page(service: &dyn Admin) -> DoctorPage {
     let resp_addr = service.table().nodes.get(&node).map(|info| info.resp_addr.clone());
     let resp_addr = resp_addr.filter(|addr| !addr.is_empty());
     let findings = service.examine().await;
-    DoctorPage { node, started_us, finished_us: SystemClock.wall_us(), resp_addr, findings }
+    let redis_addrs = service.redis_addrs().into_iter().collect();
+    let finished_us = SystemClock.wall_us();
+    DoctorPage { node, started_us, finished_us, resp_addr, redis_addrs, findings }
 }
 
 pub fn log_level_page(order: LogLevelOrder, service: &dyn Execute) -> Result<LogLevelPage, Error> {

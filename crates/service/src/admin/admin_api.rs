@@ -118,6 +118,9 @@ pub trait Admin: Execute {
     /// This node's circuit breakers.
     fn breakers(&self) -> Breakers;
 
+    /// The open Redis and Sentinel ports of this node: the key in `advertise`, and the address.
+    fn redis_addrs(&self) -> Vec<(String, String)>;
+
     /// Runs the checks of `raftcache doctor` on this machine.
     async fn examine(&self) -> Vec<Finding>;
 

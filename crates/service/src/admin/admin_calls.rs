@@ -162,6 +162,10 @@ impl<G: LocalGroup> Admin for Service<G> {
         }
     }
 
+    fn redis_addrs(&self) -> Vec<(String, String)> {
+        self.inner.dispatcher.status.redis_addrs()
+    }
+
     async fn examine(&self) -> Vec<Finding> {
         self.inner.dispatcher.status.examine().await
     }

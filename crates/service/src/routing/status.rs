@@ -106,6 +106,11 @@ pub trait StatusSource: Send + Sync + 'static {
         None
     }
 
+    /// The open Redis and Sentinel ports of this node: the key in `advertise`, and the address.
+    fn redis_addrs(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
     /// Runs the checks of `raftcache doctor` on this machine.
     fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
         std::future::ready(Vec::new()).boxed()

@@ -337,6 +337,10 @@ impl<T: FakeService> Admin for T {
         Breakers::default()
     }
 
+    fn redis_addrs(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
     async fn examine(&self) -> Vec<Finding> {
         Vec::new()
     }
