@@ -110,7 +110,10 @@ impl StoreList {
         writeln!(out, "set aside {count}")?;
         for ReplicaAside { replica, at_ms, snapshot_bytes } in &self.replicas_set_aside {
             let at = render_time(*at_ms);
-            writeln!(out, "  replica {replica}  at {at}, snapshot {snapshot_bytes} bytes")?;
+            writeln!(
+                out,
+                "  replica {replica}  at {at_ms} ms, snapshot {snapshot_bytes} bytes  ({at})"
+            )?;
         }
         for StoreAside { path, bytes } in &self.stores_set_aside {
             writeln!(out, "  store   {}  {bytes} bytes", path.display())?;
@@ -166,7 +169,7 @@ mod tests {
             "replicas  1 of shard 0\n",
             "lost      2 of shard 0\n",
             "set aside 2\n",
-            "  replica 3 of shard 0  at second 1700000000, snapshot 0 bytes\n",
+            "  replica 3 of shard 0  at 1700000000000 ms, snapshot 0 bytes  (second 1700000000)\n",
             "/set-aside/1-damaged  ",
         ] {
             assert!(text.contains(line), "{line:?} in\n{text}");
