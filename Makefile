@@ -30,6 +30,9 @@ RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
 SENTINEL_PORT ?=
 # The tests that `make test` runs: quick, ci or all (tests/long-tier and tests/ci-tier list the differences).
 TIER ?= quick
+# For `make test-one`: a test program such as cluster, protocols or simulation, and a part of the names of its tests.
+TEST ?=
+FILTER ?=
 # Directory for what `make package` builds.
 DIST ?= dist
 # 0: `make package` skips profile-guided optimisation.
@@ -48,7 +51,7 @@ BINARY ?=
 # The raftcache-jepsen of test-partition, test-campaign, test-upgrade and demo-membership (empty: build one).
 JEPSEN ?=
 # The releases that make test-upgrade starts from, or their servers (empty: build each once, into a cache).
-OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264
+OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264 ef9af1f4
 OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
@@ -78,10 +81,11 @@ PACKAGE_FLAGS ?=
 BENCH_FLAGS ?=
 
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
-TEST = $(CARGO) test --workspace --exclude raftcache-test-support --locked
+CARGO_TEST = $(CARGO) test --workspace --exclude raftcache-test-support --locked
 # $(call with,NAME...) passes variables to one command. Exported, they would replace the defaults of every nested make.
 with = $(foreach name,$(1),$(name)="$($(name))")
-BUILD = $(call with,CARGO PROFILE) scripts/build.sh
+# The test targets share the build of `make test`.
+BUILD = $(call with,CARGO PROFILE) FOR_TESTS=$(if $(filter test-%,$@),1) scripts/build.sh
 # These set `binary`, and `jepsen` too: to BINARY and JEPSEN, or to what is built now.
 SERVER = binary="$(or $(BINARY),$$($(BUILD) raftcache))"
 PROGRAMS = $(SERVER); jepsen="$(or $(JEPSEN),$$($(BUILD) raftcache-jepsen))"
@@ -134,7 +138,7 @@ down: ## Stop and remove the containers; the data stays, unless VOLUMES=1
 	@$(COMPOSE) --profile scale --profile monitoring down $(if $(filter 1,$(VOLUMES)),--volumes)
 
 ##@ Check a change
-.PHONY: fmt tidy check lint verify test test-all test-unit cover
+.PHONY: fmt tidy check lint verify test test-all test-one test-unit cover
 
 fmt: ## Format the source
 	$(CARGO) fmt --all
@@ -162,6 +166,9 @@ test: ## Run the quick tier, whatever fails, and sum up: which failed or skipped
 
 test-all: TIER = all
 test-all: test ## The same with the long tier: 200 seeds, 1 GiB of data, overload, containers
+
+test-one: ## Build one test program, and run its matching tests: TEST=cluster FILTER=name
+	@$(call with,CARGO) tests/run.sh --test $(or $(TEST),$(error TEST is empty, but must name a test program, such as cluster)) -- $(FILTER)
 
 test-unit: ## Run the tests within the libraries alone
 	@$(call with,CARGO) tests/run.sh --lib
@@ -237,8 +244,8 @@ test-kubernetes: ## Install, scale and roll the chart on a real Kubernetes (SCEN
 .PHONY: docs dashboards manifests
 
 docs: ## Write the generated pages of docs/reference, and add new names to the lists of what is offered
-	GENERATE=1 $(TEST) --lib --bins reference_is_current
-	OFFERED=add $(TEST) --test protocols offered::
+	GENERATE=1 $(CARGO_TEST) --lib --bins reference_is_current
+	OFFERED=add $(CARGO_TEST) --test protocols offered::
 
 dashboards: ## Write the Grafana dashboards from deploy/grafana/panels
 	@python3 deploy/grafana/generate.py

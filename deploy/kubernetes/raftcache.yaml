@@ -202,7 +202,7 @@ spec:
             - --to=/etc/raftcache/pod/node.toml
             - --http=raftcache.raftcache.svc.cluster.local:8081
             - --zone-label=topology.kubernetes.io/zone
-          image: "raftcache:0.1.4"
+          image: "raftcache:0.1.5"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -229,7 +229,7 @@ spec:
       containers:
         - name: raftcache
           args: [serve]
-          image: "raftcache:0.1.4"
+          image: "raftcache:0.1.5"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

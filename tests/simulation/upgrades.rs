@@ -27,7 +27,7 @@ use crate::run::{
 use crate::scripts::{Scripted, reply};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const RELEASED: [Level; 3] = [Level::ONE, Level::TWO, Level::THREE];
+const RELEASED: [Level; 4] = [Level::ONE, Level::TWO, Level::THREE, Level::FOUR];
 
 fn quiet(first_build: Level) -> Plan {
     Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(2, Bug::None) }
@@ -143,6 +143,7 @@ fn finish_changes_nothing_while_a_node_is_older_or_down() {
         (Level::ONE, Level::TWO),
         (Level::TWO, Level::TWO),
         (Level::THREE, Level::THREE),
+        (Level::FOUR, Level::FOUR),
     ] {
         simulate(quiet(level), async |cluster| {
             roll(&cluster, &[3], old_build).await;
@@ -250,9 +251,8 @@ fn a_directory_that_an_interrupted_finish_raised_registers_with_older_builds() {
 
 #[test]
 fn a_forced_controller_returns_to_the_level_of_the_shards_and_no_further() {
-    for (from, to) in
-        [(Level::ONE, Level::TWO), (Level::TWO, Level::THREE), (Level::THREE, Level::MAX)]
-    {
+    for from in RELEASED {
+        let to = Level(from.0 + 1);
         simulate(Plan { nodes: 6, founders_max: 3, shards: 6, ..quiet(from) }, async |cluster| {
             roll(&cluster, &cluster.ids(), to).await;
             // Node 1 raises its directory, but its table misses the upgrade.

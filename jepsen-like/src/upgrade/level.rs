@@ -13,7 +13,7 @@ use crate::wire::{order, page};
 /// What the refusal of a command of a higher level must name.
 const FINISH: &str = "raftcache upgrade finish";
 /// The level of JSON documents and Bloom filters.
-const MODULES_LEVEL: u64 = 4;
+pub(super) const MODULES_LEVEL: u64 = 4;
 /// XXH3-64 of no bytes.
 const DIGEST_OF_EMPTY: &str = "2d06800538d394c2";
 /// Keys that are tried to find one for each shard: four for each slot.
@@ -47,6 +47,9 @@ pub(super) async fn is_kept(nodes: &[Node], keys: &[String], old_level: u64) -> 
     }
     if old_level < MODULES_LEVEL {
         modules_are_refused(nodes, keys).await?;
+    } else {
+        modules_are_kept(nodes, keys).await?;
+        modules_work(nodes, keys).await?;
     }
     match old_level {
         1 => command_is_refused(nodes, keys).await,
@@ -175,9 +178,22 @@ async fn modules_are_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<
 
 /// Every node writes and reads a document and a filter in every shard.
 pub(super) async fn modules_work(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+    read_modules_after(nodes, keys, |key| module_writes(key).into()).await
+}
+
+/// Every node still reads the documents and filters that `modules_work` wrote.
+pub(super) async fn modules_are_kept(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+    read_modules_after(nodes, keys, |_| Vec::new()).await
+}
+
+async fn read_modules_after(
+    nodes: &[Node],
+    keys: &[String],
+    writes: fn(&str) -> Vec<redis::Cmd>,
+) -> anyhow::Result<()> {
     for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
         let commands = |open: &mut Connection| -> RedisResult<(Option<String>, bool)> {
-            module_writes(key).iter().try_for_each(|write| write.exec(open))?;
+            writes(key).iter().try_for_each(|write| write.exec(open))?;
             let element = cmd("JSON.GET").arg(format!("{{{key}}}json")).arg("$[1]").query(open)?;
             Ok((element, cmd("BF.EXISTS").arg(format!("{{{key}}}bloom")).arg("item").query(open)?))
         };
@@ -185,11 +201,11 @@ pub(super) async fn modules_work(nodes: &[Node], keys: &[String]) -> anyhow::Res
             Ok((Some(element), true)) if element == "[2]" => Ok(Progress::Reached),
             Ok(found) => bail!("{}: JSON.GET and BF.EXISTS give {found:?}", node.name),
             Err(error) if error.to_string().contains(FINISH) => {
-                bail!("{} refuses a document or a filter after finish: {error}", node.name)
+                bail!("{} refuses a document or a filter above level 3: {error}", node.name)
             }
             Err(error) => Ok(Progress::NotYet(error.to_string())),
         };
-        wait_for(&format!("JSON.SET and BF.ADD at {}", node.name), look).await?;
+        wait_for(&format!("a document and a filter at {}", node.name), look).await?;
     }
     Ok(())
 }

@@ -102,6 +102,10 @@ impl Upgrade<'_> {
         let (first, last) = (order[0], order[nodes.len() - 1]);
         self.rest().await?;
         let old_level = level::of_cluster(&nodes[first]).await?;
+        let has_modules = old_level >= level::MODULES_LEVEL;
+        if has_modules {
+            level::modules_work(&nodes, &keys).await?;
+        }
         for at in order {
             if at == last {
                 // That `first` goes back later shows that this refusal has changed no directory.
@@ -116,6 +120,9 @@ impl Upgrade<'_> {
         let keeps_old_entries = processes(self.cluster)?.shape().keeps_old_entries();
         let old_entries = replica_states::applied(&nodes[first]).await?;
         self.finish().await?;
+        if has_modules {
+            level::modules_are_kept(&nodes, &keys).await?;
+        }
         level::command_works(&nodes, &keys).await?;
         level::modules_work(&nodes, &keys).await?;
         self.rest().await?;

@@ -23,10 +23,12 @@ impl Level {
     pub const TWO: Level = Level(2);
     /// Released and pinned, as level 1 is.
     pub const THREE: Level = Level(3);
-    /// The open level: new commands, rules and formats belong to it.
+    /// Released and pinned, as level 1 is.
     pub const FOUR: Level = Level(4);
+    /// The open level: new commands, rules and formats belong to it.
+    pub const FIVE: Level = Level(5);
     /// The highest level of this build.
-    pub const MAX: Level = Level::FOUR;
+    pub const MAX: Level = Level::FIVE;
 
     /// Reads the level of a record.
     ///
@@ -337,6 +339,7 @@ mod tests {
         (4, Level::has_keyed_randomness),
         (4, Level::has_budget_shares),
         (4, Level::has_confirmed_trims),
+        (4, Level::has_check_modes),
         (4, Level::has_sequences),
         (4, Level::has_replica_waits),
         (4, Level::has_sentinel_details),
