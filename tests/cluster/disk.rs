@@ -51,7 +51,7 @@ async fn a_node_whose_disk_fills_up_steps_back_and_goes_on_without_a_restart() {
     cluster.all_ready().await;
     let pid = cluster.process(SMALL).id();
     println!("formed with {} bytes free", cluster.mounts[0].free_bytes());
-    let load = Load::start(&cluster, "disk", KEYS, (shape.shards, BRIEF)).await;
+    let load = Load::start(&cluster, "disk", KEYS, (shape.shard_count(), BRIEF)).await;
 
     // Little room: it gives its leaderships away, in time.
     load.mark();

@@ -69,12 +69,7 @@ fn produce(mut connection: redis::Connection, queue: &str, stop: &AtomicBool) ->
 }
 
 async fn default_cluster() -> ProcessCluster {
-    ProcessCluster::start(Shape {
-        shards: 0,
-        flags: &["--maxmemory", "960MiB"],
-        ..Shape::new("wal")
-    })
-    .await
+    ProcessCluster::start(Shape::new("wal")).await
 }
 
 /// Waits for a state that begins so, and returns its reason.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_cli::connection::http_client::http_get;
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,8 +54,14 @@ async fn reports(cluster: &mut ProcessCluster) -> BTreeMap<&'static str, bool> {
         ("gRPC health", serving(&cluster.members[at].grpc).await == ServingStatus::NotServing),
         ("/status", nobody_leads),
         ("CLUSTER INFO", info.contains("cluster_state:fail")),
-        ("metrics: shard_leader", all_samples_are(&metrics, "shard_leader", "0", 16)),
-        ("metrics: shard_has_quorum", all_samples_are(&metrics, "shard_has_quorum", "0", 16)),
+        (
+            "metrics: shard_leader",
+            all_samples_are(&metrics, "shard_leader", "0", SHARDS_DEFAULT.into()),
+        ),
+        (
+            "metrics: shard_has_quorum",
+            all_samples_are(&metrics, "shard_has_quorum", "0", SHARDS_DEFAULT.into()),
+        ),
         (
             "metrics: controller_has_quorum",
             all_samples_are(&metrics, "controller_has_quorum", "0", 1),
@@ -323,7 +330,7 @@ async fn a_leader_killed_under_load_is_no_lost_quorum() {
     let _turn = turn().await;
     let shape = Shape::new("wal");
     let mut cluster = ProcessCluster::start(shape).await;
-    let load = Load::start(&cluster, "elect", 96, (shape.shards, BRIEF)).await;
+    let load = Load::start(&cluster, "elect", 96, (shape.shard_count(), BRIEF)).await;
     for at in 0..shape.nodes {
         load.mark();
         cluster.kill(at);

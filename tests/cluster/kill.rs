@@ -45,7 +45,7 @@ fn print(what: &str, seen: &Seen) {
 
 /// Kills the node that leads most and checks what clients see of it.
 async fn kill_one(cluster: &mut ProcessCluster, shape: Shape) -> usize {
-    let load = Load::start(cluster, "kill", KEYS, (shape.shards, BRIEF)).await;
+    let load = Load::start(cluster, "kill", KEYS, (shape.shard_count(), BRIEF)).await;
     let calm = load.calm(10).await;
     let (victim, led) = leads_most(cluster).await;
     load.mark();
@@ -79,7 +79,7 @@ async fn killed_and_paused(shape: Shape) {
     let mut cluster = ProcessCluster::start(shape).await;
     let victim = kill_one(&mut cluster, shape).await;
 
-    let load = Load::start(&cluster, "return", KEYS, (shape.shards, BRIEF)).await;
+    let load = Load::start(&cluster, "return", KEYS, (shape.shard_count(), BRIEF)).await;
     load.mark();
     cluster.launch(victim);
     cluster.ready(victim).await;
@@ -88,7 +88,7 @@ async fn killed_and_paused(shape: Shape) {
     print("it returned", &seen);
     cluster.converged().await;
 
-    let load = Load::start(&cluster, "pause", KEYS, (shape.shards, BRIEF)).await;
+    let load = Load::start(&cluster, "pause", KEYS, (shape.shard_count(), BRIEF)).await;
     let calm = load.calm(10).await;
     let (victim, led) = leads_most(&cluster).await;
     load.mark();

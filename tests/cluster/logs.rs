@@ -48,7 +48,7 @@ async fn a_healthy_start_is_a_few_lines_and_a_clean_stop_has_no_error() {
     for at in 0..shape.nodes {
         let log = until("the log says who leads each shard", FORMS, async || {
             let log = lines(&cluster.process(at).err());
-            (led(&log).len() == usize::from(shape.shards)).then_some(log)
+            (led(&log).len() == usize::from(shape.shard_count())).then_some(log)
         })
         .await;
         println!("node {}: {} lines until all shards have a leader", at + 1, log.len());

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::client::{client, get, set, value, within};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -56,9 +57,10 @@ fn copy(from: &Path, to: &Path) {
 /// Waits until the node has other replicas in the place of those that it lost, one of the controller among them.
 async fn healed(cluster: &mut ProcessCluster) {
     cluster.ready(RESTORED).await;
-    until("17 replicas, and no warning", FORMS, async || {
+    until("a replica of every group, and no warning", FORMS, async || {
         let status = cluster.status(RESTORED).await.status;
-        (status.replicas.len() == 17 && status.warnings.is_empty()).then_some(())
+        (status.replicas.len() == usize::from(SHARDS_DEFAULT) + 1 && status.warnings.is_empty())
+            .then_some(())
     })
     .await;
 }

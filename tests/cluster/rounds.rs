@@ -164,7 +164,7 @@ async fn rounds_of_kills_lose_nothing() {
     println!("replay: SEED={seed} ROUNDS={rounds} cargo test --test cluster rounds -- --nocapture");
     let shape = Shape::new("wal");
     let mut cluster = ProcessCluster::start(shape).await;
-    let load = Load::start(&cluster, "rounds", KEYS, (shape.shards, BRIEF)).await;
+    let load = Load::start(&cluster, "rounds", KEYS, (shape.shard_count(), BRIEF)).await;
     let mut slowest = Slowest { calm: load.calm(10).await, ..Slowest::default() };
     load.mark();
     let (mut random, began) = (Random::new(seed), now());

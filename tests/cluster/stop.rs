@@ -23,7 +23,7 @@ async fn a_node_that_stops_in_order_is_hardly_noticed() {
     let _turn = turn().await;
     let shape = Shape::new("wal");
     let mut cluster = ProcessCluster::start(shape).await;
-    let load = Load::start(&cluster, "stop", 96, (shape.shards, PATIENT)).await;
+    let load = Load::start(&cluster, "stop", 96, (shape.shard_count(), PATIENT)).await;
     let limit = patience(GAP, load.calm(10).await);
     for at in 0..shape.nodes {
         load.mark();
@@ -101,7 +101,7 @@ impl Callers {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_clients_go_on_while_nodes_restart() {
     let _turn = turn().await;
-    let shape = Shape { shards: 6, ..Shape::new("wal") };
+    let shape = Shape::new("wal");
     let mut cluster = ProcessCluster::start(shape).await;
     let urls = cluster.members.iter().map(|m| format!("redis://{}", m.resp)).collect();
     let (done, ends, errors) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::default());

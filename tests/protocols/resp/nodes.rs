@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_controller::Cluster;
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_core::types::{NodeId, SLOTS, ShardId, Slot};
 use raftcache_node::config::{Config, Listen, Node};
 use raftcache_node::serve::{self, RunningNode};
@@ -14,6 +15,22 @@ use crate::resp::client::Client;
 
 /// How long a cluster may take to form, on a busy machine.
 const FORMS: Duration = Duration::from_secs(180);
+/// The value of `cluster.shards` until a test sets it. No valid configuration has it.
+const SHARDS_UNSET: u16 = u16::MAX;
+
+/// Lets the slots gather unless the test has set the shards or their size. No size depends on the machine's memory.
+fn complete_shards(cluster: &mut Cluster) {
+    let has_size = cluster.shard_size_max > 0 || cluster.maxmemory > 0;
+    if cluster.shards == SHARDS_UNSET {
+        cluster.shards = SHARDS_DEFAULT;
+        cluster.allows_gathering = Some(cluster.shard_size_max == 0);
+        if !has_size {
+            cluster.maxmemory = 24 << 20;
+        }
+    } else if !has_size {
+        cluster.shard_size_max = 4 << 20;
+    }
+}
 
 pub struct Nodes {
     pub served: Vec<RunningNode>,
@@ -46,6 +63,8 @@ impl Nodes {
                 seeds: if nodes == 1 { Vec::new() } else { seeds.clone() },
                 expected_nodes: nodes,
                 replicas: if nodes < 3 { 1 } else { 3 },
+                shards: SHARDS_UNSET,
+                shard_size_max: 0,
                 ..config.cluster
             };
             config.shutdown.hand_over = Duration::ZERO;
@@ -58,6 +77,7 @@ impl Nodes {
                 config.raft.election_max = Duration::from_secs(3);
             }
             change(&mut config);
+            complete_shards(&mut config.cluster);
             config.validate().unwrap();
             resp.push(config.listen.resp.to_string());
             served.push(serve::start(&config).await.unwrap());
@@ -88,7 +108,7 @@ impl Nodes {
         Nodes::start(1, |_| {}).await
     }
 
-    /// Nodes with the default number of shards, and the position of one that is not their coordinator.
+    /// Nodes with six shards whose slots stay spread, and the position of one that is not their coordinator.
     pub async fn six_shards(count: u16) -> (Nodes, usize) {
         let nodes = Nodes::start(count, |config| {
             (config.cluster.shards, config.cluster.shard_size_max) = (6, 64 << 20);

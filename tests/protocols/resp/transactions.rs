@@ -134,7 +134,7 @@ async fn a_cluster_clients_transaction_over_shards_is_refused_as_a_whole() {
     assert_eq!(client.ask("MSETNX {t}a 1 {t}b 2").await, queued());
     assert!(matches!(client.ask("EXEC").await, Reply::Many(..)));
     assert_eq!(client.ask("GET {t}b").await.text(), "2");
-    // Keys of several shards: four shards share the slots, so some of these differ.
+    // Keys of several shards: six shards share the slots, so some of these differ.
     assert_eq!(client.ask("MULTI").await, ok());
     for key in 0..16 {
         assert_eq!(client.call(&["SET", &format!("cross{key}"), "1"]).await, queued());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::now;
 use raftcache_cli::connection::http_client::{fetch, http_get};
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 
 use crate::mount::Mount;
 use crate::ports::free_ports;
@@ -22,7 +23,7 @@ const PAGE: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub nodes: usize,
-    /// 0 leaves `cluster.shards` unset.
+    /// 0, the default, leaves `cluster.shards` unset, so that the slots may gather.
     pub shards: u16,
     pub durability: &'static str,
     /// More flags of `serve`.
@@ -34,7 +35,12 @@ pub struct Shape {
 
 impl Shape {
     pub fn new(durability: &'static str) -> Shape {
-        Shape { nodes: 3, shards: 16, durability, flags: &[], patient: true }
+        Shape { nodes: 3, shards: 0, durability, flags: &[], patient: true }
+    }
+
+    /// The shards with which the cluster forms.
+    pub fn shard_count(&self) -> u16 {
+        if self.shards == 0 { SHARDS_DEFAULT } else { self.shards }
     }
 }
 
@@ -187,7 +193,11 @@ impl ProcessCluster {
         let sizes = ["maxmemory", "shard-size-max", "shard_size_max"];
         let name = |arg: &str| arg.split('=').next().unwrap_or_default().to_owned();
         if !args.iter().any(|arg| sizes.iter().any(|size| name(arg).ends_with(size))) {
-            args.extend(["--shard-size-max", "160MiB"]);
+            // A size for each shard keeps the slots spread.
+            args.extend(match self.shape.shards {
+                0 => ["--maxmemory", "960MiB"],
+                _ => ["--shard-size-max", "160MiB"],
+            });
         }
         self.running[at] =
             Some(Process::start(&format!("node{}", member.id), self.dir.path(), &args));
