@@ -86,7 +86,7 @@ pub async fn leader_of(cluster: &ProcessCluster, key: &str) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_callers_at_three_nodes_make_one_fill() {
     let _turn = turn().await;
-    let cluster = ProcessCluster::start(Shape::new("memory")).await;
+    let cluster = ProcessCluster::start(Shape { patient: true, ..Shape::new("memory") }).await;
     let fronts: Vec<String> = cluster.members.iter().map(|member| member.grpc.clone()).collect();
     let began = now();
     let fills = crowd(&fronts, "missing").await;
@@ -100,7 +100,7 @@ async fn a_thousand_callers_at_three_nodes_make_one_fill() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_killed_under_waiting_callers_leaves_one_fill_to_the_next() {
     let _turn = turn().await;
-    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
+    let mut cluster = ProcessCluster::start(Shape { patient: true, ..Shape::new("memory") }).await;
     let key = "abandoned";
     let victim = leader_of(&cluster, key).await;
     let others: Vec<String> = cluster

@@ -163,7 +163,7 @@ async fn slow_readers_cost_no_more_than_the_budgets() {
     ];
     let mut findings = Vec::new();
     for at in 0..KINDS {
-        let shape = Shape { shards: 6, flags, ..Shape::new("memory") };
+        let shape = Shape { shards: 6, flags, patient: true, ..Shape::new("memory") };
         let mut cluster = ProcessCluster::start(shape).await;
         fill(&cluster).await;
         let kind = kinds(&cluster).await.swap_remove(at);

@@ -160,7 +160,7 @@ async fn recovery(clients: &[Client], before: &Capacity) -> Duration {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_times_more_load_than_the_processors_take() {
     let _turn = turn().await;
-    storm(Shape { shards: 4, patient: false, ..Shape::new("memory") }, false).await;
+    storm(Shape { shards: 4, ..Shape::new("memory") }, false).await;
 }
 
 /// The shards are the bottleneck, as with a slow log: entries of two operations, one at a time. A
@@ -169,7 +169,7 @@ async fn ten_times_more_load_than_the_processors_take() {
 async fn ten_times_more_load_than_capacity() {
     let _turn = turn().await;
     let flags = &["--set", "raft.batch_operations_max=2", "--set", "raft.batches_in_flight=1"];
-    storm(Shape { shards: 2, flags, patient: false, ..Shape::new("memory") }, true).await;
+    storm(Shape { shards: 2, flags, ..Shape::new("memory") }, true).await;
 }
 
 /// What is judged are counts, and ratios to what the same machine did in the same run. `refuses`: some

@@ -57,8 +57,13 @@ async fn replies_that_nobody_takes_are_bounded_and_harm_nobody() {
         [("Get", gets), ("MultiGet", multi_gets), ("Pipeline", pipelines)];
     for (kind, greedy) in kinds {
         // A process has one high-water mark.
-        let mut cluster =
-            ProcessCluster::start(Shape { shards: 4, flags, ..Shape::new("memory") }).await;
+        let mut cluster = ProcessCluster::start(Shape {
+            shards: 4,
+            flags,
+            patient: true,
+            ..Shape::new("memory")
+        })
+        .await;
         let addrs: Vec<String> = cluster.members.iter().map(|m| m.grpc.clone()).collect();
         let large = set("large", vec![7u8; VALUE_BYTES]);
         client(&addrs[0]).set(within(large, CALL)).await.unwrap();

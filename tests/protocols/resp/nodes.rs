@@ -68,9 +68,6 @@ impl Nodes {
                 ..config.cluster
             };
             config.shutdown.hand_over = Duration::ZERO;
-            // A busy machine is no overload here: `tests/overload` is about that.
-            config.admission.delay_target = Duration::from_millis(60_000);
-            config.raft.queue_delay_target = Duration::from_millis(60_000);
             if nodes > 1 {
                 // No test here is about elections: a stall of the machine must not cause one.
                 config.raft.election_min = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use crate::process::{Process, until};
 
 /// How long a cluster may take to form, on a busy machine.
 pub const FORMS: Duration = Duration::from_secs(180);
-/// What the configuration of a patient node has beside.
+/// The settings of `Shape::patient`.
 const PATIENT: &str = "[admission]\ndelay_target = \"1m\"\n[raft]\nqueue_delay_target = \"1m\"\n";
 /// How long one page may take.
 const PAGE: Duration = Duration::from_secs(20);
@@ -28,14 +28,14 @@ pub struct Shape {
     pub durability: &'static str,
     /// More flags of `serve`.
     pub flags: &'static [&'static str],
-    /// Waiting for a turn is no reason to refuse: a busy machine is no overload, unless the test is
-    /// about that.
+    /// Turns shedding by delay off. Only for a test that saturates the machine with gRPC or HTTP callers that do not
+    /// retry, and whose subject is not that shedding.
     pub patient: bool,
 }
 
 impl Shape {
     pub fn new(durability: &'static str) -> Shape {
-        Shape { nodes: 3, shards: 0, durability, flags: &[], patient: true }
+        Shape { nodes: 3, shards: 0, durability, flags: &[], patient: false }
     }
 
     /// The shards with which the cluster forms.
