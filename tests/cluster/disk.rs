@@ -10,7 +10,7 @@ use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
 use crate::load::{BRIEF, Load};
-use crate::turn;
+use crate::{half_a_turn, turn};
 
 const KEYS: usize = 96;
 /// The node with the small disk, by position.
@@ -120,7 +120,7 @@ async fn a_node_whose_disk_fills_up_steps_back_and_goes_on_without_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_that_may_not_be_written_is_named() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();

@@ -11,7 +11,7 @@ use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use serde_json::Value;
 
-use crate::turn;
+use crate::{half_a_turn, turn};
 
 /// Lines of a healthy start, at most.
 const START_MAX: usize = 19;
@@ -89,7 +89,7 @@ impl Drop for Killed {
 /// What a node says is often written to the disk that is full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_cannot_be_written_goes_on() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let cluster = ProcessCluster::prepare(Shape { nodes: 1, shards: 1, ..Shape::new("wal") });
     let full = || File::options().write(true).open("/dev/full").unwrap();
     let mut command = Command::new(raftcache_test_support::binary());

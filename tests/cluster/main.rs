@@ -1,6 +1,6 @@
 //! Real processes of the real binary, reached through the real front ends, killed for real.
 //!
-//! Each test has a whole cluster to itself. Those that measure it run alone, the others two at a time.
+//! Each test has a whole cluster to itself. Those that measure it or saturate the machine run alone, the others two at a time.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 

@@ -79,7 +79,7 @@ async fn a_fast_writer_to_one_hash_tag_uses_what_other_shards_leave() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hash_tag_larger_than_a_new_shard_moves_whole() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let (cluster, client) = small("wal").await;
     // Its slot is in the upper half of its shard. Twice the tag is more than the cluster has.
     write(&client, "{acme}:", 640).await;
@@ -124,7 +124,7 @@ fn refusal(cluster: &ProcessCluster, args: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_whose_keys_do_not_fit_the_others_is_removed_only_with_the_flag() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let (cluster, client) = small("memory").await;
     write(&client, "page ", 896).await;
     let said = refusal(&cluster, &["shard", "remove", "1"]);
@@ -147,7 +147,7 @@ async fn a_shard_whose_keys_do_not_fit_the_others_is_removed_only_with_the_flag(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_evicts_only_with_the_flag() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let (first, client) = small("memory").await;
     write(&client, "{acme}:", 640).await;
     let dir = tempfile::tempdir().unwrap();
@@ -177,7 +177,7 @@ async fn a_restore_evicts_only_with_the_flag() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_evicts_only_with_the_flag() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let (mut cluster, client) = small("wal").await;
     write(&client, "{acme}:", 640).await;
     let shard = fullest(&cluster).await;

@@ -7,7 +7,7 @@ use raftcache_test_support::process::until;
 
 use crate::load::{Load, PATIENT};
 use crate::orders::{ask, raftcache};
-use crate::turn;
+use crate::{half_a_turn, turn};
 
 const KEYS: usize = 600;
 const CALLERS: usize = 32;
@@ -78,7 +78,7 @@ fn assert_refused(cluster: &ProcessCluster, args: &[&str], text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_packaged_node_grows_to_three_and_may_then_die() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let mut cluster = one_node("wal", 1, 2).await;
     assert_refused(&cluster, &["3"], "3 replicas need 3 nodes, and 1 take");
     assert_refused(&cluster, &["2"], "2 is not 1, 3 or 5");
@@ -113,7 +113,7 @@ async fn the_packaged_node_grows_to_three_and_may_then_die() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_copies_evict_only_with_consent() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let flags = &["--replicas", "1", "--set", "cluster.maxmemory=4MiB"];
     let cluster = ProcessCluster::start(Shape { shards: 3, flags, ..Shape::new("memory") }).await;
     fill(&cluster).await;
@@ -131,7 +131,7 @@ async fn more_copies_evict_only_with_consent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_shrink_to_one_and_may_stop_as_soon_as_they_are_drained() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
     fill(&cluster).await;
     raftcache(&cluster, 1, &["replicas", "set", "1"]);
@@ -148,7 +148,7 @@ async fn three_nodes_shrink_to_one_and_may_stop_as_soon_as_they_are_drained() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_waits_for_the_shrink_of_the_controller() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let flags = &["--replicas", "1"];
     let mut cluster = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("wal") }).await;
     // Node 1 has the shard. The controller is to stay on node 2, whose death delays the shrink.

@@ -8,7 +8,7 @@ use raftcache_test_support::client::{client, get, set, value, within};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
-use crate::turn;
+use crate::half_a_turn;
 
 const KEYS: usize = 64;
 /// The node whose directory is replaced; the others serve.
@@ -67,7 +67,7 @@ async fn healed(cluster: &mut ProcessCluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_data_directory_is_found_out_and_the_others_serve() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     write_all(&cluster, 0, "first").await;
     cluster.stop(RESTORED).await;

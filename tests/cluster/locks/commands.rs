@@ -11,7 +11,7 @@ use raftcache_test_support::client::{Client, client};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tonic::Code;
 
-use crate::turn;
+use crate::half_a_turn;
 
 macro_rules! message {
     ($message:ident, $module:ident, $key:expr $(, $field:ident: $value:expr)* $(,)?) => {
@@ -226,7 +226,7 @@ async fn pipeline(client: &mut Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_rpc_does_what_it_says() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let shape = Shape { nodes: 1, shards: 4, ..Shape::new("memory") };
     let cluster = ProcessCluster::start(shape).await;
     let mut client = client(&cluster.members[0].grpc);

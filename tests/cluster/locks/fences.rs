@@ -9,8 +9,8 @@ use raftcache_test_support::client::{Client, client};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
+use crate::half_a_turn;
 use crate::locks::store::{Store, Writer};
-use crate::turn;
 
 const LOCK: &str = "{job}lock";
 const DATA: &str = "{job}data";
@@ -96,7 +96,7 @@ fn signal(child: &Child, signal: &str) {
 /// Done-when 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_holder_that_wakes_up_is_refused_by_who_checks() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let cluster = ProcessCluster::start(Shape::new("memory")).await;
     let (checked, unchecked) = (Store::open(true), Store::open(false));
     let told = format!("{} {} {}", cluster.members[0].grpc, checked.addr, unchecked.addr);

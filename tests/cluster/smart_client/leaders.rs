@@ -7,7 +7,7 @@ use raftcache_client::{Client, Consistency, GetOptions, Options};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
-use crate::turn;
+use crate::half_a_turn;
 
 /// Operations that nodes have handed on to others so far, over all nodes that run.
 async fn forwarded(cluster: &ProcessCluster) -> f64 {
@@ -34,7 +34,7 @@ pub async fn client(cluster: &ProcessCluster, deadline: Duration) -> Client {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_forwards_what_the_client_sends() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     let client = client(&cluster, Duration::from_secs(10)).await;
     // Leaders may still move just after the start; the client learns of it by looking again.
