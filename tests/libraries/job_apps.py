@@ -1,11 +1,13 @@
 """One job for each queue library, with its producer and its worker. The job appends its token to a file.
 
-Usage, for a worker: job_apps.py LIBRARY URL NAME
+Usage, for a worker: job_apps.py LIBRARY URL NAME [MASTER]
+With the name of a master, which Celery and rq take, URL is sentinel://HOST:PORT;sentinel://HOST:PORT...
 """
 
 import asyncio
 import sys
 import threading
+from urllib.parse import urlsplit
 
 from benches.local_cluster import PATIENCE_S
 
@@ -34,10 +36,14 @@ def poll(wait_one_second):
 
 # A worker imports only its own library. `enqueue` returns a function that waits for the job's result.
 class Celery:
-    def __init__(self, url, name):
+    def __init__(self, url, name, master=None):
         import celery
 
         self.app = celery.Celery(name, broker=url, backend=url, set_as_current=False)
+        self.app.conf.task_default_queue = name
+        if master:
+            self.app.conf.broker_transport_options = {"master_name": master}
+            self.app.conf.result_backend_transport_options = {"master_name": master}
         self.task = self.app.task(job, name="job", shared=False)
         self.text = self.app.task(text, name="text", shared=False)
         self.length = self.app.task(length, name="length", shared=False)
@@ -56,11 +62,16 @@ class Celery:
 
 
 class Rq:
-    def __init__(self, url, name):
+    def __init__(self, url, name, master=None):
         import redis
         import rq
 
-        self.queue = rq.Queue(name, connection=redis.Redis.from_url(url))
+        if master:
+            sentinels = [(address.hostname, address.port) for address in map(urlsplit, url.split(";"))]
+            connection = redis.Sentinel(sentinels).master_for(master)
+        else:
+            connection = redis.Redis.from_url(url)
+        self.queue = rq.Queue(name, connection=connection)
 
     def enqueue(self, *args):
         queued = self.queue.enqueue("job_apps.job", *args)

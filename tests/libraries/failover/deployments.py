@@ -29,14 +29,16 @@ def eventually(attempt, tolerated=(OSError, ErrorReply, AssertionError)):
         time.sleep(RETRY_S)
 
 
-def connect(node, listener):
+def connect(node, listener, password=PASSWORD):
     connection = Connection(node.port[listener], PATIENCE_S)
-    if listener == DATA:
-        connection.ask(f"AUTH {PASSWORD}")
+    if listener == DATA and password:
+        connection.ask(f"AUTH {password}")
     return connection
 
 
 class Deployment:
+    password = PASSWORD
+
     def __init__(self, ports, directory):
         directory.mkdir()
         self.nodes = [Node(number, ports, directory, (*LISTENERS, DATA, SENTINEL)) for number in (1, 2, 3)]
@@ -58,7 +60,7 @@ class Deployment:
         """Fails unless all living Sentinels and servers agree on each role, and on the node that is down."""
         living, masters = [node for node in self.nodes if node != down], []
         for node in living:
-            with connect(node, DATA) as server:
+            with connect(node, DATA, self.password) as server:
                 if server.ask("ROLE")[0] == "master":
                     masters.append(node)
         assert len(masters) == 1, f"{len(masters)} servers say that they are the master"
@@ -87,13 +89,17 @@ class Deployment:
 
 class RedisDeployment(Deployment):
     label, faults, any_name, failover_s = "Redis Sentinel", (KILLED, PAUSED), NAME, None
+    program, down_after_ms, save = "redis-server", 1000, ""
 
     def __init__(self, ports, directory):
         super().__init__(ports, directory)
         self.running = {}
         first = f"{HOST} {self.nodes[0].port[DATA]}"
-        server = [f"requirepass {PASSWORD}", f"masterauth {PASSWORD}", 'save ""', "repl-diskless-sync-delay 0"]
-        options = {"monitor": f"{first} 2", "auth-pass": PASSWORD, "down-after-milliseconds": 1000, "failover-timeout": 3000}
+        server = [f'save "{self.save}"', "repl-diskless-sync-delay 0"]
+        options = {"monitor": f"{first} 2", "down-after-milliseconds": self.down_after_ms, "failover-timeout": 3000}
+        if self.password:
+            server += [f"requirepass {self.password}", f"masterauth {self.password}"]
+            options["auth-pass"] = self.password
         sentinel = [f"sentinel {option} {NAME} {value}" for option, value in options.items()]
         for node in self.nodes:
             node.data.mkdir()
@@ -103,7 +109,7 @@ class RedisDeployment(Deployment):
 
     def launch(self, node):
         with node.log.open("ab") as log:
-            commands = (["redis-server", node.data / DATA], ["redis-server", node.data / SENTINEL, "--sentinel"])
+            commands = ([self.program, node.data / DATA], [self.program, node.data / SENTINEL, "--sentinel"])
             self.running[node] = [subprocess.Popen(command, cwd=node.data, stdout=log, stderr=log) for command in commands]
         with eventually(lambda: connect(node, SENTINEL)) as sentinel:
             # With the default periods, a host takes up to 30 s to rejoin.

@@ -1,0 +1,1 @@
+"""The applications. Each is told its addresses, and keeps its default timeouts and retries."""

@@ -1,0 +1,68 @@
+"""Clients that add a token with INCR, and remove it with DEL."""
+
+import os
+
+import redis
+from failover.wire import HOST, Connection
+from programs import require
+from servers import BY_SENTINEL, CLUSTER, PLAIN
+
+from benches.local_cluster import PATIENCE_S
+
+from .base import HERE, Client, Program
+
+
+class Bystander(Client):
+    """A bare connection, which hides no error behind a retry."""
+
+    library, modes, pause_s = "bystander", (PLAIN,), 0.01
+
+    def start(self):
+        self.connection = None
+
+    def call(self, line):
+        try:
+            self.connection = self.connection or self.enter_context(Connection(self.ports[0], 2 * PATIENCE_S))
+            self.connection.ask(line)
+        except OSError:
+            self.close()
+            self.connection = None
+            raise
+
+    def add(self, token):
+        self.call(f"INCR {token}")
+
+    def remove(self, token):
+        self.call(f"DEL {token}")
+
+
+class RedisPy(Client):
+    library = "redis-py"
+
+    def start(self):
+        if self.mode == BY_SENTINEL:
+            client = redis.Sentinel([(HOST, port) for port in self.ports]).master_for(self.servers.master_name)
+        elif self.mode == CLUSTER:
+            client = redis.RedisCluster(startup_nodes=[redis.cluster.ClusterNode(HOST, port) for port in self.ports])
+        else:
+            client = redis.Redis(HOST, self.ports[0])
+        self.callback(client.close)
+        self.add, self.remove = client.incr, client.delete
+
+
+class PhpRedis(Program):
+    library = "phpredis"
+
+    def start(self):
+        require("php with phpredis", ["php", "--ri", "redis"])
+        self.converse(["php", "-ddisplay_errors=stderr", HERE / "phpredis.php"], os.environ)
+
+
+class NodeRedis(Program):
+    # Debian's version 4 has no Sentinel client.
+    library, modes = "node-redis", (PLAIN, CLUSTER)
+
+    def start(self):
+        env = os.environ | {"NODE_PATH": os.pathsep.join(filter(None, [os.getenv("NODE_PATH"), "/usr/share/nodejs"]))}
+        require("node with node-redis", ["node", "--eval", "require.resolve('redis')"], env)
+        self.converse(["node", HERE / "node-redis.js"], env)

@@ -1,0 +1,74 @@
+"""Counts the errors and the lost or doubled writes that applications see on a default cluster. Waits are only printed."""
+
+import argparse
+import re
+import shutil
+import signal
+import sys
+import time
+from functools import partial
+from pathlib import Path
+
+sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "libraries"))
+
+import events
+import runner
+import scenarios
+from report import Report
+from servers import Raftcache, Valkey
+
+from benches.compare.raw_client import raise_file_limit
+
+GROUPS = {"scenarios": [*scenarios.SCENARIOS], "varied": scenarios.VARIED, "events": [*events.EVENTS]}
+NAMES = [*scenarios.SCENARIOS, *events.EVENTS]
+VARIANTS = ("--scale=10", "--memory-mib=512", "--all-nodes", "--busy-loops=2")
+
+
+def arguments(words):
+    parser = argparse.ArgumentParser(prog="tests/applications/run.sh", description=__doc__)
+    add = parser.add_argument
+    add("--binary", help="run on this raftcache")
+    add("--control", action="store_true", help="run on Valkey with Sentinel")
+    add("--only", metavar="NAME,...", default="scenarios,events", help=f"of {', '.join(NAMES)}; or the groups {', '.join(GROUPS)}")
+    add("--clients", metavar="REGEX", type=re.compile, default="", help="the applications of the events, such as 'rq|cluster'")
+    add("--scale", metavar="FACTOR", type=int, default=1, help="multiply the clients of the scenarios")
+    add("--all-nodes", action="store_true", help="spread the clients of the scenarios over all nodes")
+    add("--memory-mib", metavar="MIB", type=int, default=0, help="size the nodes as in such a container, and fail if one outgrows it")
+    add("--busy-loops", metavar="COUNT", type=int, default=0, help="processes that take CPU time meanwhile")
+    add("--variants", action="store_true", help=f"repeat the group varied with each of {', '.join(VARIANTS)}")
+    options = parser.parse_args(words)
+    options.names = {name for part in options.only.split(",") for name in GROUPS.get(part, [part])}
+    if unknown := options.names.difference(NAMES):
+        parser.error(f"--only: {', '.join(unknown)} is none of {', '.join([*NAMES, *GROUPS])}")
+    if not options.binary and not options.control:
+        parser.error("give --binary, --control or both")
+    if options.binary and not shutil.which(options.binary):
+        parser.error(f"--binary: {options.binary} is not a program")
+    if options.scale < 1 or options.memory_mib < 0 or options.busy_loops < 0:
+        parser.error("--scale, --memory-mib and --busy-loops must be positive")
+    if not any(options.clients.search(f"{kind.library}, {mode}") for kind in runner.APPLICATIONS for mode in kind.modes):
+        parser.error("--clients: matches no application")
+    return options
+
+
+def main():
+    options, started = arguments(sys.argv[1:]), time.monotonic()
+    # Unwinds, so that all processes are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    sys.stdout.reconfigure(line_buffering=True)
+    raise_file_limit()
+    report = Report()
+    if options.control:
+        runner.run(report, Valkey, options, options.names - scenarios.NEED_SHARDS - events.NEED_SHARDS)
+    if options.binary:
+        ours = partial(Raftcache, shutil.which(options.binary))
+        runner.run(report, ours, options, options.names)
+        for flag in VARIANTS if options.variants else ():
+            print(f"with {flag}:")
+            runner.run(report, ours, arguments([*sys.argv[1:], flag]), options.names.intersection(scenarios.VARIED))
+    print(f"{len(report.failures)} failed in {time.monotonic() - started:.0f} s", *report.failures, sep="\n  ")
+    return int(bool(report.failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,111 @@
+"""The two deployments behind one interface: three raftcache nodes, and Valkey with two replicas and three Sentinels."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+from cluster import Cluster
+from failover.deployments import DATA, NAME, SENTINEL, RedisDeployment, eventually
+from failover.wire import Connection, info_fields
+from programs import require
+
+from benches.local_cluster import PATIENCE_S
+
+# How a client finds its node.
+PLAIN, BY_SENTINEL, CLUSTER = "plain", "Sentinel", "cluster"
+ADMIN_S = 4 * PATIENCE_S
+
+
+def peak_rss_mib(process):
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())[1]) // 1024
+
+
+class Servers:
+    """Plain clients use the first node, or any of `writable`."""
+
+    def port_of(self, node, mode=PLAIN):
+        return node.port[self.listeners[mode]]
+
+    def connect(self):
+        return Connection(self.port_of(self.nodes[0]), PATIENCE_S)
+
+    def info(self, section):
+        with self.connect() as connection:
+            return info_fields(connection.ask(f"INFO {section}"))
+
+
+class Raftcache(Servers, Cluster):
+    master_name, has_shards = "mymaster", True
+
+    def __init__(self, binary, ports, directory):
+        super().__init__(binary, None, ports, directory)
+        self.label = "raftcache"
+        self.directory, self.free_ports, self.writable = directory, ports, self.nodes
+        self.listeners = {PLAIN: "resp", BY_SENTINEL: SENTINEL, CLUSTER: "resp_cluster"}
+        self.earlier_peak_mib = dict.fromkeys(self.nodes, 0)
+        for node in self.nodes:
+            node.port |= {DATA: next(ports), SENTINEL: next(ports)}
+            node.address = {name: f"127.0.0.1:{port}" for name, port in node.port.items()}
+
+    def start(self):
+        super().start()
+        self.wait("every shard to answer", lambda: self.key_count(self.entry))
+
+    def restart(self, node):
+        self.earlier_peak_mib[node] = max(self.earlier_peak_mib[node], peak_rss_mib(node.process))
+        node.terminate()
+        self.launch(node)
+        self.wait_ready()
+
+    def admin(self, *words):
+        command = [self.binary, *words, "--addr", self.entry.address["grpc"]]
+        done = subprocess.run(command, env={}, capture_output=True, text=True, timeout=ADMIN_S, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    def back_up(self):
+        self.admin("backup", "create", self.directory / "backup")
+
+    def slot_owners(self):
+        return {one["shard"] for one in json.loads(self.entry.request("/admin/placement"))["ranges"]}
+
+    def peaks_mib(self):
+        self.assert_alive()
+        return [max(self.earlier_peak_mib[node], peak_rss_mib(node.process)) for node in self.nodes if node.process]
+
+
+class Valkey(Servers, RedisDeployment):
+    """The master saves when it stops, and returns before the Sentinels' default timeout. So it stays the master."""
+
+    label, master_name, has_shards = "Valkey", NAME, False
+    program, password, down_after_ms, save = "valkey-server", None, 30_000, "3600 1"
+
+    def __init__(self, ports, directory):
+        super().__init__(ports, directory)
+        self.directory, self.free_ports, self.writable = directory, ports, self.nodes[:1]
+        self.listeners = {PLAIN: DATA, BY_SENTINEL: SENTINEL}
+
+    def start(self):
+        require(self.program, [self.program, "--version"])
+        for node in self.nodes:
+            self.launch(node)
+        self.settle()
+
+    def restart(self, node):
+        for process in self.processes(node):
+            process.terminate()
+            process.wait(PATIENCE_S)
+        self.launch(node)
+        self.settle()
+
+    def back_up(self):
+        def saved():
+            state = self.info("persistence")
+            assert (state["rdb_bgsave_in_progress"], state["rdb_last_bgsave_status"]) == ("0", "ok")
+
+        with self.connect() as connection:
+            eventually(lambda: connection.ask("BGSAVE"))
+        eventually(saved)
+
+    def peaks_mib(self):
+        return [peak_rss_mib(self.processes(node)[0]) for node in self.nodes]

@@ -1,0 +1,50 @@
+"""What one client saw during one event, and the verdict on it."""
+
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+
+# Redis gives MOVED, ASK, NOSCRIPT and LOADING too.
+REFUSAL = re.compile(r"\b(TRYAGAIN|CLUSTERDOWN|UNKNOWN|OOM|ERR|READONLY|EXECABORT|BUSY|TryAgainError|ClusterDownError|ResponseError)\b.*")
+# The libraries' words for a server that is away. Any other failure counts as an error reply.
+DISCONNECTION = re.compile(
+    r"Connect(ion)?\w*Error|BrokenPipe|broken pipe|[Cc]onnection (refused|reset|lost|closed)|ECONN|EPIPE|\bEOF\b|Socket closed"
+    r"|read error on connection|went away|No master found|LOADING|BusyLoadingError"
+)
+
+
+@dataclass
+class Tally:
+    client: str
+    # Whether the client's own node stops, and so closes connections.
+    may_close: bool = False
+    acknowledged: int = 0
+    errors: Counter = field(default_factory=Counter)
+    closed: Counter = field(default_factory=Counter)
+    exited: int = 0
+    lost: int = 0
+    doubled: int = 0
+    returned: int = 0
+    lost_jobs: int = 0
+    longest_s: float = 0
+
+    def fail(self, failure, count=1):
+        """Counts an exception or a text. Texts that differ only in numbers count as one."""
+        text = failure if isinstance(failure, str) else f"{type(failure).__name__}: {failure}"
+        is_closed = DISCONNECTION.search(text) and not REFUSAL.search(text)
+        (self.closed if is_closed else self.errors)[re.sub(r"\d+", "N", " ".join(text.split()))[:240]] += count
+
+    def waited(self, seconds):
+        self.longest_s = max(self.longest_s, seconds)
+
+    def compare(self, is_acknowledged, times_applied):
+        """A write that failed may have been applied, but only once."""
+        self.lost += is_acknowledged and times_applied == 0
+        self.doubled += times_applied > 1
+
+    def unexpected(self):
+        return self.errors if self.may_close else self.errors + self.closed
+
+    def passes(self):
+        damage = self.exited + self.lost + self.doubled + self.returned + self.lost_jobs
+        return self.acknowledged > 0 and not damage and not self.unexpected()

@@ -1,0 +1,124 @@
+"""Keeps clients writing during an event, and then compares what they were told with what is stored."""
+
+import itertools
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+from tally import Tally
+
+from benches.local_cluster import PATIENCE_S
+
+REMOVE_EVERY = 4
+POLL_S = 0.05
+SERIAL = itertools.count()
+
+
+class Writer(threading.Thread):
+    """Adds each token once, and removes some. It never retries: a library may."""
+
+    def __init__(self, client):
+        super().__init__(daemon=True)
+        self.client, self.tally = client, Tally(client.name)
+        # By token, whether it must be stored.
+        self.added, self.removed = {}, set()
+        self.stopping, self.succeeded, self.turn = threading.Event(), threading.Event(), threading.Lock()
+
+    def attempt(self, action, token):
+        started = time.monotonic()
+        try:
+            action(token)
+        except Exception as error:  # noqa: BLE001 - the application would see any exception
+            self.tally.fail(error)
+            return False
+        finally:
+            self.tally.waited(time.monotonic() - started)
+        self.tally.acknowledged += 1
+        self.succeeded.set()
+        return True
+
+    def run(self):
+        while not self.stopping.is_set():
+            with self.turn:
+                token = f"{self.client.prefix}{next(SERIAL)}"
+                self.added[token] = self.attempt(self.client.add, token)
+                # A write that the client gave up is the likeliest to return.
+                if not self.client.runs_jobs and (not self.added[token] or len(self.added) % REMOVE_EVERY == 0):
+                    self.added[token] = False
+                    if self.attempt(self.client.remove, token):
+                        self.removed.add(token)
+            self.stopping.wait(self.client.pause_s)
+
+    def await_jobs(self):
+        due = [token for token, is_due in self.added.items() if is_due]
+        deadline = time.monotonic() + 2 * PATIENCE_S
+        while time.monotonic() < deadline and not self.client.has_exited():
+            if all(self.client.counts(due)) and self.client.is_idle():
+                return
+            time.sleep(POLL_S)
+
+    def check(self):
+        client, tally = self.client, self.tally
+        self.join(2 * PATIENCE_S)
+        assert not self.is_alive(), f"{client.name} hangs"
+        if client.runs_jobs:
+            self.await_jobs()
+        tally.exited = int(client.has_exited())
+        for text in client.logged_refusals():
+            tally.fail(text)
+        for (token, is_due), count in zip(self.added.items(), client.counts(list(self.added)), strict=True):
+            tally.compare(is_due, count)
+            tally.returned += token in self.removed and count > 0
+        if client.runs_jobs:
+            tally.lost_jobs, tally.lost = tally.lost, 0
+
+
+class Traffic:
+    """A context manager. Every client has a write acknowledged before the body, and another after it."""
+
+    def __init__(self, clients, tallies):
+        self.writers = [Writer(client) for client in clients]
+        tallies += [writer.tally for writer in self.writers]
+
+    def __enter__(self):
+        for writer in self.writers:
+            writer.start()
+        self.await_progress()
+        return self
+
+    def __exit__(self, failure, *_):
+        if not failure:
+            self.await_progress()
+        for writer in self.writers:
+            writer.stopping.set()
+        if not failure:
+            with ThreadPoolExecutor(len(self.writers)) as pool:
+                list(pool.map(Writer.check, self.writers))
+
+    def await_progress(self):
+        deadline = time.monotonic() + 2 * PATIENCE_S
+        for writer in self.writers:
+            writer.succeeded.clear()
+        for writer in self.writers:
+            if not writer.client.has_exited() and not writer.succeeded.wait(deadline - time.monotonic()):
+                writer.tally.fail("the client makes no progress")
+
+    @contextmanager
+    def losing(self, node):
+        """Allows closed connections for the clients of `node`.
+
+        Its workers are idle meanwhile. With any server, a worker may drop its job or exit if it loses its connection in the job.
+        """
+        affected = [writer for writer in self.writers if node in writer.client.nodes]
+        producers = [writer for writer in affected if writer.client.runs_jobs]
+        for writer in affected:
+            writer.tally.may_close = True
+        with ExitStack() as stack:
+            for writer in producers:
+                assert writer.turn.acquire(timeout=2 * PATIENCE_S), f"{writer.client.name} hangs"
+                stack.callback(writer.turn.release)
+            for writer in producers:
+                writer.await_jobs()
+            yield
+        self.await_progress()
