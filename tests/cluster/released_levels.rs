@@ -19,8 +19,8 @@ use crate::orders::{ask, raftcache};
 use crate::pages::total;
 use crate::{following, half_a_turn};
 
-pub const RELEASED: [u8; 3] = [1, 2, 3];
-/// Levels 2 and 3 wrote their data before the snapshot, and again in the log's tail.
+pub const RELEASED: [u8; 4] = [1, 2, 3, 4];
+/// From level 2 on, a release wrote its data before the snapshot, and again in the log's tail.
 const PARTS: [&str; 2] = ["early", "late"];
 const KEYS: usize = 100;
 /// Locks, and counters that were incremented under an idempotency key.
@@ -51,9 +51,16 @@ pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
             "--maxmemory",
             "128MiB",
         ],
+        "gathered" => &["--set", "wal.engine=raft-engine", "--maxmemory", "128MiB"],
         _ => &["--set", "wal.engine=raft-engine"],
     };
-    let mut cluster = ProcessCluster::prepare(one_node(flags));
+    let shards = match name {
+        // A number, or a size for each shard, would spread the slots.
+        "gathered" => 0,
+        "transfer" => 2,
+        _ => 1,
+    };
+    let mut cluster = ProcessCluster::prepare(Shape { shards, ..one_node(flags) });
     unpack(level, name, &cluster.data_dir(0));
     cluster.launch(0);
     cluster.ready(0).await;
@@ -131,6 +138,26 @@ fn check_level_3(cluster: &ProcessCluster) {
     }
 }
 
+fn check_level_4(cluster: &ProcessCluster) {
+    for part in PARTS {
+        for count in [3, 600] {
+            let rows = Vec::from_iter((1..=count).map(|n| format!("\"{n:060}\""))).join(",");
+            let document: String =
+                redis(cluster, &["JSON.GET", &format!("json{count}{part}")]).unwrap();
+            assert_eq!(document, format!(r#"{{"n":2.5,"rows":[{rows}]}}"#));
+            let filter = format!("filter{count}{part}");
+            let items = Vec::from_iter((0..=count).map(|n| n.to_string()));
+            let mut words = vec!["BF.MEXISTS", filter.as_str()];
+            words.extend(items.iter().map(String::as_str));
+            let found: Vec<bool> = redis(cluster, &words).unwrap();
+            assert_eq!(found, Vec::from_iter((0..=count).map(|n| n > 0)), "{filter}");
+        }
+        let long_key = format!("{:05000}{part}", 7);
+        assert_eq!(redis::<String>(cluster, &["GET", &long_key]).unwrap(), "long");
+    }
+    assert_eq!(redis::<String>(cluster, &["GET", ""]).unwrap(), PARTS.concat());
+}
+
 /// Users, scripts and the policy. Backups and followers lack them.
 fn check_controller_state(cluster: &ProcessCluster) {
     for part in PARTS {
@@ -171,6 +198,9 @@ async fn check_keys(level: u8, cluster: &ProcessCluster) {
     }
     if level >= 3 {
         check_level_3(cluster);
+    }
+    if level >= 4 {
+        check_level_4(cluster);
     }
     for n in 0..LOCKS {
         assert_eq!(redis::<i64>(cluster, &["GET", &format!("counter{n}")]).unwrap(), 1);
@@ -302,20 +332,57 @@ async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
     finish_and_replay(1, &mut cluster, &set).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prepared_batch_of_level_3_commits_and_shards_stay_automatic() {
-    let _turn = half_a_turn().await;
-    let mut cluster = start_on(3, "prepared").await;
+/// Starts on a stored directory, raises the level, and restarts.
+async fn upgraded(level: u8, name: &str) -> ProcessCluster {
+    let mut cluster = start_on(level, name).await;
     raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
     cluster.kill(0);
     cluster.launch(0);
     cluster.ready(0).await;
-    for n in 1..=16 {
-        assert_eq!(redis::<u8>(&cluster, &["GET", &format!("key{n}")]).unwrap(), n);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prepared_batch_commits_and_shards_stay_automatic() {
+    let _turn = half_a_turn().await;
+    for level in [3, 4] {
+        let cluster = upgraded(level, "prepared").await;
+        for n in 1..=16 {
+            assert_eq!(redis::<u8>(&cluster, &["GET", &format!("key{n}")]).unwrap(), n);
+        }
+        assert_eq!(redis::<usize>(&cluster, &["STRLEN", "large"]).unwrap(), 6_000_000);
+        assert!(key_counts(&cluster).await.iter().all(|keys| *keys > 1));
+        assert!(cluster.status(0).await.status.auto_shards);
     }
-    assert_eq!(redis::<usize>(&cluster, &["STRLEN", "large"]).unwrap(), 6_000_000);
-    assert!(key_counts(&cluster).await.iter().all(|keys| *keys > 1));
-    assert!(cluster.status(0).await.status.auto_shards);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gathered_slots_of_level_4_stay_gathered_and_can_spread() {
+    let _turn = half_a_turn().await;
+    let cluster = upgraded(4, "gathered").await;
+    check_level_4(&cluster);
+    assert_eq!(cluster.status(0).await.table.slot_layout.unwrap().state, "gathered");
+    assert_eq!(key_counts(&cluster).await, [28, 0, 0, 0, 0, 0]);
+
+    raftcache(&cluster, 0, &["shard", "add", "1", "--no-wait"]);
+    until("the slots have spread", FORMS, async || {
+        (cluster.status(0).await.table.slot_layout?.state == "spread").then_some(())
+    })
+    .await;
+    check_level_4(&cluster);
+    assert_eq!(redis::<u64>(&cluster, &["DBSIZE"]).unwrap(), 28);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_of_level_4_is_replayed_and_an_interrupted_one_changes_nothing() {
+    let _turn = half_a_turn().await;
+    let cluster = upgraded(4, "transfer").await;
+    let whole = Vec::from_iter((1..=16).map(|n| format!("{n}{}", "x".repeat(100_000))));
+    let list = |key: &str| redis::<Vec<String>>(&cluster, &["LRANGE", key, "0", "-1"]).unwrap();
+    assert!(list("{c}copied") == whole);
+    assert!(list("{a}source") == whole && list("{c}renamed").is_empty());
+    redis::<()>(&cluster, &["RENAME", "{a}source", "{c}renamed"]).unwrap();
+    assert!(list("{a}source").is_empty() && list("{c}renamed") == whole);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -326,6 +393,11 @@ async fn a_follower_of_level_2_resumes_at_its_upgraded_source() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_of_level_3_resumes_at_its_upgraded_source() {
     resume_at_upgraded_source(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_level_4_resumes_at_its_upgraded_source() {
+    resume_at_upgraded_source(4).await;
 }
 
 async fn resume_at_upgraded_source(level: u8) {

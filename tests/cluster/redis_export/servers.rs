@@ -121,6 +121,10 @@ async fn clusters_at_the_released_levels_are_exported() {
         let Some(mut server) = RealServer::start(program, None, &[]).await else { return };
         let cluster = crate::released_levels::start_on(level, "raft-engine").await;
         ask::<()>(&mut super::connect(&cluster), "SET added v EX 9000");
+        // The server has no modules for the documents and filters of level 4.
+        for name in ["json3", "json600", "filter3", "filter600"] {
+            ask::<()>(&mut super::connect(&cluster), &format!("DEL {name}early {name}late"));
+        }
         run(&cluster, &format!("export --skip-locks --to {}", server.url), 0, &[]);
         run(&cluster, &format!("import --verify --from {}", server.url), 0, &["no differences"]);
         assert!(matches!(server.ask::<i64>("TTL added"), 8_000..=9_001));

@@ -1,4 +1,4 @@
-//! Levels 1 to 3 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
+//! Levels 1 to 4 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
 //!
 //! A failure means that replicas of two releases would differ. Put the change behind a level; do not write the files
 //! again. `tests/fixtures/seeded_logs/` wrote them.
@@ -39,6 +39,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The chunk size of the stored snapshots.
 const CHUNK_BYTES: usize = 4096;
+/// The id of the read that checks a `JSON.MSET` over several shards. It runs only on overlays.
+const MSET_CHECK: u16 = 725;
 
 fn records(mut bytes: Bytes) -> Vec<(u8, Bytes)> {
     let mut records = Vec::new();
@@ -263,11 +265,21 @@ fn shards_apply_level_3_as_released() {
 }
 
 #[test]
+fn shards_apply_level_4_as_released() {
+    assert_eq!(replay_shards(Level::FOUR), 52);
+}
+
+#[test]
 fn the_controller_applies_each_level_as_released() {
-    for level in [Level::ONE, Level::TWO, Level::THREE] {
+    for (level, expected) in [
+        (Level::ONE, &[0, 1, 0, 1][..]),
+        (Level::TWO, &[0, 1, 0, 1]),
+        (Level::THREE, &[0, 1, 0, 1]),
+        (Level::FOUR, &[0, 1, 2, 2, 2, 2, 2, 0, 1]),
+    ] {
         let snapshots = stored(level, "controller-")
             .map(|(name, records)| replay_log(&name, ClusterMachine::default(), &records));
-        assert_eq!(Vec::from_iter(snapshots), [0, 1, 0, 1], "snapshots of {level}");
+        assert_eq!(Vec::from_iter(snapshots), expected, "snapshots of {level}");
     }
 }
 
@@ -296,6 +308,7 @@ fn the_stored_logs_have_every_command_of_their_level() {
         (Level::ONE, 31, &[][..], 20),
         (Level::TWO, 43, &[], 27),
         (Level::THREE, 43, &[50, 51, 56, 57], 28),
+        (Level::FOUR, 43, &[50, 51, 56, 57, 62, 70], 28),
     ] {
         let (mut tags, mut steps, mut calls) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
         for command in logged_commands(level) {
@@ -316,7 +329,7 @@ fn the_stored_logs_have_every_command_of_their_level() {
         assert_eq!(distinct(steps), 8, "steps of a migration");
         let has_row = |id: &u16| {
             // Nodes send the read `group readiness` to a leader, and never log it.
-            let row = row_of(*id).filter(|row| row.name != "group readiness");
+            let row = row_of(*id).filter(|row| row.name != "group readiness" && *id != MSET_CHECK);
             row.is_some_and(|row| matches!(&row.run, Run::Call(call) if call.level <= level))
         };
         assert_eq!(calls, (0..=u16::MAX).filter(has_row).collect(), "call rows");
@@ -326,6 +339,30 @@ fn the_stored_logs_have_every_command_of_their_level() {
             cluster_commands
         );
     }
+}
+
+#[test]
+fn the_logs_of_level_4_have_its_fields_and_transfers() {
+    let (mut fields, mut steps) = (BTreeSet::new(), Vec::new());
+    for command in logged_commands(Level::FOUR) {
+        match &command {
+            Command::TransferValue(step) => steps.push(std::mem::discriminant(&**step)),
+            Command::PutValue(put) => fields.extend(put.value.base().map(|_| "base")),
+            Command::ScriptResult(result) => fields.extend(result.time_us.map(|_| "time_us")),
+            Command::SetEviction(set) => {
+                fields.extend(set.budget.is_enlarged().then_some("budget"))
+            }
+            Command::CrossShard(record) => {
+                let Some(body) = record.body() else { continue };
+                fields.extend((!body.beside.is_empty()).then_some("beside"));
+                fields.extend((body.credit.bytes > 0).then_some("credit"));
+                fields.extend((body.script_time_us > 0).then_some("script_time_us"));
+            }
+            _ => {}
+        }
+    }
+    assert_eq!(fields, ["base", "beside", "budget", "credit", "script_time_us", "time_us"].into());
+    assert_eq!(distinct(steps), 4, "steps of a transfer");
 }
 
 fn distinct<T: Eq + std::hash::Hash>(items: impl IntoIterator<Item = T>) -> usize {

@@ -93,16 +93,20 @@ fn causes_keep_their_tags() {
     assert_eq!((Cause::default(), Cause::from_tag(u8::MAX)), (Cause::SET, None));
 }
 
-#[test]
-fn calls_of_level_3_keep_their_ids_effects_and_causes() {
+fn calls_added_by(level: Level) -> String {
     let describe = |id: u16| {
         let row = row_of(id)?;
-        let call = row.as_call().filter(|call| call.level == Level::THREE)?;
+        let call = row.as_call().filter(|call| call.level == level)?;
         let cause = call.cause.map_or(String::new(), |cause| format!(",{}", events(cause, false)));
         Some(format!("{}={id},{:?}{cause}", row.name, call.effect))
     };
+    Vec::from_iter((0..=u16::MAX).filter_map(describe)).join(" ")
+}
+
+#[test]
+fn calls_of_level_3_keep_their_ids_effects_and_causes() {
     assert_eq!(
-        Vec::from_iter((0..=u16::MAX).filter_map(describe)).join(" "),
+        calls_added_by(Level::THREE),
         "hgetdel=116,Pops,hdel hexpire=117,Expires hpexpire=118,Expires hexpireat=119,Expires hpexpireat=120,Expires \
          httl=121,Reads hpttl=122,Reads hexpiretime=123,Reads hpexpiretime=124,Reads hpersist=125,Expires \
          hgetex=126,Expires hsetex=127,Expires xreadgroup=510,Delivers, group readiness=511,Reads \
@@ -119,17 +123,50 @@ fn calls_of_level_3_keep_their_ids_effects_and_causes() {
 }
 
 #[test]
-fn causes_of_level_3_keep_their_tags() {
-    let tags = [60, 61, 62, 63, 80, 81, 82, 83, 84, 85, 100, 101, 102, 110, 111];
-    let found = tags.map(|tag| {
+fn calls_of_level_4_keep_their_ids_effects_and_causes() {
+    assert_eq!(
+        calls_added_by(Level::FOUR),
+        "json.set=700,Writes,json.set json.mset=701,Writes,json.mset json.merge=702,Writes,json.merge \
+         json.del=703,Prunes,json.del json.forget=704,Prunes,json.del json.clear=705,Prunes,json.clear \
+         json.toggle=706,Edits,json.toggle json.numincrby=707,Edits,json.numincrby \
+         json.nummultby=708,Edits,json.nummultby json.numpowby=709,Edits,json.numpowby \
+         json.strappend=710,Edits,json.strappend json.arrappend=711,Edits,json.arrappend \
+         json.arrinsert=712,Edits,json.arrinsert json.arrpop=713,Prunes,json.arrpop \
+         json.arrtrim=714,Prunes,json.arrtrim json.get=715,Reads json.mget=716,Reads json.resp=717,Reads \
+         json.type=718,Reads json.strlen=719,Reads json.arrlen=720,Reads json.arrindex=721,Reads \
+         json.objlen=722,Reads json.objkeys=723,Reads json.debug|memory=724,Reads json.mset=725,Reads \
+         bf.reserve=740,Writes,bf.reserve bf.add=741,Writes,bf.add bf.madd=742,Writes,bf.add \
+         bf.insert=743,Writes,bf.add bf.exists=744,Reads bf.mexists=745,Reads bf.card=746,Reads bf.info=747,Reads \
+         bf.scandump=748,Reads bf.loadchunk=749,Writes,bf.loadchunk"
+    );
+}
+
+fn causes_with(tags: impl IntoIterator<Item = u8>) -> String {
+    let found = tags.into_iter().map(|tag| {
         let cause = Cause::from_tag(tag).unwrap();
         format!("{tag}={}/{}", events(cause, false), events(cause, true))
     });
+    Vec::from_iter(found).join(" ")
+}
+
+#[test]
+fn causes_of_level_3_keep_their_tags() {
     assert_eq!(
-        found.join(" "),
+        causes_with([60, 61, 62, 63, 80, 81, 82, 83, 84, 85, 100, 101, 102, 110, 111]),
         "60=hexpire/del 61=hpersist/del 62=hexpired/hexpired+del 63=hset+hexpire/del 80=xgroup-create/del \
          81=xgroup-createconsumer/del 82=xgroup-delconsumer/del 83=xgroup-destroy/del 84=xgroup-setid/del 85=/del \
          100=pfadd/del 101=georadiusstore/del 102=geosearchstore/del 110=sortstore/del 111=/"
+    );
+}
+
+#[test]
+fn causes_of_level_4_keep_their_tags() {
+    assert_eq!(
+        causes_with((120..=133).chain(140..=142)),
+        "120=json.set/del 121=json.mset/del 122=json.merge/del 123=json.del/json.del 124=json.clear/del \
+         125=json.toggle/del 126=json.numincrby/del 127=json.nummultby/del 128=json.numpowby/del \
+         129=json.strappend/del 130=json.arrappend/del 131=json.arrinsert/del 132=json.arrpop/del \
+         133=json.arrtrim/del 140=bf.reserve/del 141=bf.add/del 142=bf.loadchunk/del"
     );
 }
 
