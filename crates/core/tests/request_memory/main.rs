@@ -73,7 +73,7 @@ fn a_request_fits_whole_or_changes_nothing() {
         },
     ];
     for (at, way) in ways.into_iter().enumerate() {
-        let mut node = full_node(Level::FOUR);
+        let mut node = full_node(Level::MAX);
         let before = node.contents();
         for count in [4, 18] {
             let (peak, reply) = peak_of(|| way(&mut node, count));
@@ -90,7 +90,7 @@ fn one_shard_may_use_the_whole_limit_of_a_request_over_shards() {
     let _alone = alone();
     let mut lines = bitmaps(3, 1);
     lines.extend(["incr {c}n", "incr {a}n"].map(line));
-    let Reply::Transaction(replies) = full_node(Level::FOUR).span(transaction(&lines, Atomic))
+    let Reply::Transaction(replies) = full_node(Level::MAX).span(transaction(&lines, Atomic))
     else {
         panic!("it fits")
     };
@@ -100,7 +100,7 @@ fn one_shard_may_use_the_whole_limit_of_a_request_over_shards() {
 #[test]
 fn refused_scripts_of_one_entry_free_their_memory() {
     let _alone = alone();
-    let mut node = full_node(Level::FOUR);
+    let mut node = full_node(Level::MAX);
     node.script = bitmaps(4, 1);
     let (peak, replies) = peak_of(|| node.write_all(&vec![script(); 6]));
     assert!(replies.iter().all(is_over_limit) && peak <= MEMORY_BYTES + MIB, "{peak}");
@@ -109,7 +109,7 @@ fn refused_scripts_of_one_entry_free_their_memory() {
 #[test]
 fn the_values_of_an_mget_in_a_script_count_together() {
     let _alone = alone();
-    let mut node = Node::empty(Level::FOUR);
+    let mut node = Node::empty(Level::MAX);
     assert!(node.alone(&line("setrange {b}k 4000000 x")));
     for (count, fits) in [(3, true), (15, false)] {
         node.script = vec![line(&format!("mget{}", " {b}k".repeat(count)))];
@@ -124,14 +124,14 @@ fn freed_values_give_nothing_back() {
     let lines = [["setrange {b}k 4000000 x", "del {b}k"]; 18].concat();
     let lines = Vec::from_iter(lines.into_iter().map(line));
     for mode in [Atomic, Pipeline] {
-        assert!(is_over_limit(&full_node(Level::FOUR).write(transaction(&lines, mode))));
+        assert!(is_over_limit(&full_node(Level::MAX).write(transaction(&lines, mode))));
     }
 }
 
 #[test]
 fn a_request_can_reuse_one_scratch_key() {
     let _alone = alone();
-    let mut node = Node::empty(Level::FOUR);
+    let mut node = Node::empty(Level::MAX);
     assert!(node.alone(&line("setbit {b}day 12000000 1")));
     node.script = vec![line("bitop not {b}scratch {b}day"); 14];
     for request in [transaction(&node.script, Atomic), script()] {
@@ -145,14 +145,14 @@ fn edits_of_an_existing_bitmap_allocate_nothing() {
     let _alone = alone();
     let set_bit = |n| line(&format!("setbit {{b}}k {} 1", 32_000_000 - 1_000 * n));
     let multi = transaction(&Vec::from_iter((0..2_000).map(set_bit)), Atomic);
-    assert!(has_succeeded(&full_node(Level::FOUR).write(multi)));
+    assert!(has_succeeded(&full_node(Level::MAX).write(multi)));
 }
 
 /// The shard keeps each old value until the script or the trial has ended.
 #[test]
 fn edits_of_flat_values_count_once_for_each_key() {
     let _alone = alone();
-    let mut node = Node::empty(Level::FOUR);
+    let mut node = Node::empty(Level::MAX);
     node.write(Command::SetLimit(SetLimit { bytes_max: 40 << 20 }));
     let on_all = |command: &str, rest: &str| {
         Vec::from_iter((0..30).map(|n| line(&format!("{command} {{b}}{n} {rest}"))))
@@ -180,7 +180,7 @@ fn scratch_memory_of_short_elements_counts() {
         ("xadd {b}k", |n| format!("{n}-1 f v"), 100, "xrange {b}k - +"),
     ];
     for (add, element, thousands, greedy) in cases {
-        let mut node = Node::empty(Level::FOUR);
+        let mut node = Node::empty(Level::MAX);
         for thousand in 0..thousands {
             let mut elements = Vec::from_iter((1_000 * thousand..).take(1_000).map(element));
             if !add.starts_with("xadd") {
@@ -198,7 +198,7 @@ fn scratch_memory_of_short_elements_counts() {
 #[test]
 fn a_large_script_waits_for_that_of_another_shard() {
     let _alone = alone();
-    let mut node = full_node(Level::FOUR);
+    let mut node = full_node(Level::MAX);
     (node.script, node.is_overlay_taken) = (bitmaps(2, 1), true);
     assert_eq!(node.write(script()), Reply::Refused(Refusal::RunAgain { growth: 0 }));
     node.script = bitmaps(1, 1);

@@ -25,7 +25,7 @@ fn a_document_of_one_kilobyte_takes_at_most_three_times_its_text() {
         format!("[{}]", joined(200, |_| "[{}]".to_owned())),
         format!(r#""{}""#, "x".repeat(1_000)),
     ] {
-        let mut node = Node::empty(Level::FOUR);
+        let mut node = Node::empty(Level::MAX);
         let before = ALLOCATOR.current_usage();
         (0..KEYS).for_each(|n| assert!(node.alone(&line(&format!("json.set {{b}}{n} $ {text}")))));
         let bytes = (ALLOCATOR.current_usage() - before) / KEYS;
@@ -37,7 +37,7 @@ fn a_document_of_one_kilobyte_takes_at_most_three_times_its_text() {
 #[test]
 fn amplifying_commands_are_refused_within_the_memory_of_a_request() {
     let _alone = alone();
-    let mut node = Node::empty(Level::FOUR);
+    let mut node = Node::empty(Level::MAX);
     let long = "x".repeat(20_000);
     for text in [
         format!("json.set {{b}}wide $ [{}]", joined(10_000, |_| r#"{"s":"","a":[]}"#.to_owned())),
@@ -83,7 +83,7 @@ fn amplifying_commands_are_refused_within_the_memory_of_a_request() {
 #[test]
 fn one_request_can_make_many_small_edits_of_a_large_document() {
     let _alone = alone();
-    let mut node = Node::empty(Level::FOUR);
+    let mut node = Node::empty(Level::MAX);
     let numbers = joined(100_000, |n| n.to_string());
     assert!(node.alone(&line(&format!("json.set {{b}}k $ [{numbers}]"))));
     let edit = |n: usize| line(&format!("json.set {{b}}k $[{}] 7", 19 * n));

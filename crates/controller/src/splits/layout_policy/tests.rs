@@ -26,7 +26,7 @@ fn with_spanning_load(mut scene: SplitScene) -> SplitScene {
 }
 
 fn spanning() -> SplitScene {
-    spanning_at(Level::FOUR)
+    spanning_at(Level::MAX)
 }
 
 /// The same requests are now scripts that declare one key each.
@@ -201,7 +201,7 @@ fn auto_on_every_node_of_a_formed_cluster_splits_and_keeps_its_first_shards() {
 
 #[test]
 fn automatic_shards_merge_into_one_with_all_memory() {
-    let mut scene = SplitScene::formed(3, 1, Level::FOUR);
+    let mut scene = SplitScene::formed(3, 1, Level::MAX);
     scene.view.nodes.values_mut().for_each(|of| of.process.has_auto_shards = true);
     assert_eq!(decisions(&mut scene, 9 * GIB).len(), 2);
     let mut scene = with_spanning_load(scene);

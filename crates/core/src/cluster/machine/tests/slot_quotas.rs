@@ -42,7 +42,7 @@ fn perform(cluster: &mut Cluster, order: Order, slot_bytes: fn(Slot) -> u64) {
 }
 
 fn gathered() -> Cluster {
-    let (mut cluster, level) = (Cluster::default(), Level::FOUR);
+    let (mut cluster, level) = (Cluster::default(), Level::MAX);
     let eviction = EvictionConfig { maxmemory: MAXMEMORY, ..EvictionConfig::default() };
     cluster.done(ClusterCommand::Form(Form { level, eviction, ..form(3, 6, 3) }));
     for node in 1..=3 {
