@@ -214,12 +214,17 @@ fuzz: ## Coverage-guided random input for every parser, FUZZ_S seconds each (600
 	@FUZZ_S="$(FUZZ_S)" $(call with,CARGO) tests/fuzz/guided/run.sh $(FUZZ_TARGETS)
 
 ##@ Test with other programs
-.PHONY: test-libraries test-monitoring test-console test-chart test-kubernetes
+.PHONY: test-libraries test-applications test-monitoring test-console test-chart test-kubernetes
 
 test-libraries: PROFILE = dev
 test-libraries: ## Run Redis client libraries while leaders are killed: docs/reference/libraries.md
 	@$(SERVER)
 	exec tests/libraries/run.sh --binary "$$binary"
+
+test-applications: PROFILE = dev
+test-applications: ## Count the errors that applications see under load and restarts (TIER=all: more load, and Valkey): docs/internals/testing.md
+	@$(SERVER)
+	exec tests/applications/run.sh --binary "$$binary" $(if $(filter all,$(TIER)),--control --variants,--only short)
 
 test-monitoring: PROFILE = dev
 test-monitoring: ## Check alerts and dashboards with Prometheus (TIER=all: wait until alerts fire): docs/operate/monitoring.md

@@ -43,6 +43,7 @@ def gathering(servers, _traffic):
 def slot_move(servers, _traffic):
     before = servers.slot_owners()
     servers.admin("shard", "add")
+    servers.shards += 1
     assert servers.slot_owners() > before, "no slot has moved"
 
 
@@ -57,7 +58,7 @@ EVENTS = {
     "gathering": gathering,
     "slot-move": slot_move,
     "burst": lambda servers, _: loads.sets(entry(servers), 100, 1000),
-    "hot-value": lambda servers, _: loads.reads(entry(servers), 500, 1, 1_000_000),
+    "hot-value": lambda servers, _: loads.reads(entry(servers), 500, 1, 1_000_000, servers.near_and_far_keys()),
     "backup": lambda servers, _: servers.back_up(),
     "rolling-restart": rolling_restart,
 }

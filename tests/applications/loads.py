@@ -114,9 +114,17 @@ def pushes(ports, clients, length, value_bytes):
     return tally
 
 
-def reads(ports, clients, length, value_bytes):
-    """All clients read one value. Its key is long, so that the sockets' buffers cannot hold a long pipeline."""
-    tally, key, value = Tally(f"{clients} x {length} GET"), b"shared:".ljust(64, b"x"), random.randbytes(value_bytes)
+def reads(ports, clients, length, value_bytes, tags):
+    """For each hash tag in turn, all clients read one value."""
+    tally = Tally(f"{clients} x {length} GET")
+    for tag in tags:
+        # Long, so that the sockets' buffers cannot hold a long pipeline.
+        key = f"{{{tag}}}".ljust(64, "x").encode()
+        read_value(tally, ports, clients, length, key, random.randbytes(value_bytes))
+    return tally
+
+
+def read_value(tally, ports, clients, length, key, value):
     commands, expected = encode(b"GET", key) * length, zlib.crc32(value)
     with inspector(ports[0]) as server:
         server.set(key, value)
@@ -133,4 +141,3 @@ def reads(ports, clients, length, value_bytes):
                 tally.lost += 1
 
     at_once(tally, ports, clients, read)
-    return tally

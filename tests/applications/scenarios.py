@@ -56,9 +56,7 @@ def idle_workers(stage):
 def dead_shard(stage):
     """The GET must fail, but go-redis must not take its error as a reason to repeat an INCR that has run."""
     servers, tally = stage.servers, Tally("GET dead, INCR live")
-    servers.wait("a leader on each node", lambda: {leader for leader, _ in servers.leaders().values()} == {1, 2, 3})
-    leaders = servers.leaders()
-    key_at = {leaders[shard][0]: key for shard, key in enumerate(servers.key_of_each_shard())}
+    key_at = servers.keys_by_leader()
     live, dead = key_at[1], key_at[3]
     commands = encode(b"GET", dead.encode()) + encode(b"INCR", live.encode())
     bystander = stage.start(Bystander, servers.entry)
@@ -84,8 +82,8 @@ SCENARIOS = {
     "large-pushes": lambda stage: stage.burst(loads.pushes, 32, 3000, 1000, stored_bytes=ELEMENT_BYTES + 1000),
     "increments": lambda stage: stage.burst(loads.increments, 100, 2000, stored_bytes=KEY_BYTES),
     "idle-workers": idle_workers,
-    "large-value": lambda stage: stage.burst(loads.reads, 500, 1, 1_000_000),
-    "long-pipeline": lambda stage: stage.burst(loads.reads, 1, 100_000, 1000),
+    "large-value": lambda stage: stage.burst(loads.reads, 500, 1, 1_000_000, stage.servers.near_and_far_keys()),
+    "long-pipeline": lambda stage: stage.burst(loads.reads, 1, 100_000, 1000, stage.servers.near_and_far_keys()),
     "dead-shard": dead_shard,
 }
 # These must also hold in every variant.

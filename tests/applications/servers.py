@@ -51,6 +51,7 @@ class Raftcache(Servers, Cluster):
     def start(self):
         super().start()
         self.wait("every shard to answer", lambda: self.key_count(self.entry))
+        self.wait("a leader on each node", lambda: self.keys_by_leader().keys() == {node.number for node in self.nodes})
 
     def restart(self, node):
         self.earlier_peak_mib[node] = max(self.earlier_peak_mib[node], peak_rss_mib(node.process))
@@ -65,6 +66,15 @@ class Raftcache(Servers, Cluster):
 
     def back_up(self):
         self.admin("backup", "create", self.directory / "backup")
+
+    def keys_by_leader(self):
+        """By the number of a node that leads a shard, a key of that shard."""
+        keys, leaders = self.key_of_each_shard(), self.leaders()
+        return {leaders[shard][0]: key for shard, key in zip(self.owners(keys), keys, strict=True)}
+
+    def near_and_far_keys(self):
+        """A key that the first node leads, and one that it must forward, as far as there are such."""
+        return list({leader == self.entry.number: key for leader, key in self.keys_by_leader().items()}.values())
 
     def slot_owners(self):
         return {one["shard"] for one in json.loads(self.entry.request("/admin/placement"))["ranges"]}
@@ -106,6 +116,9 @@ class Valkey(Servers, RedisDeployment):
         with self.connect() as connection:
             eventually(lambda: connection.ask("BGSAVE"))
         eventually(saved)
+
+    def near_and_far_keys(self):
+        return ["near"]
 
     def peaks_mib(self):
         return [peak_rss_mib(self.processes(node)[0]) for node in self.nodes]

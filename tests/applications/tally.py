@@ -9,7 +9,7 @@ REFUSAL = re.compile(r"\b(TRYAGAIN|CLUSTERDOWN|UNKNOWN|OOM|ERR|READONLY|EXECABOR
 # The libraries' words for a server that is away. Any other failure counts as an error reply.
 DISCONNECTION = re.compile(
     r"Connect(ion)?\w*Error|BrokenPipe|broken pipe|[Cc]onnection (refused|reset|lost|closed)|ECONN|EPIPE|\bEOF\b|Socket closed"
-    r"|read error on connection|went away|No master found|LOADING|BusyLoadingError"
+    r"|read error on connection|went away|Error processing response from Redis node|No master found|LOADING|BusyLoadingError"
 )
 
 

@@ -43,27 +43,31 @@ class Writer(threading.Thread):
             with self.turn:
                 token = f"{self.client.prefix}{next(SERIAL)}"
                 self.added[token] = self.attempt(self.client.add, token)
+                if self.client.runs_jobs:
+                    self.await_job(token)
                 # A write that the client gave up is the likeliest to return.
-                if not self.client.runs_jobs and (not self.added[token] or len(self.added) % REMOVE_EVERY == 0):
+                elif not self.added[token] or len(self.added) % REMOVE_EVERY == 0:
                     self.added[token] = False
                     if self.attempt(self.client.remove, token):
                         self.removed.add(token)
             self.stopping.wait(self.client.pause_s)
 
-    def await_jobs(self):
-        due = [token for token, is_due in self.added.items() if is_due]
-        deadline = time.monotonic() + 2 * PATIENCE_S
-        while time.monotonic() < deadline and not self.client.has_exited():
-            if all(self.client.counts(due)) and self.client.is_idle():
-                return
+    def await_worker(self, condition):
+        """Gives up without an error: `check` counts the consequences."""
+        deadline = time.monotonic() + PATIENCE_S
+        while time.monotonic() < deadline and not self.client.has_exited() and not condition():
             time.sleep(POLL_S)
+
+    def await_job(self, token):
+        """One job at a time, so that a slow machine builds no backlog."""
+        started = time.monotonic()
+        self.await_worker(lambda: not self.added[token] or any(self.client.counts([token])))
+        self.tally.waited(time.monotonic() - started)
 
     def check(self):
         client, tally = self.client, self.tally
         self.join(2 * PATIENCE_S)
         assert not self.is_alive(), f"{client.name} hangs"
-        if client.runs_jobs:
-            self.await_jobs()
         tally.exited = int(client.has_exited())
         for text in client.logged_refusals():
             tally.fail(text)
@@ -84,7 +88,7 @@ class Traffic:
     def __enter__(self):
         for writer in self.writers:
             writer.start()
-        self.await_progress()
+        self.await_success()
         return self
 
     def __exit__(self, failure, *_):
@@ -97,9 +101,12 @@ class Traffic:
                 list(pool.map(Writer.check, self.writers))
 
     def await_progress(self):
-        deadline = time.monotonic() + 2 * PATIENCE_S
         for writer in self.writers:
             writer.succeeded.clear()
+        self.await_success()
+
+    def await_success(self):
+        deadline = time.monotonic() + 2 * PATIENCE_S
         for writer in self.writers:
             if not writer.client.has_exited() and not writer.succeeded.wait(deadline - time.monotonic()):
                 writer.tally.fail("the client makes no progress")
@@ -119,6 +126,6 @@ class Traffic:
                 assert writer.turn.acquire(timeout=2 * PATIENCE_S), f"{writer.client.name} hangs"
                 stack.callback(writer.turn.release)
             for writer in producers:
-                writer.await_jobs()
+                writer.await_worker(writer.client.is_idle)
             yield
         self.await_progress()

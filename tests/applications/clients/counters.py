@@ -51,7 +51,7 @@ class RedisPy(Client):
 
 
 class PhpRedis(Program):
-    library = "phpredis"
+    library, pause_s = "phpredis", 0.2
 
     def start(self):
         require("php with phpredis", ["php", "--ri", "redis"])

@@ -31,7 +31,7 @@ function connect(): Redis|RedisCluster
     return $client;
 }
 
-$client = connect();
+$client = null;
 echo "ready\n";
 while ($line = fgets(STDIN)) {
     [$verb, $token] = explode(' ', trim($line));
@@ -43,6 +43,11 @@ while ($line = fgets(STDIN)) {
         echo "ok\n";
     } catch (RedisException | RedisClusterException $error) {
         echo strtr($error->getMessage(), "\r\n", '  '), "\n";
+        $client = null;
+    }
+    // A RedisCluster lasts for one request. In version 5.3, one that outlives the restart of a node can hang,
+    // also on Valkey Cluster.
+    if ($client instanceof RedisCluster) {
         $client = null;
     }
 }
