@@ -60,7 +60,7 @@ def flood(cluster: LocalCluster, stop: Event) -> tuple[float, float]:
         while not stop.wait(max(0.0, began + sent / FLOOD_PER_S - time.monotonic())):
             connection, replies = next(turns)
             connection.sendall(FLOOD_WRITE * DEPTH)
-            refused += sum(replies.readline().startswith(b"-TRYAGAIN") for _ in range(DEPTH))
+            refused += sum(replies.readline().startswith((b"-TRYAGAIN", b"-ERR TRYAGAIN")) for _ in range(DEPTH))
             sent += DEPTH
     return sent / (time.monotonic() - began), refused / sent
 

@@ -261,6 +261,17 @@ groups:
           description: '{{ $labels.instance }} of {{ $labels.job }} refuses {{ $value | humanize }} requests a second at the limit {{ $labels.limit }}.'
           runbook_url: docs/operate/runbook.md#raftcacherequestsrefused
 
+      # Redis clients get no errors from an overloaded node.
+      - alert: RaftcacheClientsWait
+        expr: raftcache_requests_waiting{job=~".*raftcache.*"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Redis clients wait for an overloaded node.
+          description: '{{ $value }} requests wait at {{ $labels.instance }} of {{ $labels.job }}.'
+          runbook_url: docs/operate/runbook.md#raftcacheclientswait
+
       # One is enough: it fails again at each retry, and some client libraries hide the error.
       - alert: RaftcacheOversizedRequests
         expr: sum by (job, limit) (increase(raftcache_oversized_requests_total{job=~".*raftcache.*"}[15m])) > 0

@@ -12,7 +12,7 @@ const CLUSTER_KEYS = 20;
 const REMOVAL_KEYS = 40;
 const REMOVAL_PATIENCE_MS = 10000;
 // A cluster client connects to the leader itself, so it sees the kill. It leaves the retry to the application.
-const TRANSIENT = /^(CLUSTERDOWN|TRYAGAIN|UNKNOWN|MOVED|Socket closed|Disconnects client|The client is closed)/;
+const TRANSIENT = /^(ERR )?(CLUSTERDOWN|TRYAGAIN|UNKNOWN|MOVED|Socket closed|Disconnects client|The client is closed)/;
 // Not every message names its code: a write after the peer's FIN is an EPIPE that does not.
 const LOST_CONNECTION = ['ECONNABORTED', 'ECONNREFUSED', 'ECONNRESET', 'EPIPE'];
 

@@ -295,6 +295,18 @@ tests:
           - {labels: '{alertname="RaftcacheRequestsFailing", job="raftcache-a"}', value: 1}
           - {labels: '{alertname="RaftcacheRequestsRefused", job="raftcache-a", instance="a1", limit="memory"}', value: 1}
 
+  - name: clients wait for long, and for one burst
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_requests_waiting{job="raftcache-a", instance="a1"}', values: 0 40x9}
+      - {series: 'raftcache_requests_waiting{job="raftcache-a", instance="a2"}', values: 0 900 900 0x7}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheClientsWait", job="raftcache-a", instance="a1"}', value: 1}
+
   - name: one oversized request
     interval: 1m
     input_series:

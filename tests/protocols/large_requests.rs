@@ -90,16 +90,26 @@ async fn large_requests_pass_through_a_node_that_does_not_lead() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_spare_memory_a_command_is_refused_and_its_connection_stays() {
     let deadline = std::time::Duration::from_millis(100);
-    let nodes = Nodes::start(1, |config| config.clients.deadline_default = deadline).await;
+    let nodes = Nodes::start(1, |config| {
+        config.clients.deadline_default = deadline;
+        config.clients.deadline_max = 20 * deadline;
+    })
+    .await;
     let budgets = &nodes.served[0].node().metrics().budgets;
     let (held, mut client) = (budgets.spare.hold(1 << 50), nodes.client(0).await);
     let value = "v".repeat(VALUE_BYTES);
     assert_eq!(client.ask("MULTI").await, ok());
     for words in [&["ECHO", &value][..], &["PING"], &["EXEC"]] {
-        assert!(client.call(words).await.text().starts_with("TRYAGAIN other large requests"));
+        assert!(client.call(words).await.text().starts_with("OOM other large requests"));
     }
-    drop(held);
-    assert!(client.call(&["ECHO", &value]).await == bulk(&value));
+    // INV-10: a command waits for memory that comes back.
+    let release = async {
+        let waits = &nodes.served[0].node().metrics().waits;
+        nodes.until("the command waits", || waits.waiting.get() == 1).await;
+        drop(held);
+    };
+    let echo = ["ECHO", &value];
+    assert!(tokio::join!(client.call(&echo), release).0 == bulk(&value));
     nodes.stop().await;
 }
 

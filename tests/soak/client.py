@@ -42,7 +42,7 @@ def checked(reply: Any) -> Any:
     """Raises the first error in the reply. Only those of a failover or of overload are expected."""
     if isinstance(reply, ErrorReply):
         text = str(reply)
-        if text.startswith(("TRYAGAIN", "CLUSTERDOWN")):
+        if text.removeprefix("ERR ").startswith(("TRYAGAIN", "CLUSTERDOWN")):
             raise Rejected(text)
         # RESP names the reason `internal` only in the text.
         if text.startswith("UNKNOWN") and "internal" not in text:

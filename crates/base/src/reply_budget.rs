@@ -6,6 +6,7 @@
 //! and the node ([`NodeReplyBudget`]).
 
 pub mod delivery;
+mod queue;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::delivery::Recipient;
+use self::queue::{ReplyGrant, ReplyQueue};
 use super::byte_budget::ByteBudget;
 use super::metrics::Metrics;
 
@@ -31,6 +33,8 @@ pub struct NodeReplyBudget {
     connection_bytes_max: usize,
     /// Invariant: it counts the sum of `held` over all shares of the node.
     all: ByteBudget,
+    /// Each protocol has its own, and only Redis clients use it.
+    queue: ReplyQueue,
     refused: IntCounter,
     refused_connection: IntCounter,
     refused_request: IntCounter,
@@ -50,6 +54,7 @@ pub struct ConnectionReplyBudget {
 pub struct HeldReplyBytes {
     share: Arc<ConnectionReplyBudget>,
     bytes: AtomicUsize,
+    grant: ReplyGrant,
 }
 
 /// The budget for the reply to one request. Clones share it, and the last clone releases it.
@@ -60,10 +65,19 @@ pub struct ReplyBudget {
     bytes_max: usize,
     /// Copies of each value that are in memory until the reply is sent.
     copies: usize,
-    /// The caller retries when there is capacity, so a failure does not count as a refusal.
-    waits: bool,
+    when_full: WhenFull,
     /// Set if the reply may hold popped elements.
     recipient: Option<Arc<Recipient>>,
+}
+
+/// What becomes of a request whose reply does not fit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum WhenFull {
+    Refuse,
+    /// The front end retries when there is capacity, so the failure does not count as a refusal.
+    Return,
+    /// The service waits in the node's queue, and retries.
+    Queue,
 }
 
 impl NodeReplyBudget {
@@ -73,6 +87,7 @@ impl NodeReplyBudget {
         Arc::new(NodeReplyBudget {
             connection_bytes_max,
             all: metrics.budgets.named("replies", bytes_max),
+            queue: ReplyQueue::default(),
             refused: refused("reply_bytes"),
             refused_connection: refused("connection_reply_bytes"),
             refused_request: refused("reads_reply"),
@@ -103,13 +118,17 @@ impl ConnectionReplyBudget {
     /// Creates the budget for one reply of at most `bytes_max` on this connection.
     pub fn budget(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
         let held = Some(Arc::new(self.hold(REPLY_OVERHEAD_BYTES)));
-        ReplyBudget { held, bytes_max, copies: 1, waits: false, recipient: None }
+        ReplyBudget { held, bytes_max, copies: 1, when_full: WhenFull::Refuse, recipient: None }
     }
 
     /// Counts bytes without checking the limits.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> HeldReplyBytes {
         self.add(bytes);
-        HeldReplyBytes { share: Arc::clone(self), bytes: AtomicUsize::new(bytes) }
+        HeldReplyBytes {
+            share: Arc::clone(self),
+            bytes: AtomicUsize::new(bytes),
+            grant: ReplyGrant::default(),
+        }
     }
 
     /// Counts `bytes`; returns the previous totals of the connection and the node.
@@ -183,13 +202,20 @@ impl HeldReplyBytes {
 impl Drop for HeldReplyBytes {
     fn drop(&mut self) {
         self.share.subtract(self.load());
+        self.spend_grant(usize::MAX);
     }
 }
 
 impl Default for ReplyBudget {
     /// An unlimited budget, for the node's own requests.
     fn default() -> Self {
-        ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, waits: false, recipient: None }
+        ReplyBudget {
+            held: None,
+            bytes_max: usize::MAX,
+            copies: 1,
+            when_full: WhenFull::Refuse,
+            recipient: None,
+        }
     }
 }
 
@@ -201,12 +227,24 @@ impl ReplyBudget {
 
     /// Returns this budget for a caller that retries when there is capacity: failures do not count as refusals.
     pub fn waiting(self) -> ReplyBudget {
-        ReplyBudget { waits: true, ..self }
+        ReplyBudget { when_full: WhenFull::Return, ..self }
+    }
+
+    /// Returns this budget for a caller that has no earlier replies to send, and so can make no room by itself.
+    pub fn queueing(self) -> ReplyBudget {
+        let when_full = if self.held.is_some() { WhenFull::Queue } else { self.when_full };
+        ReplyBudget { when_full, ..self }
+    }
+
+    /// Whether a request whose reply does not fit should `wait_for` its bytes.
+    pub fn is_queueing(&self) -> bool {
+        self.when_full == WhenFull::Queue
     }
 
     /// Whether the caller retries what did not fit.
+    #[inline]
     pub fn is_waiting(&self) -> bool {
-        self.waits
+        self.when_full != WhenFull::Refuse
     }
 
     /// Returns this budget for a reply that is encoded while its values are still in memory: each value counts twice.
@@ -224,7 +262,7 @@ impl ReplyBudget {
     /// # Errors
     /// `ResourceExhausted` if the connection or the node holds too many unread reply bytes.
     pub fn admit(&self) -> Result<(), Error> {
-        let Some(held) = self.held.as_ref().filter(|_| !self.waits) else { return Ok(()) };
+        let Some(held) = self.held.as_ref().filter(|_| !self.is_waiting()) else { return Ok(()) };
         let (share, own) = (&held.share, held.load());
         let (connection, node) = (share.load(), share.replies.all.used());
         share.check(own, connection, node, 1).inspect_err(|error| share.count(error))
@@ -241,10 +279,9 @@ impl ReplyBudget {
     /// `ReplyTooLarge` if the reply would exceed its own limit; `ResourceExhausted` if the connection or the node
     /// holds too many unread reply bytes.
     pub fn reserve(&self, bytes: usize) -> Result<(), Error> {
-        self.try_reserve(bytes).inspect_err(|error| {
-            if !self.waits {
-                self.refused(error);
-            }
+        self.try_reserve(bytes).inspect_err(|error| match &self.held {
+            Some(held) if self.is_waiting() => held.on_missing(self.cost(bytes)),
+            _ => self.refused(error),
         })
     }
 
@@ -270,6 +307,9 @@ impl ReplyBudget {
             true => {
                 let (bytes, bytes_max) = (reply_bytes as u64, self.bytes_max as u64);
                 Err(Reason::ReplyTooLarge { bytes, bytes_max }.into())
+            }
+            false if self.is_waiting() && connection.saturating_add(bytes) > REPLIES_FREE_BYTES => {
+                held.check_in_order(own, connection, node, bytes)
             }
             false => held.share.check(own, connection, node, bytes),
         };

@@ -348,10 +348,11 @@ impl FrontEnd {
         let mut epilogue = Epilogue::of(&operation, auth, user, activity);
         budget.admit().map_err(|error| Epilogue::fail(&mut epilogue, error))?;
         let extension_s = if call.is_default_deadline { self.limits.extension_s() } else { 0 };
-        // An earlier part of the command may have waited for long work.
-        let may_extend = || extension_s > 0 && self.service.busy_shards().explains(None, deadline);
+        // An earlier part of the command may have waited for room, or for long work.
+        let has_cause =
+            || budget.is_waiting() || self.service.busy_shards().explains(None, deadline);
         // The service checks again, so the time of a login need not count here.
-        if deadline <= started && !may_extend() {
+        if deadline <= started && !(extension_s > 0 && has_cause()) {
             return Err(Epilogue::fail(&mut epilogue, Reason::DeadlineBeforePropose.into()));
         }
         self.shed(&operation, user, call).map_err(|error| Epilogue::fail(&mut epilogue, error))?;

@@ -25,8 +25,8 @@ section! {
         /// Time limit for transferring leaderships.
         #[serde(with = "time")]
         hand_over: Duration = time::secs(5), time::ms(0)..=time::secs(60);
-        /// The node stops waiting for a client that is idle for this time. Until then, new requests are rejected with
-        /// `stopping`.
+        /// The node stops waiting for a client that is idle for this time. Until then, new gRPC and HTTP requests are
+        /// rejected with `stopping`. A Redis connection that is never idle is served for this time.
         #[serde(with = "time")]
         quiet: Duration = time::secs(1), time::ms(0)..=time::secs(60);
         /// Time limit for finishing requests in flight.

@@ -45,7 +45,7 @@ section! {
         #[serde(with = "size")]
         http_bodies_size_max: usize = 256 << 20, 1..=1 << 40;
         /// Deadline of a request that has none. It grows for large requests and scripts, and for those that wait behind
-        /// them. At most `clients.deadline_max`.
+        /// them. For Redis clients, it grows while every shard has a quorum. At most `clients.deadline_max`.
         #[serde(with = "time")]
         deadline_default: Duration = time::ms(DEADLINE_MS_DEFAULT), time::ms(1)..=time::secs(600);
         /// Longest deadline. The node shortens longer deadlines to this value.

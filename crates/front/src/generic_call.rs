@@ -204,7 +204,7 @@ async fn execute(
         Plan::Script(script) => {
             let started = now();
             let resolve =
-                script_commands::resolve(&*front.service, script, user, &context, call.deadline);
+                script_commands::resolve(&*front.service, script, user, &context, || call.deadline);
             let resolved = Box::pin(resolve).await?;
             // Time spent on the store of scripts is no queueing delay.
             call.arrived += now() - started;

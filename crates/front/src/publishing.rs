@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::front_end::RequestContext;
 
-/// Admits a pub/sub command, which publishes `messages` if it has any.
+/// Admits a pub/sub command, which publishes `messages` if it has any. A client that `waits` is not refused for load.
 ///
 /// # Errors
 /// The cluster's level, a rate limit, overload, or a node that starts or stops. All are `Rejected`.
@@ -22,12 +22,13 @@ pub(crate) async fn admit<'s>(
     messages: &[ChannelMessage],
     user: Option<&User>,
     call: RequestContext<'_>,
+    waits: bool,
 ) -> Result<(&'s Arc<Broker>, Permit<'s>), Error> {
     if let Some(shedder) = service.shedder() {
         let address = call.activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
         shedder.admit_keyless(messages.len().max(1), user, address, now())?;
     }
-    let bytes = messages.iter().map(ChannelMessage::bytes).sum();
+    let bytes = (!waits).then(|| messages.iter().map(ChannelMessage::bytes).sum());
     let permit = service.admit_pubsub(bytes, call.arrived, call.deadline).await?;
     // A starting node has parsed the message before it knew the level.
     if messages.iter().any(|message| message.payload.len() > FLAT_VALUE_BYTES_MAX) {
@@ -71,7 +72,7 @@ pub(crate) async fn publish_once(
         hash.digest128()
     });
     let messages = [ChannelMessage { retry_id, ..message }];
-    let (broker, _permit) = admit(service, &messages, user, call).await?;
+    let (broker, _permit) = admit(service, &messages, user, call, false).await?;
     Ok(count_reply(broker.publish(&messages).await.into_iter().sum()))
 }
 

@@ -11,6 +11,7 @@ use raftcache_service::Execute;
 use crate::{compiler_thread, function_commands};
 
 /// Gives the plan that runs a script with its user's rights, or the reply of a `SCRIPT` or `FUNCTION` subcommand.
+/// `deadline` is called only if the store is needed.
 ///
 /// # Errors
 /// The store cannot be reached by the deadline.
@@ -19,7 +20,7 @@ pub async fn resolve(
     plan: ScriptPlan,
     user: Option<&User>,
     context: &Context<'_>,
-    deadline: Instant,
+    deadline: impl Fn() -> Instant,
 ) -> Result<Plan, Error> {
     let no_script = || RespValue::error(NO_SCRIPT);
     let run = |mut script: Box<Script>| {
@@ -35,7 +36,7 @@ pub async fn resolve(
         ScriptPlan::EvalSha(mut script) => {
             let found = match service.cached_script(&script.source.sha) {
                 Some(source) => Some(source),
-                None => Box::pin(service.find_script(script.source.sha, deadline)).await?,
+                None => Box::pin(service.find_script(script.source.sha, deadline())).await?,
             };
             let Some(source) = found else { return Ok(Plan::Reply(no_script())) };
             script.source = source;
@@ -43,14 +44,14 @@ pub async fn resolve(
         }
         ScriptPlan::Fcall(script) => return Ok(run(script)),
         ScriptPlan::Function(plan) => {
-            Box::pin(function_commands::run(service, *plan, user, deadline)).await?
+            Box::pin(function_commands::run(service, *plan, user, deadline())).await?
         }
-        ScriptPlan::Load(source) => Box::pin(load(service, source, deadline)).await?,
+        ScriptPlan::Load(source) => Box::pin(load(service, source, deadline())).await?,
         ScriptPlan::Exists(digests) => {
             let mut replies = Vec::with_capacity(digests.len());
             for sha in digests {
                 let exists = match sha {
-                    Some(sha) => Box::pin(service.find_script(sha, deadline)).await?.is_some(),
+                    Some(sha) => Box::pin(service.find_script(sha, deadline())).await?.is_some(),
                     None => false,
                 };
                 replies.push(RespValue::Integer(exists.into()));
@@ -58,11 +59,11 @@ pub async fn resolve(
             RespValue::Array(replies)
         }
         ScriptPlan::Show(sha) => {
-            let found = Box::pin(service.find_script(sha, deadline)).await?;
+            let found = Box::pin(service.find_script(sha, deadline())).await?;
             found.map_or_else(no_script, |source| RespValue::Bulk(source.text))
         }
         ScriptPlan::Flush => {
-            Box::pin(service.flush_scripts(deadline)).await.map(|()| RespValue::OK)?
+            Box::pin(service.flush_scripts(deadline())).await.map(|()| RespValue::OK)?
         }
     }))
 }

@@ -11,6 +11,7 @@
 //! change during a proposal is a pause instead of a `Lost` for the client (a rolling restart moves every leadership
 //! once).
 
+mod admit;
 mod library_store;
 mod start_waits;
 
@@ -38,6 +39,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::metrics::RaftMetrics;
 
+use crate::admission::batch_queue::BatchQueue;
 use crate::admission::shedder::Shedder;
 use crate::admission::{Admission, Permit};
 use crate::api::{AccessControl, ClusterView, Execute, Messaging, Scripting};
@@ -101,6 +103,7 @@ impl<G> Clone for Service<G> {
 
 pub(crate) struct Inner<G> {
     admission: Admission,
+    batch_queue: BatchQueue,
     shedder: Option<Arc<Shedder>>,
     pub(crate) dispatcher: Arc<Dispatcher<G>>,
     pub(crate) control: Arc<dyn ClusterControl>,
@@ -124,7 +127,6 @@ impl<G: LocalGroup> Service<G> {
             parts;
         let (control, seed) = (Arc::clone(&parts.control), parts.session_seed);
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
-        let hot_keys = HotKeys::new(node, &transport, seed, &metrics);
         let broker =
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
         let wire = Arc::clone(&transport);
@@ -137,7 +139,7 @@ impl<G: LocalGroup> Service<G> {
         let replicas = router.registry().clone();
         let forwarder = Forwarder::new(Links {
             node,
-            transport,
+            transport: Arc::clone(&transport),
             table,
             forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
@@ -149,10 +151,10 @@ impl<G: LocalGroup> Service<G> {
             raft: options.raft.clone(),
             waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
-        let tracer = Tracer::new(node, &options.tracing, options.slowlog, seed, &metrics);
         let delay_interval = options.raft.queue_delay_interval;
         let inner = Inner {
             admission: Admission::new(options.admission, delay_interval, &metrics),
+            batch_queue: BatchQueue::new(&options.admission, options.raft.queue_delay_target),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
                 baselines: Default::default(),
@@ -164,12 +166,13 @@ impl<G: LocalGroup> Service<G> {
                 coordinator_search: Default::default(),
                 spanning_scripts: Default::default(),
                 busy,
+                shortage: Default::default(),
                 ids: RequestIds::new(seed),
                 acknowledger: Acknowledger::new(dispatcher.clone()),
                 abandoned: AbandonedPops::new(&metrics),
                 measures: Measures::new(&metrics),
                 mitigator: Mitigator::new(&metrics),
-                tracer,
+                tracer: Tracer::new(node, &options.tracing, options.slowlog, seed, &metrics),
                 options,
                 status: parts.status,
                 scans: Default::default(),
@@ -177,7 +180,7 @@ impl<G: LocalGroup> Service<G> {
             }),
             users: parts.control.users(),
             control: parts.control,
-            hot_keys,
+            hot_keys: HotKeys::new(node, &transport, seed, &metrics),
             scripts,
             broker,
             waiters,
@@ -286,6 +289,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shedder.clone()
     }
 
+    fn batch_queue(&self) -> Option<&BatchQueue> {
+        Some(&self.inner.batch_queue)
+    }
+
     fn busy_shards(&self) -> Arc<BusyShards> {
         Arc::clone(&self.inner.dispatcher.busy)
     }
@@ -316,6 +323,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         status.warnings.extend_from_slice(&status.refuses_writes);
         status.warnings.extend_from_slice(&status.transactions_blocked);
         status.advisories.extend(self.inner.metrics.oversized.warnings());
+        status.advisories.extend(self.inner.metrics.waits.warning());
         if dispatcher.options.cache.compression != Codec::Off
             && status.ready
             && self.level() == Level::ONE
@@ -367,11 +375,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
     }
 
     fn has_quorum(&self, shard: ShardId) -> bool {
-        let (group, dispatcher) = (GroupId::of_shard(shard), &self.inner.dispatcher);
-        match dispatcher.router.registry().get(group) {
-            Some(local) => local.lost_quorum().is_none(),
-            None => !dispatcher.status.out_of_reach().contains(&group),
-        }
+        self.inner.dispatcher.has_quorum(shard)
     }
 
     fn is_connected(&self, node: NodeId) -> bool {
@@ -419,7 +423,7 @@ impl<G: LocalGroup> Messaging for Service<G> {
 
     async fn admit_pubsub(
         &self,
-        bytes: usize,
+        bytes: Option<usize>,
         arrived: Instant,
         deadline: Instant,
     ) -> Result<Permit<'_>, Error> {
@@ -432,7 +436,7 @@ impl<G: LocalGroup> Messaging for Service<G> {
         arrived: Instant,
         deadline: Instant,
     ) -> Result<FeedWatch, Error> {
-        let _permit = self.inner.admit_keyless(0, arrived, deadline).await?;
+        let _permit = self.inner.admit_keyless(Some(0), arrived, deadline).await?;
         self.inner.dispatcher.placed(deadline).await?;
         FeedWatch::open(&self.inner.feed, options, deadline).await
     }
@@ -460,14 +464,14 @@ impl<G: LocalGroup> Scripting for Service<G> {
         sha: ScriptSha,
         deadline: Instant,
     ) -> Result<Option<ScriptSource>, Error> {
-        let _permit = self.inner.admission.admit(1, 0)?;
+        let _permit = self.inner.admission.admit_unlimited()?;
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.find(sha, deadline).await
     }
 
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
-        let _permit = self.inner.admission.admit(1, 0)?;
+        let _permit = self.inner.admission.admit_unlimited()?;
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.flush(deadline).await
@@ -507,8 +511,7 @@ impl<G: LocalGroup> Inner<G> {
         (limits, cache): (&Limits, &CacheSettings),
         hot: Option<Arc<HotSet>>,
     ) -> Result<Response, Error> {
-        let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
-        let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
+        let (_permit, bytes) = self.admit(&request)?;
         let dispatcher = &self.dispatcher;
         let (reads, level) = dispatcher.router.reads_and_level();
         choose_read_mode(reads, level, &mut request.operation);
@@ -521,8 +524,8 @@ impl<G: LocalGroup> Inner<G> {
         if level < Level::MAX {
             Box::pin(self.fit_level(&mut request.operation, request.deadline)).await?;
         }
-        if request.operation.may_increase_size() {
-            self.admission.admit_growth()?;
+        if self.admission.is_memory_exceeded() && request.operation.may_increase_size() {
+            Box::pin(self.admit_growth(&mut request)).await?;
         }
         dispatcher.measures.asked(&request.operation);
         if self.users.is_confirmed() {
@@ -543,16 +546,17 @@ impl<G: LocalGroup> Inner<G> {
             Operation::Shard(operation) => {
                 let spans = dispatcher.spans_shards(&operation);
                 let shard_request = ShardRequest::new(operation, caller)?;
-                if let Some(hot) = &hot
+                let answer = if let Some(hot) = &hot
                     && let Some((read, query)) = dispatcher.mitigate(hot, &shard_request)?
                     && !spans
                 {
-                    Box::pin(dispatcher.read_in_round(read, query)).await.map(Response::Shard)
+                    Box::pin(dispatcher.read_hot(&shard_request, read, query)).await
                 } else if spans {
-                    Box::pin(dispatcher.run_spanning(&shard_request)).await.map(Response::Shard)
+                    Box::pin(dispatcher.run_spanning(&shard_request)).await
                 } else {
-                    dispatcher.run(&shard_request).await.map(Response::Shard)
-                }
+                    dispatcher.run(&shard_request).await
+                };
+                answer.map(Response::Shard)
             }
             // Boxed: every request would carry their size.
             Operation::Multi(op) => Box::pin(dispatcher.multi(op, caller, hot.as_deref())).await,

@@ -52,6 +52,7 @@ pub use admin::import::{Import, Imported};
 pub use admin::import_keys::{ImportBatch, ImportEffect, ImportForm, ImportWrite};
 pub use admin::shard_recovery::RecoverShard;
 pub use admin::start_following::StartFollowing;
+pub use admission::batch_queue::{BatchCost, BatchPermit, BatchQueue};
 pub use admission::rate_limit::is_by_holder;
 pub use admission::shedder::{Demand, Shedder};
 pub use admission::{Admission, AdmissionLimits, Permit};

@@ -134,12 +134,7 @@ async fn who_reads_slowly_gets_whole_answers_of_a_front_end_that_stops() {
         rest
     };
     let (rest, ()) = tokio::join!(reading, nodes.stop());
-    // As many as were worked on when it stopped, each of them whole; all others are refused.
-    let gets = (rest.len() / one.len()).min(GETS - 1);
-    assert!(gets > 0 && rest[..gets * one.len()] == one.repeat(gets));
-    // What was taken up and not begun, and what came behind it, is refused by name.
-    let others = String::from_utf8_lossy(&rest[gets * one.len()..]).into_owned();
-    let known = ["+PONG", "-TRYAGAIN the node is stopping"];
-    assert!(others.lines().all(|line| known.contains(&line)), "{gets} values");
-    assert_eq!(gets + others.lines().count(), GETS - 1 + 20_000, "nothing is left without a word");
+    let expected = [one.repeat(GETS - 1), b"+PONG\r\n".repeat(20_000)].concat();
+    assert_eq!(rest.len(), expected.len(), "INV-10: all that has arrived is answered");
+    assert!(rest == expected);
 }

@@ -266,7 +266,7 @@ async fn a_subscriber_may_pause_for_longer_than_the_stall_timeout() {
     nodes.stop().await;
 }
 
-/// Half commands of all connections together are bounded.
+/// Half commands of all connections together are bounded. They wait at the limit, but not for each other (INV-10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_commands_share_one_limit() {
     let nodes = Nodes::start(1, |config| {
@@ -278,22 +278,22 @@ async fn half_commands_share_one_limit() {
     .await;
     let half =
         [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1500000\r\n".to_vec(), vec![b'v'; 1_400_000]].concat();
-    let mut first = nodes.client(0).await;
-    first.send(&half).await;
-    first.writer.flush().await.unwrap();
-    // Whichever comes last is refused: one of the two.
-    let mut second = nodes.client(0).await;
-    drop(second.writer.write_all(&half).await);
-    let refused = tokio::select! {
-        text = first.rest() => text,
-        text = second.rest() => text,
+    let (finish, may_finish) = tokio::sync::watch::channel(false);
+    let writers = (0..20).map(async |_| {
+        let mut client = nodes.client(0).await;
+        client.send(&half).await;
+        may_finish.clone().wait_for(|may| *may).await.unwrap();
+        client.send(&[vec![b'v'; 100_000], b"\r\n".to_vec()].concat()).await;
+        assert_eq!(client.reply().await, ok());
+    });
+    let observer = async {
+        let metrics = nodes.served[0].node().metrics();
+        // One fits, and four may exceed the limit.
+        nodes.until("the others wait", || metrics.waits.waiting.get() >= 14).await;
+        assert_eq!(nodes.client(0).await.ask("SET k v").await, ok());
+        finish.send_replace(true);
     };
-    assert!(
-        refused.starts_with("-TRYAGAIN ") && refused.contains("resp.buffers_size_max"),
-        "{refused}"
-    );
-    let mut other = nodes.client(0).await;
-    assert_eq!(other.ask("SET k v").await, ok());
+    tokio::join!(futures_util::future::join_all(writers), observer);
     nodes.stop().await;
 }
 

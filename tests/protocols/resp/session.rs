@@ -343,8 +343,7 @@ async fn who_waits_for_a_pause_may_leave_wait_long_or_see_the_node_stop() {
     stays.send(b"SET stayed w\r\nSET stayed x\r\n").await;
     blocked(&mut client, 1).await;
     let (rest, ()) = tokio::join!(stays.rest(), nodes.stop());
-    assert_eq!(rest.matches("-TRYAGAIN the node is stopping").count(), 2, "{rest}");
-    assert_eq!(rest.lines().count(), 2, "{rest}");
+    assert_eq!(rest, "", "INV-10: a stopping node closes without an error");
 }
 
 /// The value of a field of `INFO`.

@@ -7,7 +7,7 @@ mod instants;
 mod layouts;
 mod requests;
 mod rules;
-mod stage;
+pub mod stage;
 mod swaps;
 mod transfers;
 mod workloads;

@@ -1,7 +1,7 @@
 //! Pipelines through the real Redis front end, over connections in memory.
 //!
 //! [`rounds`] counts what each shape of request costs. [`faults`] sends seeded pipelines of [`items`] under faults, and
-//! [`rules`] arranges one history for each safeguard. [`checker`] judges the histories of both.
+//! [`rules`] arranges one history for each safeguard. [`checker`] judges the histories of both. [`waiting`] checks INV-10.
 
 mod checker;
 mod faults;
@@ -9,6 +9,7 @@ mod items;
 pub mod redis_client;
 mod rounds;
 mod rules;
+mod waiting;
 
 use std::time::Duration;
 

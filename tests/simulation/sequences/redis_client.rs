@@ -1,5 +1,8 @@
 //! A Redis connection to a simulated node. Dropping it resets the connection.
 
+use std::sync::Arc;
+
+use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::task;
 use raftcache_core::types::NodeId;
 use raftcache_front::FrontLimits;
@@ -27,15 +30,38 @@ pub fn multi(lines: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()]).collect()
 }
 
+/// The settings and budgets that some connections share.
+pub struct RedisPort {
+    pub limits: FrontLimits,
+    pub metrics: Arc<Metrics>,
+    pub socket_bytes: usize,
+}
+
+impl Default for RedisPort {
+    fn default() -> Self {
+        RedisPort {
+            limits: FrontLimits::default(),
+            metrics: Metrics::new(),
+            socket_bytes: SOCKET_BYTES,
+        }
+    }
+}
+
 pub struct RedisClient(BufReader<DuplexStream>);
 
 impl RedisClient {
     /// `None` if the node is down.
     pub fn connect(cluster: &Cluster, node: u64) -> Option<Self> {
+        Self::connect_at(cluster, node, &RedisPort::default())
+    }
+
+    /// `None` if the node is down.
+    pub fn connect_at(cluster: &Cluster, node: u64, port: &RedisPort) -> Option<Self> {
         let life = cluster.life(node)?;
-        let (client, server) = duplex(SOCKET_BYTES);
+        let (client, server) = duplex(port.socket_bytes);
         let service = life.service.clone();
-        let serve = in_memory::serve(server, service, FrontLimits::default(), NodeId(node));
+        let serve =
+            in_memory::serve(server, service, port.limits, NodeId(node), Arc::clone(&port.metrics));
         let serve = life.process.task("resp connection", serve);
         let dead = life.dead.clone();
         drop(task::spawn("resp connection", async move {

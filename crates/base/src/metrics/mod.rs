@@ -2,6 +2,7 @@
 //! [`metric_set!`](crate::metric_set). Names follow the Prometheus conventions.
 
 pub mod budgets;
+pub mod client_waits;
 pub mod counter_history;
 pub mod denials;
 pub mod event_log;
@@ -20,6 +21,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use self::budgets::Budgets;
+use self::client_waits::ClientWaits;
 use self::counter_history::CounterHistory;
 use self::denials::DenialLog;
 use self::event_log::EventLog;
@@ -67,6 +69,7 @@ metric_set! {
         /// `limit`.
         #[metric(Section::Requests, "requests")]
         pub refused: IntCounterVec = r.counters("requests_refused_total", "Requests refused by a limit", &["limit"]);
+        pub waits: ClientWaits = ClientWaits::register(r);
         /// Requests above a size limit, for which no retry helps. `limit` is the setting.
         #[metric(Section::Requests, "requests")]
         pub oversized: Arc<OversizedRequests> =

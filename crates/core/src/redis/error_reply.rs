@@ -7,16 +7,28 @@
 use crate::types::RespValue;
 pub use crate::types::error::NOT_INTEGER;
 use crate::types::error::RedisText;
-use crate::types::{Error, ErrorKind, ErrorText, FollowedSource, Reason};
+use crate::types::{Error, ErrorKind, ErrorText, FollowedSource, Reason, Resource};
 
 /// The error reply for a failed operation.
 pub fn error_reply(error: &Error) -> RespValue {
     let reason = &error.reason;
-    let text = match reason.info().redis {
-        RedisText::Prefix(code) => format!("{code} {}", one_line(reason)),
-        RedisText::Exact(text) => text.to_owned(),
-    };
-    RespValue::Error(ErrorText::new(text, kind_of(error)))
+    RespValue::Error(match reason.info().redis {
+        RedisText::Prefix(code) => {
+            let code = shortage_code(reason).unwrap_or(code);
+            ErrorText::with_code(code, &one_line(reason), kind_of(error))
+        }
+        RedisText::Exact(text) => ErrorText::new(text, kind_of(error)),
+    })
+}
+
+/// Redis's code for a lack of memory or of disk space (INV-10).
+fn shortage_code(reason: &Reason) -> Option<&'static str> {
+    let Reason::ResourceExhausted { what, .. } = reason else { return None };
+    match what {
+        Resource::Memory | Resource::SpareMemory | Resource::Tier => Some("OOM"),
+        Resource::DiskSpace | Resource::LogWithoutSnapshot => Some("MISCONF"),
+        _ => None,
+    }
 }
 
 /// The error reply for a command that failed after `done` of its steps took effect. Its outcome is unknown then,

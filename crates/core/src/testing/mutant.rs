@@ -228,6 +228,24 @@ pub enum Safeguard {
     EarlyAbortFirstAttempt,
     /// A transaction is aborted without a log entry only if a watched key has a higher version.
     EarlyAbortHigherVersion,
+    /// The batches of Redis connections wait in a queue before they are read and planned.
+    BatchQueue,
+    /// The batches of Redis connections shrink while many of them wait.
+    BatchesShrink,
+    /// The origin retries the request of a Redis client that a queue has refused.
+    RefusalsRetried,
+    /// The deadline of a Redis client stands still while its request waits for room.
+    DeadlineStandsStill,
+    /// The deadline of a Redis client grows while every shard has a quorum.
+    Overtime,
+    /// The requests of Redis clients take none of the permits that forwarded frames need.
+    SeparatePermits,
+    /// The reply to a Redis client waits for the node's budget.
+    RepliesWait,
+    /// A connection reads on while its client reads no replies.
+    InputBacklog,
+    /// An error invites a retry only if no later write of its connection can take effect.
+    SafeRetryCodes,
 }
 
 /// Always false without the feature `testing`.

@@ -1,7 +1,14 @@
 //! The memory for partial and queued commands, over all Redis connections (INV-8).
+//!
+//! A connection that finds it full waits (INV-10). Partial commands could then wait for each other, so a few connections at
+//! a time may finish theirs above the limit.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Bytes that each connection may hold outside `resp.buffers_size_max`, so that large commands shut out no small one.
 pub(super) const FREE_BYTES: usize = 64 * 1024;
@@ -10,6 +17,10 @@ const UNCOUNTED_BYTES: usize = 8 * 1024;
 /// The rest of them, over all connections, may be so many times `resp.buffers_size_max`.
 const SMALL_FACTOR: usize = 4;
 const SMALL_BYTES_MIN: usize = 32 << 20;
+/// Connections that may exceed the budgets together. Each takes up to 4 MiB; larger commands reserve spare memory.
+const OVERDRAFTS_MAX: usize = 4;
+/// How often a connection that waits looks at a budget again.
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The budgets that all connections share.
 #[derive(Clone, Debug)]
@@ -17,7 +28,23 @@ pub(super) struct BufferBudgets {
     /// What a connection holds up to `FREE_BYTES`.
     small: ByteBudget,
     /// What it holds above that.
-    large: ByteBudget,
+    pub(super) large: ByteBudget,
+    overdrafts: Arc<Semaphore>,
+}
+
+/// The right to read on although a budget is exceeded.
+#[derive(Debug)]
+pub(super) struct BufferOverdraft {
+    _permit: OwnedSemaphorePermit,
+    peak_bytes: usize,
+}
+
+impl BufferOverdraft {
+    /// Whether the command has run, now that the connection holds `bytes`. The next one may have begun.
+    pub(super) fn is_repaid(&mut self, bytes: usize) -> bool {
+        self.peak_bytes = self.peak_bytes.max(bytes);
+        bytes <= self.peak_bytes / 2
+    }
 }
 
 /// The buffers of one connection.
@@ -33,6 +60,23 @@ impl BufferBudgets {
         BufferBudgets {
             large: metrics.budgets.named("resp_buffers", bytes_max),
             small: metrics.budgets.named("resp_small_buffers", small_bytes_max),
+            overdrafts: Arc::new(Semaphore::new(OVERDRAFTS_MAX)),
+        }
+    }
+
+    /// Waits for an overdraft, in order of arrival. `None` once there is much room without one.
+    pub(super) async fn wait_for_room(&self, held: &ReservedBuffers) -> Option<BufferOverdraft> {
+        let has_room = async {
+            while !held.leaves_half_free(0) {
+                tokio::time::sleep(RECHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            permit = Arc::clone(&self.overdrafts).acquire_owned() => {
+                Some(BufferOverdraft { _permit: permit.expect("it is never closed"), peak_bytes: 0 })
+            }
+            () = has_room => None,
         }
     }
 
@@ -54,21 +98,16 @@ impl ReservedBuffers {
         fits(&self.small) && fits(&self.large)
     }
 
-    /// Whether half of each budget stays free after `bytes` more. Optional reads stop there, because a full budget closes
-    /// the connections that have a partial command.
+    /// Whether half of each budget stays free after `bytes` more. Optional reads stop there, because a full budget holds
+    /// up the connections that have a partial command.
     pub(super) fn leaves_half_free(&self, bytes: usize) -> bool {
         let budgets = [self.small.budget(), self.large.budget()];
         budgets.iter().all(|budget| budget.allows(2 * (budget.used() + bytes)))
     }
 
-    /// The name and the limit in force of the budget that has refused the connection.
-    pub(super) fn exceeded_limit(&self) -> (&'static str, usize) {
-        let (what, held) =
-            match self.large.bytes() == 0 || (fits(&self.large) && !fits(&self.small)) {
-                true => ("memory for short partial commands (memory.process_max)", &self.small),
-                false => ("memory for partial commands (resp.buffers_size_max)", &self.large),
-            };
-        (what, held.budget().limit())
+    /// Whether so many connections hold input that each should read only what is not counted.
+    pub(super) fn is_crowded(&self) -> bool {
+        !self.small.budget().allows(2 * self.small.budget().used())
     }
 }
 
@@ -100,7 +139,7 @@ mod tests {
         let mut connections = Vec::from_iter((0..10_000).map(|_| budgets.reservation()));
         let holding = connections.iter_mut().map(|one| one.hold(FREE_BYTES)).take_while(|ok| *ok);
         assert_eq!(holding.count(), SMALL_BYTES_MIN / (FREE_BYTES - UNCOUNTED_BYTES));
-        assert_eq!(connections[0].exceeded_limit().1, SMALL_BYTES_MIN);
+        assert!(connections[0].is_crowded());
         assert!(budgets.reservation().hold(UNCOUNTED_BYTES));
     }
 }

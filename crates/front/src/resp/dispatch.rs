@@ -24,7 +24,7 @@ use super::{master_scan, monitors, redirect, server};
 
 /// The reply to a large command or transaction that has waited for memory in vain.
 pub(super) const NO_SPARE_MEMORY: &str =
-    "TRYAGAIN other large requests hold the node's spare memory (memory.process_max)";
+    "OOM other large requests hold the node's spare memory (memory.process_max)";
 
 /// Looks up and checks one command, and returns the action that it needs. Call `Session::end_burst` before the next
 /// wait.

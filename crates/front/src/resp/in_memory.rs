@@ -19,14 +19,15 @@ use crate::FrontLimits;
 use crate::front_end::FrontEnd;
 use crate::socket::in_memory::accept;
 
-/// Serves `stream` until its client leaves. The connection has its own budgets and metrics, and gets no notifications.
+/// Serves `stream` until its client leaves. Connections with the same `metrics` share their budgets. None gets
+/// notifications.
 pub fn serve(
     stream: DuplexStream,
     service: Arc<dyn Execute>,
     limits: FrontLimits,
     node: NodeId,
+    metrics: Arc<Metrics>,
 ) -> BoxFuture<'static, ()> {
-    let metrics = Metrics::new();
     let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let socket = accept(stream, peer.ip(), &limits.clients, &metrics);
     let resp = Resp {

@@ -80,6 +80,10 @@ pub(super) struct Pipeline<'a, O> {
     has_split_command: bool,
     /// When the next request is atomic over several shards. Does not apply to a cluster client.
     span: ShardSpan,
+    /// The number of commands behind the one that was dispatched last.
+    behind: usize,
+    /// The number of commands behind the last one that may have an effect.
+    behind_last_effect: usize,
 }
 
 /// The reply to a dispatched command, not yet encoded.
@@ -92,6 +96,8 @@ struct QueuedReply {
     /// Empty if the command was refused.
     command: &'static str,
     in_sequence: bool,
+    /// The number of commands behind this one.
+    behind: usize,
 }
 
 impl<'a, O: ReplySink> Pipeline<'a, O> {
@@ -119,6 +125,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             continues: false,
             has_split_command: false,
             span: ShardSpan::Needed,
+            behind: 0,
+            behind_last_effect: usize::MAX,
         }
     }
 
@@ -137,6 +145,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 Box::pin(self.renew_login()).await;
             }
             self.session.begin();
+            self.behind = requests.len() - 1;
             let waiting = self.dispatch(request);
             requests.pop_front();
             if let Some(action) = waiting {
@@ -182,6 +191,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             Action::Plan(Plan::Step { step, render }, consistency)
                 if self.try_join(std::slice::from_ref(&step), consistency) =>
             {
+                if matches!(step, TransactionStep::Write(_)) {
+                    self.behind_last_effect = self.behind;
+                }
                 self.steps.push(step);
                 self.enqueue(PendingReply::One(render));
                 None
@@ -191,6 +203,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     async fn perform(&mut self, action: Action, requests: &mut VecDeque<Parsed>) {
+        if may_have_effect(&action) {
+            self.behind_last_effect = self.behind;
+        }
         let reply = match action {
             Action::Reply(value) => {
                 if is_long(&value) {
@@ -240,6 +255,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
             Action::Sleep(time) => {
                 self.flush().await;
+                self.session.release_permits();
                 self.sink.write_during(tokio::time::sleep(time)).await;
                 self.waited = Duration::ZERO;
                 PendingReply::Ready(RespValue::OK)
@@ -252,8 +268,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     fn enqueue(&mut self, reply: PendingReply) {
         let (protocol, silent) = (self.session.protocol, self.session.is_silent());
         let command = self.session.command;
+        let behind = self.behind;
         let in_sequence = self.session.in_sequence || matches!(reply, PendingReply::Ready(_));
-        self.queue.push_back(QueuedReply { reply, protocol, silent, command, in_sequence });
+        self.queue.push_back(QueuedReply { reply, protocol, silent, command, in_sequence, behind });
     }
 
     async fn renew_login(&mut self) {
@@ -280,6 +297,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.flush().await;
         // Failures are slow, and a connection that is closed must not work through a pipeline of them.
         self.session.yields = true;
+        self.session.release_permits();
         let log_in = self.session.login.log_in(self.resp.front.service.auth(), credentials);
         match self.sink.write_during(log_in).await {
             Ok(()) => then(self.session),
@@ -340,7 +358,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 let client = Some(&*self.session.registration.client as _);
                 let (call, budget) = (
                     RequestContext { authorization, client, ..self.call() },
-                    self.reply_budget(usize::MAX),
+                    self.reply_budget(usize::MAX).queueing(),
                 );
                 let run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
                 let done = self.sink.write_during(run).await;
@@ -360,6 +378,17 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             return false;
         }
         steps.iter().all(writes) || *self.reads.get_or_insert(consistency) == consistency
+    }
+}
+
+/// False if a client may safely send the command twice.
+fn may_have_effect(action: &Action) -> bool {
+    match action {
+        Action::Reply(_) | Action::Plan(Plan::Reply(_), _) => false,
+        Action::Plan(plan @ (Plan::Step { .. } | Plan::Steps { .. }), _) => {
+            plan.steps().iter().any(|step| step.write().is_some())
+        }
+        _ => true,
     }
 }
 

@@ -25,7 +25,6 @@ use super::sentinel_port;
 use super::shared::{Resp, RespPortKind};
 use super::statistics::samples;
 use crate::front_end::FrontEnd;
-use crate::front_handle::quiet_after;
 use crate::socket::listen::{ClientPort, Listener};
 use crate::socket::unix_socket::UnixPort;
 use crate::{FrontHandle, FrontLimits, heavy_polls};
@@ -60,9 +59,8 @@ impl From<TcpListener> for RespListeners {
     }
 }
 
-/// Serves Redis clients on `listeners` until `cancel` is cancelled. Then each connection answers the commands
-/// it is working on, refuses those that are on their way, and ends; those that come in within
-/// `shutdown.quiet` as well. The task ends with the last of them or when the grace has passed.
+/// Serves Redis clients on `listeners` until `cancel` is cancelled. Then each connection answers its running batch, and
+/// closes. The task ends with the last of them, or after `shutdown.drain`. A node calls `Sentinel::move_clients` first.
 pub fn serve_resp(
     listeners: RespListeners,
     service: Arc<dyn Execute>,
@@ -75,8 +73,8 @@ pub fn serve_resp(
         listeners;
     let sentinel =
         monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
-    let quiet = quiet_after(&cancel, &limits);
     let [clients, watchers]: [Arc<Clients>; 2] = Default::default();
+    sentinel.port.departure.clients.get_or_init(|| Arc::clone(&clients));
     let budget = BufferBudgets::new(limits.resp.buffers_size_max, metrics);
     let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
     let state_of = |port: &ClientPort| Resp {
@@ -99,7 +97,7 @@ pub fn serve_resp(
     let sampler = samples::run(Arc::clone(&resp));
     let monitor = monitor.map(|monitor| monitor.start(Arc::clone(&resp), ports));
     let plain =
-        Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
+        Listener::new(plain, "resp", None, limits.clients, metrics, cancel.clone()).keeping_quiet();
     let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
     let cluster =
         cluster.map(|at| data_port(Resp { kind: RespPortKind::Cluster, ..state_of(&at) }, at));
@@ -120,14 +118,13 @@ pub fn serve_resp(
         let revocation =
             [clients, watchers].map(|all| all.follow_users(Arc::clone(&service), cancel.clone()));
         drop(spawn("resp revocation", connections.track_future(join_all(revocation))));
-        drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
+        let relay = relay.serve(service, cancel.clone());
+        drop(spawn("resp change relay", connections.track_future(relay)));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
         drop(spawn("info sampler", connections.track_future(sampler)));
-        let mut accepting = Vec::new();
-        for (resp, listener) in ports.into_iter().flatten() {
-            accepting.push(accept(resp, listener, &connections, &quiet));
-        }
-        join_all(accepting).await;
+        let ports = Vec::from_iter(ports.into_iter().flatten());
+        join_all(ports.into_iter().map(|(resp, port)| accept(resp, port, &connections))).await;
+        cancel.cancelled().await;
         drain(&connections, limits.shutdown.drain).await;
         Ok(())
     })
@@ -153,27 +150,23 @@ fn port_number(port: &ClientPort) -> u16 {
     port.socket.local_addr().map_or(0, |address| address.port())
 }
 
-/// Accepts the connections of one port, and closes the port when `quiet` is cancelled.
-async fn accept(
-    resp: Arc<Resp>,
-    mut listener: Listener,
-    connections: &TaskTracker,
-    quiet: &CancellationToken,
-) {
+/// Accepts the connections of one port, and closes the port when the node stops.
+async fn accept(resp: Arc<Resp>, mut listener: Listener, connections: &TaskTracker) {
+    let departure = &resp.sentinel.port.departure;
     loop {
         let (socket, address) = tokio::select! {
             biased;
-            () = quiet.cancelled() => break,
+            () = resp.cancel.cancelled() => break,
+            () = departure.stopping.cancelled(), if resp.kind != RespPortKind::Sentinel => break,
             accepted = listener.next() => accepted,
         };
         let connected = RespConnection::new(Arc::clone(&resp), socket, address);
         let serve = match resp.kind {
             RespPortKind::Sentinel => sentinel_port::serve(connected).boxed(),
-            RespPortKind::SentinelData => {
-                let Some(permit) = resp.sentinel.port.data_clients.admit() else { continue };
-                connected.serve_sentinel_client(permit).boxed()
+            RespPortKind::Plain | RespPortKind::Cluster | RespPortKind::SentinelData => {
+                let Some(permit) = departure.admit(resp.kind) else { continue };
+                connected.serve_with(permit)
             }
-            RespPortKind::Plain | RespPortKind::Cluster => connected.serve().boxed(),
         };
         let serve = heavy_polls::movable(serve);
         drop(spawn("resp connection", connections.track_future(serve)));

@@ -18,7 +18,9 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Database, RequestLimits, ShardId};
+use raftcache_service::BatchPermit;
 
+use super::budget::BufferOverdraft;
 use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
@@ -84,6 +86,10 @@ pub(super) struct Session {
     /// The last command as `CLIENT LIST` shows it: also one that was refused.
     pub(super) last_command: &'static str,
     pub(super) burst: Burst,
+    /// Held while a batch runs, unless the batch is small.
+    pub(super) batch_permit: Option<BatchPermit>,
+    /// Held while the connection finishes a command that exceeds the shared buffers.
+    pub(super) overdraft: Option<BufferOverdraft>,
 }
 
 /// What the current command is a part of. A part must not block.
@@ -237,6 +243,8 @@ impl Session {
             errors: ErrorCounts::default(),
             last_command: "",
             burst: Burst::default(),
+            batch_permit: None,
+            overdraft: None,
         }
     }
 
@@ -248,6 +256,12 @@ impl Session {
         }
         (*commands, *wall_ms, *table) = (0, None, None);
         own_shards.clear();
+    }
+
+    /// Releases what other connections wait for. Call it before a wait whose length a client decides.
+    pub(super) fn release_permits(&mut self) {
+        self.batch_permit = None;
+        self.overdraft = None;
     }
 
     /// `RESET`. The client stays registered.

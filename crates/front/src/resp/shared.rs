@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftcache_base::metrics::Metrics;
-use raftcache_base::runtime::clock::SharedClock;
+use raftcache_base::runtime::clock::{Instant, SharedClock, now};
 use raftcache_core::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
@@ -45,6 +45,14 @@ impl Resp {
     /// Whether this port presents a Redis without cluster support.
     pub(super) fn is_standalone(&self) -> bool {
         self.front.limits.resp.standalone && self.kind != RespPortKind::Cluster
+    }
+
+    /// The deadline of a call to the store of scripts. It is the longest while the cluster can only be slow (INV-10).
+    pub(super) fn store_deadline(&self, usual: Instant) -> Instant {
+        match self.front.service.has_all_quorums() {
+            true => usual.max(now() + self.front.limits.clients.deadline_max),
+            false => usual,
+        }
     }
 
     /// The server mode that `INFO` and `HELLO` report.

@@ -336,6 +336,7 @@ async fn joinable(
             }
             let context = dispatch::context_under(&limits, resp, session, true);
             let (user, changes_libraries) = (session.login.user(), script.changes_libraries());
+            let deadline = || resp.store_deadline(deadline);
             let plan = script_commands::resolve(service, script, user, &context, deadline).await;
             session.has_changed_libraries |= changes_libraries
                 && matches!(&plan, Ok(Plan::Reply(reply)) if !matches!(reply, RespValue::Error(_)));

@@ -84,6 +84,11 @@ impl Connection {
         self.socket.as_ref().tcp().map_or(-1, AsRawFd::as_raw_fd)
     }
 
+    /// The client is still sending, so it has not stalled although it reads no replies.
+    pub(crate) fn restart_stall_timeout(&mut self) {
+        self.blocked_us = self.blocked_us.map(|_| self.activity.now_us());
+    }
+
     /// The next reply leaves without waiting for others.
     pub(crate) fn uncork(&mut self) {
         self.socket.uncork();

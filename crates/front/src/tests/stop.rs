@@ -1,4 +1,5 @@
-//! A front end that stops: whoever has sent something is answered, or told that nothing of it was done.
+//! A front end that stops: whoever has sent something is answered, or told that nothing of it was done. A Redis client
+//! is told by the end of its connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ async fn resp(address: SocketAddr, answered: Arc<AtomicUsize>) -> Result<(), Str
         socket.read_line(&mut line).await.map_err(|error| format!("RESP: {error}"))?;
         match line.as_str() {
             "+OK\r\n" => answered.fetch_add(1, Ordering::Relaxed),
-            "-TRYAGAIN the node is stopping\r\n" => return Ok(()),
+            "" => return Ok(()),
             other => return Err(format!("RESP: {other:?} for an answer")),
         };
     }
@@ -97,8 +98,9 @@ async fn what_is_in_flight_is_answered_or_refused_on_every_protocol() {
         let fronts = Arc::new(FrontEnds::open_with(limits).await);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
+        let resp_cancel = fronts.cancel.child_token();
         let (service, metrics, cancel) =
-            (Arc::clone(&fronts.fake), &fronts.metrics, fronts.cancel.clone());
+            (Arc::clone(&fronts.fake), &fronts.metrics, resp_cancel.clone());
         let resp_front = serve_resp(listener.into(), service, limits, NodeId(1), metrics, cancel);
         let counts: [Arc<AtomicUsize>; 3] = Default::default();
         let mut clients = Vec::new();
@@ -111,47 +113,18 @@ async fn what_is_in_flight_is_answered_or_refused_on_every_protocol() {
         }
         let busy = || counts.iter().all(|count| count.load(Ordering::Relaxed) > 20 * CLIENTS);
         eventually("every protocol is busy", busy).await;
+        resp_cancel.cancel();
+        // A node stops its admission only after its Redis clients have left.
+        resp_front.await.unwrap().expect("it does not panic").unwrap();
         fronts.cancel.cancel();
         // HTTP/2 tells its clients later: until then the service refuses them.
         fronts.fake.stopping.store(true, Ordering::SeqCst);
         for ended in join_all(clients).await {
             unanswered.extend(ended.unwrap().expect("it does not panic").err());
         }
-        resp_front.await.unwrap().expect("it does not panic").unwrap();
         Arc::into_inner(fronts).expect("the clients are gone").close().await;
     }
     assert_eq!(unanswered, [""; 0], "{} of {}", unanswered.len(), 3 * CLIENTS * ROUNDS);
-}
-
-/// Clients set up a connection by themselves: a refusal of that would tell their caller nothing.
-#[tokio::test]
-async fn who_connects_to_a_stopping_node_is_told_so_by_the_first_command() {
-    let mut limits = FrontLimits::default();
-    limits.shutdown.quiet = Duration::from_secs(6);
-    let fronts = FrontEnds::open_with(limits).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let (service, metrics) = (Arc::clone(&fronts.fake), &fronts.metrics);
-    let front =
-        serve_resp(listener.into(), service, limits, NodeId(1), metrics, fronts.cancel.clone());
-    fronts.cancel.cancel();
-    let mut socket = BufReader::new(TcpStream::connect(address).await.unwrap());
-    let refused = "-TRYAGAIN the node is stopping\r\n";
-    let commands = [
-        ("CLIENT SETINFO LIB-NAME x\r\n", "+OK\r\n"),
-        ("SELECT 0\r\n", "+OK\r\n"),
-        ("SET k v\r\n", refused),
-    ];
-    for (command, answer) in commands {
-        socket.write_all(command.as_bytes()).await.unwrap();
-        let mut line = String::new();
-        socket.read_line(&mut line).await.unwrap();
-        assert_eq!(line, answer, "{command}");
-    }
-    assert_eq!(socket.read_line(&mut String::new()).await.unwrap(), 0, "it ends behind that");
-    drop(socket);
-    fronts.close().await;
-    front.await.unwrap().expect("it does not panic").unwrap();
 }
 
 /// Who says nothing holds nobody up.

@@ -3,7 +3,10 @@
 //! The limits are count, bytes and delay. On an overloaded node, requests wait for a processor before admission sees
 //! them. Front ends therefore pass the arrival time, and the wait until admission is treated as queue delay
 //! (`time::queue_delay`).
+//!
+//! Redis clients are not refused by these limits. They wait earlier, in `batch_queue`.
 
+pub(crate) mod batch_queue;
 pub(crate) mod rate_limit;
 pub(crate) mod shedder;
 
@@ -16,6 +19,7 @@ use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::section;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{
@@ -33,7 +37,8 @@ section! {
     /// Limits of the requests in flight, and of their rate: section `admission`.
     #[derive(Copy)]
     pub struct AdmissionLimits {
-        /// Requests in progress, including those that peers have forwarded.
+        /// Requests in progress, including those that peers have forwarded. The pipelines of Redis clients count apart, and
+        /// [wait](docs/operate/shed-load.md#redis-clients-wait) at a quarter of this limit and of the next.
         requests_max: usize = 64 * 1024, 1..=1 << 20;
         /// Size of their keys and values. The last request can exceed the limit. Capped at 1/8 of `memory.process_max`.
         #[serde(with = "size")]
@@ -69,6 +74,8 @@ pub struct Admission {
     limits: AdmissionLimits,
     /// Invariant: the sum of the weights of the live permits (and of requests being refused).
     in_flight: AtomicUsize,
+    /// The live permits of callers that wait. They count only for `drain`.
+    unlimited_in_flight: AtomicUsize,
     /// The bytes of the live permits.
     budget: ByteBudget,
     /// parking_lot: held for a few instructions, never across an await.
@@ -92,8 +99,9 @@ pub struct Admission {
 #[must_use]
 pub struct Permit<'a> {
     admission: &'a Admission,
+    counter: &'a AtomicUsize,
     weight: usize,
-    _reserved: ReservedBytes<&'a ByteBudget>,
+    reserved: ReservedBytes<&'a ByteBudget>,
 }
 
 impl Admission {
@@ -107,6 +115,7 @@ impl Admission {
         Admission {
             limits,
             in_flight: AtomicUsize::new(0),
+            unlimited_in_flight: AtomicUsize::new(0),
             budget: metrics.budgets.named("requests", limits.requests_size_max),
             delay: Mutex::new(DelayWatch::new(delay, what, waited.clone())),
             is_delayed: AtomicBool::new(false),
@@ -146,7 +155,7 @@ impl Admission {
     #[cold]
     fn check_delay(&self, arrived: Instant) -> Result<(), Error> {
         let mut delay = self.delay.lock();
-        if self.in_flight() < ADMISSION_DELAY_IN_FLIGHT_MIN {
+        if self.in_flight.load(Ordering::Relaxed) < ADMISSION_DELAY_IN_FLIGHT_MIN {
             delay.idle();
         }
         let verdict = delay.take(arrived, 1);
@@ -156,16 +165,8 @@ impl Admission {
 
     /// Admits `weight` requests of `bytes` in total, or fails at once with `ResourceExhausted` or `Stopping`.
     pub fn admit(&self, weight: usize, bytes: usize) -> Result<Permit<'_>, Error> {
-        // Count first, look at the flag after: `stop` sets the flag first and counts after, so
-        // one of the two sees the other and `drain` misses nobody.
-        let before = self.in_flight.fetch_add(weight, Ordering::SeqCst);
-        let mut reserved = ReservedBytes::new(&self.budget);
-        let bytes_before = reserved.grow(bytes);
-        let permit = Permit { admission: self, weight, _reserved: reserved };
-        if self.stopping.load(Ordering::SeqCst) {
-            self.refused_stopping.inc();
-            return Err(Error::from(Reason::Stopping).retry_after(RETRY_AFTER));
-        }
+        let (mut permit, before) = self.count(&self.in_flight, weight)?;
+        let bytes_before = permit.reserved.grow(bytes);
         if before.saturating_add(weight) > self.limits.requests_max {
             self.refused.inc();
             return Err(Error::exhausted(Resource::Requests, self.limits.requests_max));
@@ -175,6 +176,35 @@ impl Admission {
             return Err(Error::exhausted(Resource::RequestBytes, self.budget.limit()));
         }
         Ok(permit)
+    }
+
+    /// Admits a request that another queue bounds, or fails with `Stopping`. The request takes nothing that a peer's frame
+    /// needs: nodes that are full of waiting clients must still serve each other (INV-10).
+    pub fn admit_unlimited(&self) -> Result<Permit<'_>, Error> {
+        let counter = match is_disabled(Safeguard::SeparatePermits) {
+            true => &self.in_flight,
+            false => &self.unlimited_in_flight,
+        };
+        Ok(self.count(counter, 1)?.0)
+    }
+
+    /// Also returns the counter's previous value.
+    #[inline]
+    fn count<'a>(
+        &'a self,
+        counter: &'a AtomicUsize,
+        weight: usize,
+    ) -> Result<(Permit<'a>, usize), Error> {
+        // Count first, look at the flag after: `stop` sets the flag first and counts after, so
+        // one of the two sees the other and `drain` misses nobody.
+        let before = counter.fetch_add(weight, Ordering::SeqCst);
+        let reserved = ReservedBytes::new(&self.budget);
+        let permit = Permit { admission: self, counter, weight, reserved };
+        if self.stopping.load(Ordering::SeqCst) {
+            self.refused_stopping.inc();
+            return Err(Error::from(Reason::Stopping).retry_after(RETRY_AFTER));
+        }
+        Ok((permit, before))
     }
 
     /// Pass the memory limit while the process exceeds it, else `None`.
@@ -214,7 +244,7 @@ impl Admission {
     }
 
     pub fn in_flight(&self) -> usize {
-        self.in_flight.load(Ordering::SeqCst)
+        self.in_flight.load(Ordering::SeqCst) + self.unlimited_in_flight.load(Ordering::SeqCst)
     }
 
     /// Waits until no request is in flight. Call `stop` first, or it may never be so.
@@ -234,7 +264,7 @@ impl Admission {
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let admission = self.admission;
-        let before = admission.in_flight.fetch_sub(self.weight, Ordering::SeqCst);
+        let before = self.counter.fetch_sub(self.weight, Ordering::SeqCst);
         assert!(before >= self.weight, "a permit was given back twice");
         if before == self.weight && admission.is_stopping() {
             admission.idle.notify_waiters();

@@ -23,6 +23,7 @@ use raftcache_core::types::{
 
 use self::eviction_forecast::EvictionChanged;
 use crate::admission::Permit;
+use crate::admission::batch_queue::BatchQueue;
 use crate::admission::shedder::Shedder;
 use crate::blocking::{WaitOptions, Waiter, Waiters};
 use crate::feed::{FeedWatch, WatchOptions};
@@ -49,6 +50,11 @@ pub trait Execute:
 
     /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
     fn shedder(&self) -> Option<Arc<Shedder>>;
+
+    /// The queue that all Redis connections of the node share; `None` if their batches need not wait.
+    fn batch_queue(&self) -> Option<&BatchQueue> {
+        None
+    }
 
     /// The shards that are doing long work.
     fn busy_shards(&self) -> Arc<BusyShards> {
@@ -105,6 +111,12 @@ pub trait ClusterView: Send + Sync {
     /// False if the shard has been without a quorum for too long.
     fn has_quorum(&self, shard: ShardId) -> bool;
 
+    /// Whether every active shard has a quorum. False before the cluster has formed.
+    fn has_all_quorums(&self) -> bool {
+        let table = self.table();
+        !table.slots.is_empty() && table.active_shards().all(|shard| self.has_quorum(shard))
+    }
+
     /// False if the other node cannot be reached now.
     fn is_connected(&self, node: NodeId) -> bool;
 
@@ -143,13 +155,14 @@ pub trait Messaging: Send + Sync {
     /// The node's pub/sub. A client's command passes `admit_pubsub` first.
     fn broker(&self) -> Option<&Arc<Broker>>;
 
-    /// Admits a pub/sub command of `bytes`, as `execute` admits an operation.
+    /// Admits a pub/sub command of `bytes`, as `execute` admits an operation. `bytes` is `None` for a Redis client,
+    /// whose connection has counted them, and which is not refused for load.
     ///
     /// # Errors
     /// `LevelTooLow` below level 2; the node is overloaded, stops, or has not caught up by the deadline.
     async fn admit_pubsub(
         &self,
-        bytes: usize,
+        bytes: Option<usize>,
         arrived: Instant,
         deadline: Instant,
     ) -> Result<Permit<'_>, Error>;

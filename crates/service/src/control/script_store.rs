@@ -29,8 +29,9 @@ use crate::metrics::ServiceMetrics;
 const WRITES_IN_FLIGHT_MAX: usize = 4;
 /// Cache misses that a node has in flight to the controller.
 const READS_IN_FLIGHT_MAX: usize = 8;
-/// Callers of each of the two kinds, in flight or waiting. More are refused.
-const CALLERS_MAX: usize = 1024;
+/// Callers of each of the two kinds, in flight or waiting. More are refused. It is above the default number of Redis
+/// connections (INV-10).
+const CALLERS_MAX: usize = 16 * 1024;
 
 /// A node's access to script texts. Front ends use it through [`Scripting`](crate::Scripting).
 pub struct ScriptStore {

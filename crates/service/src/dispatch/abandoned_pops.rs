@@ -127,8 +127,7 @@ impl<G: LocalGroup> OpenPop<G> {
         if !is_revocable(&write.command) || is_disabled(Safeguard::AbandonedPops) {
             return Ok(None);
         }
-        let issued =
-            dispatcher.ids.take_owned().map_err(|error| dispatcher.measures.refused(error))?;
+        let issued = dispatcher.ids.take_owned()?;
         let pop = OpenPop {
             dispatcher: dispatcher.acknowledger.dispatcher(),
             id: issued.id(),

@@ -3,6 +3,7 @@
 
 mod one_shard;
 mod spanning;
+mod waiting;
 
 use std::sync::Arc;
 
@@ -20,8 +21,9 @@ use raftcache_core::types::{
     ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
+use self::waiting::{ExtensionCause, RefusedRequest};
 use crate::cross_shard::Coordinator;
-use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
+use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop};
 use crate::dispatch::acknowledger::Acknowledger;
 use crate::dispatch::baseline_reads::ReadBaselines;
 use crate::dispatch::coordinator_search::CoordinatorSearch;
@@ -35,6 +37,7 @@ use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
 use crate::retries::attempts::{Attempts, RetryDecision, waits_at_leader};
 use crate::retries::request_ids::{IssuedId, RequestIds};
+use crate::retries::room_wait::SpaceShortage;
 use crate::routing::busy_shards::BusyShards;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, Router, Target};
@@ -55,6 +58,7 @@ pub(crate) struct Dispatcher<G> {
     /// parking_lot: held for a look-up, and only while a leader is unknown.
     pub(crate) coordinator_search: parking_lot::Mutex<Option<CoordinatorSearch>>,
     pub(crate) busy: Arc<BusyShards>,
+    pub(crate) shortage: SpaceShortage,
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,
     pub(crate) abandoned: AbandonedPops,
@@ -111,8 +115,11 @@ fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
 /// The state of a shard request across its attempts.
 struct RetryState<'a, G: LocalGroup> {
     request: &'a ShardRequest,
-    /// The shard request's caller, once long work has extended its deadline.
+    /// The shard request's caller, once its deadline has moved.
     extended: Option<Box<Caller>>,
+    extension: Option<ExtensionCause>,
+    /// Set once the request has waited for room.
+    refused: Option<Box<RefusedRequest<'a>>>,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
     began: Instant,
@@ -146,12 +153,16 @@ impl<G: LocalGroup> Dispatcher<G> {
         request: &ShardRequest,
         mut last: Option<&mut Target>,
     ) -> StepResult {
-        let mut retry = RetryState::new(request, OpenPop::of(self, request)?);
+        let pop = match OpenPop::of(self, request) {
+            Ok(pop) => pop,
+            Err(error) => Box::pin(self.wait_for_pop_id(request, error)).await?,
+        };
+        let mut retry = RetryState::new(request, pop);
         let mut first_time = Some(retry.began);
         loop {
             let at = self.router.locate(request.route);
             let time = first_time.take().unwrap_or_else(now);
-            if retry.must_end(time, &self.busy, at.as_ref().ok()) {
+            if retry.must_end(time, self, at.as_ref().ok()) {
                 let error = retry.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }
@@ -188,6 +199,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             retry.on_failure(&error);
             if self.leaves_shard(request, &error) {
                 break;
+            }
+            if Box::pin(self.wait_for_room(&mut retry, &error, time)).await {
+                continue;
             }
             match self.after_failure(&mut retry, &at, target, error) {
                 RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
@@ -453,6 +467,8 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         RetryState {
             request,
             extended: None,
+            extension: None,
+            refused: None,
             issued: None,
             began: now(),
             attempts,
@@ -467,12 +483,6 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
 
     fn caller(&self) -> &Caller {
         self.extended.as_deref().unwrap_or(&self.request.caller)
-    }
-
-    /// Whether no attempt may start at `time`: the client of a pop has left, or the deadline has passed for good.
-    #[inline]
-    fn must_end(&mut self, time: Instant, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
-        is_unwanted(self.request) || time >= self.caller().deadline && !self.extend(busy, at)
     }
 
     /// Marks a pop as possibly applied, so that it is put back if the request is dropped during the attempt.
@@ -503,6 +513,9 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         shard: ShardId,
         reply_bytes: impl FnOnce() -> usize,
     ) {
+        if let Some(refused) = &self.refused {
+            refused.on_answer();
+        }
         if let Some((pop, client)) = self.pop.take() {
             pop.on_answer(client, shard, reply_bytes());
         } else if let (Some(issued), ShardOp::Write(write)) =
@@ -510,17 +523,6 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         {
             acknowledger.on_answer(issued.id(), shard, &write.command, reply_bytes);
         }
-    }
-
-    /// Extends a deadline that has passed during long work. False if the run must end.
-    #[cold]
-    fn extend(&mut self, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
-        // A shard request that began late has waited for an earlier one of its request, on any shard.
-        let group = at.map(|at| at.group).filter(|_| self.began < self.request.caller.deadline);
-        let Some(caller) = self.caller().extended(busy, group) else { return false };
-        // The last node was slow, and has not failed.
-        (self.extended, self.avoid) = (Some(caller), None);
-        now() < self.caller().deadline
     }
 
     /// Whether any replica may serve it.

@@ -68,7 +68,9 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let deadline = received + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
     let skips_cold = request.timing.is_some() && !request.waits_for_disk;
     let serving = pin!(async {
-        let _permit = admission.admit(request.operations.len(), bytes.min(LARGE_FORWARD_BYTES))?;
+        // Any frame must fit an idle node, or its origin would retry it for ever.
+        let weight = request.operations.len().min(dispatcher.options.admission.requests_max);
+        let _permit = admission.admit(weight, bytes.min(LARGE_FORWARD_BYTES))?;
         // A write that frees memory is served, and so is the rest of its frame.
         if let Operations::Writes(writes) = &request.operations
             && writes.iter().all(|write| write.command.may_increase_size())

@@ -95,6 +95,21 @@ impl<G: LocalGroup> Dispatcher<G> {
         results
     }
 
+    /// Runs the single read of `request`. If its reply must wait for the budget, it leaves its round.
+    pub(crate) async fn read_hot(
+        &self,
+        request: &ShardRequest,
+        read: HotRead<'_>,
+        query: Query,
+    ) -> StepResult {
+        match self.read_in_round(read, query).await {
+            Err(error) if request.caller.awaited_resource(&error).is_some() => {
+                Box::pin(self.run(request)).await
+            }
+            result => result,
+        }
+    }
+
     /// Errors are not shared: each caller has its own deadline and reply budget.
     pub(crate) async fn read_in_round(&self, read: HotRead<'_>, query: Query) -> StepResult {
         let HotRead { hot, shard, consistency, caller } = read;

@@ -2,6 +2,7 @@
 
 use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::client_waits::ClientWaits;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::types::{
     Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
@@ -35,6 +36,7 @@ pub(crate) struct Measures {
     operations: Vec<Option<KindCounters>>,
     pub(crate) retried: IntCounter,
     pub(crate) coordinated: IntCounter,
+    pub(crate) waits: ClientWaits,
     refused: IntCounterVec,
 }
 
@@ -57,6 +59,7 @@ impl Measures {
                 .collect(),
             retried: own.retried.clone(),
             coordinated: own.balance.coordinated.clone(),
+            waits: metrics.waits.clone(),
             refused: metrics.refused.clone(),
         }
     }

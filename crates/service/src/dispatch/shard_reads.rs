@@ -139,8 +139,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// Whether the deadline has passed, and no long work extends it.
     fn has_expired(&self, shard: ShardId, caller: &Caller) -> bool {
-        now() >= caller.deadline
-            && caller.extended(&self.busy, Some(GroupId::of_shard(shard))).is_none()
+        now() >= caller.deadline && self.extended(caller, Some(GroupId::of_shard(shard))).is_none()
     }
 
     fn any_remote_replica(&self, shard: ShardId) -> Option<NodeId> {
@@ -169,7 +168,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut extended = None;
         while let Some(mut queue) = left.pop() {
             let group = GroupId::of_shard(queue.source.shard);
-            extended = extended.or_else(|| caller.extended(&self.busy, Some(group)));
+            extended = extended.or_else(|| self.extended(caller, Some(group)));
             let caller = extended.as_deref().unwrap_or(caller);
             let queries = &queue.reads.items[queue.answered..];
             let Some(first) = queries.first() else { continue };
@@ -318,7 +317,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             Err(error) => error,
         };
         *unanswered = UnansweredReads::default();
-        if matches!(error.reason, Reason::TooStale { .. }) {
+        if matches!(error.reason, Reason::TooStale { .. })
+            || caller.awaited_resource(&error).is_some()
+        {
             return Vec::new();
         }
         let mut attempts = Attempts::of_read();

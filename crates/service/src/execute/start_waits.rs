@@ -101,11 +101,14 @@ impl<G: LocalGroup> Inner<G> {
     /// Admits a command of level 2 that goes to no shard.
     pub(super) async fn admit_keyless(
         &self,
-        bytes: usize,
+        bytes: Option<usize>,
         arrived: Instant,
         deadline: Instant,
     ) -> Result<Permit<'_>, Error> {
-        let permit = self.admission.admit_arrived(1, bytes, arrived)?;
+        let permit = match bytes {
+            Some(bytes) => self.admission.admit_arrived(1, bytes, arrived)?,
+            None => self.admission.admit_unlimited()?,
+        };
         self.require_level(Level::KEYLESS_COMMANDS, deadline).await?;
         self.confirm_users(arrived, deadline).await.map(|()| permit)
     }

@@ -1,16 +1,16 @@
 //! How a default deadline grows, from level 3 on. A deadline that the caller has set never does.
 //!
 //! A request first gets time for its own size and scripts. If its deadline still passes during long work at its shard,
-//! it gets the rest up to `clients.deadline_max` at once. So it is sent again at most once for that reason.
+//! it gets the rest up to `clients.deadline_max` at once. So it is sent again at most once for that reason. A Redis
+//! client also gets the rest while every shard has a quorum, at any level.
 
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Command, GroupId, Level, ShardOp, TransactionStep};
+use raftcache_core::types::{Command, Level, ShardOp, TransactionStep};
 
 use crate::request::{Caller, Operation, Request};
-use crate::routing::busy_shards::BusyShards;
 
 /// A slow cluster takes a second for this many bytes, and for this many steps.
 const BYTES_PER_SECOND: usize = 2 << 20;
@@ -61,15 +61,11 @@ impl Caller {
         self.extension_s -= seconds;
     }
 
-    /// The caller with its last deadline, if the present one has passed during long work of this group, or of any.
+    /// The caller with its last deadline, if the present one has passed and `has_cause` says that it may grow.
     #[cold]
-    pub(crate) fn extended(
-        &self,
-        busy: &BusyShards,
-        group: Option<GroupId>,
-    ) -> Option<Box<Caller>> {
+    pub(crate) fn extended(&self, has_cause: impl FnOnce() -> bool) -> Option<Box<Caller>> {
         let is_due = self.extension_s > 0 && now() >= self.deadline;
-        (is_due && busy.explains(group, self.deadline)).then(|| {
+        (is_due && has_cause()).then(|| {
             let mut caller = Box::new(self.clone());
             caller.extend_by(u64::MAX);
             caller

@@ -9,8 +9,9 @@ pub(crate) mod reply_sizes;
 
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};
-use raftcache_core::types::{CallerRequestId, Error, ShardAnswer};
+use raftcache_core::types::{CallerRequestId, Error, Reason, Resource, RetryRule, ShardAnswer};
 
 pub(crate) type StepResult = Result<ShardAnswer, Error>;
 
@@ -29,7 +30,8 @@ pub struct Request {
     pub span: ShardSpan,
     /// The trace id that logs carry on every node; 0 if the request is not traced.
     pub trace: u128,
-    /// The budget that the response is charged to.
+    /// The budget that the response is charged to. A `waiting` budget marks a Redis client, which waits where other
+    /// callers are refused (INV-10).
     pub budget: ReplyBudget,
 }
 
@@ -55,5 +57,21 @@ impl Caller {
     pub(crate) fn internal(deadline: Instant) -> Self {
         let (budget, span) = (ReplyBudget::default(), ShardSpan::Needed);
         Caller { request_id: None, part: 0, deadline, extension_s: 0, span, trace: 0, budget }
+    }
+
+    /// The resource for which this caller waits, instead of getting `error`.
+    pub(crate) fn awaited_resource(&self, error: &Error) -> Option<Resource> {
+        let Reason::ResourceExhausted { what, .. } = error.reason else { return None };
+        let waits = match what.retry_rule() {
+            RetryRule::AfterPause | RetryRule::WithoutGrowth => {
+                self.budget.is_waiting() && !is_disabled(Safeguard::RefusalsRetried)
+            }
+            RetryRule::WithReplyBudget => {
+                self.budget.is_queueing() && !is_disabled(Safeguard::RepliesWait)
+            }
+            // `Attempts` retries the second for every caller.
+            RetryRule::Return | RetryRule::AfterAcknowledgement => false,
+        };
+        waits.then_some(what)
     }
 }

@@ -173,6 +173,14 @@ impl Attempts {
         RetryDecision::Pause
     }
 
+    /// A limit has refused the attempt, and the caller waits for room. The shard is alive.
+    pub(crate) fn on_no_room(&mut self, error: Error) {
+        self.hints_in_a_row = 0;
+        self.disks_in_a_row = 0;
+        self.no_quorums_in_a_row = 0;
+        self.last = Some(error);
+    }
+
     /// Length of the next pause: at least a limit's retry hint, and short while the slot migrates or a script waits for its turn.
     pub(crate) fn pause(&mut self) -> Duration {
         self.hints_in_a_row = 0;

@@ -6,3 +6,4 @@
 
 pub(crate) mod attempts;
 pub(crate) mod request_ids;
+pub(crate) mod room_wait;

@@ -170,7 +170,12 @@ impl<T: FakeService> Messaging for T {
         None
     }
 
-    async fn admit_pubsub(&self, _: usize, _: Instant, _: Instant) -> Result<Permit<'_>, Error> {
+    async fn admit_pubsub(
+        &self,
+        _: Option<usize>,
+        _: Instant,
+        _: Instant,
+    ) -> Result<Permit<'_>, Error> {
         Err(Reason::NotReady.into())
     }
 

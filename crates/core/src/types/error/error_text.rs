@@ -28,11 +28,29 @@ pub enum ErrorKind {
 pub struct ErrorText {
     text: String,
     kind: ErrorKind,
+    invites_retry: bool,
 }
 
 impl ErrorText {
     pub fn new(text: impl Into<String>, kind: ErrorKind) -> Self {
-        ErrorText { text: text.into(), kind }
+        ErrorText { text: text.into(), kind, invites_retry: false }
+    }
+
+    /// An error of the node itself, with one of Redis's error codes.
+    pub fn with_code(code: &'static str, message: &str, kind: ErrorKind) -> Self {
+        let invites_retry = matches!(code, "TRYAGAIN" | "CLUSTERDOWN");
+        ErrorText { text: format!("{code} {message}"), kind, invites_retry }
+    }
+
+    /// Whether client libraries answer this error by sending their commands again. False for any error of a script.
+    pub fn invites_retry(&self) -> bool {
+        self.invites_retry
+    }
+
+    /// Puts the code `ERR` in front, which no library retries.
+    pub fn prevent_retry(&mut self) {
+        self.text.insert_str(0, "ERR ");
+        self.invites_retry = false;
     }
 
     pub fn kind(&self) -> ErrorKind {

@@ -230,7 +230,7 @@ reasons! {
     }
 
     /// The node reached the limit that the message names, or a queue is too slow. Wait for `retry-after-ms`, then
-    /// retry. Some messages mean a [full disk](docs/reference/errors.md#recognize-disk-errors).
+    /// retry. Some messages mean a [full disk](docs/reference/errors.md#recognize-disk-errors). Redis clients mostly wait.
     #[error("{what} is at its limit of {limit}")]
     ResourceExhausted {
         what: Resource = Resource::GroupQueue,

@@ -6,14 +6,20 @@ use std::fmt;
 
 use crate::types::Reason;
 
-/// What the node that routes a request does when a resource refuses it.
+/// What the node that routes a request does when a resource refuses it. Each resource names a rule, and so decides whether
+/// a Redis client waits or gets an error (INV-10).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RetryRule {
-    /// Returns the error to the caller at once (INV-8).
+    /// Returns the error to every caller at once (INV-8).
     Return,
+    /// A queue that drains by itself. Retries the request of a Redis client after a pause, and returns the error to others.
+    AfterPause,
+    /// Retries the request of a Redis client once its reply fits the budget, and returns the error to others.
+    WithReplyBudget,
     /// Retries at the same leader, which waits for the acknowledgement of earlier replies.
     AfterAcknowledgement,
-    /// Returns the error for writes that add data. The leader may still accept the others.
+    /// Returns the error for writes that add data. The leader may still accept the others. A Redis client waits while
+    /// the shortage is new.
     WithoutGrowth,
 }
 
@@ -54,26 +60,26 @@ macro_rules! resources {
 }
 
 resources! {
-    Requests = "requests in flight", "requests", Return;
-    RequestBytes = "bytes in flight", "request_bytes", Return;
-    AdmissionDelay = "milliseconds of waiting at the front end", "admission_delay", Return;
+    Requests = "requests in flight", "requests", AfterPause;
+    RequestBytes = "bytes in flight", "request_bytes", AfterPause;
+    AdmissionDelay = "milliseconds of waiting at the front end", "admission_delay", AfterPause;
     ConnectionRequests = "requests in flight on the connection", "connection_requests", Return;
-    ConnectionReplyBytes = "bytes of replies not taken on the connection", "connection_reply_bytes", Return;
-    ReplyBytes = "bytes of replies not taken", "reply_bytes", Return;
+    ConnectionReplyBytes = "bytes of replies not taken on the connection", "connection_reply_bytes", WithReplyBudget;
+    ReplyBytes = "bytes of replies not taken", "reply_bytes", WithReplyBudget;
     AddressRate = "the address's rate", "address_rate", Return;
     UserRate = "the user's rate", "user_rate", Return;
     NodeRate = "the node's rate", "rate", Return;
     Cpu = "CPU use in percent", "cpu", Return;
     HotKey = "requests a second for a hot key", "hot_key", Return;
-    Sessions = "request id sessions", "sessions", Return;
-    ForwardQueue = "forward queue", "forward", Return;
-    ForwardBytes = "bytes of the forward queue", "forward_bytes", Return;
-    ForwardDelay = "milliseconds of queueing on the way to another node", "forward_delay", Return;
+    Sessions = "request id sessions", "sessions", AfterPause;
+    ForwardQueue = "forward queue", "forward", AfterPause;
+    ForwardBytes = "bytes of the forward queue", "forward_bytes", AfterPause;
+    ForwardDelay = "milliseconds of queueing on the way to another node", "forward_delay", AfterPause;
     ForwardWaiters = "callers waiting at other nodes", "forward_waiters", Return;
-    ShardWrites = "writes queued at the shard", "shard_writes", Return;
-    ShardReads = "reads queued at the shard", "shard_reads", Return;
-    ShardBytes = "bytes queued at the shard", "shard_bytes", Return;
-    ShardDelay = "milliseconds of queueing at the shard", "shard_delay", Return;
+    ShardWrites = "writes queued at the shard", "shard_writes", AfterPause;
+    ShardReads = "reads queued at the shard", "shard_reads", AfterPause;
+    ShardBytes = "bytes queued at the shard", "shard_bytes", AfterPause;
+    ShardDelay = "milliseconds of queueing at the shard", "shard_delay", AfterPause;
     Locks = "locks of the shard", "locks", Return;
     FillTokens = "fill tokens of the shard", "fill_tokens", Return;
     FillKeyBytes = "bytes of keys that are filled at the shard", "fill_key_bytes", Return;
@@ -85,7 +91,7 @@ resources! {
     LogWithoutSnapshot = "log of the shard (its disk takes no snapshot)", "log", WithoutGrowth;
     Tier = "memory for values (the disk tier is full, failing or slow)", "tier", WithoutGrowth;
     Memory = "memory of the process (memory.process_max)", "memory", WithoutGrowth;
-    SpareMemory = "memory for large requests (memory.process_max)", "spare_memory", Return;
+    SpareMemory = "memory for large requests (memory.process_max)", "spare_memory", AfterPause;
     WaitList = "bytes of keys that blocked clients wait for", "other", Return;
     BlockedClients = "blocked clients", "other", Return;
     BlockedBytes = "bytes of blocked commands", "other", Return;

@@ -1,8 +1,9 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 //!
 //! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up,
-//! and `line.rs` describes one.
+//! and `line.rs` describes one. `departure.rs` closes them when the node stops.
 
+pub(super) mod departure;
 pub(super) mod filter;
 pub(super) mod line;
 mod pause;
@@ -177,6 +178,8 @@ pub(super) struct ClientState {
     pub(super) credentials: Option<Credentials>,
     /// It is being closed, but gets the replies to its running commands first.
     pub(super) is_draining: bool,
+    /// Since it was last idle, it has sent more than one read or one short batch takes.
+    pub(super) is_in_long_pipeline: bool,
     /// It has sent `INFO`, so it may remember the node's role.
     pub(super) has_read_info: bool,
     pub(super) library: String,

@@ -89,6 +89,12 @@ impl InputBuffer {
         }
     }
 
+    /// Makes the next read a small one, unless a long argument is arriving.
+    pub(super) fn read_little(&mut self) {
+        self.read_bytes = READ_BYTES_MIN;
+        self.shrink();
+    }
+
     fn reallocate(&mut self, capacity: usize) {
         let mut bytes = BytesMut::with_capacity(capacity);
         bytes.extend_from_slice(&self.bytes);

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_core::types::Resource;
 use raftcache_core::types::limits::{HEAVY_BYTES_MIN, MESSAGE_BYTES_MAX};
 
 use super::RespConnection;
@@ -33,8 +34,8 @@ impl RespConnection {
         self.partial_bytes() + steps_bytes + self.batch_bytes > HEAVY_BYTES_MIN
     }
 
-    /// Fits the reservation to what the connection holds and awaits. Without the memory, drops those commands: each gets
-    /// an error, and the connection stays open.
+    /// Fits the reservation to what the connection holds and awaits. If the memory stays short, drops those
+    /// commands: each gets an error, and the connection stays open.
     pub(super) async fn reserve_input(&mut self) {
         if self.has_heavy_input() {
             heavy_polls::enter().await;
@@ -58,15 +59,34 @@ impl RespConnection {
         let bytes = (bytes + steps * STEP_BYTES).next_multiple_of(GRAIN_BYTES);
         let reserved = self.spare.get_or_insert_with(|| self.resp.front.spare.hold(0));
         reserved.shrink_to(bytes);
-        let (more, deadline) = (bytes - reserved.bytes(), self.resp.front.deadline(now(), None));
-        let grown = {
-            let grow = pin!(reserved.grow(more, deadline));
-            self.wire.write_during(grow).await
-        };
-        if grown.is_err() {
+        let more = bytes - reserved.bytes();
+        if reserved.try_grow(more).is_err() && !self.wait_for_spare(more).await {
             self.abandon_input();
         }
         self.wire.input.await_argument(self.parser.awaited_bytes());
+    }
+
+    /// Returns false if the reservation has not grown within `clients.deadline_max`, or the connection closes.
+    async fn wait_for_spare(&mut self, more: usize) -> bool {
+        // The client is neither idle nor stalled: the node keeps it waiting.
+        self.set_busy(true);
+        self.activity.set_partial_request(false);
+        self.session.batch_permit = None;
+        let Some(reserved) = &mut self.spare else { return false };
+        let _wait = self.resp.metrics.waits.begin(Resource::SpareMemory.label());
+        let deadline = now() + self.resp.front.limits.clients.deadline_max;
+        let grow = async {
+            while now() < deadline {
+                if reserved.grow(more, deadline).await.is_ok() {
+                    return true;
+                }
+            }
+            false
+        };
+        let grow = pin!(self.session.registration.client.closing.run_until_cancelled(grow));
+        let grown = self.wire.write_during(grow).await;
+        self.resumed = now();
+        grown == Some(true)
     }
 
     fn abandon_input(&mut self) {

@@ -21,17 +21,19 @@ impl RespConnection {
         &mut self,
         cx: &mut Context<'_>,
         requests: &mut Vec<Parsed>,
+        commands_max: usize,
     ) -> Option<ProtocolError> {
         let mut earlier = 0;
         // Commands behind a blocking one would hold their memory for its whole wait.
         while self.hold()
-            && self.may_read_ahead(requests.len())
+            && requests.len() < commands_max
+            && self.may_read_ahead()
             && !requests[earlier..].iter().any(is_blocking)
             && self.wire.read_now(cx)
         {
             earlier = requests.len();
             let received_bytes = self.batch_bytes + self.wire.input.len();
-            if let broken @ Some(_) = self.parse_into(requests) {
+            if let broken @ Some(_) = self.parse_into(requests, commands_max) {
                 return broken;
             }
             // All parsed input counts, or empty lines and empty arguments would have no bound (INV-8).
@@ -41,9 +43,8 @@ impl RespConnection {
         None
     }
 
-    fn may_read_ahead(&self, commands: usize) -> bool {
+    fn may_read_ahead(&self) -> bool {
         self.wire.input.was_filled
-            && commands < self.resp.front.limits.resp.pipeline_commands_max
             && !self.has_heavy_input()
             && !self.session.login.is_stranger()
             // Spare memory is reserved before it is used, which may need a wait.
@@ -62,9 +63,7 @@ fn overhead_bytes(request: &Parsed) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::sync::Arc;
-    use std::task::Poll;
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpStream};
@@ -96,7 +95,7 @@ mod tests {
         connection.wire.next(usize::MAX).await.unwrap();
         let (mut requests, _) = connection.parse();
         connection.batch_bytes += batch_bytes;
-        let broken = poll_fn(|cx| Poll::Ready(connection.read_ahead(cx, &mut requests))).await;
+        let broken = connection.fill_batch(&mut requests).await;
         assert_eq!(broken, None);
         requests.len()
     }

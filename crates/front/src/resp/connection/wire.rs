@@ -8,13 +8,17 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use raftcache_base::byte_budget::ByteBudget;
 use raftcache_base::reply_budget::HeldReplyBytes;
 use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
+use super::input_backlog::InputBacklog;
 use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
 use super::push_feed::PushFeed;
 use super::reset_probe::ResetProbe;
@@ -30,6 +34,12 @@ pub(in crate::resp) struct Wire {
     client: Arc<Client>,
     /// Read and not yet parsed.
     pub(in crate::resp) input: InputBuffer,
+    /// Follows `input`.
+    backlog: Option<Box<InputBacklog>>,
+    /// Set once the client has logged in. Without it, there is no backlog.
+    pub(super) backlog_budget: Option<ByteBudget>,
+    /// The parser has taken input that follows the running commands.
+    pub(super) has_parsed_input: bool,
     /// Not yet written.
     pub(in crate::resp) output: Output,
     /// Charges `output` to the node's reply budget.
@@ -64,6 +74,9 @@ impl Wire {
             socket,
             client,
             input: InputBuffer::new(),
+            backlog: None,
+            backlog_budget: None,
+            has_parsed_input: false,
             output: Output::default(),
             held,
             pushes: None,
@@ -74,7 +87,7 @@ impl Wire {
         }
     }
 
-    /// Waits for input, and writes replies meanwhile. Reads nothing while more than `output_bytes_max` are
+    /// Waits for input, and writes replies meanwhile. Returns no input while more than `output_bytes_max` are
     /// unwritten (backpressure).
     pub(in crate::resp) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
         let full = self.output.len() > output_bytes_max;
@@ -83,7 +96,11 @@ impl Wire {
             let wrote = self.poll_write_pushes(cx)?;
             if full {
                 let drained = wrote.is_ready() || self.output.len() <= output_bytes_max;
-                return if drained { Poll::Ready(Ok(Event::Drained)) } else { Poll::Pending };
+                return if drained {
+                    Poll::Ready(Ok(Event::Drained))
+                } else {
+                    self.poll_backlog(cx)
+                };
             }
             match self.poll_read(cx) {
                 // Everything was taken: the connection is idle from now on.
@@ -103,7 +120,7 @@ impl Wire {
     /// the end of the input again. The buffer does not shrink, because `detach_blocking` goes by its size.
     pub(super) fn read_now(&mut self, cx: &mut Context<'_>) -> bool {
         let room = self.input.make_room();
-        let polled = pin!(self.socket.read_buf(&mut self.input.bytes)).poll(cx);
+        let polled = self.poll_input(cx, room);
         self.input.was_filled = false;
         match polled {
             Poll::Pending | Poll::Ready(Ok(0)) => false,
@@ -127,7 +144,61 @@ impl Wire {
 
     /// Writes all that waits.
     pub(in crate::resp) async fn drain(&mut self) -> io::Result<()> {
-        poll_fn(|cx| self.poll_write(cx)?.map(Ok)).await
+        poll_fn(|cx| self.poll_drain(cx, 0)).await
+    }
+
+    /// Ready once all is written, or some and at most `bytes_max` is left.
+    fn poll_drain(&mut self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<io::Result<()>> {
+        match self.poll_write(cx)?.is_ready() || (1..=bytes_max).contains(&self.output.len()) {
+            true => Poll::Ready(Ok(())),
+            false => self.poll_backlog(cx),
+        }
+    }
+
+    /// Awaits `room`, which other connections must make. They may wait for this client to read its replies.
+    pub(super) async fn wait_for<F: Future>(&mut self, room: F) -> io::Result<F::Output> {
+        let mut room = pin!(room);
+        poll_fn(|cx| {
+            if self.poll_write_invalidations(cx)?.is_pending()
+                && let failed @ Poll::Ready(_) = self.poll_backlog(cx)
+            {
+                return failed;
+            }
+            room.as_mut().poll(cx).map(Ok)
+        })
+        .await
+    }
+
+    /// Buffers input while the output is blocked. Ready only with an error.
+    fn poll_backlog<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        // A read would take the reset that the probe waits for.
+        if let (Some(budget), None) = (&self.backlog_budget, &self.probe)
+            && !is_disabled(Safeguard::InputBacklog)
+        {
+            let backlog = self.backlog.get_or_insert_with(|| Box::new(InputBacklog::new(budget)));
+            ready!(backlog.poll_fill(cx, &mut self.socket, self.output.len()))?;
+        }
+        Poll::Pending
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.held_bytes())
+    }
+
+    /// Appends up to `room` bytes to the input, from the backlog or else from the socket.
+    #[inline]
+    fn poll_input(&mut self, cx: &mut Context<'_>, room: usize) -> Poll<io::Result<usize>> {
+        if let Some(backlog) = &mut self.backlog {
+            match backlog.take(&mut self.input.bytes, room) {
+                0 => self.backlog = None,
+                taken => return Poll::Ready(Ok(taken)),
+            }
+        }
+        let read = pin!(self.socket.read_buf(&mut self.input.bytes)).poll(cx);
+        if !self.output.is_empty() && matches!(read, Poll::Ready(Ok(1..))) {
+            self.socket.restart_stall_timeout();
+        }
+        read
     }
 
     /// Writes all that waits, and tells the client that nothing follows.
@@ -140,6 +211,7 @@ impl Wire {
     /// unread bytes resets the connection, and the client loses the replies that it has not read.
     pub(super) async fn linger(&mut self, timeout: Duration) {
         self.input = InputBuffer::new();
+        self.backlog = None;
         let mut left = LINGER_BYTES_MAX;
         let read_on = async {
             while left > 0 && matches!(poll_fn(|cx| self.poll_read(cx)).await, Ok(Event::Read)) {
@@ -249,7 +321,7 @@ impl Wire {
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Event>> {
         let room = self.input.make_room();
-        let read = pin!(self.socket.read_buf(&mut self.input.bytes)).poll(cx);
+        let read = self.poll_input(cx, room);
         if read.is_pending() {
             self.input.shrink();
         }
@@ -325,6 +397,15 @@ impl ReplySink for Wire {
         .await;
     }
 
+    fn has_more_input(&mut self) -> bool {
+        if self.has_parsed_input || !self.input.is_empty() {
+            return true;
+        }
+        // Unconstrained, or a busy task would find the socket empty.
+        let read = poll_fn(|cx| Poll::Ready(self.read_now(cx)));
+        tokio::task::coop::unconstrained(read).now_or_never() == Some(true)
+    }
+
     fn confirm_unless_reset(&mut self, delivery: Delivery) {
         self.probe.get_or_insert_default().add(delivery);
     }
@@ -333,10 +414,7 @@ impl ReplySink for Wire {
         if self.failed.is_some() {
             return false;
         }
-        let written = poll_fn(|cx| {
-            let all = self.poll_write(cx)?.is_ready();
-            if all || self.output.len() <= bytes_max { Poll::Ready(Ok(())) } else { Poll::Pending }
-        });
+        let written = poll_fn(|cx| self.poll_drain(cx, bytes_max));
         match closing.run_until_cancelled(written).await {
             Some(written) => self.failed = written.err(),
             None => return false,

@@ -87,7 +87,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         } else if reply_bytes > REPLY_BYTES_MIN
             && self.activity.is_some_and(|activity| !activity.replies().has_capacity())
         {
-            Some(RespValue::error("TRYAGAIN not run: unsent replies fill clients.replies_size_max"))
+            Some(RespValue::error("OOM not run: unsent replies fill clients.replies_size_max"))
         } else {
             None
         }

@@ -8,7 +8,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Error, Reason, RespValue};
+use raftcache_core::types::{Error, RespValue};
 use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
 use raftcache_service::{Operation, admit_waiter};
 
@@ -117,14 +117,11 @@ impl<O: ReplySink> Pipeline<'_, O> {
         blocked: &mut BlockedClient,
         wait: impl Future<Output = T>,
     ) -> Result<T, RespValue> {
+        self.session.release_permits();
         tokio::select! {
             biased;
             () = self.sink.closed() => {}
-            () = self.session.registration.client.closing.cancelled() => {
-                if self.resp.cancel.is_cancelled() {
-                    return Err(error_reply(&Reason::Stopping.into()));
-                }
-            }
+            () = self.session.registration.client.closing.cancelled() => {}
             reply = blocked.unblocked() => return Err(reply),
             done = wait => return Ok(done),
         }
@@ -132,7 +129,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         Err(RespValue::NullArray)
     }
 
-    /// The client has left or was killed. It gets no reply, and its later commands are dropped.
+    /// The client has left or was killed, or the node stops. It gets no reply, and its later commands are dropped.
     pub(super) fn drop_client(&mut self) {
         self.session.drop_client();
     }
@@ -144,7 +141,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     ) -> Result<Option<RespValue>, Error> {
         // The longest deadline, because the client has asked to wait.
         let mut deadline = Some(now() + self.resp.front.limits.clients.deadline_max);
-        let budget = self.reply_budget(usize::MAX);
+        let budget = self.whole_reply_budget();
         let is_alone = self.sink.len() == 0;
         let error = match Box::pin(self.execute_until(operation, &mut deadline, &budget)).await {
             Err(error) if is_over_budget(&error) => error,

@@ -51,7 +51,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     ) -> Result<(&'a Arc<Broker>, Permit<'a>), RespValue> {
         let (service, login) = (&*self.resp.front.service, &self.session.login);
         self.check_may_start().map_err(|error| error_reply(&error))?;
-        let admit = publishing::admit(service, messages, login.user(), self.call());
+        let admit = publishing::admit(service, messages, login.user(), self.call(), true);
         self.waited = Duration::ZERO;
         self.sink.write_during(admit).await.map_err(|error| error_reply(&error))
     }
@@ -157,6 +157,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
 
     /// Ends the batch if the connection closes.
     async fn put_messages(&mut self) {
+        if self.session.subscriptions.is_some() {
+            self.session.release_permits();
+        }
         let Some(subscriptions) = &self.session.subscriptions else { return };
         let user = (&mut self.session.login, self.resp.front.service.auth());
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;

@@ -1,19 +1,24 @@
 //! Executes the batched steps of a pipeline in parts, and encodes their replies in order.
 //!
 //! A value is charged to the reply budget before it is read. If the budget is exhausted, the connection waits until
-//! its client has read the earlier replies, and retries. A command is refused only if it still does not fit.
+//! its client has read the earlier replies, and retries. If the replies of other connections still fill the budget, it
+//! waits for those. A command is refused only if its reply exceeds a limit by itself.
 
 use std::iter::once;
 
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_core::redis::plan::lowering::missing_result;
-use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{
+    Error, Reason, RespValue, RetryRule, ShardAnswer, ShardOp, TransactionStep,
+};
 use raftcache_service::{Multi, Operation, Response, ShardSpan, Shedder};
 
 use super::request::OverBudget;
 use super::{Pipeline, QueuedReply};
 use crate::resp::pipeline::parts::{Part, StepBatch};
 use crate::resp::pipeline::reply_sink::ReplySink;
+use crate::resp::redirect::is_cluster_client;
 
 impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batch and encodes the replies.
@@ -30,7 +35,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     pub(super) async fn flush_commands(&mut self) {
         if self.queue.len() == 1 && self.steps.len() == 1 && self.sink.len() == 0 {
             // One step cannot be split, and no earlier reply can make room for a retry.
-            let budget = self.reply_budget(self.session.limits.reads_reply_size_max);
+            let budget = self.reply_budget(self.session.limits.reads_reply_size_max).queueing();
             let steps = std::mem::take(&mut self.steps);
             let operation = self.join_steps(steps);
             let response = self.execute_until(operation, &mut None, &budget).await;
@@ -51,6 +56,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let limits = &self.resp.front.limits;
         let output_bytes_max = limits.resp.output_size_max;
         let (mut deadline, mut shed) = (None, None);
+        // The size of the first reply, if it must wait for the node's budget.
+        let mut needed_bytes = None;
         loop {
             self.encode_ready(&mut work);
             let Some(mut part) =
@@ -65,6 +72,9 @@ impl<O: ReplySink> Pipeline<'_, O> {
             }
             deadline = deadline.filter(|_| part.continues);
             let (budget, is_alone) = self.budget_of(&part, &work);
+            if let Some(bytes) = needed_bytes.take() {
+                Box::pin(self.wait_for_budget(&budget, bytes)).await;
+            }
             let count = part.steps.len();
             self.span = match count {
                 1 => ShardSpan::Needed,
@@ -88,6 +98,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
             if let Some(error) = left_out {
                 deadline = None;
                 self.encode_ready(&mut work);
+                if is_alone && error.reason.retry_rule() == Some(RetryRule::WithReplyBudget) {
+                    needed_bytes = Some(budget.needed_bytes());
+                    continue;
+                }
                 match Box::pin(self.drain_for_retry(budget, is_alone, &error)).await {
                     OverBudget::Refused => work.fail_first(1, &error),
                     OverBudget::Drained => {}
@@ -141,15 +155,19 @@ impl<O: ReplySink> Pipeline<'_, O> {
         &mut self,
         results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>,
     ) {
-        let Some(QueuedReply { reply, protocol, silent, command, .. }) = self.queue.pop_front()
+        let Some(QueuedReply { reply, protocol, silent, command, behind, .. }) =
+            self.queue.pop_front()
         else {
             return;
         };
-        let value = reply.render(results);
+        let mut value = reply.render(results);
         if let Some(tracking) = &mut self.session.tracking {
             tracking.on_reply(command, &value);
         }
-        if let RespValue::Error(text) = &value {
+        if let RespValue::Error(text) = &mut value {
+            if text.invites_retry() && !self.is_safe_to_retry(behind) {
+                text.prevent_retry();
+            }
             self.session.errors.count(text);
             self.resp.front.oversized.on_error_reply(command, text);
             if !command.is_empty() {
@@ -159,6 +177,15 @@ impl<O: ReplySink> Pipeline<'_, O> {
         if !silent {
             self.sink.put(value, protocol);
         }
+    }
+
+    /// Whether a failed command may invite a retry, with this many commands `behind` it. Some libraries then send their
+    /// whole pipeline again, so no later write may take effect. Cluster clients retry single commands.
+    #[cold]
+    fn is_safe_to_retry(&mut self, behind: usize) -> bool {
+        is_cluster_client(self.resp, self.session)
+            || is_disabled(Safeguard::SafeRetryCodes)
+            || self.behind == 0 && behind <= self.behind_last_effect && !self.sink.has_more_input()
     }
 
     pub(super) fn join_steps(&self, mut steps: Vec<TransactionStep>) -> Operation {

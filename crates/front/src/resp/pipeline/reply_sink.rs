@@ -27,6 +27,11 @@ pub(in crate::resp) trait ReplySink: Send {
     /// Returns once the client has closed its side, and writes buffered replies meanwhile.
     fn closed(&mut self) -> impl Future<Output = ()> + Send;
 
+    /// Whether the client has sent anything behind the commands that the pipeline was given.
+    fn has_more_input(&mut self) -> bool {
+        false
+    }
+
     /// After `closed`: confirms the pops in the next replies once the client proves to be still reading.
     fn confirm_unless_reset(&mut self, delivery: Delivery);
 

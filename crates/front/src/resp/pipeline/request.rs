@@ -6,7 +6,7 @@ use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::pops::delivers_elements;
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Resource};
 use raftcache_service::{Operation, Response, ShardSpan};
 
 use super::Pipeline;
@@ -35,8 +35,22 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         budget.unwrap_or_default()
     }
 
+    /// The budget of a request that cannot be split. With no earlier reply to send, it waits for the node's budget.
+    pub(super) fn whole_reply_budget(&self) -> ReplyBudget {
+        let budget = self.reply_budget(usize::MAX);
+        if self.sink.len() == 0 { budget.queueing() } else { budget }
+    }
+
+    /// Waits until the replies of other connections leave room for `bytes`.
+    pub(super) async fn wait_for_budget(&mut self, budget: &ReplyBudget, bytes: usize) {
+        self.session.release_permits();
+        let _wait = self.resp.metrics.waits.begin(Resource::ReplyBytes.label());
+        self.sink.write_during(budget.wait_for(bytes)).await;
+    }
+
     /// Waits until at most `bytes_max` bytes of replies are unwritten.
     pub(super) async fn drain(&mut self, bytes_max: usize) -> bool {
+        self.session.release_permits();
         self.session.registration.client.set_output_bytes(self.sink.len());
         let drained =
             self.sink.drain_to(bytes_max, &self.session.registration.client.closing).await;
@@ -63,15 +77,15 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
 
     /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
     pub(super) async fn execute(&mut self, mut operation: Operation) -> Result<Response, Error> {
-        let budget = self.reply_budget(usize::MAX);
         let mut retry = (self.sink.len() > 0).then(|| operation.clone());
         loop {
+            let budget = self.whole_reply_budget();
             let error = match self.execute_until(operation, &mut None, &budget).await {
                 Err(error) if is_over_budget(&error) => error,
                 done => return done,
             };
             // Even if draining fails, a dispatched command is answered.
-            self.drain_for_retry(budget.clone(), retry.is_none(), &error).await;
+            self.drain_for_retry(budget, retry.is_none(), &error).await;
             operation = retry.take().ok_or(error)?;
         }
     }

@@ -45,6 +45,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
             (dispatch::context_under(&limits, self.resp, self.session, true), self.call().deadline);
         let deadline = deadline + allowance(&script, self.resp.front.limits.extension_s());
         let (service, user) = (&*self.resp.front.service, self.session.login.user());
+        let resp = self.resp;
+        let deadline = || resp.store_deadline(deadline);
         let resolve = pin!(script_commands::resolve(service, script, user, &context, deadline));
         match self.sink.write_during(resolve).await {
             Ok(Plan::Step { step, render }) => Ok((step, render)),

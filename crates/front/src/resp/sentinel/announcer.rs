@@ -73,7 +73,7 @@ impl SentinelAnnouncer {
     }
 
     fn close_connections(&mut self, resp: &Resp, old: &SentinelView, new: &SentinelView) {
-        resp.sentinel.port.data_clients.follow(new);
+        resp.sentinel.port.departure.follow(new);
         if new.is_cut_off && !old.is_cut_off {
             resp.sentinel.port.cut_off.lock().cancel();
             tracing::warn!("no quorum: closed connections, so that Sentinel clients move");

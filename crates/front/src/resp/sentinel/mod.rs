@@ -5,11 +5,10 @@
 //!
 //! `monitor.rs` sends the reports of `report.rs`. The plain port answers from them directly. For the Sentinel port,
 //! `view.rs` turns them into a master with replicas, `events.rs` describes each change, and `announcer.rs` hands both to
-//! the connections through `port_state.rs`. `data_clients.rs` moves clients away from this node.
+//! the connections through `port_state.rs`.
 
 pub(super) mod address_names;
 mod announcer;
-pub(super) mod data_clients;
 mod events;
 mod monitor;
 mod options;

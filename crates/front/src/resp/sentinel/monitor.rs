@@ -73,7 +73,7 @@ impl SentinelMonitor {
             self.sentinel.port.auth.get_or_init(|| auth);
         }
         if let Some(port) = data_port {
-            self.sentinel.port.data_clients.port.get_or_init(|| (Arc::clone(&resp.clients), port));
+            self.sentinel.port.data_port.get_or_init(|| port);
         }
         let announcer = SentinelAnnouncer {
             data_address: data_port.map(|port| advertised(&self.data_address, port)),

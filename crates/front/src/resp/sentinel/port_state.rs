@@ -7,14 +7,17 @@ use parking_lot::Mutex;
 use raftcache_base::auth::Authenticator;
 use raftcache_base::runtime::watch;
 use raftcache_core::redis::sentinel_events::is_master_name;
+use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::{SENTINEL_NAMES_MAX, SENTINEL_WORD_BYTES_MAX};
 use tokio::sync::{Notify, Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
 
+use super::Sentinel;
 use super::address_names::{AddressNames, ClientMasterNames};
-use super::data_clients::SentinelDataClients;
 use super::events::SentinelChange;
-use super::view::SentinelView;
+use super::view::{AGREEMENT_WAIT, SentinelView};
+use crate::front_handle::Shutdown;
+use crate::resp::clients::departure::ClientDeparture;
 
 /// A subscriber that is this many changes behind is closed.
 const CHANGES_MAX: usize = 32;
@@ -31,7 +34,9 @@ pub(in crate::resp) struct SentinelPortState {
     pub(in crate::resp) large_replies: Semaphore,
     /// Cancelled while the node is cut off. Ends the connections of the Sentinel port.
     pub(in crate::resp) cut_off: Mutex<CancellationToken>,
-    pub(in crate::resp) data_clients: SentinelDataClients,
+    pub(in crate::resp) departure: ClientDeparture,
+    /// `listen.resp_sentinel`, if the node has it.
+    pub(super) data_port: OnceLock<u16>,
     pub(in crate::resp) address_names: Mutex<AddressNames>,
     /// The master names that clients have asked any node for.
     pub(super) names: Mutex<BTreeSet<String>>,
@@ -47,7 +52,8 @@ impl Default for SentinelPortState {
             auth: OnceLock::new(),
             large_replies: Semaphore::new(LARGE_REPLIES_MAX),
             cut_off: Mutex::default(),
-            data_clients: SentinelDataClients::default(),
+            departure: ClientDeparture::default(),
+            data_port: OnceLock::new(),
             address_names: Mutex::default(),
             names: Mutex::default(),
             changed: Notify::new(),
@@ -82,5 +88,21 @@ impl SentinelPortState {
                 tracing::warn!("too many master names: further ones are not shared between nodes");
             }
         }
+    }
+}
+
+impl Sentinel {
+    /// Moves the Redis clients of the stopping node `own` to other nodes. The node must still admit their commands.
+    pub async fn move_clients(&self, own: NodeId, times: Shutdown) {
+        let mut views = self.port.views.subscribe();
+        let replaced = async {
+            while self.port.view().awaits_successor(own) && views.changed().await.is_ok() {}
+        };
+        if self.port.data_port.get().is_some()
+            && tokio::time::timeout(times.hand_over.min(AGREEMENT_WAIT), replaced).await.is_err()
+        {
+            tracing::debug!("stopping as the master of Sentinel clients");
+        }
+        self.port.departure.close_all(times).await;
     }
 }

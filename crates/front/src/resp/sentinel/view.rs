@@ -102,7 +102,7 @@ pub(in crate::resp) struct SentinelView {
     /// This node had a master, and has lost its quorum.
     pub(in crate::resp) is_cut_off: bool,
     /// Late reports cannot explain `is_cut_off`: the peer connections are down too, or no election has helped.
-    pub(super) is_cut_off_confirmed: bool,
+    pub(in crate::resp) is_cut_off_confirmed: bool,
 }
 
 impl SentinelView {

@@ -70,7 +70,11 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     async fn run_at_coordinator(&self, request: &ShardRequest) -> StepResult {
-        let mut retry = RetryState::new(request, OpenPop::of(self, request)?);
+        let pop = match OpenPop::of(self, request) {
+            Ok(pop) => pop,
+            Err(error) => Box::pin(self.wait_for_pop_id(request, error)).await?,
+        };
+        let mut retry = RetryState::new(request, pop);
         self.coordinate(&mut retry).await
     }
 
@@ -98,7 +102,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut misses = 0;
         let mut awaited = ShardId::default();
         let result = loop {
-            if retry.must_end(now(), &self.busy, None) {
+            let time = now();
+            if retry.must_end(time, self, None) {
                 break Err(retry.attempts.expired(Some(awaited)));
             }
             retry.before_attempt();
@@ -107,6 +112,9 @@ impl<G: LocalGroup> Dispatcher<G> {
                 Err(error) => error,
             };
             retry.on_failure(&error);
+            if Box::pin(self.wait_for_room(retry, &error, time)).await {
+                continue;
+            }
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
                 awaited = group.shard().unwrap_or(awaited);
             }
@@ -124,7 +132,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             match retry.attempts.failed(error) {
                 RetryDecision::Fail(error) => break Err(error),
                 // The work of healthy shards has extended the deadline, but is not what the request waits for.
-                _ if lacks_quorum && retry.extended.is_some() => {
+                _ if lacks_quorum && retry.extension.is_some() => {
                     break Err(retry.attempts.expired(Some(awaited)));
                 }
                 RetryDecision::Follow(leader) => retry.hint = Some(leader),

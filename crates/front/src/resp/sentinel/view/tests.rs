@@ -65,7 +65,7 @@ impl ThreeNodes {
     /// Returns the events of node 3.
     fn run(&mut self, rounds: usize) -> Vec<String> {
         let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
-        let table = RoutingTable { nodes, level: Level::FOUR, ..RoutingTable::default() };
+        let table = RoutingTable { nodes, level: Level::MAX, ..RoutingTable::default() };
         let mut published = Vec::new();
         for _ in 0..rounds {
             self.at += Duration::from_millis(250);

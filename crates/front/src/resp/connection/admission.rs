@@ -1,0 +1,128 @@
+//! A connection waits for room before it takes more input, and TCP holds the rest (INV-10).
+
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_core::codec::resp::parse::{Parsed, ProtocolError};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::RespValue;
+use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
+use raftcache_service::{BatchCost, BatchPermit};
+
+use super::RespConnection;
+use super::ending::Exit;
+use crate::resp::shared::Resp;
+
+impl RespConnection {
+    /// The cost of the batch that begins with `requests`.
+    #[inline]
+    pub(super) fn first_cost(&self, requests: &[Parsed]) -> BatchCost {
+        match self.may_continue(requests) {
+            true => BatchCost::UNKNOWN,
+            false => self.cost(requests),
+        }
+    }
+
+    /// Whether more commands may have arrived than `parse` has taken.
+    #[inline]
+    fn may_continue(&self, requests: &[Parsed]) -> bool {
+        self.wire.input.was_filled || requests.len() == BatchCost::SHORT_COMMANDS
+    }
+
+    #[inline]
+    fn cost(&self, requests: &[Parsed]) -> BatchCost {
+        let mut commands = requests.len();
+        let mut bytes = self.batch_bytes;
+        if let Some(queue) = &self.session.queue
+            && requests.iter().any(is_exec)
+        {
+            commands += queue.requests.len();
+            bytes += queue.bytes;
+        }
+        let mut arguments = 0;
+        for request in requests {
+            if let Parsed::Arguments(args) = request {
+                arguments += args.len();
+            }
+        }
+        BatchCost::new(commands, arguments, bytes)
+    }
+
+    /// Takes the permit of a batch. A closing connection may get none.
+    pub(super) async fn admit_batch(&mut self, resp: &Resp, cost: BatchCost) -> io::Result<()> {
+        let client = &self.session.registration.client;
+        if cost >= BatchCost::UNKNOWN && !std::mem::replace(&mut self.is_in_long_pipeline, true) {
+            client.update(|state| state.is_in_long_pipeline = true);
+        }
+        let queue = resp.front.service.batch_queue();
+        let Some(queue) = queue.filter(|_| !is_disabled(Safeguard::BatchQueue)) else {
+            return Ok(());
+        };
+        self.session.batch_permit = queue.try_enter(cost);
+        if self.session.batch_permit.is_some() {
+            return Ok(());
+        }
+        self.hold();
+        let _wait = resp.metrics.waits.begin("batches");
+        let entered =
+            self.session.registration.client.closing.run_until_cancelled(queue.enter(cost));
+        self.session.batch_permit = Box::pin(self.wire.wait_for(entered)).await?;
+        self.resumed = now();
+        Ok(())
+    }
+
+    /// Adds the further commands that have arrived to an admitted batch, up to the first protocol error.
+    pub(super) async fn fill_batch(&mut self, requests: &mut Vec<Parsed>) -> Option<ProtocolError> {
+        if !self.may_continue(requests) {
+            return None;
+        }
+        let share =
+            self.session.batch_permit.as_ref().map_or(usize::MAX, BatchPermit::commands_max);
+        let commands_max = share.min(self.resp.front.limits.resp.pipeline_commands_max);
+        let mut broken = self.parse_into(requests, commands_max);
+        if broken.is_none() {
+            broken = poll_fn(|cx| Poll::Ready(self.read_ahead(cx, requests, commands_max))).await;
+        }
+        let cost = self.cost(requests);
+        if let Some(permit) = &mut self.session.batch_permit {
+            permit.lower_cost(cost);
+        }
+        broken
+    }
+
+    /// Waits until a partial command or an open transaction may grow. Ends the connection of a client that begins a long
+    /// command before it has authenticated.
+    pub(super) async fn admit_partial(&mut self, resp: &Resp) -> io::Result<Option<Exit>> {
+        if self.parser.announced_bytes().max(self.wire.input.len()) > UNAUTHENTICATED_BYTES_MAX {
+            self.renew_login().await;
+            if let Some(RespValue::Error(text)) = self.session.login.refusal() {
+                return Ok(Some(Exit::Refused(format!(
+                    "{text} (before AUTH, a command may have {UNAUTHENTICATED_BYTES_MAX} bytes)"
+                ))));
+            }
+        }
+        if !self.hold() && self.session.overdraft.is_none() {
+            Box::pin(self.wait_for_buffers(resp)).await?;
+        }
+        Ok(None)
+    }
+
+    /// Also returns if the connection closes.
+    async fn wait_for_buffers(&mut self, resp: &Resp) -> io::Result<()> {
+        // The client is neither idle nor stalled: the node keeps it waiting.
+        self.set_busy(true);
+        self.activity.set_partial_request(false);
+        let _wait = resp.metrics.waits.begin("resp_buffers");
+        let closing = &self.session.registration.client.closing;
+        let room = closing.run_until_cancelled(resp.budget.wait_for_room(&self.share));
+        self.session.overdraft = self.wire.wait_for(room).await?.flatten();
+        self.resumed = now();
+        Ok(())
+    }
+}
+
+fn is_exec(request: &Parsed) -> bool {
+    matches!(request, Parsed::Arguments(args) if args[0].eq_ignore_ascii_case(b"exec"))
+}

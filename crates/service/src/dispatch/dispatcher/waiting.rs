@@ -1,0 +1,158 @@
+//! How long a shard request goes on. That of a Redis client outlasts refusals by load (INV-10).
+//!
+//! A refused request is retried whole, and the next request of its connection waits for it. So retries keep all order.
+
+use raftcache_base::reply_budget::delivery::Recipient;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::trace::{self, Stage};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{Error, GroupId, RetryRule, ShardId};
+
+use super::{Dispatcher, RetryState, ShardRequest};
+use crate::dispatch::abandoned_pops::{OpenPop, is_unwanted};
+use crate::request::Caller;
+use crate::retries::attempts::lacks_space;
+use crate::retries::room_wait::{RoomWait, SpaceShortage};
+use crate::routing::local_group::LocalGroup;
+use crate::routing::router::Located;
+
+/// Why a default deadline has grown to `clients.deadline_max`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ExtensionCause {
+    LongWork,
+    /// The caller is a Redis client, and the cluster is only slow. The request ends once a shard loses its quorum.
+    SlowCluster,
+}
+
+pub(super) struct RefusedRequest<'a> {
+    wait: RoomWait<'a>,
+    /// Set if a refusal was for lack of space.
+    shortage: Option<&'a SpaceShortage>,
+}
+
+impl RefusedRequest<'_> {
+    #[cold]
+    pub(super) fn on_answer(&self) {
+        if let Some(shortage) = self.shortage {
+            shortage.end();
+        }
+    }
+}
+
+impl<G: LocalGroup> Dispatcher<G> {
+    /// Waits after the attempt that began at `attempted`. Returns false at once if the caller does not wait for `error`.
+    pub(super) async fn wait_for_room<'a>(
+        &'a self,
+        retry: &mut RetryState<'a, G>,
+        error: &Error,
+        attempted: Instant,
+    ) -> bool {
+        let caller = &retry.request.caller;
+        let Some(what) = caller.awaited_resource(error) else { return false };
+        let shortage = lacks_space(&error.reason).then_some(&self.shortage);
+        if shortage.is_some_and(|shortage| !shortage.is_new()) {
+            return false;
+        }
+        let refused = retry.refused.get_or_insert_with(|| {
+            Box::new(RefusedRequest { wait: RoomWait::new(&self.measures.waits, what), shortage })
+        });
+        refused.shortage = refused.shortage.or(shortage);
+        retry.attempts.on_no_room(error.clone());
+        self.measures.retried.inc();
+        // INV-6: the write keeps its id and its deadline, because its shard remembers the reply only for a while.
+        if retry.attempts.may_have_been_proposed() {
+            refused.wait.pause_briefly().await;
+            return true;
+        }
+        // An id in use stalls its session. Without `local_ids`, the next attempt might not take a new one.
+        retry.issued.take_if(|_| self.options.local_ids);
+        let paused = now();
+        match what.retry_rule() {
+            RetryRule::WithReplyBudget => {
+                caller.budget.wait_for(caller.budget.needed_bytes()).await
+            }
+            _ => refused.wait.pause().await,
+        }
+        trace::report_stage(paused, Stage::Route);
+        retry.began = now();
+        if !is_disabled(Safeguard::DeadlineStandsStill) {
+            let moved = retry.extended.get_or_insert_with(|| Box::new(caller.clone()));
+            moved.deadline += retry.began - attempted;
+        }
+        true
+    }
+
+    /// Retries `OpenPop::of`, which has failed with `error`.
+    pub(super) async fn wait_for_pop_id<'a>(
+        &self,
+        request: &'a ShardRequest,
+        error: Error,
+    ) -> Result<Option<(Box<OpenPop<G>>, &'a Recipient)>, Error> {
+        if let Some(what) = request.caller.awaited_resource(&error) {
+            let mut wait = RoomWait::new(&self.measures.waits, what);
+            while !is_unwanted(request) {
+                wait.pause().await;
+                if let Ok(pop) = OpenPop::of(self, request) {
+                    return Ok(pop);
+                }
+            }
+        }
+        Err(self.measures.refused(error))
+    }
+
+    /// The caller with its last deadline, if the present one has passed and may grow. `None` stands for any group.
+    pub(crate) fn extended(&self, caller: &Caller, group: Option<GroupId>) -> Option<Box<Caller>> {
+        caller.extended(|| self.extension_cause(caller, group).is_some())
+    }
+
+    fn extension_cause(&self, caller: &Caller, group: Option<GroupId>) -> Option<ExtensionCause> {
+        if self.busy.explains(group, caller.deadline) {
+            return Some(ExtensionCause::LongWork);
+        }
+        let waits = caller.budget.is_waiting() && !is_disabled(Safeguard::Overtime);
+        (waits && self.has_all_quorums()).then_some(ExtensionCause::SlowCluster)
+    }
+
+    pub(crate) fn has_quorum(&self, shard: ShardId) -> bool {
+        let group = GroupId::of_shard(shard);
+        match self.router.registry().get(group) {
+            Some(local) => local.lost_quorum().is_none(),
+            None => !self.status.out_of_reach().contains(&group),
+        }
+    }
+
+    /// All shards count, because a dead one can keep the slots of others locked.
+    fn has_all_quorums(&self) -> bool {
+        let table = self.router.table();
+        !table.slots.is_empty() && table.active_shards().all(|shard| self.has_quorum(shard))
+    }
+}
+
+impl<G: LocalGroup> RetryState<'_, G> {
+    /// Whether no attempt may start at `time`: the client of a pop has left, or the deadline has passed for good.
+    #[inline]
+    pub(super) fn must_end(
+        &mut self,
+        time: Instant,
+        dispatcher: &Dispatcher<G>,
+        at: Option<&Located<G>>,
+    ) -> bool {
+        is_unwanted(self.request)
+            || self.extension == Some(ExtensionCause::SlowCluster) && !dispatcher.has_all_quorums()
+            || time >= self.caller().deadline && !self.extend(dispatcher, at)
+    }
+
+    /// Extends a deadline that has passed. False if the run must end.
+    #[cold]
+    fn extend(&mut self, dispatcher: &Dispatcher<G>, at: Option<&Located<G>>) -> bool {
+        // A shard request that began late has waited for an earlier one of its request, on any shard.
+        let group = at.map(|at| at.group).filter(|_| self.began < self.caller().deadline);
+        let cause = dispatcher.extension_cause(self.caller(), group);
+        let Some(caller) = self.caller().extended(|| cause.is_some()) else { return false };
+        self.extended = Some(caller);
+        self.extension = cause;
+        // The last node was slow, and has not failed.
+        self.avoid = None;
+        now() < self.caller().deadline
+    }
+}

@@ -1,0 +1,39 @@
+//! Admits a request at its origin. A Redis client waits where other callers are refused (INV-10).
+
+use raftcache_base::runtime::clock::now;
+use raftcache_core::types::{Error, Resource};
+
+use super::Inner;
+use crate::admission::Permit;
+use crate::request::Request;
+use crate::retries::room_wait::RoomWait;
+use crate::routing::local_group::LocalGroup;
+
+impl<G: LocalGroup> Inner<G> {
+    /// Also returns the bytes of the request's payload.
+    #[inline]
+    pub(super) fn admit(&self, request: &Request) -> Result<(Permit<'_>, usize), Error> {
+        let Request { operation, arrived, budget, .. } = request;
+        let bytes = operation.payload_bytes();
+        let permit = match budget.is_waiting() {
+            true => self.admission.admit_unlimited()?,
+            false => self.admission.admit_arrived(operation.weight(), bytes, *arrived)?,
+        };
+        Ok((permit, bytes))
+    }
+
+    /// Admits a write that adds data while the process exceeds its memory limit.
+    pub(super) async fn admit_growth(&self, request: &mut Request) -> Result<(), Error> {
+        let shortage = &self.dispatcher.shortage;
+        if !request.budget.is_waiting() || !shortage.is_new() {
+            return self.admission.admit_growth();
+        }
+        let began = now();
+        let mut wait = RoomWait::new(&self.metrics.waits, Resource::Memory);
+        while self.admission.is_memory_exceeded() && shortage.is_new() {
+            wait.pause().await;
+        }
+        request.deadline += now() - began;
+        self.admission.admit_growth().inspect(|()| shortage.end())
+    }
+}
