@@ -112,8 +112,6 @@ docker: image ## The same as image
 .PHONY: run start-cluster stop-cluster run-local stop-local up down
 
 run: PROFILE = dev
-# Incremental compilation slows a first build down. Both targets must agree, to share their build.
-run start-cluster: export CARGO_INCREMENTAL ?= 0
 run: ## Run a cluster of three nodes in one process, in the foreground (PROFILE=release: to measure it)
 	@exec $(if $(BINARY),"$(BINARY)",$(CARGO) run --profile $(PROFILE) --locked --) dev
 
@@ -325,7 +323,7 @@ bench-long: ## Like bench-compare, for the disk, tail latency, failover, many ke
 	exec python3 -m benches.compare --binary "$$binary" --rows long $(BENCH_FLAGS)
 
 bench-instructions: ## Count the instructions of GET and SET, in parts and from socket to socket; wants valgrind
-	CARGO_INCREMENTAL=0 $(CARGO) test --workspace --locked --bench instructions
+	CARGO_INCREMENTAL=1 $(CARGO) test --workspace --locked --bench instructions
 	python3 -B benches/request_cost.py --check "$(or $(BINARY),$${CARGO_TARGET_DIR:-target}/debug/raftcache)"
 
 profile: ## Show where node 1 of start-cluster spends its time, over PROFILE_S seconds (10); wants perf

@@ -70,7 +70,7 @@ LOADS = {
     "alone": Load(1, 1, at_leader=True),
     "alone and forwarded": Load(1, 1, at_leader=False),
 }
-# Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
+# Rust 1.95 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
     ("SET", "pipelined"): Cost(37_700, 4.0),
     ("GET", "pipelined"): Cost(10_400, 1.2),

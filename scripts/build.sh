@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
-# Builds a program with the Cargo profile PROFILE, and prints its path.
+# Builds a program with the Cargo profile PROFILE, and prints its path. With FOR_TESTS=1, the dev profile gives the program
+# that `make test` builds, which has the hooks for tests.
 #
 #     scripts/build.sh raftcache | raftcache-jepsen
 set -euo pipefail
 read -ra cargo <<< "${CARGO:-cargo}"
 
 package="${1:?usage: scripts/build.sh PACKAGE}"
-"${cargo[@]}" build --profile "${PROFILE:-release}" --locked --package "$package" --message-format json-render-diagnostics |
-  sed -nE 's/.*"executable":"([^"]*)".*/\1/p'
+selection=(--package "$package")
+if [[ "${FOR_TESTS:-}" == 1 && "${PROFILE:-}" == dev ]]; then selection=(--workspace --bins --test features); fi
+"${cargo[@]}" build --profile "${PROFILE:-release}" --locked "${selection[@]}" --message-format json-render-diagnostics |
+  sed -nE 's|.*"executable":"([^"]*/'"$package"')".*|\1|p'

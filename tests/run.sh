@@ -2,6 +2,7 @@
 # Runs the tests of the workspace, whatever fails, and ends with a summary (tests/summary.awk). With arguments for
 # `cargo test` it runs that alone. Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`. With `ci`
 # it keeps what tests/ci-tier lists. With REQUIRE_PROGRAMS=1, a test that lacks a program fails the run.
+# SLOWEST=30 lists the slowest tests.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -104,7 +105,7 @@ fi
 
 echo
 echo "== summary"
-sort -u "$TEST_SKIPS" | awk -f tests/summary.awk "$output"/*.log in_skips=1 -
+sort -u "$TEST_SKIPS" | awk -v slowest="${SLOWEST:-0}" -f tests/summary.awk "$output"/*.log in_skips=1 -
 if [[ "${REQUIRE_PROGRAMS:-}" == 1 ]] && grep -qE '^SKIPPED [^ ]+ missing ' "$TEST_SKIPS"; then
   echo "a test lacks a program, and REQUIRE_PROGRAMS is 1"
   status=1

@@ -1,6 +1,6 @@
 # Sums up the output of `cargo test` and cargo-nextest: seconds and counts of each test binary, and the name of each
 # test that failed or skipped, with the start of its panic. The input after `in_skips=1` holds the lines of
-# tests/support/src/skip.rs.
+# tests/support/src/skip.rs. With cargo-nextest, it first lists the `slowest` tests.
 
 function add(binary, time, good, bad) {
   if (good + bad == 0) return
@@ -33,6 +33,7 @@ repeats { next }
   time = $0; sub(/^[^[]*\[ */, "", time); sub(/s\].*/, "", time)
   good = ($1 == "PASS" || $1 == "LEAK" || $1 == "SLOW")
   add($(NF - 1), time, good, !good)
+  times[$(NF - 1) " " $NF] = time + 0
   if (!good) fail($(NF - 1), $NF)
   next
 }
@@ -49,6 +50,13 @@ repeats { next }
 /^error: test failed, to rerun pass / || /^  *process didn.t exit successfully/ { notes[++count] = $0 }
 
 END {
+  for (i = 1; i <= slowest; i++) {
+    longest = ""
+    for (name in times) if (longest == "" || times[name] > times[longest]) longest = name
+    if (longest == "") break
+    printf "%9.1f s  %s\n", times[longest], longest
+    delete times[longest]
+  }
   for (i = 1; i <= binaries; i++) printf "%9.1f s %5d tests  %s\n", seconds[order[i]], ran[order[i]], order[i]
   printf "%d passed, %d failed, %d skipped\n", passed, wrong, skipped
   for (i = 1; i <= count; i++) printf "%s\n%s", notes[i], (i in failure) ? panic[failure[i]] : ""
