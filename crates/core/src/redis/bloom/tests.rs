@@ -1,7 +1,7 @@
 use super::*;
 use crate::bloom::tests::{PUBLISHED_BITS, PUBLISHED_HEADER};
 use crate::shard::machine::Machine;
-use crate::shard::machine::tests::call_rows::{level_four, redis, run_at};
+use crate::shard::machine::tests::call_rows::{redis, run_at, timed_machine};
 
 /// Shows a reply as RESP3 has it.
 fn shown(reply: RespValue) -> String {
@@ -80,7 +80,7 @@ fn replies_are_those_of_redis_8() {
         bf.insert e capacity 1 items => ERR wrong number of arguments for 'bf.insert' command
         bf.insert e other items a => Unknown argument received
         exists e => 0";
-    check(&mut level_four(1 << 20), session);
+    check(&mut timed_machine(1 << 20), session);
 }
 
 #[test]
@@ -94,13 +94,13 @@ fn a_filter_that_cannot_fit_changes_nothing() {
         bf.add f b => true
         bf.madd f a b => false, false
         bf.card f => 2";
-    check(&mut level_four(1 << 20), session);
-    check(&mut level_four(1 << 28), "bf.insert f capacity 100000000 items a a => true, false");
+    check(&mut timed_machine(1 << 20), session);
+    check(&mut timed_machine(1 << 28), "bf.insert f capacity 100000000 items a a => true, false");
 }
 
 #[test]
 fn the_published_dump_is_written_and_read() {
-    let machine = &mut level_four(1 << 20);
+    let machine = &mut timed_machine(1 << 20);
     check(machine, "bf.reserve f 0.1 10 => OK\nbf.add f item1 => true");
     assert_eq!(
         chunks(machine, "f"),
@@ -119,7 +119,7 @@ fn the_published_dump_is_written_and_read() {
 
 #[test]
 fn unconfirmed_variants_are_refused_by_name() {
-    let machine = &mut level_four(1 << 20);
+    let machine = &mut timed_machine(1 << 20);
     for (at, byte, seed, expected) in [
         (12, 1, "", "32-bit hash"),
         (12, 4, "", "power of two"),
@@ -137,7 +137,7 @@ fn unconfirmed_variants_are_refused_by_name() {
 
 #[test]
 fn a_half_loaded_filter_never_says_no() {
-    let machine = &mut level_four(1 << 24);
+    let machine = &mut timed_machine(1 << 24);
     check(
         machine,
         "bf.insert f capacity 2 expansion 32768 error 1e-20 items a b c => true, true, true",

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::shard::machine::tests::call_rows::{level_three, redis, run_at};
+use crate::shard::machine::tests::call_rows::{redis, run_at, timed_machine};
 
 /// The digests and counts are those of Redis 7.0.15. A change here would make replicas of two builds differ.
 #[test]
@@ -13,7 +13,7 @@ fn values_and_counts_are_golden() {
         (2_000, "55f00b6c", 2_003),
         (50_000, "3ca583ec", 49_954),
     ] {
-        let machine = &mut level_three(1 << 24);
+        let machine = &mut timed_machine(1 << 24);
         let names = Vec::from_iter((0..elements).map(|n| format!("{}{n}", ["", "element"][n % 2])));
         for part in names.chunks(700) {
             redis(machine, &format!("pfadd h {}", part.join(" ")));
@@ -29,7 +29,7 @@ fn values_and_counts_are_golden() {
 
 #[test]
 fn an_add_that_changes_nothing_is_a_use() {
-    let machine = &mut level_three(1 << 16);
+    let machine = &mut timed_machine(1 << 16);
     for n in 0..2_000 {
         assert_eq!(redis(machine, "pfadd h a"), flag(n == 0));
         redis(machine, &format!("set {n} v"));
@@ -39,7 +39,7 @@ fn an_add_that_changes_nothing_is_a_use() {
 
 #[test]
 fn impossible_ranks_are_refused() {
-    let machine = &mut level_three(1 << 24);
+    let machine = &mut timed_machine(1 << 24);
     run_at(machine, 0, &[b"set", b"h", &with_header(DENSE, &[0xff; dense::BYTES])]);
     for line in ["pfcount h", "pfcount h h", "pfmerge other h"] {
         assert_eq!(redis(machine, line), corrupted(), "{line}");
@@ -72,7 +72,7 @@ proptest! {
         (at, removed) in (any::<prop::sample::Index>(), 0..2usize),
         inserted in prop::collection::vec(any::<u8>(), 0..3),
     ) {
-        let (machine, mut value) = (&mut level_three(1 << 24), value_with(&ranks));
+        let (machine, mut value) = (&mut timed_machine(1 << 24), value_with(&ranks));
         let at = at.index(value.len());
         value.splice(at..at + removed, inserted);
         run_at(machine, 0, &[b"set", b"h", &value]);

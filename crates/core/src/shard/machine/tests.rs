@@ -40,8 +40,8 @@ use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{
     Answer, Batch, Command, Condition, Database, Delete, Expiry, GetRange, Inspect, Lock, Query,
-    Refusal, Reply, RequestId, Scan, Set, SetLimit, Size, Transaction, TransactionStep, Value,
-    ValueKind, Version, Watch, Write,
+    Refusal, Reply, RequestId, RequestLimits, Scan, Set, SetEviction, SetLimit, Size, SizeLimits,
+    Transaction, TransactionStep, Value, ValueKind, Version, Watch, Write,
 };
 
 pub(crate) const SEED: u64 = 0x5eed;
@@ -54,8 +54,27 @@ pub(crate) fn config(bytes_max: u64) -> MachineConfig {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
-        level: Level::ONE,
+        level: Level::MAX,
     }
+}
+
+/// For a test whose subject is this level.
+pub(crate) fn config_at(level: Level, bytes_max: u64) -> MachineConfig {
+    MachineConfig { level, ..config(bytes_max) }
+}
+
+/// The newest level in half of the cases, and otherwise an older one from `lowest` on.
+pub(crate) fn level_from(lowest: Level) -> impl Strategy<Value = Level> {
+    prop_oneof![Just(Level::MAX), (lowest.0..Level::MAX.0).prop_map(Level)]
+}
+
+/// Applies every entry as a long one, where a refusal is final. A request may have values of 1 MiB, replies of 2 MiB,
+/// and 64 MiB of work.
+pub(crate) fn with_lowest_limits(machine: Machine) -> Machine {
+    let sizes = SizeLimits { value_bytes: 1, request_bytes: 1, ..SizeLimits::NONE };
+    let mut machine = machine.with_eviction(SetEviction { sizes, ..SetEviction::default() });
+    machine.budget.long_limits = Some(RequestLimits::SMALL);
+    machine
 }
 
 pub(crate) fn write(command: Command) -> Write {
@@ -234,10 +253,10 @@ fn values_are_compared_by_their_bytes() {
 proptest! {
     /// The machine does what the model does, to the byte, the reply and the order.
     #[test]
-    fn follows_the_model(log in any_log()) {
+    fn follows_the_model(level in level_from(Level::ONE), log in any_log()) {
         let owned = owned();
-        let mut machine = Machine::new(MachineConfig { owned: owned.clone(), ..config(LIMIT) });
-        let mut model = Model::new(LIMIT, SEED, owned);
+        let mut machine = Machine::new(MachineConfig { level, owned: owned.clone(), ..config(LIMIT) });
+        let mut model = Model::new(level, LIMIT, SEED, owned);
         for batch in &log {
             prop_assert_eq!(apply(&mut machine, batch), model.apply(batch));
             check(&machine, &model)?;
@@ -248,12 +267,13 @@ proptest! {
     /// that applied the whole log.
     #[test]
     fn a_snapshot_is_the_state_at_its_point(
+        level in level_from(Level::ONE),
         log in any_log(),
         point in 0..40usize,
         chunk_bytes in 1..3000usize,
         chunks_per_batch in 0..3usize,
     ) {
-        let mut machine = Machine::new(config(LIMIT));
+        let mut machine = Machine::new(config_at(level, LIMIT));
         let point = point.min(log.len());
         for batch in &log[..point] {
             apply(&mut machine, batch);
@@ -280,7 +300,7 @@ proptest! {
         let mut restored = restorer.finish().expect("the snapshot is whole");
         prop_assert_eq!(restored.digest(), digest_at_point);
         prop_assert_eq!(recency(&restored), order_at_point);
-        let mut plain = Machine::new(config(LIMIT));
+        let mut plain = Machine::new(config_at(level, LIMIT));
         for (index, batch) in log.iter().enumerate() {
             let replies = apply(&mut plain, batch);
             if index >= point {
@@ -300,10 +320,11 @@ proptest! {
     /// INV-4: whatever the stamps, a key whose deadline has come stays absent until a new write.
     #[test]
     fn what_expired_stays_absent(
+        level in level_from(Level::ONE),
         ttl_ms in 1..100u64,
         stamps in proptest::collection::vec(0..1000u64, 1..30),
     ) {
-        let mut machine = Machine::new(config(LIMIT));
+        let mut machine = Machine::new(config_at(level, LIMIT));
         let expiry = Expiry::AfterMs(ttl_ms);
         apply(&mut machine, &at(500, vec![set("k", "v", expiry, Condition::Always)]));
         let mut gone = false;
@@ -320,10 +341,11 @@ proptest! {
     /// What is no snapshot is an error, checksum or not, and never a panic.
     #[test]
     fn garbage_in_a_sound_frame_never_panics(
+        level in level_from(Level::ONE),
         body in proptest::collection::vec(any::<u8>(), 0..400),
         header in any::<bool>(),
     ) {
-        let mut source = Machine::new(config(LIMIT));
+        let mut source = Machine::new(config_at(level, LIMIT));
         source.snapshot_begin();
         let empty = source.snapshot_chunk(1).expect("one chunk at least");
         let mut forged = empty[..if header { empty.len() - 4 } else { 18 }].to_vec();
@@ -446,11 +468,11 @@ fn slots_of_others_are_refused_and_not_remembered() {
 }
 
 #[test]
-fn the_largest_value_of_a_default_shard_fits_and_one_more_byte_does_not() {
+fn the_largest_value_of_level_1_fits_and_one_more_byte_does_not() {
     use crate::types::limits::{
         FLAT_VALUE_BYTES_MAX, SHARD_BYTES_MAX_DEFAULT, SHORT_KEY_BYTES_MAX,
     };
-    let mut machine = Machine::new(config(SHARD_BYTES_MAX_DEFAULT));
+    let mut machine = Machine::new(config_at(Level::ONE, SHARD_BYTES_MAX_DEFAULT));
     let key = "k".repeat(SHORT_KEY_BYTES_MAX);
     let value = "v".repeat(FLAT_VALUE_BYTES_MAX);
     let writes =

@@ -392,6 +392,7 @@ mod tests {
         let mut machine = Machine::new(config(4_096));
         assert_eq!(write_keys(&mut machine, 20), Ok(RespValue::Integer(20)));
         assert!(machine.stats().bytes <= 4_096);
-        assert!(get(&machine, "{t}0").is_none() && get(&machine, "{t}19").is_some());
+        assert!(get(&machine, "{t}0").is_some(), "the first key is spared");
+        assert!(get(&machine, "{t}1").is_none() && get(&machine, "{t}19").is_some());
     }
 }

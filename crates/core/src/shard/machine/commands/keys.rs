@@ -118,9 +118,9 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::machine::MachineConfig;
     use crate::shard::machine::commands::tests::*;
     use crate::shard::machine::tests::config;
-    use crate::shard::machine::{MachineConfig, entry_bytes_max};
     use crate::types::slot::slot_of;
     use crate::types::*;
 
@@ -216,7 +216,7 @@ mod tests {
     fn a_copy_too_large_changes_nothing() {
         let mut machine = machine();
         let long: &'static str = Box::leak("t".repeat(4_096).into_boxed_str());
-        let most = usize::try_from(entry_bytes_max(1 << 20)).expect("small") - 100;
+        let most = usize::try_from(machine.largest_entry()).expect("small") - 100;
         run(&mut machine, put("k", &"v".repeat(most)));
         let before = get(&machine, "k");
         let reply = run(&mut machine, rename(long, Condition::Always));

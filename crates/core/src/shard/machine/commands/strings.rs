@@ -206,7 +206,6 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use crate::shard::machine::commands::tests::*;
-    use crate::shard::machine::entry_bytes_max;
     use crate::types::*;
 
     #[test]
@@ -269,7 +268,7 @@ mod tests {
     #[test]
     fn a_value_too_large_changes_nothing() {
         let mut machine = machine();
-        let half = "v".repeat(usize::try_from(entry_bytes_max(1 << 20)).expect("small") / 2);
+        let half = "v".repeat(usize::try_from(machine.largest_entry()).expect("small") / 2);
         run(&mut machine, append(text(&half)));
         let before = get(&machine, "k");
         let reply = run(&mut machine, append(text(&half)));

@@ -203,13 +203,13 @@ mod tests {
     use super::*;
     use crate::shard::machine::MachineConfig;
     use crate::shard::machine::commands::tests::*;
-    use crate::shard::machine::tests::config;
+    use crate::shard::machine::tests::{config, config_at, with_lowest_limits};
     use crate::types::Watch;
     use crate::types::limits::{
         FLAT_VALUE_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
     };
     use crate::types::slot::slot_of;
-    use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Query};
+    use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Level, Query};
 
     fn read(key: &'static str) -> TransactionStep {
         TransactionStep::Read(Query::Get(Get { key: key.into() }))
@@ -298,7 +298,7 @@ mod tests {
     /// INV-8: what one entry touches of large values is bounded, and what would touch more does nothing.
     #[test]
     fn work_on_large_values_is_bounded() {
-        let mut machine = Machine::new(config(128 << 20));
+        let mut machine = with_lowest_limits(Machine::new(config(128 << 20)));
         run(&mut machine, put("k", &"v".repeat(1_000_000)));
         let names =
             |to: String| CopyKey { key: "k".into(), to: to.into(), condition: Condition::Always };
@@ -319,8 +319,8 @@ mod tests {
 
     /// INV-8: the replies are bounded, and a step that would go past the bound is not done.
     #[test]
-    fn replies_are_bounded() {
-        let mut machine = Machine::new(config(64 << 20));
+    fn at_level_1_a_step_past_the_reply_limit_fails_alone() {
+        let mut machine = Machine::new(config_at(Level::ONE, 64 << 20));
         run(&mut machine, put("k", &"v".repeat(FLAT_VALUE_BYTES_MAX)));
         let take = Command::GetDelete(Delete { key: "k".into(), condition: Condition::Always });
         let steps = vec![read("k"), read("k"), TransactionStep::Write(take), read("x")];

@@ -12,7 +12,7 @@ fn run(machine: &mut Machine, command: &str) -> RespValue {
 
 #[test]
 fn a_bit_beyond_the_value_limit_can_be_read_but_not_written() {
-    let mut machine = machine_of(256 << 20);
+    let mut machine = with_lowest_limits(machine_of(256 << 20));
     for command in ["setbit k 8388608 1", "setbit k 4294967295 0"] {
         assert_eq!(run(&mut machine, command), RespValue::error(TOO_LONG));
     }
@@ -71,7 +71,7 @@ fn a_lock_is_neither_source_nor_destination() {
 
 #[test]
 fn bitfield_writes_nothing_if_one_field_is_beyond_the_limit() {
-    let mut machine = machine_of(256 << 20);
+    let mut machine = with_lowest_limits(machine_of(256 << 20));
     let reply = run(&mut machine, "bitfield k set u8 0 1 incrby i64 8388545 1");
     assert_eq!((reply, get(&machine, "k")), (RespValue::error(TOO_LONG), None));
     let reply = run(&mut machine, "bitfield k incrby i64 8388544 -2 get i64 4294967295");

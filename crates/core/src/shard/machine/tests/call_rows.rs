@@ -33,20 +33,12 @@ const EDGES: &[&str] =
     &["", "x", "#3", "4294967295", "4294967296", "9223372036854775807", "-9223372036854775808"];
 
 pub(super) fn machine_of(bytes_max: u64) -> Machine {
-    Machine::new(MachineConfig { level: Level::TWO, ..config(bytes_max) })
+    Machine::new(config(bytes_max))
 }
 
 /// A machine that knows the wall time.
-pub(crate) fn level_two(bytes_max: u64) -> Machine {
+pub(crate) fn timed_machine(bytes_max: u64) -> Machine {
     Machine { wall_offset_ms: Some(1_700_000_000_000), ..machine_of(bytes_max) }
-}
-
-pub(crate) fn level_three(bytes_max: u64) -> Machine {
-    Machine { level: Level::THREE, ..level_two(bytes_max) }
-}
-
-pub(crate) fn level_four(bytes_max: u64) -> Machine {
-    Machine { level: Level::FOUR, ..level_two(bytes_max) }
 }
 
 /// Runs a command whose arguments are separated by spaces.
@@ -135,9 +127,11 @@ fn every_call_row_on_strings_has_a_sample() {
 proptest! {
     #[test]
     fn a_restored_replica_equals_one_that_applied_the_calls(
+        level in level_from(Level::TWO),
         log in prop::collection::vec((any_command(), 0..8u64, prop::bool::weighted(0.1)), 1..80),
     ) {
-        let (mut applied, mut replica, mut now_ms) = (machine_of(LIMIT), machine_of(LIMIT), 0);
+        let start = || Machine::new(config_at(level, LIMIT));
+        let (mut applied, mut replica, mut now_ms) = (start(), start(), 0);
         for (words, passed_ms, restores) in &log {
             if *restores {
                 replica = restored(&mut replica);
@@ -155,7 +149,7 @@ proptest! {
 
 #[test]
 fn a_record_of_level_2_does_not_know_newer_options() {
-    let mut machine = machine_of(1 << 20);
+    let mut machine = Machine::new(config_at(Level::TWO, 1 << 20));
     for line in ["zadd z 1 a", "hset h a 1", "set s a"] {
         redis(&mut machine, line);
     }

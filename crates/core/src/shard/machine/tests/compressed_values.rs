@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::call_rows::{level_two, redis, restored};
+use super::call_rows::{redis, restored, timed_machine};
+use super::with_lowest_limits;
 use super::write;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::commands::tests::{get, machine, put, run, text};
@@ -52,7 +53,7 @@ fn commands_answer_as_for_a_plain_value() {
         );
         for line in lines.split(',') {
             let [plain, compressed] = [Codec::Off, codec].map(|codec| {
-                let mut machine = level_two(1 << 20);
+                let mut machine = timed_machine(1 << 20);
                 run(&mut machine, compressed_put("k", &value, codec));
                 assert_eq!(machine.stats().saved_bytes > 0, codec != Codec::Off);
                 let reply = redis(&mut machine, line);
@@ -67,7 +68,7 @@ fn commands_answer_as_for_a_plain_value() {
 
 #[test]
 fn the_stored_length_is_the_logical_size() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     let set = compressed_put("k", &"v".repeat(9_000), Codec::Zstd);
     let stored = set.payload_bytes();
     run(&mut machine, set);
@@ -87,16 +88,18 @@ fn the_stored_length_is_the_logical_size() {
 fn level_1_and_short_values_have_no_compression() {
     let set = |bytes| compressed_put("k", &"v".repeat(bytes), Codec::Lz4);
     assert_eq!(set(255), put("k", &"v".repeat(255)));
-    assert!(matches!(run(&mut machine(), set(256)), Reply::Refused(Refusal::LevelTooLow { .. })));
+    let mut old = machine();
+    old.level = Level::ONE;
+    assert!(matches!(run(&mut old, set(256)), Reply::Refused(Refusal::LevelTooLow { .. })));
 }
 
 #[test]
 fn limits_count_plain_bytes() {
     let set = compressed_put("k", &"v".repeat(100_000), Codec::Zstd);
     assert!(set.check(&Limits { value_max: 99_999, ..Limits::default() }).is_err());
-    let reply = run(&mut level_two(1 << 20), set.clone());
+    let reply = run(&mut timed_machine(128 << 10), set.clone());
     assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
-    let mut machine = level_two(64 << 20);
+    let mut machine = with_lowest_limits(timed_machine(64 << 20));
     run(&mut machine, set);
     let range = Query::GetRange(GetRange { key: "k".into(), start: 0, end: 0 });
     let reply = run(&mut machine, transaction(vec![TransactionStep::Read(range); 1_000]));
@@ -108,7 +111,7 @@ fn predicted_growth_covers_a_value_that_turns_plain() {
     let set = compressed_put("k", &"v".repeat(9_000), Codec::Zstd);
     let append = Command::Append(Append { key: "k".into(), value: text("x"), new_ttl_ms: None });
     let both = transaction([set.clone(), append.clone()].map(TransactionStep::Write));
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     for command in [both, set, append] {
         let predicted = machine.bytes() + machine.growth(&[write(command.clone())]);
         run(&mut machine, command);
@@ -132,7 +135,7 @@ fn a_damaged_value_or_a_compressed_part_is_refused() {
 
 #[test]
 fn a_comparison_with_another_length_does_not_read_the_value() {
-    let (mut machine, usage) = (level_two(1 << 20), Arc::new(TierUsage::default()));
+    let (mut machine, usage) = (timed_machine(1 << 20), Arc::new(TierUsage::default()));
     machine.set_tier(Arc::clone(&usage));
     let long: String = (0..400).map(|n| format!("number-{}-", n * n)).collect();
     run(&mut machine, compressed_put("k", &long, Codec::Lz4));
@@ -148,7 +151,7 @@ fn a_comparison_with_another_length_does_not_read_the_value() {
 #[test]
 fn a_compressed_fill_keeps_its_value_and_its_times() {
     let [plain, lz4, zstd] = [Codec::Off, Codec::Lz4, Codec::Zstd].map(|codec| {
-        let mut machine = level_two(1 << 20);
+        let mut machine = timed_machine(1 << 20);
         assert!(matches!(run(&mut machine, compressed_fill(9_000, codec)), Reply::Set { .. }));
         assert_eq!(machine.stats().saved_bytes > 0, codec != Codec::Off);
         restored(&mut machine).refillable(b"k", 600).unwrap()
@@ -160,11 +163,11 @@ fn a_compressed_fill_keeps_its_value_and_its_times() {
 fn a_compressed_fill_meets_the_limits_of_a_compressed_set() {
     let fill = compressed_fill(100_000, Codec::Zstd);
     assert_eq!(fill.level(), Level::TWO);
-    let reply = run(&mut level_two(1 << 20), fill.clone());
+    let reply = run(&mut timed_machine(128 << 10), fill.clone());
     assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
     let range = Query::GetRange(GetRange { key: "k".into(), start: 0, end: 0 });
     let mut steps = vec![TransactionStep::Read(range); 1_000];
     steps[0] = TransactionStep::Write(fill);
-    let reply = run(&mut level_two(64 << 20), transaction(steps));
+    let reply = run(&mut with_lowest_limits(timed_machine(64 << 20)), transaction(steps));
     assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })));
 }

@@ -19,7 +19,7 @@ fn kind_after_packing(reply: &RespValue) -> ErrorKind {
 fn a_refused_call_has_its_kind_at_every_level() {
     let bytes = 9;
     let bytes_max = 5;
-    for level in [Level::ONE, Level::TWO, Level::THREE, Level::FOUR] {
+    for level in (Level::ONE.0..=Level::MAX.0).map(Level) {
         for (refusal, kind) in [
             (Refusal::ReplyTooLarge { bytes, bytes_max }, Limit(Request)),
             (Refusal::TooMuchWork { bytes, bytes_max }, Limit(Request)),

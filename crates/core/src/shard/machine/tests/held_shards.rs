@@ -22,7 +22,7 @@ use proptest::sample::select;
 use self::equivalence::{TAGS, any_line};
 use super::call_rows::redis;
 use super::script_rules::{Commands, eval, script};
-use super::{apply, at, config};
+use super::{apply, at, config, level_from};
 use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::redis::command_table;
 use crate::redis::plan::lowering::{Lowered, PendingReply};
@@ -52,7 +52,7 @@ fn shard_of(slot: Slot) -> usize {
 }
 
 fn machine_with(owned: SlotSet) -> Machine {
-    let machine = Machine::new(MachineConfig { level: Level::THREE, owned, ..config(64 << 20) });
+    let machine = Machine::new(MachineConfig { owned, ..config(64 << 20) });
     // Its limit on memory fits the table of an `LCS` of two long strings.
     let sizes = SizeLimits { request_bytes: 3 << 20, ..SizeLimits::NONE };
     let machine = machine.with_eviction(SetEviction { sizes, ..SetEviction::default() });
@@ -169,9 +169,15 @@ fn batch_of(writes: Vec<Write>) -> CrossBatch {
 
 impl ThreeShards {
     fn new() -> Self {
+        Self::at(Level::MAX)
+    }
+
+    fn at(level: Level) -> Self {
         let slots_of = |at| (0..SLOTS).map(Slot).filter(|slot| shard_of(*slot) == at).collect();
-        let (machines, overlays) =
-            ([0, 1, 2].map(|at| machine_with(slots_of(at))), RefCell::default());
+        let (machines, overlays) = (
+            [0, 1, 2].map(|at| Machine { level, ..machine_with(slots_of(at)) }),
+            RefCell::default(),
+        );
         ThreeShards {
             machines,
             overlays,
@@ -185,12 +191,11 @@ impl ThreeShards {
         }
     }
 
-    /// At level 4, with wall times that are so many milliseconds ahead.
-    fn at_level_four(ahead_ms: [i64; 3]) -> Self {
+    /// With wall times that are so many milliseconds ahead.
+    fn with_clocks(ahead_ms: [i64; 3]) -> Self {
         let mut three = ThreeShards::new();
         for (at, ahead_ms) in ahead_ms.into_iter().enumerate() {
             let offset_ms = 1_700_000_000_000 + ahead_ms - three.stamp_ms(at).cast_signed();
-            three.machines[at].level = Level::FOUR;
             three.machines[at].wall_offset_ms = Some(offset_ms);
         }
         three

@@ -72,6 +72,8 @@ fn replicas_with_different_layouts_stay_equal() {
     }
     assert!(machine.stats().evictions > 0 && machine.stats().expirations > 0);
     // Recorded from the packed keyspace. The fixtures in `tests/fixtures` hold the digests of level 1.
+    // These commands have the same effect at every level, but a digest includes its level.
+    machine.level = Level::ONE;
     assert_eq!(machine.digest(), 2_362_964_144_915_501_278, "apply has changed");
 }
 

@@ -23,7 +23,7 @@ pub(super) fn through_snapshot(machine: &mut Machine) -> (u8, Machine) {
 
 #[test]
 fn a_command_of_level_2_is_applied_only_after_the_group_is_raised() {
-    let mut machine = Machine::new(config(1 << 20));
+    let mut machine = Machine::new(config_at(Level::ONE, 1 << 20));
     let retried =
         Write { request_id: Some(RequestId { session: 1, sequence: 1 }.into()), ..swap("a", "b") };
     let steps = [put("other", "x"), swap("a", "b")].map(|of| TransactionStep::Write(of.command));
@@ -45,7 +45,7 @@ fn a_command_of_level_2_is_applied_only_after_the_group_is_raised() {
 fn the_level_is_in_the_digest_and_the_snapshot_and_never_goes_down() {
     let lower = write(Command::SetLevel(SetLevel { level: Level::ONE }));
     let [mut old, mut new] = [lower.clone(), raise()].map(|first| {
-        let mut machine = Machine::new(config(1 << 20));
+        let mut machine = Machine::new(config_at(Level::ONE, 1 << 20));
         apply(&mut machine, &at(0, vec![first, put("k", "a"), put("l", "b"), lower.clone()]));
         machine
     });
@@ -58,7 +58,7 @@ fn the_level_is_in_the_digest_and_the_snapshot_and_never_goes_down() {
 
 #[test]
 fn an_absent_key_has_no_digest() {
-    let mut machine = Machine::new(MachineConfig { level: Level::TWO, ..config(1 << 20) });
+    let mut machine = Machine::new(config(1 << 20));
     let unless_empty = || set("k", "", Expiry::Never, Condition::IfNotDigest(value_digest(b"")));
     let replies = apply(&mut machine, &at(0, vec![swap("", "a"), unless_empty(), unless_empty()]));
     assert!(matches!(

@@ -193,7 +193,7 @@ fn an_older_table_and_level_1_change_nothing() {
     one(&mut machine, change(Lru, 1));
     assert_eq!(machine.eviction(), newer);
     assert_ne!(limited(Lru, 0).digest(), limited(Lfu, 0).digest());
-    let mut old = Machine::new(config(LIMIT)).with_eviction(newer);
+    let mut old = Machine::new(config_at(Level::ONE, LIMIT)).with_eviction(newer);
     assert!(matches!(one(&mut old, change(Lfu, 0)), Reply::Refused(Refusal::LevelTooLow { .. })));
     assert_eq!(old.eviction(), SetEviction::default());
 }
@@ -286,13 +286,20 @@ fn any_log_with_changes() -> impl Strategy<Value = Vec<Batch>> {
 
 proptest! {
     #[test]
-    fn a_restored_replica_equals_one_that_applied_the_log(log in any_log_with_changes(), point: prop::sample::Index) {
-        check_restored(machine_of(LIMIT / 2), &log, point.index(log.len()));
+    fn a_restored_replica_equals_one_that_applied_the_log(
+        level in level_from(Level::TWO),
+        log in any_log_with_changes(),
+        point: prop::sample::Index,
+    ) {
+        check_restored(Machine::new(config_at(level, LIMIT / 2)), &log, point.index(log.len()));
     }
 
     #[test]
-    fn limits_hold_and_protected_keys_stay(log in any_log_with_changes()) {
-        let mut machine = machine_of(LIMIT / 2);
+    fn limits_hold_and_protected_keys_stay(
+        level in level_from(Level::TWO),
+        log in any_log_with_changes(),
+    ) {
+        let mut machine = Machine::new(config_at(level, LIMIT / 2));
         for (stamp_ms, write) in (0..).zip(log.into_iter().flat_map(|batch| batch.writes)) {
             let before = machine.footprint();
             let is_named = |key: &[u8]| match &write.command {

@@ -34,7 +34,7 @@ const PREPARED: CommitVote = CommitVote::Prepared { lost: Vec::new() };
 const LOCKED: Reply = Reply::Refused(Refusal::SlotLocked);
 
 fn shard(lines: &[&str]) -> Machine {
-    let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(16 << 20) });
+    let mut machine = Machine::new(config(16 << 20));
     lines.iter().for_each(|line| must(&mut machine, line));
     machine
 }

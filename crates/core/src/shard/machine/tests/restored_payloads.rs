@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::call_rows::{level_two, redis, restored, run_at};
-use super::large_requests::long_strings::level_three;
+use super::call_rows::{redis, restored, run_at, timed_machine};
+use super::large_requests::long_strings::large_machine;
 use super::policies::{change, one};
 use super::*;
 use crate::rdb::{PrebuiltPayload, RdbClock};
@@ -29,14 +29,14 @@ pub(crate) fn restore(machine: &mut Machine, line: &str, payload: &[u8]) -> Opti
 
 /// Its value takes ten times as many bytes.
 fn list_payload(elements: usize) -> bytes::Bytes {
-    let mut source = level_three();
+    let mut source = large_machine();
     redis(&mut source, &format!("rpush k{}", " x".repeat(elements)));
     dump(&mut source, "k")
 }
 
 #[test]
 fn a_small_payload_cannot_overfill_a_shard() {
-    let mut machine = Machine { level: Level::THREE, ..level_two(1 << 20) };
+    let mut machine = timed_machine(1 << 20);
     one(&mut machine, change(EvictionPolicy::NoEviction, 1_000));
     let payload = list_payload(30_000);
     assert_eq!(restore(&mut machine, "restore a 0 @", &payload), None);
@@ -50,7 +50,7 @@ fn a_small_payload_cannot_overfill_a_shard() {
 
 #[test]
 fn freq_sets_the_counter_of_an_lfu_policy() {
-    let (mut machine, payload) = (level_three(), list_payload(1));
+    let (mut machine, payload) = (large_machine(), list_payload(1));
     one(&mut machine, change(EvictionPolicy::Lfu, 1_000));
     for (given, kept) in [(9, 9), (255, 31), (0, 0)] {
         assert_eq!(
@@ -64,7 +64,7 @@ fn freq_sets_the_counter_of_an_lfu_policy() {
 
 #[test]
 fn restored_fields_expire_and_expired_ones_never_come_back() {
-    let mut machine = level_three();
+    let mut machine = large_machine();
     redis(&mut machine, "hsetex h px 50 fields 1 a 1");
     let payload = dump(&mut machine, "h");
     assert_eq!(restore(&mut machine, "restore copy 0 @", &payload), None);
@@ -78,7 +78,7 @@ fn restored_fields_expire_and_expired_ones_never_come_back() {
 
 #[test]
 fn a_prebuilt_value_is_used_only_where_apply_would_build_the_same() {
-    let mut source = level_three();
+    let mut source = large_machine();
     for line in [
         "zadd z 1 a 2 b",
         "hset h kept 1",
@@ -106,7 +106,7 @@ fn a_prebuilt_value_is_used_only_where_apply_would_build_the_same() {
         shared.prebuilt.add(&built);
         let [with, without] = [Some(shared), None].map(|shared_values| {
             let wall_offset_ms = source.wall_offset_ms.map(|ms| ms + slew_ms);
-            let mut machine = Machine { shared_values, wall_offset_ms, ..level_three() };
+            let mut machine = Machine { shared_values, wall_offset_ms, ..large_machine() };
             let reply = run_at(&mut machine, later_ms, &[b"restore", b"k", b"0", &payload]);
             assert_eq!(reply, RespValue::Status("OK".into()));
             machine.digest()
@@ -120,13 +120,9 @@ fn a_prebuilt_value_is_used_only_where_apply_would_build_the_same() {
     }
 }
 
-fn level_four(bytes_max: u64) -> Machine {
-    Machine { level: Level::FOUR, ..level_two(bytes_max) }
-}
-
 #[test]
 fn only_a_record_of_level_four_restores_the_value_of_a_module() {
-    let mut machine = level_four(8 << 20);
+    let mut machine = timed_machine(8 << 20);
     let limits = crate::types::commands::fields::Limits::default();
     let shared = Arc::<SharedValues>::default();
     machine.shared_values = Some(Arc::clone(&shared));
@@ -158,7 +154,7 @@ fn only_a_record_of_level_four_restores_the_value_of_a_module() {
 #[test]
 fn a_document_or_filter_is_restored_only_if_it_fits_the_shard() {
     for (bytes, fits) in [(300_000, true), (900_000, false)] {
-        let (mut source, mut machine) = (level_four(8 << 20), level_four(1 << 20));
+        let (mut source, mut machine) = (timed_machine(8 << 20), timed_machine(1 << 20));
         one(&mut machine, change(EvictionPolicy::NoEviction, 1_000));
         redis(&mut source, &format!("json.set j $ \"{}\"", "x".repeat(bytes)));
         redis(&mut source, &format!("bf.reserve b 0.04 {bytes}"));

@@ -269,8 +269,7 @@ fn eviction_spares_the_key_that_a_script_or_a_batch_has_stored_last() {
     use super::prepared_batches::{batch_of, commit, prepare};
     for (level, is_kept) in [(Level::THREE, false), (Level::FOUR, true)] {
         for is_batch in [false, true] {
-            let mut machine = machine();
-            run(&mut machine, Command::SetLevel(SetLevel { level }));
+            let machine = Machine { level, ..machine() };
             let policy = EvictionPolicy::VolatileTtl;
             let mut machine =
                 machine.with_eviction(SetEviction { policy, entries_max: 2, ..Default::default() });
@@ -292,8 +291,7 @@ fn a_command_with_the_empty_key_changes_all_its_keys_or_none() {
     for (level, keys) in [(Level::THREE, 1), (Level::FOUR, 3)] {
         // Two spaces enclose the empty key.
         for text in ["SET a 1; MSET b 1  2", "SET a 1; MSETNX b 1  2"] {
-            let mut machine = machine();
-            run(&mut machine, Command::SetLevel(SetLevel { level }));
+            let mut machine = Machine { level, ..machine() };
             eval(&mut machine, vec![script(1, text)]);
             assert_eq!(machine.keys(), keys, "{level}: {text}");
         }
@@ -408,7 +406,8 @@ fn a_transaction_with_a_script_runs_as_a_whole() {
 fn a_group_of_level_1_refuses_a_result() {
     let batch = entry(&shard(), vec![script(1, "INCR a")]);
     let refusal = Refusal::LevelTooLow { needed: Level::TWO, level: Level::ONE };
-    assert_eq!(apply(&mut machine(), INDEX + 1, &batch), [Reply::Refused(refusal)]);
+    let mut old = Machine { level: Level::ONE, ..machine() };
+    assert_eq!(apply(&mut old, INDEX + 1, &batch), [Reply::Refused(refusal)]);
 }
 
 #[test]
@@ -441,7 +440,9 @@ fn apply_repeats_the_random_choices_and_stream_ids_of_a_script() {
 
 #[test]
 fn a_script_whose_pops_cannot_be_returned_has_no_effect() {
-    let mut machine = super::collections::collection_limits::with_long_elements(30);
+    let sizes = SizeLimits { request_bytes: 2 << 20, ..SizeLimits::NONE };
+    let mut machine = super::collections::collection_limits::with_long_elements(30)
+        .with_eviction(SetEviction { sizes, ..SetEviction::default() });
     let scripts = vec![script(1, "LPOP k; LPOP k 25"), script(2, "LPOP k 15; LPOP k 15")];
     for reply in eval(&mut machine, scripts) {
         assert!(matches!(

@@ -117,6 +117,7 @@ proptest! {
     /// INV-3, INV-8.
     #[test]
     fn the_limit_holds_on_equal_replicas(
+        level in level_from(Level::TWO),
         policy in select(&EvictionPolicy::ALL[..]),
         mut log in any_log(),
         large in prop::collection::vec((0..16u8, 490..530usize, any::<bool>()), 1..9),
@@ -126,13 +127,13 @@ proptest! {
             batch.writes.retain(|write| !matches!(write.command, Command::SetLimit(_)));
             batch.writes.push(set(&format!("key-{key}"), &"v".repeat(len), expiry, Condition::Always));
         }
-        let mut machine = limited(policy, 1500);
+        let mut machine = Machine { level, ..limited(policy, 1500) };
         for batch in &log {
             apply(&mut machine, batch);
             let counted: u64 = machine.entries().map(|entry| entry.unspillable_bytes()).sum();
             prop_assert_eq!(machine.unspillable_bytes(), counted);
             prop_assert!(counted <= 1500);
         }
-        check_restored(limited(policy, 1500), &log, log.len() / 2);
+        check_restored(Machine { level, ..limited(policy, 1500) }, &log, log.len() / 2);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::sample::select;
 
-use super::call_rows::level_two;
+use super::call_rows::timed_machine;
 use super::model::random::{any_batch, key, query};
 use super::script_rules::{INDEX, entry, script};
 use super::transfers::chunks_of;
@@ -52,7 +52,7 @@ impl Twins {
     }
 
     fn with_cold_keys(keys: &[&str]) -> Self {
-        let mut twins = Twins::new(|| level_two(1 << 20));
+        let mut twins = Twins::new(|| timed_machine(1 << 20));
         twins.apply(&at(0, keys.iter().map(|key| put(key, &long_text(1))).collect()));
         twins.spill_all();
         twins
@@ -144,7 +144,7 @@ impl Twins {
         }
         assert_eq!(chunks, chunks_of(&mut self.plain, 3_000));
         self.plain = transfers::restore(chunks.clone()).unwrap();
-        self.tiered = level_two(LIMIT);
+        self.tiered = timed_machine(LIMIT);
         assert_eq!((self.usage.values(), self.usage.stored_bytes()), (0, 0));
         let mut restorer = MachineRestorer::new();
         restorer.set_tier(Arc::clone(&self.usage));
@@ -243,11 +243,12 @@ proptest! {
 
     #[test]
     fn random_residency_changes_no_reply_digest_or_snapshot(
+        level in level_from(Level::TWO),
         log in vec((any_entry(), vec(any_line(), 0..3), vec(any_query(), 0..5), any::<u64>()), 1..24),
         bytes_max in select(&[12u64 << 10, 1 << 20][..]),
         records in any::<bool>(),
     ) {
-        let mut twins = Twins::new(|| level_two(1 << 20));
+        let mut twins = Twins::new(|| Machine { level, ..timed_machine(1 << 20) });
         let feed = records.then(|| Command::RecordFeed(RecordFeed::new(FeedMode::Changes)));
         let setup = feed.into_iter().chain([Command::SetLimit(SetLimit { bytes_max })]);
         twins.apply(&at(0, setup.map(write).collect()));
@@ -298,7 +299,7 @@ fn a_late_answer_is_that_of_the_time_of_its_read() {
 
 #[test]
 fn staged_values_spill_and_arrive_cold() {
-    let (migration, mut source) = (MigrationId(7), level_two(1 << 20));
+    let (migration, mut source) = (MigrationId(7), timed_machine(1 << 20));
     let fills = (0..6).map(|n| fill_of(&format!("filled-{n}"), n));
     apply(&mut source, &at(1_000, fills.chain([put("k", &long_text(1))]).collect()));
     let step = |step| {
@@ -314,7 +315,7 @@ fn staged_values_spill_and_arrive_cold() {
     let (last, manifest) =
         source.take_final_delta(migration).unwrap().into_parts(parts.len() as u32);
 
-    let empty = || MachineConfig { owned: SlotSet::empty(), level: Level::TWO, ..config(1 << 20) };
+    let empty = || MachineConfig { owned: SlotSet::empty(), ..config(1 << 20) };
     let mut target = Twins::new(|| Machine::new(empty()));
     target.apply(&step(MigrationStep::Begin));
     for part in parts.into_iter().chain(last) {
@@ -374,7 +375,7 @@ fn the_memory_check_covers_resident_values_and_loads_no_other() {
 /// INV-8: these values are in memory together while the entry is applied.
 #[test]
 fn transactions_that_read_large_values_are_spread_over_entries() {
-    let mut machine = level_two(64 << 20);
+    let mut machine = timed_machine(64 << 20);
     apply(&mut machine, &at(0, vec![put("k", &"v".repeat(100_000))]));
     for (line, fitting) in [("get k", 10), ("getrange k 0 0", 10), ("strlen k", 50)] {
         let writes = vec![write_of(line); 50];

@@ -1,6 +1,6 @@
 //! No write runs behind a step whose reply was refused.
 
-use super::call_rows::{level_two, redis};
+use super::call_rows::{redis, timed_machine};
 use super::collections::collection_limits::step;
 use super::policies::change;
 use super::script_rules::{eval, script};
@@ -14,7 +14,7 @@ const READ_THEN_DELETE: [&str; 4] = ["get a", "get b", "get x", "del x"];
 
 /// `a`, `b` and `c` have 1,000,000 bytes.
 fn with_large_values(level: Level, policy: EvictionPolicy) -> Machine {
-    let mut machine = level_two(128 << 20);
+    let mut machine = timed_machine(128 << 20);
     apply(&mut machine, &at(0, vec![change(policy, 4)]));
     for key in ["a", "b", "c"] {
         redis(&mut machine, &format!("setrange {key} 999999 v"));
@@ -38,7 +38,7 @@ fn a_transaction_whose_own_writes_make_its_reply_too_large_has_no_effect() {
     let half = "v".repeat(50_000);
     let (set, append) = (format!("set x {half}{half}"), format!("append x {half}"));
     for policy in [EvictionPolicy::default(), EvictionPolicy::NoEviction] {
-        let mut machine = with_large_values(Level::THREE, policy);
+        let mut machine = with_large_values(Level::MAX, policy);
         let before = machine.content_digest;
         for writes in [
             &["rename c x"][..],
@@ -61,7 +61,7 @@ fn a_transaction_whose_own_writes_make_its_reply_too_large_has_no_effect() {
 
 #[test]
 fn a_read_behind_the_last_write_fails_alone() {
-    let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
+    let mut machine = with_large_values(Level::MAX, EvictionPolicy::default());
     let lines = ["set w v", "get a", "get b", "get c", "get w"];
     let Reply::Transaction(replies) = together(&mut machine, &lines, CallOrigin::Request) else {
         panic!("refused as a whole")
@@ -75,7 +75,7 @@ fn a_read_behind_the_last_write_fails_alone() {
 
 #[test]
 fn many_small_values_meet_the_limit_too() {
-    let mut machine = Machine { level: Level::THREE, ..level_two(128 << 20) };
+    let mut machine = timed_machine(128 << 20);
     redis(&mut machine, "setrange k 9999 v");
     let lines = [&["set new v"][..], &["get k"; 210], &["del k"]].concat();
     assert!(is_too_large(&together(&mut machine, &lines, CallOrigin::Request)));
@@ -147,7 +147,7 @@ fn check_work_limit(machine: &mut Machine, lines: &[&str], is_refused: bool) {
 fn json_paths_get_an_eighth_of_the_work_of_a_request() {
     // The search is charged for about 24 MB in advance, and ends at the first character.
     let path = "$[?@=~'a|b{4000}'].x";
-    let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
+    let machine = &mut with_large_values(Level::MAX, EvictionPolicy::default());
     let set = format!("json.set k $ [\"{}\"]", "a".repeat(6_000));
     in_mode(machine, &[&set], TransactionMode::Pipeline);
     for (count, is_refused) in [(4, false), (7, true)] {
@@ -162,7 +162,7 @@ fn json_paths_get_an_eighth_of_the_work_of_a_request() {
 /// INV-8: each level of the path passes over a thousand elements, and the reply is one digit.
 #[test]
 fn a_static_path_over_many_keys_weighs_as_a_search() {
-    let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
+    let machine = &mut with_large_values(Level::MAX, EvictionPolicy::default());
     let level = format!("[{}", "0,".repeat(1_000));
     let set = format!("json.set k $ {}1{}", level.repeat(100), "]".repeat(100));
     in_mode(machine, &[&set], TransactionMode::Pipeline);
@@ -175,7 +175,7 @@ fn a_static_path_over_many_keys_weighs_as_a_search() {
 /// INV-8.
 #[test]
 fn scans_behind_a_static_path_weigh_as_a_search() {
-    let machine = &mut with_large_values(Level::FOUR, EvictionPolicy::default());
+    let machine = &mut with_large_values(Level::MAX, EvictionPolicy::default());
     let set = format!("json.set k $ [[{}0]]", "0,".repeat(100_000));
     in_mode(machine, &[&set], TransactionMode::Pipeline);
     for (count, is_refused) in [(3, false), (100, true)] {
@@ -186,7 +186,7 @@ fn scans_behind_a_static_path_weigh_as_a_search() {
 
 #[test]
 fn a_batch_continues_behind_a_refused_read() {
-    let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
+    let mut machine = with_large_values(Level::MAX, EvictionPolicy::default());
     let lines = ["get a", "get b", "get c", "set w v"];
     assert!(is_too_large(&in_mode(&mut machine, &lines, TransactionMode::Pipeline)));
     let Reply::Transaction(replies) = in_mode(&mut machine, &lines, TransactionMode::Batch) else {
@@ -207,7 +207,7 @@ fn an_edit_past_the_value_limit_refuses_only_an_atomic_transaction_of_level_3() 
         (Level::TWO, TransactionMode::Atomic, false),
     ] {
         for edit in [append.as_str(), copy.as_str(), "setrange k 999999 v", "setbit k 7999999 1"] {
-            let mut machine = Machine { level, ..level_two(1 << 20) };
+            let mut machine = Machine { level, ..timed_machine(1 << 20) };
             let fill = format!("setrange k {} v", machine.storable_bytes() - 100);
             assert!(matches!(redis(&mut machine, &fill), Integer(_)));
             let reply = in_mode(&mut machine, &["set a v", edit, "set b v"], mode);

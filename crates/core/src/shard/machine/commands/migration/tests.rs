@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::shard::machine::tests::model::random::{any_write, key};
 use crate::shard::machine::tests::policies::{change, check_restored};
-use crate::shard::machine::tests::{SEED, apply, at, put, set, write};
+use crate::shard::machine::tests::{SEED, apply, at, level_from, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
@@ -13,7 +13,7 @@ use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Batch, BudgetShare, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry,
     Flush, IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch, SetEviction,
-    SetLevel, SetLimit, Size, Version, Write,
+    SetLimit, Size, Version, Write,
 };
 
 const MIGRATION: MigrationId = MigrationId(7);
@@ -34,7 +34,7 @@ fn machine(owned: SlotSet) -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
-        level: Level::ONE,
+        level: Level::MAX,
     })
 }
 
@@ -122,12 +122,14 @@ proptest! {
     /// that came up from a snapshot is equal.
     #[test]
     fn what_the_source_had_is_what_the_target_has(
+        level in level_from(Level::ONE),
         leaving in proptest::collection::btree_set(key(), 1..9),
         log in proptest::collection::vec((any_write(), 0..3u8, 0..40u64), 0..120),
         snapshot_at in 0..120usize,
     ) {
         let keys: Vec<&str> = leaving.iter().map(String::as_str).collect();
         let mut pair = Pair::new(&keys);
+        (pair.source.level, pair.target.level) = (level, level);
         pair.begin();
         for (at_step, (write, sends, ms)) in log.into_iter().enumerate() {
             // A smaller limit evicts what the test looks for.
@@ -329,7 +331,7 @@ fn a_position_may_hold_more_than_a_part() {
             owned,
             versions_from,
             migrations_after: Default::default(),
-            level: Level::ONE,
+            level: Level::MAX,
         })
     };
     (pair.source, pair.target) = (config(SlotSet::all()), config(SlotSet::empty()));
@@ -380,14 +382,12 @@ fn keys_keep_their_databases() {
     let in_database = |number, key| Database::new(number).unwrap().stored_key(key);
     let other = in_database(1, "k".into());
     let keys = [in_database(0, other.clone()), other, in_database(15, "k".into()), "k".into()];
-    let raise = || write(Command::SetLevel(SetLevel { level: Level::TWO }));
-    let mut writes = vec![raise()];
+    let mut writes = Vec::new();
     for key in &keys {
         let Command::Set(set) = put("k", "v").command else { panic!("a set") };
         writes.push(write(Command::Set(crate::types::Set { key: key.clone(), ..set })));
     }
     apply(&mut pair.source, &at(0, writes));
-    apply(&mut pair.target, &at(0, vec![raise()]));
     pair.begin();
     assert_eq!(pair.finish(), Reply::Done);
     pair.commit();
@@ -399,10 +399,7 @@ fn keys_keep_their_databases() {
 fn protected_keys_arrive_above_the_limit_and_keep_their_counts() {
     let mut pair = Pair::new(&["t"]);
     pair.target = machine(SlotSet::from_iter([slot_of(b"own")]));
-    let setup = vec![
-        write(Command::SetLevel(SetLevel { level: Level::TWO })),
-        change(EvictionPolicy::VolatileLfu, 0),
-    ];
+    let setup = vec![change(EvictionPolicy::VolatileLfu, 0)];
     apply(&mut pair.source, &at(0, setup.clone()));
     apply(&mut pair.target, &at(0, setup));
     apply(&mut pair.target, &at(0, vec![write(Command::SetLimit(SetLimit { bytes_max: 1_000 }))]));
@@ -423,14 +420,15 @@ fn protected_keys_arrive_above_the_limit_and_keep_their_counts() {
 #[test]
 fn a_value_from_before_the_cache_shrank_still_migrates() {
     let (mut pair, large) = (Pair::new(&["k"]), put("k", &"v".repeat(50_000)));
+    // Only below level 3 does the configured size bound a value.
+    (pair.source.level, pair.target.level) = (Level::TWO, Level::TWO);
     let shrink = [
-        Command::SetLevel(SetLevel { level: Level::TWO }),
         Command::SetEviction(SetEviction { shard_bytes: 20_000, ..Default::default() }),
         Command::SetLimit(SetLimit { bytes_max: 20_000 }),
     ]
     .map(write);
     apply(&mut pair.source, &at(0, vec![large.clone()]));
-    apply(&mut pair.source, &at(0, shrink[..2].to_vec()));
+    apply(&mut pair.source, &at(0, shrink[..1].to_vec()));
     assert!(matches!(
         apply(&mut pair.source, &at(0, vec![large]))[0],
         Reply::Refused(Refusal::TooLarge { .. })
@@ -446,7 +444,7 @@ fn a_value_from_before_the_cache_shrank_still_migrates() {
 fn limited_pair(level: Level, limits: SetEviction, writes: Vec<Write>) -> Pair {
     let mut pair = Pair::new(&["t"]);
     for machine in [&mut pair.source, &mut pair.target] {
-        apply(machine, &at(1, vec![write(Command::SetLevel(SetLevel { level }))]));
+        machine.level = level;
     }
     apply(&mut pair.target, &at(1, vec![write(Command::SetEviction(limits))]));
     apply(&mut pair.source, &at(1_000, writes));
@@ -506,7 +504,6 @@ fn golden_bytes_of_an_overdraft() {
 #[test]
 fn the_time_of_scripts_moves_with_the_slots() {
     let mut pair = Pair::new(&["a"]);
-    (pair.source.level, pair.target.level) = (Level::FOUR, Level::FOUR);
     pair.source.script_clock.advance(5_000_007);
     pair.begin();
     assert_eq!(pair.finish(), Reply::Done);
@@ -520,11 +517,7 @@ fn gathered_slots_take_their_memory_and_their_replies_along() {
     let settings =
         SetEviction { policy: EvictionPolicy::NoEviction, budget, ..SetEviction::default() };
     for (machine, bytes_max) in [(&mut pair.source, 100_000), (&mut pair.target, 100)] {
-        let commands = [
-            Command::SetLevel(SetLevel { level: Level::FOUR }),
-            Command::SetEviction(settings),
-            Command::SetLimit(SetLimit { bytes_max }),
-        ];
+        let commands = [Command::SetEviction(settings), Command::SetLimit(SetLimit { bytes_max })];
         apply(machine, &at(0, commands.map(write).into()));
     }
     let lock = Lock { key: "moves".into(), owner: "o".into(), ttl_ms: 9_000, locks_max: 9 };

@@ -19,7 +19,7 @@ fn shard(owned: SlotSet) -> Machine {
         versions_from: 0,
         migrations_after,
         owned,
-        level: Level::ONE,
+        level: Level::MAX,
     })
 }
 

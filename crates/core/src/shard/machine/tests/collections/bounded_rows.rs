@@ -43,7 +43,7 @@ fn only_bounded_rows_skip_the_trial_and_only_from_level_4() {
 
 /// Repeats a sample until its collection is full.
 fn fill(sample: &str, shard_bytes: u64, width: usize) {
-    let mut machine = Machine::new(MachineConfig { level: Level::FOUR, ..config(shard_bytes) });
+    let mut machine = Machine::new(config(shard_bytes));
     for n in 0..shard_bytes {
         let text = sample.replace('$', &format!("{n:0width$}"));
         let lines = Vec::from_iter(text.split(','));

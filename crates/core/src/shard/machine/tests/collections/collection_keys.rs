@@ -9,7 +9,7 @@ use crate::redis::tests::planned;
 use crate::shard::digest::mix;
 use crate::shard::keyspace::VerifyCursor;
 use crate::shard::machine::Refillable;
-use crate::shard::machine::tests::call_rows::{level_two, redis, restored};
+use crate::shard::machine::tests::call_rows::{redis, restored, timed_machine};
 use crate::shard::machine::tests::policies::change;
 use crate::shard::machine::tests::*;
 use crate::types::RespValue::{self, Integer, Null};
@@ -37,7 +37,7 @@ fn add(machine: &mut Machine, line: &str, key: &str, elements: impl IntoIterator
 /// A machine for each type and form, whose key `k` has that many elements.
 fn each_form() -> impl Iterator<Item = (Machine, (&'static str, &'static str, &'static str), i64)> {
     TYPES.into_iter().flat_map(|of| SIZES.map(|len| (of, len))).map(|(of, len)| {
-        let mut machine = level_two(1 << 24);
+        let mut machine = timed_machine(1 << 24);
         add(&mut machine, of.1, "k", 1..=len);
         let is_tree = machine.entry(b"k").unwrap().tree().is_some();
         assert_eq!(is_tree, len > 3 || of.0 == "stream");
@@ -131,7 +131,7 @@ fn type_encoding_and_size_are_reported() {
 #[test]
 fn a_watch_sees_changes_only() {
     for len in SIZES {
-        let mut machine = level_two(1 << 24);
+        let mut machine = timed_machine(1 << 24);
         add(&mut machine, "sadd K N", "k", 1..=len);
         for (line, aborts) in
             [("sadd k 1", false), ("srem k 0", false), ("sadd k 0", true), ("spop k 999", true)]
@@ -149,7 +149,7 @@ fn a_watch_sees_changes_only() {
 #[test]
 fn a_growing_collection_evicts_others_under_every_policy() {
     for policy in EvictionPolicy::ALL.into_iter().filter(|of| *of != EvictionPolicy::NoEviction) {
-        let mut machine = level_two(1 << 16);
+        let mut machine = timed_machine(1 << 16);
         apply(&mut machine, &at(0, vec![change(policy, 0)]));
         for n in 0..62 {
             redis(&mut machine, &format!("rpush {n} {}", "v".repeat(900 + 200 * (n % 2))));
@@ -171,7 +171,7 @@ fn a_growing_collection_evicts_others_under_every_policy() {
 
 #[test]
 fn a_read_touches_all_its_keys_and_draws_anew() {
-    let mut machine = level_two(1 << 24);
+    let mut machine = timed_machine(1 << 24);
     ["a", "b"].into_iter().for_each(|key| add(&mut machine, "sadd K N", key, 1..=50));
     apply(&mut machine, &at(0, (0..500).map(|n| put(&n.to_string(), "v")).collect()));
     let mut touched = Vec::new();
@@ -185,7 +185,7 @@ fn a_read_touches_all_its_keys_and_draws_anew() {
 #[test]
 fn a_large_collection_is_checked_in_steps_and_freed_by_the_caller() {
     for line in ["del k", "set k v", "pexpire k 0", "sunionstore k absent"] {
-        let mut machine = level_two(1 << 24);
+        let mut machine = timed_machine(1 << 24);
         add(&mut machine, &format!("rpush K {}", "v".repeat(5_000)), "k", 0..100);
         let next = |at: &VerifyCursor| machine.verify(*at, 50_000).unwrap();
         assert!((3..50).contains(&std::iter::successors(Some(0.into()), next).take(50).count()));

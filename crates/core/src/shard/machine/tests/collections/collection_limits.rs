@@ -2,14 +2,14 @@
 
 use super::collection_keys::read;
 use crate::codec::log_record::{decode_batch, encode_batch};
-use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::call_rows::{redis, timed_machine};
 use crate::shard::machine::tests::policies::change;
 use crate::shard::machine::tests::*;
 use crate::types::RespValue::{self, Integer};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::limits::SHARD_BYTES_MAX_DEFAULT;
 use crate::types::reply::reply_record::{get_answer, put_answer};
-use crate::types::{CallOrigin, EvictionPolicy};
+use crate::types::{CallOrigin, EvictionPolicy, PackedResp};
 
 const ENTRY_FULL: Reply = Reply::Refused(Refusal::EntryFull);
 
@@ -38,7 +38,7 @@ pub(in crate::shard::machine::tests) fn together(
 
 /// The list `k` has this many elements of 100,000 bytes.
 pub(in crate::shard::machine::tests) fn with_long_elements(count: usize) -> Machine {
-    let mut machine = level_two(SHARD_BYTES_MAX_DEFAULT);
+    let mut machine = timed_machine(SHARD_BYTES_MAX_DEFAULT);
     apply(&mut machine, &at(0, vec![command(&format!("rpush k {}", "v".repeat(100_000))); count]));
     machine
 }
@@ -53,7 +53,7 @@ pub(super) fn assert_refused(machine: &mut Machine, line: &str, prefix: &str) {
 
 #[test]
 fn a_collection_takes_its_share_of_the_shard() {
-    let (mut machine, long) = (level_two(1 << 20), "v".repeat(10_000));
+    let (mut machine, long) = (timed_machine(1 << 20), "v".repeat(10_000));
     let push = format!("rpush k {long}");
     apply(&mut machine, &at(0, vec![command(&push); 90]));
     assert!((820_000..=838_860).contains(&machine.bytes()));
@@ -70,7 +70,7 @@ fn a_collection_takes_its_share_of_the_shard() {
 /// The logical size is a sum over the members, so a thousandth shows it.
 #[test]
 fn a_default_shard_holds_a_sorted_set_of_a_million() {
-    let mut machine = level_two(SHARD_BYTES_MAX_DEFAULT);
+    let mut machine = timed_machine(SHARD_BYTES_MAX_DEFAULT);
     let members: String = (0..1_000).map(|n| format!(" {n} {n:036}")).collect();
     assert_eq!(redis(&mut machine, &format!("zadd k{members}")), Integer(1_000));
     assert!(1_000 * machine.bytes() <= machine.collection_bytes_max(), "{}", machine.bytes());
@@ -78,7 +78,7 @@ fn a_default_shard_holds_a_sorted_set_of_a_million() {
 
 #[test]
 fn workers_drain_a_full_shard() {
-    let mut machine = level_two(1 << 14);
+    let mut machine = timed_machine(1 << 14);
     apply(&mut machine, &at(0, vec![change(EvictionPolicy::NoEviction, 0)]));
     redis(&mut machine, "rpush jobs a b c d");
     redis(&mut machine, "sadd set a");
@@ -98,9 +98,12 @@ fn workers_drain_a_full_shard() {
 
 #[test]
 fn a_reply_that_is_too_long_removes_nothing() {
-    let mut machine = with_long_elements(30);
+    let mut machine = with_lowest_limits(with_long_elements(30));
     assert_refused(&mut machine, "lpop k 21", "ERR reply: takes more than 2097152 bytes");
-    assert_refused(&mut machine, "lrange k 0 -1", "ERR reply: takes more than 2097152 bytes");
+    // From level 3 on, a read outside the log may exceed the limit.
+    assert!(PackedResp::new(&redis(&mut machine, "lrange k 0 -1")).heap_bytes() > 3_000_000);
+    let mut old = Machine { level: Level::TWO, ..with_long_elements(30) };
+    assert_refused(&mut old, "lrange k 0 -1", "ERR reply: takes more than 2097152 bytes");
     for lines in [&["lpop k 15", "lpop k 15"][..], &["lrange k 0 -1", "del k"], &["lpop k 30"]] {
         let reply = together(&mut machine, lines, CallOrigin::Request);
         assert!(matches!(reply, Reply::Refused(Refusal::ReplyTooLarge { .. })), "{lines:?}");
@@ -123,10 +126,12 @@ fn a_pipeline_stops_before_the_step_that_does_not_fit() {
 
 #[test]
 fn the_work_of_a_command_and_of_a_transaction_is_bounded() {
-    let mut machine = level_two(SHARD_BYTES_MAX_DEFAULT);
+    let mut machine = with_lowest_limits(timed_machine(SHARD_BYTES_MAX_DEFAULT));
     redis(&mut machine, &format!("sadd k {}", "v".repeat(1_000_000)));
     let keys: String = (0..80).map(|n| format!(" {n}")).collect();
-    apply(&mut machine, &at(0, (0..80).map(|n| command(&format!("copy k {n}"))).collect()));
+    for n in 0..80 {
+        assert_eq!(redis(&mut machine, &format!("copy k {n}")), Integer(1));
+    }
     assert_refused(&mut machine, &format!("sunionstore to{keys}"), "ERR work: ");
     let reply = together(&mut machine, &["sunionstore to 1 2"; 40], CallOrigin::Request);
     assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })), "{reply:?}");
@@ -149,7 +154,7 @@ fn calls_beyond_the_work_of_an_entry_run_when_they_are_sent_again() {
 
 #[test]
 fn a_full_stream_takes_an_entry_if_its_trim_makes_room() {
-    let (mut machine, long) = (level_two(1 << 20), "v".repeat(10_000));
+    let (mut machine, long) = (timed_machine(1 << 20), "v".repeat(10_000));
     let add = format!("xadd k * f {long}");
     apply(&mut machine, &at(0, vec![command(&add); 90]));
     assert_refused(&mut machine, &add, "ERR value: the cache entry takes");
@@ -162,7 +167,7 @@ fn a_full_stream_takes_an_entry_if_its_trim_makes_room() {
 
 #[test]
 fn copies_of_a_renamed_collection_must_fit_beside_protected_keys() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     apply(&mut machine, &at(0, vec![change(EvictionPolicy::NoEviction, 0)]));
     assert_eq!(redis(&mut machine, &format!("sadd k {}", "v".repeat(400_000))), Integer(1));
     for copy in [["copy a b", "copy a c"], ["sunionstore b a", "sunionstore c a"]] {
@@ -173,7 +178,7 @@ fn copies_of_a_renamed_collection_must_fit_beside_protected_keys() {
 
 #[test]
 fn a_read_is_a_hit_if_its_key_exists() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     redis(&mut machine, "hset k f v");
     for (line, is_hit) in [("hget k absent", true), ("hget absent f", false)] {
         let answer = machine.read(&read(line), 0).unwrap();

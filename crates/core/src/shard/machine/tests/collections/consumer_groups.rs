@@ -2,18 +2,18 @@
 
 use super::collection_limits::{assert_refused, command, step};
 use crate::redis::pops::is_pop;
+use crate::shard::machine::Machine;
 use crate::shard::machine::tests::call_rows::{redis, restored};
 use crate::shard::machine::tests::policies::change;
 use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
 use crate::shard::machine::tests::transfers::must;
 use crate::shard::machine::tests::{apply, at, config, put};
-use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::RespValue::{self, Array, Integer};
-use crate::types::{Answer, EvictionPolicy, Level, Reply, TransactionStep};
+use crate::types::{Answer, EvictionPolicy, Reply, TransactionStep};
 
 /// The stream `s` has the group `g`, and as many of these entries as fit. Their ids count from 1-0.
 fn shard(bytes_max: u64, entries: usize, entry_bytes: usize) -> Machine {
-    let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(bytes_max) });
+    let mut machine = Machine::new(config(bytes_max));
     apply(&mut machine, &at(0, vec![change(EvictionPolicy::NoEviction, 0)]));
     must(&mut machine, "xgroup create s g 0 mkstream");
     for _ in 0..entries {

@@ -1,12 +1,13 @@
 //! Behaviour of the hash and set commands that Redis cannot be the oracle for.
 
 use crate::shard::machine::Machine;
-use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::call_rows::{redis, timed_machine};
+use crate::shard::machine::tests::with_lowest_limits;
 use crate::types::RespValue::{self, Array, Bulk, Integer};
 
 /// A hash `h` and a set `s` of 30 elements, which do not fit one reply.
 fn with_long_elements() -> Machine {
-    let (mut machine, long) = (level_two(64 << 20), "v".repeat(150_000));
+    let (mut machine, long) = (with_lowest_limits(timed_machine(64 << 20)), "v".repeat(150_000));
     for n in 0..30 {
         assert_eq!(redis(&mut machine, &format!("hset h {n} {long}")), Integer(1));
         assert_eq!(redis(&mut machine, &format!("sadd s {n}{long}")), Integer(1));

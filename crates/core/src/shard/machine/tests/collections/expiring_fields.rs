@@ -8,12 +8,12 @@ use crate::shard::machine::tests::prepared_batches::{batch_of, commit, prepare};
 use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
 use crate::shard::machine::tests::transfers::must;
 use crate::shard::machine::tests::{apply, at, config};
-use crate::shard::machine::{Due, Machine, MachineConfig};
+use crate::shard::machine::{Due, Machine};
 use crate::types::RespValue::Integer;
 use crate::types::*;
 
 fn shard(lines: &[&str]) -> Machine {
-    let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(64 << 20) });
+    let mut machine = Machine::new(config(64 << 20));
     lines.iter().for_each(|line| must(&mut machine, line));
     machine
 }

@@ -25,7 +25,7 @@ fn a_shard_at_level_two_refuses_it() {
 /// INV-6.
 #[test]
 fn a_retry_gets_the_removed_values_and_removes_nothing() {
-    let (machine, write) = (&mut shard(Level::THREE), request(1, "hgetdel h fields 1 a"));
+    let (machine, write) = (&mut shard(Level::MAX), request(1, "hgetdel h fields 1 a"));
     assert!(is_pop(&write.command), "the reply is pinned");
     let first = send(machine, write.clone());
     let Reply::Resp(packed) = &first else { panic!("{first:?}") };
@@ -38,7 +38,7 @@ fn a_retry_gets_the_removed_values_and_removes_nothing() {
 
 #[test]
 fn a_reply_over_the_limit_removes_nothing() {
-    let machine = &mut shard(Level::THREE);
+    let machine = &mut shard(Level::MAX);
     for field in ["a", "b", "c"] {
         must(machine, &format!("hset h {field} {}", "v".repeat(1_000_000)));
     }
@@ -55,7 +55,7 @@ fn no_part_of_its_transaction_is_put_back() {
 
 #[test]
 fn it_displaces_no_record_of_a_pop_that_can_be_put_back() {
-    let machine = &mut shard(Level::THREE);
+    let machine = &mut shard(Level::MAX);
     must(machine, "hgetdel h fields 2 a b");
     assert!(machine.popped.is_empty());
 }

@@ -36,7 +36,7 @@ fn shown(reply: &RespValue) -> String {
 
 /// Runs lines of `command => reply`. The default reply is `+OK`. After an error, `k` must be as it was.
 fn check(session: &str) {
-    let machine = &mut shard(Level::FOUR);
+    let machine = &mut shard(Level::MAX);
     for line in session.trim().lines().map(str::trim) {
         let (command, expected) = line.split_once(" => ").unwrap_or((line, "+OK"));
         let version = |machine: &Machine| machine.entry(b"k").map(|entry| entry.version);
@@ -300,7 +300,7 @@ fn the_deepest_document_can_be_read_and_not_deepened() {
 /// INV-8.
 #[test]
 fn a_long_value_for_many_matches_is_refused_for_its_work() {
-    let machine = &mut shard(Level::FOUR);
+    let machine = &mut shard(Level::MAX);
     let document = format!("[{}[]]", "[],".repeat(4_000));
     must(machine, &format!("json.set k $ {document}"));
     let repeated = format!("$[{}0]", "0,".repeat(4_000));
@@ -332,7 +332,7 @@ fn the_paths_of_a_command_share_the_work_limit_of_their_document() {
 /// INV-8: a short path can list one large value thousands of times.
 #[test]
 fn the_reads_and_edits_of_repeated_matches_count_against_the_limit_of_their_document() {
-    let machine = &mut shard(Level::FOUR);
+    let machine = &mut shard(Level::MAX);
     let repeat = format!("[{}0]", "0,".repeat(109)).repeat(2);
     for (zeros, line) in [
         (10_000, format!("json.arrindex k ${repeat} 1")),
@@ -350,7 +350,7 @@ fn the_reads_and_edits_of_repeated_matches_count_against_the_limit_of_their_docu
 /// INV-8: 400 copies of the patch would exceed the limit on work.
 #[test]
 fn a_repeated_match_is_merged_once() {
-    let machine = &mut shard(Level::FOUR);
+    let machine = &mut shard(Level::MAX);
     let repeat = format!("[{}0]", "0,".repeat(19)).repeat(2);
     let text = "x".repeat(20_000);
     must(machine, r#"json.set k $ [[{"a":1,"b":2}]]"#);
@@ -363,7 +363,7 @@ fn a_repeated_match_is_merged_once() {
 /// INV-6.
 #[test]
 fn a_retry_gets_the_first_reply_and_changes_nothing() {
-    let machine = &mut shard(Level::FOUR);
+    let machine = &mut shard(Level::MAX);
     let long = format!("\"{}\"", "v".repeat(5_000));
     must(machine, &format!("json.set k $ [1,2.5,3,{long}]"));
     let pop = request(1, "json.arrpop k");

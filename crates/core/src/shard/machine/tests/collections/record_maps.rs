@@ -2,7 +2,7 @@
 
 use super::collection_limits::{assert_refused, command, together};
 use crate::redis::call::wrong_type;
-use crate::shard::machine::tests::call_rows::{level_two, redis, restored};
+use crate::shard::machine::tests::call_rows::{redis, restored, timed_machine};
 use crate::shard::machine::tests::policies::{change, one};
 use crate::shard::machine::tests::transfers::must;
 use crate::shard::machine::tests::*;
@@ -44,7 +44,7 @@ pub(in crate::shard::machine::tests) fn record_map_lines() -> [String; 4] {
 }
 
 fn with_all_forms() -> Machine {
-    let mut machine = Machine { level: Level::FOUR, ..level_two(SHARD_BYTES) };
+    let mut machine = timed_machine(SHARD_BYTES);
     record_map_lines().iter().for_each(|line| must(&mut machine, line));
     assert_eq!(machine.entries().filter(|entry| entry.tree().is_some()).count(), 2);
     machine

@@ -1,12 +1,13 @@
 //! Behaviour of the sorted-set and stream commands that Redis cannot be the oracle for.
 
 use crate::shard::machine::Machine;
-use crate::shard::machine::tests::call_rows::{level_two, redis, run_at};
+use crate::shard::machine::tests::call_rows::{redis, run_at, timed_machine};
+use crate::shard::machine::tests::with_lowest_limits;
 use crate::types::RespValue::{self, Array, Bulk, Double, Integer};
 
 /// A sorted set `z` of 30 members, which do not fit one reply.
 fn with_long_members() -> Machine {
-    let (mut machine, long) = (level_two(64 << 20), "v".repeat(150_000));
+    let (mut machine, long) = (with_lowest_limits(timed_machine(64 << 20)), "v".repeat(150_000));
     for n in 0..30 {
         assert_eq!(redis(&mut machine, &format!("zadd z {n} {n}{long}")), Integer(1));
     }
@@ -47,7 +48,7 @@ fn a_scan_of_long_members_takes_several_pages() {
 
 #[test]
 fn a_full_sorted_set_takes_new_scores() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     let member = |n: usize| format!("{n:01000}");
     let full =
         (0..2_000).find(|n| redis(&mut machine, &format!("zadd z 1 {}", member(*n))) != Integer(1));
@@ -57,7 +58,7 @@ fn a_full_sorted_set_takes_new_scores() {
 
 #[test]
 fn ids_follow_the_logged_time_and_never_go_back() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     for (stamp_ms, clock_step_ms, id) in [
         (5, 0, "1700000000005-0"),
         (5, 0, "1700000000005-1"),
@@ -74,7 +75,7 @@ fn ids_follow_the_logged_time_and_never_go_back() {
 
 #[test]
 fn an_approximate_trim_is_exact_up_to_its_limit() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     for n in 1..=20 {
         redis(&mut machine, &format!("xadd s {n} f v"));
     }

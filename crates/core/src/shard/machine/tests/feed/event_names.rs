@@ -178,7 +178,7 @@ fn check_session(level: Level) {
 
 #[test]
 fn hgetdel_of_the_last_field_deletes_the_key() {
-    let mut machine = Machine { level: Level::THREE, ..shard() };
+    let mut machine = shard();
     must(&mut machine, "hset h a 1");
     let from = end(&machine);
     must(&mut machine, "hgetdel h fields 1 a");
@@ -187,7 +187,7 @@ fn hgetdel_of_the_last_field_deletes_the_key() {
 
 #[test]
 fn fields_that_expire_have_events() {
-    let mut machine = Machine { level: Level::THREE, ..shard() };
+    let mut machine = shard();
     must(&mut machine, "hsetex h px 10 fields 2 a 1 b 1");
     must(&mut machine, "hsetex h px 20 fields 1 c 1");
     let start_ms = machine.log_time_ms();
@@ -200,7 +200,7 @@ fn fields_that_expire_have_events() {
 
 #[test]
 fn restore_has_one_event_whatever_its_ttl() {
-    let mut machine = Machine { level: Level::THREE, ..shard() };
+    let mut machine = shard();
     must(&mut machine, "rpush a 1");
     let (payload, from) = (dump(&mut machine, "a"), end(&machine));
     for options in ["0 @", "90 @ replace", "1 @ replace absttl", "1 @ absttl"] {

@@ -8,7 +8,7 @@ mod ring_edges;
 
 use std::collections::BTreeMap;
 
-use super::call_rows::{level_two, redis};
+use super::call_rows::{redis, timed_machine};
 use super::transfers::{chunks_of, fill, must, restore};
 use super::*;
 use crate::collection::Large;
@@ -24,7 +24,7 @@ fn recording(mut machine: Machine, mode: FeedMode) -> Machine {
 }
 
 fn shard() -> Machine {
-    recording(level_two(256 << 20), FeedMode::Replication)
+    recording(timed_machine(256 << 20), FeedMode::Replication)
 }
 
 /// Another replica, which starts from a snapshot.

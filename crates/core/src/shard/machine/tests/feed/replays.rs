@@ -2,7 +2,7 @@
 
 use super::super::call_rows::run_at;
 use super::super::script_rules::{eval, script};
-use super::super::transfers::{all_forms, any_line};
+use super::super::transfers::{all_forms, all_forms_at, any_line};
 use super::*;
 
 /// A copy of the keyspace, made from the feed alone.
@@ -117,8 +117,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn typed_commands_are_replayed(before in any_log(), log in any_log(), bytes_max in 0..600u32) {
-        let mut machine = Machine::new(MachineConfig { level: Level::MAX, owned: owned(), ..config(LIMIT) });
+    fn typed_commands_are_replayed(
+        level in level_from(Level::TWO),
+        before in any_log(),
+        log in any_log(),
+        bytes_max in 0..600u32,
+    ) {
+        let mut machine = Machine::new(MachineConfig { level, owned: owned(), ..config(LIMIT) });
         for batch in &before {
             apply(&mut machine, &Batch { stamp_ms: batch.stamp_ms / 100, ..batch.clone() });
         }
@@ -130,8 +135,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn commands_on_collections_are_replayed(lines in proptest::collection::vec(any_line(), 40..150)) {
-        check_steps(all_forms(), &lines, 100, |machine, line| {
+    fn commands_on_collections_are_replayed(
+        level in level_from(Level::TWO),
+        lines in proptest::collection::vec(any_line(), 40..150),
+    ) {
+        check_steps(all_forms_at(level), &lines, 100, |machine, line| {
             let stamp_ms = machine.log_time_ms() + 1;
             run_at(machine, stamp_ms, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
         });
@@ -155,7 +163,7 @@ fn scripts_are_replayed() {
 
 #[test]
 fn locks_are_extended_in_one_order_on_all_replicas() {
-    let mut machine = level_two(1 << 20);
+    let mut machine = timed_machine(1 << 20);
     for n in (0..20).rev() {
         let owner = "o".repeat(1 + 7 * (n % 5)).into();
         run(

@@ -11,7 +11,7 @@ fn transaction(writes: impl IntoIterator<Item = Write>) -> Write {
 
 #[test]
 fn level_1_does_not_record() {
-    let mut machine = Machine::new(config(LIMIT));
+    let mut machine = Machine::new(config_at(Level::ONE, LIMIT));
     let reply = run(&mut machine, Command::RecordFeed(RecordFeed::new(FeedMode::Changes)));
     assert!(
         matches!(reply, Reply::Refused(Refusal::LevelTooLow { .. })) && !machine.is_recording()
@@ -20,7 +20,7 @@ fn level_1_does_not_record() {
 
 #[test]
 fn each_mode_is_readable_only_for_the_time_of_its_lease() {
-    let mut machine = recording(level_two(1 << 20), FeedMode::Changes);
+    let mut machine = recording(timed_machine(1 << 20), FeedMode::Changes);
     let first = end(&machine);
     let reply = |machine: &Machine, detail| machine.read_feed(&request(first, detail));
     must(&mut machine, "sadd s 1");
@@ -219,7 +219,7 @@ fn long_values_push_out_only_the_readers_that_need_them() {
 #[test]
 fn a_watcher_gets_a_paged_string_without_its_value() {
     for mode in [FeedMode::Changes, FeedMode::Replication] {
-        let mut machine = recording(large_requests::long_strings::level_three(), mode);
+        let mut machine = recording(large_requests::long_strings::large_machine(), mode);
         let from = end(&machine);
         must(&mut machine, "setbit k 10000000 1");
         must(&mut machine, "append k x");

@@ -107,7 +107,7 @@ impl Interpreter for RustScript<'_> {
 impl CountedShards {
     fn new(lacks_replicas: bool) -> Self {
         CountedShards {
-            three: ThreeShards::at_level_four([0; 3]),
+            three: ThreeShards::with_clocks([0; 3]),
             lacks_replicas,
             history: RefCell::default(),
             rounds: Cell::new(0),

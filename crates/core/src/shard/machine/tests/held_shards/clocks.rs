@@ -32,7 +32,7 @@ fn entry_times(machine: &mut Machine) -> Vec<u64> {
 
 #[test]
 fn each_script_sees_a_later_time_even_at_a_restored_replica() {
-    let mut machine = Machine { level: Level::FOUR, ..machine_with(SlotSet::all()) };
+    let mut machine = machine_with(SlotSet::all());
     let mut times = entry_times(&mut machine);
     times.extend(entry_times(&mut machine));
     times.extend(entry_times(&mut restored(&mut machine)));
@@ -43,7 +43,7 @@ fn each_script_sees_a_later_time_even_at_a_restored_replica() {
 
 #[test]
 fn level_three_logs_no_time() {
-    let mut machine = machine_with(SlotSet::all());
+    let mut machine = Machine { level: Level::THREE, ..machine_with(SlotSet::all()) };
     assert_eq!(entry_times(&mut machine), [1_700_000_000_000_000; 3]);
     assert_eq!(machine.script_clock.0, 0);
 }
@@ -52,7 +52,7 @@ fn level_three_logs_no_time() {
 #[test]
 fn a_script_over_shards_sees_a_later_time_than_the_scripts_of_each() {
     for ahead_ms in [[40, 0, 0], [0, 0, 40], [0; 3]] {
-        let mut three = ThreeShards::at_level_four(ahead_ms);
+        let mut three = ThreeShards::with_clocks(ahead_ms);
         let mut times = Vec::new();
         for _ in 0..3 {
             let mut of_b = unnamed("time");
@@ -71,7 +71,7 @@ fn a_script_over_shards_sees_a_later_time_than_the_scripts_of_each() {
 fn shards_in_the_same_state_pick_different_members() {
     let members = Vec::from_iter((0..100).map(|n| n.to_string())).join(" ");
     let popped = ["a", "b"].map(|key| {
-        let mut machine = Machine { level: Level::FOUR, ..machine_with(SlotSet::all()) };
+        let mut machine = machine_with(SlotSet::all());
         redis(&mut machine, &format!("sadd {key} {members}"));
         redis(&mut machine, &format!("spop {key} 10"))
     });
@@ -80,7 +80,7 @@ fn shards_in_the_same_state_pick_different_members() {
 
 #[test]
 fn a_renamed_key_and_its_fields_keep_their_deadlines() {
-    let mut three = ThreeShards { held_us: 18_000, ..ThreeShards::at_level_four([0, 7, -30]) };
+    let mut three = ThreeShards { held_us: 18_000, ..ThreeShards::with_clocks([0, 7, -30]) };
     three.exec("hset a f v; pexpire a 90000; hpexpire a 50000 fields 1 f");
     let deadlines = |key| format!("pexpiretime {key}; hpexpiretime {key} fields 1 f");
     let first = three.exec(&deadlines("a"));
@@ -93,14 +93,14 @@ fn a_renamed_key_and_its_fields_keep_their_deadlines() {
 
 #[test]
 fn a_key_does_not_expire_early_at_a_shard_whose_time_is_far_ahead() {
-    let mut three = ThreeShards::at_level_four([300, 0, 0]);
+    let mut three = ThreeShards::with_clocks([300, 0, 0]);
     assert_eq!(three.exec("set a v px 1000; rename a b; pttl b")[2..], numbers([1_000]));
 }
 
 #[test]
 fn a_live_key_arrives_at_a_shard_whose_time_is_past_its_deadline() {
     for write in ["set a v px 5", "hset a f v; hpexpire a 5 fields 1 f"] {
-        let mut three = ThreeShards::at_level_four([40, 0, 0]);
+        let mut three = ThreeShards::with_clocks([40, 0, 0]);
         let replies = three.exec(&format!("{write}; rename a b; exists a; exists b"));
         assert_eq!(replies[replies.len() - 2..], numbers([0, 1]), "{write}");
     }

@@ -73,8 +73,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn three_shards_behave_as_one(batches in prop::collection::vec(prop::collection::vec(any_request(), 1..4), 1..30)) {
-        let (mut three, mut one) = (ThreeShards::new(), machine_with(SlotSet::all()));
+    fn three_shards_behave_as_one(
+        level in level_from(Level::THREE),
+        batches in prop::collection::vec(prop::collection::vec(any_request(), 1..4), 1..30),
+    ) {
+        let mut three = ThreeShards::at(level);
+        let mut one = Machine { level, ..machine_with(SlotSet::all()) };
         let filled = |tag| "set {?}T ?; rpush {?}L ? x y; sadd {?}S ? x; zadd {?}Z 1 ? 2 x; xadd {?}X 1 f ?; \
             xgroup create {?}X g 0".replace('?', tag);
         for requests in [TAGS.map(|tag| (filled(tag), false)).to_vec()].into_iter().chain(batches) {
@@ -105,8 +109,8 @@ proptest! {
 /// INV-9.
 #[test]
 fn json_commands_on_three_shards_behave_as_on_one() {
-    let mut three = ThreeShards::at_level_four([0; 3]);
-    let mut one = Machine { level: Level::FOUR, ..machine_with(SlotSet::all()) };
+    let mut three = ThreeShards::with_clocks([0; 3]);
+    let mut one = machine_with(SlotSet::all());
     for line in JSON_SAMPLES.split("; ") {
         let request = || multi(&format!("{line}; json.mget a b c ."), None);
         let found = reply_of(&three.run(vec![request().0]).outcomes[0]);

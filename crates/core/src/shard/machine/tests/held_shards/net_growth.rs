@@ -6,7 +6,7 @@ const QUOTA: u64 = 1 << 20;
 
 /// The shard of `b` is full. That of `a` has a list `a`, a set `{a}set` and a string `{a}text` of 100 kB each.
 fn beside_a_full_shard(policy: EvictionPolicy, entries_max: u64) -> ThreeShards {
-    let mut three = ThreeShards { quota: QUOTA, ..ThreeShards::at_level_four([0; 3]) };
+    let mut three = ThreeShards { quota: QUOTA, ..ThreeShards::with_clocks([0; 3]) };
     for machine in &mut three.machines {
         let settings = SetEviction { policy, entries_max, ..machine.eviction() };
         machine.order.configure(settings);

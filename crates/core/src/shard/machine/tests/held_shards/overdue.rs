@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn only_the_requests_for_locked_slots_are_left_out_of_a_batch() {
-    let mut three = ThreeShards::at_level_four([0; 3]);
+    let mut three = ThreeShards::with_clocks([0; 3]);
     let overdue = batch_of(vec![write_of("incr d; get f")]).run(None, &three, &mut Commands);
     let batch = three.prepare(&overdue);
     assert_eq!(Vec::from_iter(overdue.shards.keys().copied()), [SHARDS[0], SHARDS[2]]);
@@ -29,7 +29,7 @@ fn only_the_requests_for_locked_slots_are_left_out_of_a_batch() {
 
 #[test]
 fn a_retry_passes_an_overdue_batch_of_other_shards() {
-    let (mut three, request) = (ThreeShards::at_level_four([0; 3]), script(1, "incr b; incr c"));
+    let (mut three, request) = (ThreeShards::with_clocks([0; 3]), script(1, "incr b; incr c"));
     let first = three.run(vec![request.clone()]);
     let overdue = batch_of(vec![write_of("incr d; incr f")]).run(None, &three, &mut Commands);
     three.prepare(&overdue);

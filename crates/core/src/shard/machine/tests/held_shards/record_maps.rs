@@ -6,7 +6,7 @@ use crate::shard::machine::tests::policies::{change, one};
 
 /// The keys `a` and `b` hold documents of 100 KB, and `c` a filter.
 fn with_record_maps() -> ThreeShards {
-    let mut three = ThreeShards::at_level_four([0; 3]);
+    let mut three = ThreeShards::with_clocks([0; 3]);
     three.exec(&format!("json.mset a $ {0} b $ {0}; bf.add c first", objects(1_000)));
     assert!(three.machines.iter().all(|machine| machine.keys() == 1));
     three

@@ -35,10 +35,13 @@ proptest! {
 
     #[test]
     fn a_swap_renumbers_databases(
+        level in level_from(Level::THREE),
         scripts in prop::collection::vec(prop::collection::vec((0..3usize, 0..9usize, any_line()), 1..6), 1..30),
     ) {
         let _tiny = tiny::enable();
-        let (mut three, mut one, mut numbers) = (ThreeShards::new(), machine_with(SlotSet::all()), [0, 1, 2]);
+        let mut three = ThreeShards::at(level);
+        let mut one = Machine { level, ..machine_with(SlotSet::all()) };
+        let mut numbers = [0, 1, 2];
         for steps in scripts {
             three.now_ms += 10;
             apply(&mut one, &at(three.now_ms, Vec::new()));

@@ -11,7 +11,7 @@ use crate::types::limits::{VALUE_TRANSFER_IDLE_MS_MAX, VALUE_TRANSFERS_MAX};
 /// The shards of `b` and `c` share a node. `b` has 40 elements, which together exceed the request limit.
 fn with_large(template: &str) -> ThreeShards {
     let mut three =
-        ThreeShards { transfers: Some(BTreeMap::new()), ..ThreeShards::at_level_four([0; 3]) };
+        ThreeShards { transfers: Some(BTreeMap::new()), ..ThreeShards::with_clocks([0; 3]) };
     let shared = Arc::<SharedValues>::default();
     three.machines[..2].iter_mut().for_each(|machine| machine.share_values(Arc::clone(&shared)));
     for machine in &mut three.machines {

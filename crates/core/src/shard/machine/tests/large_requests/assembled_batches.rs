@@ -10,7 +10,7 @@ use crate::shard::machine::tests::{at, config, put, value_of};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::{
-    Batch, Command, EvictionPolicy, Level, Refusal, Reply, RequestId, SlotSet, Transaction,
+    Batch, Command, EvictionPolicy, Refusal, Reply, RequestId, SlotSet, Transaction,
     TransactionStep, Watch, Write, wire,
 };
 
@@ -27,7 +27,7 @@ impl LoggedMachine {
     }
 
     fn owning(owned: SlotSet) -> Self {
-        let machine = Machine::new(MachineConfig { level: Level::THREE, owned, ..config(1 << 20) });
+        let machine = Machine::new(MachineConfig { owned, ..config(1 << 20) });
         LoggedMachine { machine, index: INDEX }
     }
 

@@ -30,7 +30,7 @@ fn the_limits_come_from_the_log_and_only_at_level_3() {
 #[test]
 fn a_shard_that_evicts_raises_its_limit_for_a_key_and_one_that_protects_refuses() {
     let large = || put("large", &"v".repeat(500_000));
-    let mut machine = sized(Level::THREE, EvictionPolicy::Lru);
+    let mut machine = sized(Level::MAX, EvictionPolicy::Lru);
     one(&mut machine, put("small", "v"));
     one(&mut machine, large());
     one(&mut machine, write(Command::Tick));
@@ -40,14 +40,14 @@ fn a_shard_that_evicts_raises_its_limit_for_a_key_and_one_that_protects_refuses(
     );
     one(&mut machine, put("next", &"v".repeat(500_000)));
     assert_eq!((machine.keys(), machine.lasting_evictions()), (1, 2));
-    let mut machine = sized(Level::THREE, EvictionPolicy::NoEviction);
+    let mut machine = sized(Level::MAX, EvictionPolicy::NoEviction);
     assert_eq!(one(&mut machine, large()), Reply::Refused(Refusal::OutOfMemory));
 }
 
 #[test]
 fn a_queue_grows_to_most_of_the_node_and_is_then_refused_not_evicted() {
     let (mut machine, push) =
-        (sized(Level::THREE, EvictionPolicy::Lru), format!("rpush q {}", "v".repeat(4_000)));
+        (sized(Level::MAX, EvictionPolicy::Lru), format!("rpush q {}", "v".repeat(4_000)));
     let last = (0..200).fold(RespValue::Null, |_, _| redis(&mut machine, &push));
     assert!(format!("{last:?}").contains("maxmemory"), "{last:?}");
     assert!((75..=80).contains(&(100 * machine.bytes() / SIZES.node_bytes)));

@@ -1,6 +1,6 @@
 //! A request beyond the budget of an ordinary entry has no effect there, and runs whole in a long one.
 
-use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::call_rows::{redis, timed_machine};
 use crate::shard::machine::tests::collections::collection_keys::read;
 use crate::shard::machine::tests::collections::collection_limits::{
     command, step, together, with_long_elements,
@@ -15,7 +15,7 @@ const NEEDS_LONG: Reply = Reply::Refused(Refusal::NeedsLong);
 
 /// The list `k` has 30 elements of 100,000 bytes.
 fn shard() -> Machine {
-    Machine { level: Level::THREE, ..with_long_elements(30) }
+    with_long_elements(30)
 }
 
 fn transaction(lines: &[&str]) -> Write {
@@ -74,6 +74,9 @@ fn growth_counts_as_work_and_a_dropped_collection_does_not() {
     range.offset = 32 << 20;
     assert_eq!(run(&mut machine, &write(Command::SetRange(range))), NEEDS_LONG);
     let lines = ["copy k c", "del c"].repeat(15);
+    // From level 4 on, the copies exceed the memory of an ordinary entry.
+    assert_eq!(run(&mut machine, &transaction(&lines)), NEEDS_LONG);
+    let mut machine = Machine { level: Level::THREE, ..shard() };
     assert!(matches!(run(&mut machine, &transaction(&lines)), Reply::Transaction(_)));
 }
 
@@ -106,7 +109,7 @@ fn only_level_3_takes_many_steps_or_keys() {
     let lines = Vec::from_iter((0..5_000).map(|n| format!("sadd {n} m")));
     let steps = transaction(&Vec::from_iter(lines.iter().map(String::as_str)));
     let keys: String = (0..5_000).map(|n| format!(" {n}")).collect();
-    let (mut old, mut new) = (level_two(1 << 24), shard());
+    let (mut old, mut new) = (Machine { level: Level::TWO, ..timed_machine(1 << 24) }, shard());
     for large in [steps, command(&format!("sunionstore all{keys}"))] {
         let mut encoded = bytes::BytesMut::new();
         large.command.encode(&mut encoded);
@@ -194,7 +197,7 @@ fn apply_takes_all_writes_of_a_large_script_whatever_its_entry_is() {
 
 #[test]
 fn a_value_that_is_too_long_ends_its_script() {
-    let mut machine = Machine { level: Level::THREE, ..level_two(1 << 20) };
+    let mut machine = timed_machine(1 << 20);
     let mut push = script(1, &format!("INCR a; RPUSH l {}", "v".repeat(5_001)));
     let Command::Script(limited) = &mut push.command else { panic!("no script") };
     limited.settings.limits.value_max = 5_000;

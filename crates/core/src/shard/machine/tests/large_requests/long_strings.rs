@@ -8,7 +8,7 @@ use crate::redis::TOO_LONG;
 use crate::redis::plan::Plan;
 use crate::redis::tests::planned;
 use crate::shard::machine::commands::tests::{get, run, text};
-use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::call_rows::{redis, timed_machine};
 use crate::shard::machine::tests::transfers::{chunks_of, must, restore};
 use crate::shard::machine::tests::*;
 use crate::testing::tiny;
@@ -38,8 +38,8 @@ fn any_line() -> impl Strategy<Value = String> {
     })
 }
 
-pub(in crate::shard::machine::tests) fn level_three() -> Machine {
-    Machine { level: Level::THREE, ..level_two(256 << 20) }
+pub(in crate::shard::machine::tests) fn large_machine() -> Machine {
+    timed_machine(256 << 20)
 }
 
 /// Fills a key with `LONG_BYTES` of text that becomes stale after 100 ms.
@@ -79,8 +79,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn commands_answer_as_for_a_flat_string(lines in prop::collection::vec(any_line(), 60..120)) {
-        let (mut flat, mut paged) = (level_three(), level_three());
+    fn commands_answer_as_for_a_flat_string(
+        level in level_from(Level::THREE),
+        lines in prop::collection::vec(any_line(), 60..120),
+    ) {
+        let [mut flat, mut paged] = [(); 2].map(|()| Machine { level, ..large_machine() });
         let mut flat_max = 24;
         for line in &lines {
             let expected = redis(&mut flat, line);
@@ -103,9 +106,9 @@ proptest! {
 
 #[test]
 fn only_level_3_has_long_strings() {
-    let mut machine = level_two(256 << 20);
+    let mut machine = Machine { level: Level::TWO, ..large_machine() };
     assert_eq!(redis(&mut machine, "setbit k 10000000 1"), RespValue::error(TOO_LONG));
-    let mut machine = level_three();
+    let mut machine = large_machine();
     assert_eq!(redis(&mut machine, "setbit k 10000000 1"), Integer(0));
     assert_eq!(redis(&mut machine, "setbit k 536870912 1"), RespValue::error(TOO_LONG));
     assert_eq!(redis(&mut machine, "bitpos k 1"), Integer(10_000_000));
@@ -119,7 +122,7 @@ fn only_level_3_has_long_strings() {
 
 #[test]
 fn growth_is_work_and_the_length_is_not() {
-    let mut machine = level_three();
+    let mut machine = large_machine();
     for far in [set_range(20 << 20, "x"), set_bit(160 << 20)] {
         assert_eq!(run(&mut machine, far), Reply::Refused(Refusal::NeedsLong));
     }
@@ -138,7 +141,7 @@ fn growth_is_work_and_the_length_is_not() {
 
 #[test]
 fn a_read_copies_its_range_outside_the_lock() {
-    let (mut machine, mut late) = (level_three(), Vec::new());
+    let (mut machine, mut late) = (large_machine(), Vec::new());
     fill_long(&mut machine, "k");
     let query = Query::GetRange(GetRange { key: "k".into(), start: -4, end: -1 });
     let mut answers = machine.read_all_lazily(&[query], 0, true, |_| {}, &mut late).unwrap();
@@ -154,7 +157,7 @@ fn the_kind_and_the_times_of_a_fill_last_until_an_edit_ends_them() {
         let entry = machine.entry(key.as_bytes()).unwrap();
         (entry.kind, entry.refill().map(|refill| (refill.soft_ms, refill.cost_ms)))
     };
-    let mut machine = level_three();
+    let mut machine = large_machine();
     fill_long(&mut machine, "k");
     must(&mut machine, "expire k 9");
     must(&mut machine, "copy k copy");
@@ -173,7 +176,7 @@ fn the_kind_and_the_times_of_a_fill_last_until_an_edit_ends_them() {
 #[test]
 fn a_growing_string_evicts_other_keys() {
     for grow in [set_range(2 * LONG_BYTES, "x"), set_bit(16 * LONG_BYTES)] {
-        let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(5 << 20) });
+        let mut machine = Machine::new(config(5 << 20));
         ["k", "a", "b", "c"].into_iter().for_each(|key| fill_long(&mut machine, key));
         run(&mut machine, grow);
         assert_eq!(recency(&machine), [b"k", b"c", b"b"]);

@@ -10,6 +10,28 @@ use crate::types::{
     SetRange, Transaction, TransactionStep, Value, ValueKind, Version,
 };
 
+/// Whether the size of the value that the step stores depends on stored data.
+fn is_edit(step: &TransactionStep) -> bool {
+    matches!(
+        step.write(),
+        Some(Command::Append(_) | Command::SetRange(_) | Command::Copy(_) | Command::Rename(_))
+    )
+}
+
+/// The key that the step would store, whether or not it succeeds.
+fn stored_key(step: &TransactionStep) -> Option<&[u8]> {
+    match step.write()? {
+        Command::Copy(copy) | Command::Rename(copy) => Some(&copy.to),
+        Command::Delete(_)
+        | Command::GetDelete(_)
+        | Command::Expire(_)
+        | Command::GetExpire(_)
+        | Command::Renew(_)
+        | Command::Unlock(_) => None,
+        other => other.key().map(|key| &key[..]),
+    }
+}
+
 impl Model {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
         if command.keys().any(|key| !self.owned.contains(slot_of(key))) {
@@ -74,7 +96,7 @@ impl Model {
             }
             Command::SetLimit(limit) => self.set_limit(limit),
             Command::RestorePiece(_) | Command::SetLevel(_) | Command::SetEviction(_) => {
-                unreachable!("the model has level 1")
+                unreachable!("the random logs have none")
             }
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
@@ -89,7 +111,7 @@ impl Model {
 
     fn set_limit(&mut self, limit: &SetLimit) -> Reply {
         self.bytes_max = limit.bytes_max;
-        while self.bytes() > self.bytes_max && self.evict_one() {}
+        while self.bytes() > self.bytes_max && self.evict_one(None) {}
         Reply::Done
     }
 
@@ -121,12 +143,35 @@ impl Model {
         if let Some(refused) = transaction.steps.iter().find_map(too_large) {
             return refused;
         }
+        self.run_steps(&transaction.steps, version)
+    }
+
+    fn run_steps(&mut self, steps: &[TransactionStep], version: u64) -> Reply {
+        let checks_edits = self.level.has_atomic_size_refusals() && steps.iter().any(is_edit);
+        let spares = self.level.has_eviction_after_transactions();
+        let before = self.clone();
+        self.evicts_later = spares || (checks_edits && steps.len() > 1);
         let mut replies = Vec::new();
-        for (step, version) in transaction.steps.iter().zip(version..) {
-            replies.push(match step {
+        for (step, version) in steps.iter().zip(version..) {
+            let reply = match step {
                 TransactionStep::Write(command) => self.execute(command, version),
                 TransactionStep::Read(query) => Reply::Read(Box::new(self.read(query))),
-            });
+            };
+            if checks_edits
+                && is_edit(step)
+                && matches!(reply, Reply::Refused(Refusal::TooLarge { .. }))
+            {
+                *self = before;
+                return reply;
+            }
+            replies.push(reply);
+        }
+        if std::mem::take(&mut self.evicts_later) {
+            let fits = |key: &&[u8]| {
+                self.alive(key).is_some_and(|e| e.bytes(key) + self.lock_bytes() <= self.bytes_max)
+            };
+            let spared = steps.iter().rev().find_map(stored_key).filter(|key| spares && fits(key));
+            self.evict_to_fit(0, spared);
         }
         Reply::Transaction(replies)
     }
@@ -184,6 +229,9 @@ impl Model {
     }
 
     fn largest_entry(&self) -> u64 {
+        if self.level.has_large_keys() {
+            return self.bytes_max / 2;
+        }
         entry_bytes_max(self.first_bytes_max).min(self.bytes_max / 2)
     }
 
@@ -264,7 +312,7 @@ impl Model {
             Condition::IfValue(value) => data == Some(value),
             Condition::IfNotValue(value) => data != Some(value),
             Condition::IfDigest(_) | Condition::IfNotDigest(_) => {
-                unreachable!("the model has level 1")
+                unreachable!("the random logs have none")
             }
         }
     }
@@ -322,7 +370,7 @@ impl Model {
         // What is overwritten is not removed.
         self.entries.remove(key);
         self.order.retain(|other| other != key);
-        self.evict_to_fit(entry.bytes(key));
+        self.evict_to_fit(entry.bytes(key), None);
         self.entries.insert(key.to_vec(), entry);
         self.order.push(key.to_vec());
     }

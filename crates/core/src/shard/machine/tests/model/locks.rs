@@ -85,7 +85,7 @@ impl Model {
         if let Some(reply) = self.too_large(&lock.key, lock.owner.len()) {
             return reply;
         }
-        self.evict_to_fit(entry.bytes(&lock.key));
+        self.evict_to_fit(entry.bytes(&lock.key), None);
         self.entries.insert(lock.key.to_vec(), entry);
         Reply::Locked {
             token: Version(version),

@@ -6,14 +6,15 @@ mod locks;
 pub(crate) mod random;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use crate::shard::keyspace::{Keyspace, logical_bytes};
 use crate::shard::removals;
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Batch, Command, Flush, IdempotencyKey, Origin, Refusal, Reply, RoutingEpoch, TransactionStep,
-    Value, Watch, Write,
+    Batch, Command, Flush, IdempotencyKey, Level, Origin, Refusal, Reply, RoutingEpoch,
+    TransactionStep, Value, Watch, Write,
 };
 
 const BUCKETS: u32 = removals::BUCKETS as u32;
@@ -35,7 +36,11 @@ impl ModelEntry {
     }
 }
 
+#[derive(Clone)]
 pub struct Model {
+    level: Level,
+    /// Set during a transaction that evicts only after its last step.
+    evicts_later: bool,
     pub log_time_ms: u64,
     version: u64,
     pub(crate) wall_offset_ms: Option<i64>,
@@ -43,7 +48,7 @@ pub struct Model {
     /// The limit that it began with.
     pub(crate) first_bytes_max: u64,
     pub(crate) owned: SlotSet,
-    hashes: Keyspace,
+    hashes: Rc<Keyspace>,
     pub entries: BTreeMap<Vec<u8>, ModelEntry>,
     /// The last version that removed a key of this part of the hashes.
     removed: BTreeMap<u32, u64>,
@@ -74,15 +79,17 @@ fn slots(command: &Command) -> Slots {
 }
 
 impl Model {
-    pub fn new(bytes_max: u64, hash_seed: u64, owned: SlotSet) -> Self {
+    pub fn new(level: Level, bytes_max: u64, hash_seed: u64, owned: SlotSet) -> Self {
         Model {
+            level,
+            evicts_later: false,
             log_time_ms: 0,
             version: 0,
             wall_offset_ms: None,
             bytes_max,
             first_bytes_max: bytes_max,
             owned,
-            hashes: Keyspace::new(hash_seed),
+            hashes: Rc::new(Keyspace::new(hash_seed)),
             entries: BTreeMap::new(),
             removed: BTreeMap::new(),
             flushed: 0,
@@ -201,21 +208,22 @@ impl Model {
         reply
     }
 
-    pub(crate) fn evict_to_fit(&mut self, added: u64) {
-        if self.bytes() + added <= self.bytes_max {
+    pub(crate) fn evict_to_fit(&mut self, added: u64, spared: Option<&[u8]>) {
+        if self.evicts_later || self.bytes() + added <= self.bytes_max {
             return;
         }
-        while self.bytes() + added > self.bytes_max && self.evict_one() {}
+        while self.bytes() + added > self.bytes_max && self.evict_one(spared) {}
         for _ in 0..16 {
             if self.bytes() + added > self.bytes_max - self.bytes_max / 200 {
-                self.evict_one();
+                self.evict_one(spared);
             }
         }
     }
 
-    /// False if only locks are left.
-    pub(crate) fn evict_one(&mut self) -> bool {
-        let key = self.first_due().or_else(|| self.order.first().cloned());
+    /// False if only locks and the spared key are left.
+    pub(crate) fn evict_one(&mut self, spared: Option<&[u8]>) -> bool {
+        let coldest = self.order.iter().find(|key| Some(&key[..]) != spared);
+        let key = self.first_due().or_else(|| coldest.cloned());
         key.inspect(|key| self.forget(key)).is_some()
     }
 

@@ -4,10 +4,6 @@ use super::*;
 
 const REFUSED: CommitVote = CommitVote::No(NoCause::OtherBatch);
 
-fn at_level_four(machine: Machine) -> Machine {
-    Machine { level: Level::FOUR, ..machine }
-}
-
 /// A new batch that names the prepared ones.
 fn next_batch(machine: &Machine, line: &str) -> Prepare {
     let mut next = batch_of(machine, &[line]);
@@ -37,7 +33,7 @@ fn finish(machine: &mut Machine, batch: CommitId) {
 #[test]
 fn batches_keep_their_versions_and_times_in_any_order_and_through_snapshots() {
     for order in [[0, 1], [1, 0]] {
-        let machine = &mut at_level_four(shard(&["set a 5 px 500"]));
+        let machine = &mut shard(&["set a 5 px 500"]);
         let first = prepare_next(machine, "incr a; persist a");
         pass(machine, 1_000);
         let settled = machine.version();
@@ -64,7 +60,7 @@ fn batches_keep_their_versions_and_times_in_any_order_and_through_snapshots() {
 #[test]
 fn without_disjoint_locks_two_batches_share_a_slot() {
     needs(Safeguard::DisjointLocks, || {
-        let machine = &mut at_level_four(locked_shard());
+        let machine = &mut locked_shard();
         let same_anchor = with_reply(next_batch(machine, "set c 1"), false, Reply::Done);
         let mut same_read = next_batch(machine, "set c 1");
         same_read.body.slots.insert(slot_of(b"read"));
@@ -102,7 +98,7 @@ fn the_expired_keys_of_a_locked_slot_do_not_stop_reaping() {
 /// INV-8.
 #[test]
 fn the_state_beside_an_overdue_batch_does_not_grow() {
-    let machine = &mut at_level_four(locked_shard());
+    let machine = &mut locked_shard();
     let sizes = [(); 20].map(|()| {
         let batch = prepare_next(machine, "incr c");
         finish(machine, batch);
@@ -113,7 +109,7 @@ fn the_state_beside_an_overdue_batch_does_not_grow() {
 
 #[test]
 fn the_room_of_all_prepared_batches_stays_reserved() {
-    let machine = &mut at_level_four(limited(EvictionPolicy::NoEviction, 2));
+    let machine = &mut limited(EvictionPolicy::NoEviction, 2);
     for line in ["set a 1", "set b 1"] {
         let mut batch = next_batch(machine, line);
         batch.body.growth_keys = 1;
@@ -137,7 +133,7 @@ fn golden_bytes() {
     let mut batch = batch_of(&shard(&[]), &[]);
     batch.body.slots = [Slot(5)].into_iter().collect();
     batch.body.beside = vec![CommitId { seed: 1, counter: 9 }];
-    let (machine, mut report) = (&mut at_level_four(shard(&[])), BytesMut::new());
+    let (machine, mut report) = (&mut shard(&[]), BytesMut::new());
     prepare(machine, &batch);
     machine.overdue_batches().unwrap().encode(&mut report);
     let (state, mut ledger) = (machine.batches.export(), BytesMut::new());

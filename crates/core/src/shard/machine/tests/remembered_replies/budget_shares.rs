@@ -1,8 +1,8 @@
 //! The budgets of a shard that has all slots.
 
 use super::pinned_replies::{request, send};
+use crate::shard::machine::Machine;
 use crate::shard::machine::tests::{apply, at, config, put};
-use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::limits::{FRAME_BYTES_MAX, SESSIONS_MAX, SNAPSHOT_CHUNK_BYTES};
 use crate::types::*;
@@ -13,7 +13,7 @@ fn budget_of(slots: u16) -> Command {
 }
 
 fn with_all_shares() -> Machine {
-    let mut machine = Machine::new(MachineConfig { level: Level::FOUR, ..config(256 << 20) });
+    let mut machine = Machine::new(config(256 << 20));
     assert_eq!(send(&mut machine, budget_of(SLOTS)), Reply::Done);
     machine
 }

@@ -2,10 +2,10 @@
 
 use super::pinned_replies::{id, migrate, pass, request};
 use crate::redis::pops::put_backs;
+use crate::shard::machine::Machine;
 use crate::shard::machine::tests::script_rules::eval;
 use crate::shard::machine::tests::transfers::{chunks_of, must, restore};
 use crate::shard::machine::tests::{apply, at, config};
-use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLY_HOLD_MS, SNAPSHOT_CHUNK_BYTES};
 use crate::types::*;
@@ -15,7 +15,7 @@ const READS: &str = "multi: incr {a}n; lrange a 0 -1";
 
 /// Its list exceeds all that a table of small replies holds. Two such replies fit the budget of large ones.
 fn shard() -> Machine {
-    let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(256 << 20) });
+    let mut machine = Machine::new(config(256 << 20));
     for n in 0..7 {
         must(&mut machine, &format!("rpush a {}", n.to_string().repeat(1_000_000)));
     }
@@ -108,7 +108,7 @@ fn an_overdue_large_pop_is_still_put_back() {
 
 #[test]
 fn a_transaction_over_many_slots_is_remembered_in_little_memory() {
-    let machine = &mut Machine::new(MachineConfig { level: Level::THREE, ..config(256 << 20) });
+    let machine = &mut Machine::new(config(256 << 20));
     let watches = Vec::from_iter((0..20_000).map(|n| Watch::of(n.to_string().into(), None)));
     let steps = vec![TransactionStep::Write(request(0, "set a v").command)];
     let command = Command::Transaction(Transaction::new(watches, steps));

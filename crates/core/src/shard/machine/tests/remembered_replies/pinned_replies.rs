@@ -56,7 +56,7 @@ pub(in crate::shard::machine::tests) fn send(
 /// A shard with only the slot of this list.
 fn queue(key: &str, elements: usize) -> Machine {
     let owned = [slot_of(key.as_bytes())].into_iter().collect();
-    let mut machine = Machine::new(MachineConfig { level: Level::TWO, owned, ..config(256 << 20) });
+    let mut machine = Machine::new(MachineConfig { owned, ..config(256 << 20) });
     for n in 0..elements {
         let push = format!("rpush {key} {}", n.to_string().repeat(ELEMENT_BYTES));
         send(&mut machine, request(0, &push).command);

@@ -12,7 +12,7 @@ use crate::types::*;
 const DELETED: Reply = Reply::ConditionFailed { current: None };
 
 fn shard(lines: &str) -> Machine {
-    let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(16 << 20) });
+    let mut machine = Machine::new(config(16 << 20));
     lines.split("; ").for_each(|line| must(&mut machine, line));
     machine
 }
@@ -137,7 +137,7 @@ fn a_full_shard_takes_its_element_back() {
 fn the_new_owner_of_a_slot_decides_as_the_old_one_would() {
     for (since, reply, ttl) in [("del b", Reply::Done, 90), ("del a", DELETED, -2)] {
         let source = &mut shard("rpush a x; expire a 100");
-        let (level, owned) = (Level::THREE, SlotSet::empty());
+        let (level, owned) = (Level::MAX, SlotSet::empty());
         let target = &mut Machine::new(MachineConfig { level, owned, ..config(16 << 20) });
         send(source, request(1, "lpop a"));
         must(source, since);

@@ -4,11 +4,11 @@
 use proptest::prelude::*;
 
 use crate::shard::machine::Machine;
-use crate::shard::machine::tests::{apply, at, config, delete, put, write};
+use crate::shard::machine::tests::{apply, at, config, delete, level_from, put, write};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_BYTES_MAX, SESSIONS_MAX};
 use crate::types::{
-    Command, Condition, IdempotencyKey, Increment, Origin, Refusal, Reply, RequestId, Sent,
+    Command, Condition, IdempotencyKey, Increment, Level, Origin, Refusal, Reply, RequestId, Sent,
     Transaction, Version, Watch, Write,
 };
 
@@ -227,13 +227,14 @@ proptest! {
     /// and every answer that is not `Unknown` is the first one.
     #[test]
     fn nothing_is_applied_twice(
+        level in level_from(Level::ONE),
         entries in proptest::collection::vec(
             (0..40u64 * MINUTE_MS, proptest::collection::vec((0..6u128, 0..4u64, any::<bool>()), 0..8)),
             1..20,
         ),
         quick in any::<bool>(),
     ) {
-        let mut machine = machine();
+        let mut machine = Machine { level, ..machine() };
         let mut answers = std::collections::BTreeMap::new();
         let mut applied = 0;
         let mut stamp_ms = 0;

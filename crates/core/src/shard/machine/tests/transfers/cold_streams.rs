@@ -37,7 +37,7 @@ pub(super) fn filled<T>(output: Unfilled<T>) -> T {
 impl TierPair {
     /// Has cold strings (plain, compressed and filled), a short one, a resident one, and a collection.
     fn new() -> Self {
-        let (plain, tiered) = (started(level_2()), started(level_2()));
+        let (plain, tiered) = (started(large_config()), started(large_config()));
         let mut pair = TierPair { plain, tiered, usage: Arc::default() };
         pair.tiered.set_tier(Arc::clone(&pair.usage));
         pair.run(&Command::RecordFeed(RecordFeed::new(FeedMode::Replication)));

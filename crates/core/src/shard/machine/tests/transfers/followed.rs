@@ -59,7 +59,7 @@ fn follower_of(owned: SlotSet, ahead_ms: i64) -> Machine {
 }
 
 fn follower_at(level: Level, owned: SlotSet, ahead_ms: i64) -> Machine {
-    let mut machine = Machine::new(MachineConfig { level, owned, hash_seed: 9, ..level_2() });
+    let mut machine = Machine::new(MachineConfig { level, owned, hash_seed: 9, ..large_config() });
     let wall_offset_ms = Some(OFF_MS - ahead_ms);
     say(&mut machine, ClockUpdate { wall_offset_ms, ..ClockUpdate::default() });
     set_role(&mut machine, role(1));
@@ -101,13 +101,12 @@ impl Topology for SourceShard {
 
 impl SourceShard {
     fn of(mut machine: Machine) -> Self {
-        machine.level = Level::MAX;
         run(&mut machine, Command::RecordFeed(RecordFeed::new(FeedMode::Replication)));
         SourceShard { machine, generation: Generation(1) }
     }
 
     fn with_keys(count: usize) -> Self {
-        let mut source = Self::of(started(level_2()));
+        let mut source = Self::of(started(large_config()));
         (0..count).for_each(|n| source.must(&format!("set {{t}}{n} {n:0200}")));
         source
     }
@@ -407,7 +406,8 @@ fn a_full_follower_evicts_nothing_and_goes_on_with_a_higher_limit() {
 fn a_source_that_lost_its_keys_empties_no_follower_until_an_operator_accepts_that() {
     let mut follower = SourceShard::with_keys(5).synced();
     let restarted = |epoch| {
-        let machine = started(MachineConfig { versions_from: versions_from(epoch), ..level_2() });
+        let machine =
+            started(MachineConfig { versions_from: versions_from(epoch), ..large_config() });
         SourceShard { generation: Generation(epoch + 1), ..SourceShard::of(machine) }
     };
     let mut source = restarted(1);
@@ -486,7 +486,7 @@ fn a_source_that_begins_to_follow_does_not_empty_its_follower() {
 #[test]
 fn a_log_is_replayed_without_its_genesis() {
     let first = ShardRole { is_fed: false, ..role(0) };
-    let mut machines = [started(level_2()).with_role(first), started(level_2())];
+    let mut machines = [started(large_config()).with_role(first), started(large_config())];
     assert!(machines[0].is_follower() && machines[0].follow_point().is_none());
     machines.iter_mut().for_each(|machine| set_role(machine, role(3)));
     let commands = SourceShard::with_keys(3).steps(&machines[0]).concat();
@@ -516,7 +516,7 @@ fn cold_values_are_listed_replaced_and_swept_without_a_blocking_read() {
 /// INV-2.
 #[test]
 fn a_shard_declines_to_follow_while_that_would_delete_a_live_key() {
-    let mut machine = started(level_2());
+    let mut machine = started(large_config());
     must(&mut machine, "set raced 1 px 50");
     let first = ShardRole { if_empty: true, is_fed: false, ..role(1) };
     let reply = log(&mut machine, &Command::SetRole(Box::new(first.clone())));

@@ -28,15 +28,18 @@ struct SlotMove {
 
 impl SlotMove {
     fn begin(mut source: Machine) -> Self {
-        let mut target =
-            started(MachineConfig { level: source.level, owned: SlotSet::empty(), ..level_2() });
+        let mut target = started(MachineConfig {
+            level: source.level,
+            owned: SlotSet::empty(),
+            ..large_config()
+        });
         assert!(log(&mut target, MigrationStep::Begin));
         source.follow(MIGRATION, SlotSet::from_iter([slot_of(b"t")]));
         SlotMove { source, target, parts: 0 }
     }
 
     fn of_one_key(key: &str, count: usize) -> Self {
-        let mut source = started(level_2());
+        let mut source = started(large_config());
         fill(&mut source, key, count, 100);
         Self::begin(source)
     }
@@ -106,9 +109,10 @@ proptest! {
 
     #[test]
     fn the_target_gets_the_collections_of_the_fence(
+        level in level_from(Level::TWO),
         lines in prop::collection::vec((any_line(), 0..120u8), 0..120),
     ) {
-        let mut moving = SlotMove::begin(all_forms());
+        let mut moving = SlotMove::begin(all_forms_at(level));
         for (line, event) in lines {
             redis(&mut moving.source, &line);
             match event {
@@ -219,7 +223,8 @@ fn a_damaged_or_repeated_part_changes_nothing() {
 #[test]
 fn a_target_of_level_1_stages_no_collection() {
     let mut moving = SlotMove::begin(all_forms());
-    let mut target = Machine::new(MachineConfig { owned: SlotSet::empty(), ..config(256 << 20) });
+    let mut target =
+        Machine::new(MachineConfig { owned: SlotSet::empty(), ..config_at(Level::ONE, 256 << 20) });
     assert!(log(&mut target, MigrationStep::Begin));
     while moving.lag().unread {
         for part in moving.source.next_parts(MIGRATION, 0).unwrap() {
@@ -230,7 +235,7 @@ fn a_target_of_level_1_stages_no_collection() {
 
 #[test]
 fn a_paged_string_moves_under_edits() {
-    let mut source = started(MachineConfig { level: Level::THREE, ..level_2() });
+    let mut source = started(large_config());
     fill_long(&mut source, "{t}filled");
     must(&mut source, "setbit {t}k 10000000 1");
     let (mut moving, mut edits) = (SlotMove::begin(source), 0);

@@ -14,7 +14,7 @@ use proptest::sample::select;
 
 use super::call_rows::redis;
 use super::collections::record_maps::{RECORD_EDITS, record_map_lines};
-use super::config;
+use super::{config, config_at, level_from};
 use crate::shard::digest::of_entry;
 use crate::shard::machine::commands::tests::{OFF_MS, run, say};
 use crate::shard::machine::{Machine, MachineConfig};
@@ -46,14 +46,18 @@ pub(super) fn any_line() -> impl Strategy<Value = String> {
     })
 }
 
-fn level_2() -> MachineConfig {
-    MachineConfig { level: Level::TWO, ..config(256 << 20) }
+fn large_config() -> MachineConfig {
+    config(256 << 20)
 }
 
 fn started(config: MachineConfig) -> Machine {
     let mut machine = Machine::new(config);
     say(&mut machine, ClockUpdate { wall_offset_ms: Some(OFF_MS), ..ClockUpdate::default() });
     machine
+}
+
+fn started_at(level: Level) -> Machine {
+    started(MachineConfig { level, ..large_config() })
 }
 
 pub(super) fn must(machine: &mut Machine, line: &str) {
@@ -80,7 +84,11 @@ pub(super) fn fill(machine: &mut Machine, key: &str, count: usize, width: usize)
 
 /// A small key of each family, and one of several pages.
 pub(super) fn all_forms() -> Machine {
-    let mut machine = started(level_2());
+    all_forms_at(Level::MAX)
+}
+
+pub(super) fn all_forms_at(level: Level) -> Machine {
+    let mut machine = started_at(level);
     for family in ["h", "l", "s", "z", "x"] {
         fill(&mut machine, &format!("{{t}}{family}0"), 20, 1);
         fill(&mut machine, &format!("{{t}}{family}1"), 150, 1_000);
@@ -153,13 +161,9 @@ fn add_largest_element(machine: &mut Machine) {
     must(machine, &format!("rename {{t}}w {{t}}{}", "w".repeat(SHORT_KEY_BYTES_MAX - 3)));
 }
 
-fn level_3() -> MachineConfig {
-    MachineConfig { level: Level::THREE, ..level_2() }
-}
-
 /// A small and a large JSON document and Bloom filter.
 fn record_maps() -> Machine {
-    let mut machine = started(MachineConfig { level: Level::FOUR, ..level_2() });
+    let mut machine = started(large_config());
     record_map_lines().iter().for_each(|line| must(&mut machine, line));
     machine
 }
@@ -181,7 +185,7 @@ fn must_huge(machine: &mut Machine, line: &str) {
 
 /// A key of each family with such an element.
 fn huge_elements() -> Machine {
-    let mut machine = started(level_3());
+    let mut machine = started(large_config());
     let lines = "hset {t}h a b f HUGE,rpush {t}l a HUGE b,sadd {t}s a b HUGE,zadd {t}z 1 HUGE,xadd {t}x 1-1 f HUGE";
     lines.split(',').for_each(|line| must_huge(&mut machine, line));
     machine
@@ -198,7 +202,7 @@ fn propose(machine: &mut Machine, command: Command) -> Reply {
 /// At log time 5,000, `{t}h` has a field that has just expired and one with 700 ms left. `{t}x` has an entry that is pending
 /// for 300 ms. Both have `count` more elements.
 fn timed_values(count: usize) -> Machine {
-    let mut machine = started(level_3());
+    let mut machine = started(large_config());
     fill(&mut machine, "{t}h", count, 1_000);
     fill(&mut machine, "{t}x", count, 1_000);
     super::apply(&mut machine, &super::at(4_700, Vec::new()));

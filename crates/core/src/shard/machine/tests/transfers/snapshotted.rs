@@ -14,11 +14,12 @@ proptest! {
     /// INV-3. The restored trees have another shape than those that grew by commands.
     #[test]
     fn a_replica_from_a_snapshot_under_writes_equals_one_that_applied_the_log(
+        level in level_from(Level::TWO),
         before in prop::collection::vec(any_line(), 0..60),
         after in prop::collection::vec(any_line(), 40..120),
         chunk_bytes in 1..30_000usize,
     ) {
-        let mut applied = all_forms();
+        let mut applied = all_forms_at(level);
         before.iter().for_each(|line| drop(step(&mut applied, line)));
         applied.snapshot_begin();
         let (mut chunks, mut results) = (Vec::new(), Vec::new());
@@ -55,7 +56,7 @@ fn altered(chunk: &[u8], at: usize, byte: u8) -> Bytes {
 
 #[test]
 fn altered_records_never_give_other_contents() {
-    let mut machine = started(level_2());
+    let mut machine = started(large_config());
     for key in ["{t}h", "{t}s", "{t}z", "{t}x"] {
         fill(&mut machine, key, 3, 1);
     }
@@ -74,6 +75,9 @@ fn altered_records_never_give_other_contents() {
         }
     }
     assert!(refused > tried * 3 / 4, "{refused} of {tried}");
+    // The header of level 2 is that of level 1, so only the records show the wrong level.
+    machine.level = Level::TWO;
+    let chunks = chunks_of(&mut machine, 400);
     let level_1 = chunks.iter().map(|chunk| altered(chunk, 4, format_of(Level::ONE)));
     assert_eq!(restore(level_1).err(), Some(wire::Error::Malformed { what: "snapshot level" }));
 }

@@ -1,7 +1,7 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::shard::machine::tests::large_requests::long_strings::{fill_long, level_three};
+use crate::shard::machine::tests::large_requests::long_strings::{fill_long, large_machine};
 use crate::shard::machine::tests::{apply, at};
 use crate::shard::machine::{ExportLimits, ExportedForm};
 use crate::shard::pieces::{CollectionPiece, PieceSource};
@@ -26,7 +26,7 @@ fn all_pieces(mut source: PieceSource) -> Vec<Bytes> {
 }
 
 fn list_source() -> PieceSource {
-    let mut source = started(level_2());
+    let mut source = started(large_config());
     fill(&mut source, "{t}l", 150, 1_000);
     PieceSource::new(source.entry(b"{t}l").unwrap().tree().unwrap().clone())
 }
@@ -38,7 +38,7 @@ fn list_pieces() -> [Bytes; 3] {
 #[test]
 fn exported_collections_appear_whole_under_another_seed() {
     let (mut source, mut target) =
-        (all_forms(), started(MachineConfig { hash_seed: 99, ..level_2() }));
+        (all_forms(), started(MachineConfig { hash_seed: 99, ..large_config() }));
     must(&mut source, "xadd {t}empty maxlen 0 7-7 f v");
     add_largest_element(&mut source);
     let mut places = source.ids_in_eviction_order().into_iter().peekable();
@@ -75,7 +75,7 @@ fn exported_collections_appear_whole_under_another_seed() {
 
 #[test]
 fn a_missing_or_damaged_piece_stores_nothing() {
-    let ([first, second, last], mut target) = (list_pieces(), started(level_2()));
+    let ([first, second, last], mut target) = (list_pieces(), started(large_config()));
     let mut flipped = second.to_vec();
     flipped[500] ^= 1;
     let (flipped, cut, small) = (Bytes::from(flipped), second.slice(..500), Bytes::from("\0text"));
@@ -96,7 +96,7 @@ fn a_missing_or_damaged_piece_stores_nothing() {
 
 #[test]
 fn a_key_that_a_client_writes_during_the_upload_stays() {
-    let ([first, second, _], mut target) = (list_pieces(), started(level_2()));
+    let ([first, second, _], mut target) = (list_pieces(), started(large_config()));
     send(&mut target, b"k", &first);
     must(&mut target, "rpush k mine");
     assert!(matches!(send(&mut target, b"k", &second), Reply::ConditionFailed { .. }));
@@ -106,7 +106,7 @@ fn a_key_that_a_client_writes_during_the_upload_stays() {
 /// INV-8.
 #[test]
 fn uploads_are_bounded_in_number_time_and_restarts() {
-    let ([first, ..], mut target) = (list_pieces(), started(level_2()));
+    let ([first, ..], mut target) = (list_pieces(), started(large_config()));
     send(&mut target, b"k", &first);
     let one = target.staged_bytes();
     (b'a'..=b'z').for_each(|key| drop(send(&mut target, &[key], &first)));
@@ -125,8 +125,8 @@ fn a_collection_that_cannot_be_stored_is_refused_at_its_first_piece() {
         Reply::Refused(refusal) if target.staged_bytes() == 0 => refusal,
         other => panic!("{other:?}"),
     };
-    assert!(matches!(refusal(started(config(256 << 20))), Refusal::LevelTooLow { .. }));
-    let of_bytes = |bytes_max| started(MachineConfig { bytes_max, ..level_2() });
+    assert!(matches!(refusal(started_at(Level::ONE)), Refusal::LevelTooLow { .. }));
+    let of_bytes = |bytes_max| started(MachineConfig { bytes_max, ..large_config() });
     assert!(matches!(refusal(of_bytes(150_000)), Refusal::TooLarge { .. }));
     let protect = SetEviction { policy: EvictionPolicy::NoEviction, ..SetEviction::default() };
     let mut full = of_bytes(1 << 20).with_eviction(protect);
@@ -136,13 +136,13 @@ fn a_collection_that_cannot_be_stored_is_refused_at_its_first_piece() {
 
 #[test]
 fn a_paged_string_is_restored_in_pieces_from_level_3_on() {
-    let mut source = level_three();
+    let mut source = large_machine();
     fill_long(&mut source, "k");
     let mut places = source.ids_in_eviction_order().into_iter().peekable();
     let limits = ExportLimits { writes_max: 9, bytes_max: 1 << 20 };
     let batch = source.export(&mut places, 0, 0, limits).fill_blocking();
     let ExportedForm::Tree(tree) = &batch[0].form else { panic!("one piece") };
-    let (mut old, mut new) = (started(level_2()), level_three());
+    let (mut old, mut new) = (started_at(Level::TWO), large_machine());
     for piece in all_pieces(PieceSource::new(tree.clone())) {
         assert_eq!(needed(&send(&mut old, b"k", &piece)), Some(0));
         send(&mut new, b"k", &piece);
@@ -155,7 +155,7 @@ fn a_paged_string_is_restored_in_pieces_from_level_3_on() {
 #[test]
 fn a_huge_element_is_stored_only_by_the_long_entry_that_joins_it() {
     let (mut source, mut target, mut older) =
-        (started(level_3()), started(level_3()), started(level_2()));
+        (started(large_config()), started(large_config()), started_at(Level::TWO));
     must_huge(&mut source, "xadd x 1-1 f HUGE");
     let mut pieces =
         all_pieces(PieceSource::new(source.entry(b"x").unwrap().tree().unwrap().clone()));
@@ -193,7 +193,7 @@ fn restore_timed(target: &mut Machine, count: usize, change: fn(Bytes) -> Bytes)
 #[test]
 fn field_deadlines_and_idle_times_are_restored_by_the_wall_clock() {
     for (count, later_ms) in [(0, 200), (100, 200), (0, -60_000)] {
-        let mut target = started(MachineConfig { hash_seed: 99, ..level_3() });
+        let mut target = started(MachineConfig { hash_seed: 99, ..large_config() });
         target.wall_offset_ms = Some(OFF_MS + 5_000 + later_ms);
         restore_timed(&mut target, count, |piece| piece);
         apply(&mut target, &at(10, Vec::new()));
@@ -203,9 +203,9 @@ fn field_deadlines_and_idle_times_are_restored_by_the_wall_clock() {
 
 #[test]
 fn a_side_tree_needs_level_three_and_the_wall_time_of_shard_or_sender() {
-    let mut old = started(level_2());
+    let mut old = started_at(Level::TWO);
     assert_eq!((needed(&restore_timed(&mut old, 0, |piece| piece)), old.bytes()), (Some(0), 0));
-    let mut target = Machine::new(level_3());
+    let mut target = Machine::new(large_config());
     assert_eq!(restore_timed(&mut target, 0, |piece| piece), Reply::Refused(Refusal::NoWallTime));
     restore_timed(&mut target, 100, |piece| CollectionPiece::dated(piece, OFF_MS as u64 + 5_200));
     assert_aged(&mut target, 200);
@@ -213,8 +213,8 @@ fn a_side_tree_needs_level_three_and_the_wall_time_of_shard_or_sender() {
 
 #[test]
 fn record_maps_are_restored_from_level_four_on() {
-    let (mut source, mut old) = (record_maps(), started(level_3()));
-    let mut new = started(MachineConfig { hash_seed: 99, level: Level::FOUR, ..level_2() });
+    let (mut source, mut old) = (record_maps(), started_at(Level::THREE));
+    let mut new = started(MachineConfig { hash_seed: 99, level: Level::FOUR, ..large_config() });
     for entry in source.entries() {
         let pieces = match entry.tree() {
             Some(tree) => all_pieces(PieceSource::new(tree.clone())),
@@ -235,7 +235,7 @@ fn record_maps_are_restored_from_level_four_on() {
 #[test]
 fn a_snapshot_below_level_four_has_no_record_maps() {
     for line in record_map_lines() {
-        let mut machine = started(MachineConfig { level: Level::FOUR, ..level_2() });
+        let mut machine = started_at(Level::FOUR);
         must(&mut machine, &line);
         restart(&mut machine);
         machine.level = Level::THREE;

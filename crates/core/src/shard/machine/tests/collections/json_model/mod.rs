@@ -13,10 +13,10 @@ use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
 use self::commands::{COMMANDS, JsonCommand};
 use self::paths::{find, path_text};
 use self::tree::Json;
+use crate::shard::machine::Machine;
 use crate::shard::machine::tests::call_rows::{restored, run_at};
 use crate::shard::machine::tests::config;
-use crate::shard::machine::{Machine, MachineConfig};
-use crate::types::{Level, RespValue};
+use crate::types::RespValue;
 
 /// The model has no limits, so commands that would read or write more text are left out.
 const TEXT_BYTES_MAX: usize = 200_000;
@@ -104,7 +104,7 @@ fn compare(machine: &mut Machine, before: &Json, command: &JsonCommand) -> Optio
 /// Returns the names of the commands that changed the document. With `is_large`, only a document in the large form counts.
 fn run(seed: u64, is_large: bool, steps: usize) -> BTreeSet<&'static str> {
     let mut generator = Generator { state: seed, is_large };
-    let machine = &mut Machine::new(MachineConfig { level: Level::FOUR, ..config(256 << 20) });
+    let machine = &mut Machine::new(config(256 << 20));
     let sizes = if is_large { 500..TEXT_BYTES_MAX } else { 10..2_000 };
     let mut document: Option<Json> = None;
     let mut effective = BTreeSet::new();
