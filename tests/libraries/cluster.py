@@ -5,16 +5,21 @@ import subprocess
 
 from benches.local_cluster import PATIENCE_S, LocalCluster, Node
 
+SHARDS_DEFAULT = 6
+
 
 class Cluster(LocalCluster):
-    """Clients use `entry`, which is never killed."""
+    """Clients use `entry`, which is never killed. With `shards` None, their number is not set and the slots may gather."""
 
     def __init__(self, binary, shards, ports, directory):
         directory.mkdir()
         nodes = [Node(number, ports, directory) for number in (1, 2, 3)]
         super().__init__(binary, nodes, ["--expected-nodes=3", "--durability=wal"], isolated=True)
-        self.defaults["cluster.shards"] = shards
-        self.shards, self.entry = shards, nodes[0]
+        self.may_gather = shards is None
+        if not self.may_gather:
+            self.defaults["cluster.shards"] = shards
+        self.label = "default shards" if self.may_gather else f"shards={shards}"
+        self.shards, self.entry = shards or SHARDS_DEFAULT, nodes[0]
 
     def start(self):
         for node in self.nodes:
@@ -35,6 +40,10 @@ class Cluster(LocalCluster):
         shards = json.loads(self.entry.request("/admin/cluster/status"))["shards"]
         assert len(shards) == self.shards, shards
         return {shard["shard"]: (shard["leader"], shard.get("term") or 0) for shard in shards}
+
+    def is_gathered(self):
+        layout = json.loads(self.entry.request("/status"))["table"].get("slot_layout")
+        return layout is not None and layout["state"] == "gathered"
 
     def node_command(self, verb, node):
         """Runs `raftcache node VERB` for `node`."""

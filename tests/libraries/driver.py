@@ -1,4 +1,4 @@
-"""Runs Redis client libraries, unchanged, on raftcache clusters of one and of six shards while their leaders are killed."""
+"""Runs Redis client libraries, unchanged, on a default cluster and on six fixed shards while their leaders are killed."""
 
 import argparse
 import importlib.metadata
@@ -12,6 +12,7 @@ import threading
 import time
 import traceback
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from itertools import cycle, islice
@@ -32,7 +33,10 @@ from benches.local_cluster import PATIENCE_S, Node, unused_ports
 
 CHECKS = checks.CHECKS | queues.CHECKS | caching.CHECKS | modules.CHECKS
 PROBES = probes.PROBES | modules.PROBES
-SHARDS = (1, 6)
+SPREAD_SHARDS = 6
+# None leaves the number unset.
+SHARDS = (None, SPREAD_SHARDS)
+FAILOVER_SHARDS = (1, SPREAD_SHARDS)
 # The row that is also tried while a node is removed.
 REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
@@ -132,13 +136,32 @@ def run_libraries(report, target, selected, cluster=None, kills=0):
     assert not hanging, f"these checks hang: {hanging}"
 
 
+def gather(report, target, cluster):
+    """Runs jobs on the queue libraries until their load has gathered the slots."""
+    started = time.monotonic()
+
+    def keys():
+        while not cluster.is_gathered() and time.monotonic() < started + 4 * PATIENCE_S:
+            yield fresh_key()
+
+    def run(library):
+        report.run(target.label, f"{library}: jobs while the slots gather", partial(queues.jobs, library, target, keys()))
+
+    with ThreadPoolExecutor(len(queues.APPS)) as pool:
+        list(pool.map(run, queues.APPS))
+    assert cluster.is_gathered(), "the slots have not gathered"
+    return f": after {time.monotonic() - started:.0f} s"
+
+
 def run_cluster(report, cluster, selected, kills):
     address = cluster.entry.address
-    target = Target(f"shards={cluster.shards}", address["resp"], address["resp_cluster"], cluster.shards)
+    target = Target(cluster.label, address["resp"], address["resp_cluster"], cluster.shards)
 
     def run():
         cluster.settings["cluster.eviction"] = "noeviction"
         cluster.start()
+        if cluster.may_gather and any(map(selected, queues.CHECKS)):
+            report.run(target.label, "the slots gather", partial(gather, report, target, cluster))
         run_libraries(report, target, lambda name: selected(name) and name != LOCK_ROW, cluster, kills)
         cluster.assert_alive()
 
@@ -171,24 +194,24 @@ def run_removal(report, cluster, spare):
 
 def run_clusters(report, binary, selected, kills):
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), unused_ports()
-    clusters = [Cluster(binary, shards, ports, root / f"shards{shards}") for shards in SHARDS]
+    clusters = [Cluster(binary, shards, ports, root / f"shards-{shards or 'default'}") for shards in SHARDS]
     try:
         # In turn: the libraries keep their own time-outs, and the workers of one cluster saturate a small machine.
         for cluster in clusters:
             run_cluster(report, cluster, selected, kills)
         if selected(REMOVAL_ROW):
-            clusters.append(Cluster(binary, max(SHARDS), ports, root / "removal"))
+            clusters.append(Cluster(binary, SPREAD_SHARDS, ports, root / "removal"))
             run_removal(report, clusters[-1], Node(4, ports, root / "removal"))
         # These rows have limits of wall time, so they run without the workers above.
         for cluster in clusters[: len(SHARDS)]:
-            target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
+            target = Target(cluster.label, cluster.entry.address["resp"], None, cluster.shards)
             if selected(BULK_ROW):
                 report.run(target.label, BULK_ROW, partial(queues.bulk, target))
             if selected(LOCK_ROW):
                 report.run(target.label, "the cluster", partial(run_libraries, report, target, LOCK_ROW.__eq__, cluster, kills))
         for name in filter(selected, sentinels.USES):
             cluster = clusters[len(SHARDS) - 1]
-            report.run(f"shards={cluster.shards}", name, partial(sentinels.run, name, cluster, fresh_key))
+            report.run(cluster.label, name, partial(sentinels.run, name, cluster, fresh_key))
     finally:
         queues.stop_workers()
         for cluster in clusters:
@@ -201,9 +224,9 @@ def run_clusters(report, binary, selected, kills):
 
 def run_many_jobs(report, binary, selected, count):
     with tempfile.TemporaryDirectory(prefix="raftcache-jobs-") as root:
-        cluster = Cluster(binary, max(SHARDS), unused_ports(), Path(root, "cluster"))
+        cluster = Cluster(binary, SPREAD_SHARDS, unused_ports(), Path(root, "cluster"))
         cluster.settings["cluster.eviction"] = "noeviction"
-        target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
+        target = Target(cluster.label, cluster.entry.address["resp"], None, cluster.shards)
         try:
             cluster.start()
             for name in filter(selected, queues.APPS):
@@ -215,7 +238,7 @@ def run_many_jobs(report, binary, selected, count):
 def run_sizes(report, binary, selected, scale):
     """Each use runs on six shards. With a `scale`, leaders are killed meanwhile."""
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-sizes-")), unused_ports()
-    shards = max(SHARDS)
+    shards = SPREAD_SHARDS
     if names := list(filter(selected, sizes.USES)):
         cluster = Cluster(binary, shards, ports, root / f"shards{shards}")
         target = Target(f"shards={shards}", cluster.entry.address["resp"], None, shards)
@@ -280,7 +303,7 @@ def main():
         if not args.scale and any(map(args.only.search, ROWS)):
             run_clusters(report, shutil.which(args.binary), args.only.search, args.kills)
         if not args.scale and any(map(args.only.search, FAILOVER_ROWS)):
-            scenario.run(report, shutil.which(args.binary), args.only.search, SHARDS)
+            scenario.run(report, shutil.which(args.binary), args.only.search, FAILOVER_SHARDS)
         run_sizes(report, shutil.which(args.binary), args.only.search, args.scale)
     else:
         target = Target("Redis", args.redis, args.redis_cluster)
