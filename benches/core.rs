@@ -35,7 +35,7 @@ fn machine(bytes_max: u64) -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
-        level: Level::ONE,
+        level: Level::MAX,
     })
 }
 

@@ -61,7 +61,7 @@ fn work(piece: usize, rounds: usize) {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
-        level: Level::ONE,
+        level: Level::MAX,
     });
     machine.apply(&batch, &mut Vec::new());
     (0..rounds).for_each(|_| PIECES[piece].2(&mut machine, &batch));

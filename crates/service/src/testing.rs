@@ -20,7 +20,8 @@ use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::Level;
 use raftcache_core::types::{
     Answer, Batch, ClockUpdate, Command, Consistency, Error, FeedMode, FillAnswer, Freshness, Get,
-    GetOrFill, GroupId, NodeId, Query, Reason, RecordFeed, Reply, RoutingEpoch, SlotSet, Write,
+    GetOrFill, GroupId, NodeId, Query, Reason, RecordFeed, Refusal, Reply, RoutingEpoch, SlotSet,
+    Write,
 };
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch, KeyWatches};
 
@@ -38,6 +39,7 @@ pub struct MachineGroupOptions {
     pub leader: NodeId,
     pub owned: SlotSet,
     pub bytes_max: u64,
+    pub level: Level,
     /// Log time is the wall clock. Otherwise it is 1000 ms plus the log index, and the time of day is unknown.
     pub wall_clock: bool,
     /// Other tasks run before each read and write, as they do while Raft works.
@@ -54,6 +56,7 @@ impl Default for MachineGroupOptions {
             leader: NodeId(1),
             owned: SlotSet::all(),
             bytes_max: 256 << 20,
+            level: Level::MAX,
             wall_clock: true,
             yields: false,
             records: false,
@@ -102,6 +105,7 @@ impl MachineGroup {
             leader,
             owned,
             bytes_max,
+            level,
             wall_clock,
             yields,
             records,
@@ -113,7 +117,7 @@ impl MachineGroup {
             versions_from: 0,
             migrations_after: Default::default(),
             owned,
-            level: Level::ONE,
+            level,
         });
         let key_watches = Arc::<KeyWatches>::default();
         machine.watch(key_watches.clone());
@@ -141,7 +145,7 @@ impl MachineGroup {
 }
 
 impl MachineGroupState {
-    /// Applies the writes as one entry.
+    /// Applies the writes as one entry. A write beyond its budget gets a long entry afterwards, as at a real leader.
     pub fn apply(&mut self, mut writes: Vec<Write>) -> Vec<Reply> {
         for write in &mut writes {
             if let Command::Fill(fill) = &mut write.command {
@@ -158,6 +162,16 @@ impl MachineGroupState {
         let mut replies = Vec::new();
         let batch = Batch { stamp_ms, clock, touches: Vec::new(), writes };
         self.machine.apply_at(self.index, &batch, &mut replies);
+        for (write, reply) in batch.writes.into_iter().zip(&mut replies) {
+            if matches!(reply, Reply::Refused(Refusal::NeedsLong)) {
+                self.index += 1;
+                let index = self.index;
+                let entry = Batch { stamp_ms, clock, touches: Vec::new(), writes: vec![write] };
+                let mut long = Vec::new();
+                self.machine.as_long(|machine| machine.apply_at(index, &entry, &mut long));
+                *reply = long.remove(0);
+            }
+        }
         replies
     }
 

@@ -408,6 +408,7 @@ async fn the_status_warns_of_compression_until_level_2() {
         let mut options = Options::default();
         options.cache.compression = codec;
         let cluster = Cluster::with_options(1, &[1], Some(1), &options);
+        cluster.tables[&NodeId(1)].send_modify(|table| Arc::make_mut(table).level = Level::ONE);
         let warns = || cluster.node(1).status().warnings.concat().contains("cache.compression");
         assert_eq!(warns(), codec != Codec::Off);
         cluster.tables[&NodeId(1)].send_modify(|table| Arc::make_mut(table).level = Level::TWO);

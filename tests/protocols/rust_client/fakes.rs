@@ -55,8 +55,10 @@ pub struct World {
 
 impl World {
     fn new() -> World {
+        // The level of the tables that the nodes publish.
+        let level = RoutingTable::default().level;
         let options =
-            MachineGroupOptions { bytes_max: 1 << 24, records: true, ..Default::default() };
+            MachineGroupOptions { level, bytes_max: 1 << 24, records: true, ..Default::default() };
         let groups: Vec<_> = (0..SHARDS).map(|_| MachineGroup::new(options.clone())).collect();
         let registry = Registry::default();
         for (shard, group) in (0..).map(ShardId).zip(&groups) {

@@ -81,7 +81,12 @@ fn table() -> RoutingTable {
 
 /// A service with that one shard.
 fn service(metrics: &Arc<Metrics>) -> Service<MachineGroup> {
-    let options = MachineGroupOptions { leader: NODE, bytes_max: BYTES_MAX, ..Default::default() };
+    let options = MachineGroupOptions {
+        leader: NODE,
+        level: table().level,
+        bytes_max: BYTES_MAX,
+        ..Default::default()
+    };
     let (registry, group) = (Registry::default(), MachineGroup::new(options));
     registry.insert(GroupId::of_shard(SHARD), group.clone());
     // The sender may go: the table stays as it is.

@@ -162,7 +162,7 @@ mod tests {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
-            level: Level::ONE,
+            level: Level::MAX,
         };
         let (early, mut late) = (Machine::new(config(1)), Machine::new(config(1)));
         let batch = Batch { stamp_ms: 5, ..Batch::default() };

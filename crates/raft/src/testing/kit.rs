@@ -243,6 +243,7 @@ pub struct Options {
     pub seed: u64,
     pub settings: RaftSettings,
     pub bytes_max: u64,
+    pub level: Level,
     /// With a write-ahead log on a simulated disk, so that nodes can restart.
     pub wal: bool,
     /// How long a flush of that disk takes.
@@ -274,6 +275,7 @@ impl Default for Options {
             seed: 7,
             settings: RaftSettings::default(),
             bytes_max: 1 << 20,
+            level: Level::MAX,
             wal: false,
             flush_delay: Duration::from_micros(500),
             tier_memory: None,
@@ -398,7 +400,7 @@ impl Cluster {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
-            level: Level::ONE,
+            level: self.options.level,
         };
         let key = LogKey { group: GROUP, replica: ReplicaId(node.0) };
         let group =

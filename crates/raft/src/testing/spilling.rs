@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use raftcache_core::types::{Command, Level, NodeId, SetLevel};
+use raftcache_core::types::NodeId;
 use raftcache_storage::sim_files::ScratchFaults;
 
-use super::kit::{Cluster, Options, put, soon};
+use super::kit::{Cluster, Options, put};
 use crate::shard_group::ShardGroup;
 
 pub const VALUE_BYTES: usize = 4_096;
@@ -23,8 +23,6 @@ pub async fn filled(wal: bool) -> (Cluster, NodeId, ShardGroup) {
     let options = Options { wal, bytes_max, tier_memory, spills_log: false, ..Options::default() };
     let cluster = Cluster::with(options).await;
     let (node, leader) = cluster.leader(&[]).await;
-    let raise = Command::SetLevel(SetLevel { level: Level::MAX });
-    leader.write(vec![raise.into()], soon()).await.unwrap();
     for key in ["a".to_owned()].into_iter().chain((0..KEYS).map(|n| n.to_string())) {
         put(&leader, &key, &value_of(&key)).await.unwrap();
     }

@@ -91,7 +91,7 @@ async fn a_survivor_applies_its_uncommitted_entries_to_cold_values() {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
-            level: Level::ONE,
+            level: Level::MAX,
         }));
         let key = leader.replica().key();
         let machine = Box::new(

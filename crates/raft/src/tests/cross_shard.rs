@@ -14,8 +14,8 @@ use raftcache_core::types::commands::{Prepare, PrepareBody, PreparedRequest, Pre
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::wire::hex;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, Expiry, FillAnswer, Generation, Get, GetOrFill, Level,
-    NodeId, Query, Reason, Refusal, Reply, RoutingEpoch, SetLevel, ShardId, Size, SlotSet,
+    Answer, Consistency, Error, Expiry, FillAnswer, Generation, Get, GetOrFill, Level, NodeId,
+    Query, Reason, Refusal, Reply, RoutingEpoch, ShardId, Size, SlotSet,
 };
 use tokio::time::{sleep, timeout};
 
@@ -80,14 +80,17 @@ fn inquiry(generation: Generation) -> Message {
 
 impl Shard {
     async fn start() -> Self {
-        let cluster = Cluster::with(Options { bytes_max: 64 << 20, ..Options::default() }).await;
+        Shard::at(Level::MAX).await
+    }
+
+    async fn at(level: Level) -> Self {
+        let cluster =
+            Cluster::with(Options { level, bytes_max: 64 << 20, ..Options::default() }).await;
         let groups = cluster.groups.values().cloned().collect();
         let peers = Arc::new(Peers { groups, other_vote: Mutex::default() });
         let weak = Arc::downgrade(&peers);
         peers.groups.iter().for_each(|group| group.set_participants(GENERATION, weak.clone()));
         let (node, leader) = cluster.leader(&[]).await;
-        let level = Command::SetLevel(SetLevel { level: Level::THREE });
-        leader.write(vec![level.into()], soon()).await.unwrap();
         put(&leader, "a", "old").await.unwrap();
         Shard { cluster, node, leader, peers }
     }
@@ -137,7 +140,11 @@ impl Shard {
     }
 
     async fn prepared() -> Self {
-        let shard = Shard::start().await;
+        Shard::prepared_at(Level::MAX).await
+    }
+
+    async fn prepared_at(level: Level) -> Self {
+        let shard = Shard::at(level).await;
         let prepare = shard.run("new").await;
         assert_eq!(shard.vote(prepare).await, CommitVote::Prepared { lost: Vec::new() });
         shard
@@ -236,7 +243,13 @@ async fn an_inquiry_does_not_overtake_a_slow_prepare_in_parts() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_participant_blocks_only_the_locked_slots_until_it_votes() {
-    let mut shard = Shard::prepared().await;
+    for level in [Level::THREE, Level::MAX] {
+        Box::pin(wait_for_silent_participant(level)).await;
+    }
+}
+
+async fn wait_for_silent_participant(level: Level) {
+    let mut shard = Shard::prepared_at(level).await;
     shard.cluster.crash(shard.node).await;
     (shard.node, shard.leader) = shard.cluster.leader(&[]).await;
     let writes = ["a", "b"].map(|key| set(key, "v", Expiry::Never)).to_vec();
@@ -248,7 +261,11 @@ async fn a_silent_participant_blocks_only_the_locked_slots_until_it_votes() {
     let queries = ["a", "b"].map(|key| Query::Get(Get { key: key.into() }));
     let (answers, _) = shard.leader.read(queries, Consistency::Lease, soon()).await.unwrap();
     assert!(matches!(answers[..], [Answer::NotOwner(_), Answer::Value(Some(_))]), "{answers:?}");
-    assert!(matches!(shard.send(hold_of(2, shard.node)).await, Ok(Response::Blocked)));
+    let hold = shard.send(hold_of(2, shard.node)).await;
+    match level.has_several_prepares() {
+        true => assert!(matches!(hold, Ok(Response::HeldBeside(..))), "{hold:?}"),
+        false => assert!(matches!(hold, Ok(Response::Blocked)), "{hold:?}"),
+    }
     assert_eq!(shard.leader.locked_batches()[0].silent, [OTHER]);
     *shard.peers.other_vote.lock() = Some(CommitVote::Committed);
     shard.cluster.until("recovery", |_| shard.leader.locked_batches().is_empty()).await;

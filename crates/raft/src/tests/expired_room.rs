@@ -9,8 +9,8 @@ use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::shard::machine::{Machine, MachineStats};
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
-    Command, Consistency, Database, EvictionPolicy, Expiry, Level, Refusal, Reply, SetEviction,
-    SetLevel, SetLimit, TransactionStep, Write,
+    Command, Consistency, Database, EvictionPolicy, Expiry, Refusal, Reply, SetEviction, SetLimit,
+    TransactionStep, Write,
 };
 use tokio::time::sleep;
 
@@ -53,7 +53,6 @@ async fn start(policy: EvictionPolicy, entries_max: u64) -> (Cluster, ShardGroup
     let cluster = Cluster::start(RaftSettings::default(), LIMIT).await;
     cluster.groups.values().for_each(|group| group.quota().follow(PLAN, Vec::new()));
     let (_, leader) = cluster.leader(&[]).await;
-    write(&leader, Command::SetLevel(SetLevel { level: Level::MAX })).await;
     let settings = SetEviction { policy, entries_max, ..SetEviction::default() };
     write(&leader, Command::SetEviction(settings)).await;
     write(&leader, set("stays", "v", Expiry::Never)).await;

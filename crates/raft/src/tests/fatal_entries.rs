@@ -4,23 +4,20 @@ use std::sync::Arc;
 
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::testing::probe::{self, Probe};
-use raftcache_core::types::{Command, Level, LogKey, NodeId, SetLevel, SlotSet};
+use raftcache_core::types::{Level, LogKey, NodeId, SlotSet};
 use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::sim_wal::SimWal;
 
 use crate::replica::StartError;
 use crate::replica::survivor::recover_machine;
-use crate::testing::kit::{Cluster, NODES, Options, put, soon};
+use crate::testing::kit::{Cluster, NODES, Options, put};
 
 const BYTES_MAX: u64 = 64 << 20;
 
 async fn start() -> Cluster {
     let options = Options { bytes_max: BYTES_MAX, wal: true, ..Options::default() };
-    let cluster = Cluster::with(options).await;
-    let raise = Command::SetLevel(SetLevel { level: Level::THREE });
-    cluster.leader(&[]).await.1.write(vec![raise.into()], soon()).await.unwrap();
-    cluster
+    Cluster::with(options).await
 }
 
 /// Its last entry reaches `Probe::PartsRun`.
@@ -39,7 +36,7 @@ async fn recovered_keys(cluster: &Cluster, node: NodeId, key: LogKey) -> Vec<Vec
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
-        level: Level::ONE,
+        level: Level::MAX,
     }));
     let marker = cluster.fatal_entries[&node].recovery_marker(key);
     let recover = Box::pin(recover_machine(key, &files, Some(wal), None, Some(&marker), empty));

@@ -9,7 +9,7 @@ use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::testing::tiny;
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Expiry, Level, NodeId, Outcome, Reason, Reply,
-    SetLevel, Transaction, TransactionStep, Write,
+    Transaction, TransactionStep, Write,
 };
 
 use super::lua_scripts::eval;
@@ -19,10 +19,12 @@ use crate::testing::kit::{Cluster, Options, get, put, set, soon};
 
 async fn start(level: Level) -> (Cluster, NodeId, ShardGroup) {
     let flush_delay = Duration::from_millis(5);
-    let options = Options { bytes_max: 64 << 20, wal: true, flush_delay, ..Options::default() };
+    let options =
+        Options { bytes_max: 64 << 20, wal: true, flush_delay, level, ..Options::default() };
     let cluster = Cluster::with(options).await;
     let (node, leader) = cluster.leader(&[]).await;
-    leader.write(vec![Command::SetLevel(SetLevel { level }).into()], soon()).await.unwrap();
+    // A script must run again if it comes before the first entry of the term is applied.
+    leader.write(vec![Command::Tick.into()], soon()).await.unwrap();
     drop(probe::take());
     (cluster, node, leader)
 }
@@ -54,7 +56,7 @@ async fn length(group: &ShardGroup, key: &str) -> Option<usize> {
 
 #[tokio::test(start_paused = true)]
 async fn units_that_are_large_by_bytes_or_steps_take_turns() {
-    let (cluster, _, leader) = start(Level::THREE).await;
+    let (cluster, _, leader) = start(Level::MAX).await;
     for replies in
         join_all([value(3 << 20), many_steps()].map(|unit| leader.write(unit, soon()))).await
     {
@@ -77,7 +79,7 @@ async fn level_2_logs_no_parts() {
 #[tokio::test(start_paused = true)]
 async fn small_writes_and_scripts_pass_between_parts() {
     let _tiny = tiny::enable();
-    let (cluster, _, leader) = start(Level::THREE).await;
+    let (cluster, _, leader) = start(Level::MAX).await;
     let small = async {
         until_all_assemble(&cluster).await;
         put(&leader, "large", "small").await.unwrap();
@@ -92,7 +94,7 @@ async fn small_writes_and_scripts_pass_between_parts() {
 #[tokio::test(start_paused = true)]
 async fn a_deposed_leader_rejects_its_unit_and_the_next_term_drops_the_parts() {
     let _tiny = tiny::enable();
-    let (cluster, node, leader) = start(Level::THREE).await;
+    let (cluster, node, leader) = start(Level::MAX).await;
     let isolate = async {
         until_all_assemble(&cluster).await;
         cluster.isolate(node);
@@ -109,7 +111,7 @@ async fn a_deposed_leader_rejects_its_unit_and_the_next_term_drops_the_parts() {
 #[tokio::test(start_paused = true)]
 async fn the_parts_of_a_caller_that_left_are_cancelled() {
     let _tiny = tiny::enable();
-    let (cluster, _, leader) = start(Level::THREE).await;
+    let (cluster, _, leader) = start(Level::MAX).await;
     let error = leader.write(value(50_000), now() + Duration::from_millis(50)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Rejected);
     assert!(assembled(&leader) > 0);
@@ -122,7 +124,7 @@ async fn the_parts_of_a_caller_that_left_are_cancelled() {
 #[tokio::test(start_paused = true)]
 async fn a_large_result_of_a_script_waits_for_the_assembly_and_is_applied_once() {
     let _tiny = tiny::enable();
-    let (cluster, _, leader) = start(Level::THREE).await;
+    let (cluster, _, leader) = start(Level::MAX).await;
     let append = async || {
         let script = eval("redis.call('APPEND','a',('x'):rep(999))");
         let replies = leader.write(vec![script], soon()).await.unwrap();
@@ -137,7 +139,7 @@ async fn a_large_result_of_a_script_waits_for_the_assembly_and_is_applied_once()
 
 #[tokio::test(start_paused = true)]
 async fn a_write_over_the_budget_is_proposed_again_as_long() {
-    let (_cluster, _, leader) = start(Level::THREE).await;
+    let (_cluster, _, leader) = start(Level::MAX).await;
     leader.write(value(3 << 20), soon()).await.unwrap();
     let take = Command::GetDelete(Delete { key: "large".into(), condition: Condition::Always });
     let unit = vec![set("b", "1", Expiry::Never), take.into(), eval("return 1")];

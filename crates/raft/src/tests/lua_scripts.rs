@@ -12,8 +12,8 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
-    Command, Consistency, Database, Expiry, Level, NodeId, PackedResp, Reason, Refusal, Reply,
-    RespValue, SetLevel, Write,
+    Command, Consistency, Database, Expiry, NodeId, PackedResp, Reason, Refusal, Reply, RespValue,
+    Write,
 };
 
 use crate::metrics::RaftMetrics;
@@ -38,10 +38,6 @@ fn resp(value: RespValue) -> Reply {
 async fn start(settings: RaftSettings) -> (Cluster, NodeId, ShardGroup) {
     let cluster = Cluster::start(settings, 1 << 20).await;
     let (node, leader) = cluster.leader(&[]).await;
-    leader
-        .write(vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()], soon())
-        .await
-        .unwrap();
     (cluster, node, leader)
 }
 
@@ -155,8 +151,6 @@ async fn a_script_that_only_reads_needs_a_majority() {
 async fn each_script_sees_a_later_time_even_at_a_new_leader() {
     let cluster = Cluster::with(Options::default()).await;
     let (old, leader) = cluster.leader(&[]).await;
-    let level = Command::SetLevel(SetLevel { level: Level::MAX });
-    leader.write(vec![level.into()], soon()).await.unwrap();
     let is_later = eval(
         "local now = redis.call('TIME'); local us = now[1] * 1e6 + now[2]
         return us > tonumber(redis.call('GETSET', KEYS[1], string.format('%.0f', us)) or 0)",

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::shard::machine::{Machine, MachineStats};
-use raftcache_core::types::{Command, Consistency, Expiry, Level, Outcome, SetEviction, SetLevel};
+use raftcache_core::types::{Command, Consistency, Expiry, Outcome, SetEviction};
 use tokio::time::sleep;
 
 use crate::batcher::limit::HOLD_MAX;
@@ -147,10 +147,7 @@ async fn a_plan_from_before_the_cache_grew_does_not_lower_the_limit() {
     let (_cluster, leader) = full(false).await;
     leader.quota().follow(LimitPlan { step: 2 * STEP, ..plan(2 * FIRST, false) }, Vec::new());
     let grown = SetEviction { shard_bytes: 2 * FIRST, ..SetEviction::default() };
-    for command in [Command::SetLevel(SetLevel { level: Level::MAX }), Command::SetEviction(grown)]
-    {
-        leader.write(vec![command.into()], soon()).await.unwrap();
-    }
+    leader.write(vec![Command::SetEviction(grown).into()], soon()).await.unwrap();
     leader.quota().follow(plan(FIRST, false), Vec::new());
     put(&leader, "more", &value()).await.unwrap();
     assert_eq!((stats(&leader).bytes_max, stats(&leader).evictions), (2 * FIRST, 0));

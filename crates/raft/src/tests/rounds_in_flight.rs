@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::{Command, Consistency, Level, NodeId, Reply, SetLevel};
+use raftcache_core::types::{Consistency, NodeId, Reply};
 use tokio::time::sleep;
 
 use super::lua_scripts::eval;
@@ -35,8 +35,6 @@ impl SlowGroup {
         let cluster = Cluster::with(options).await;
         cluster.network.set_delay(ROUND / 2..ROUND / 2);
         let (node, leader) = cluster.leader(&[]).await;
-        let level = Command::SetLevel(SetLevel { level: Level::MAX });
-        leader.write(vec![level.into()], soon()).await.unwrap();
         let group = SlowGroup { cluster, node, leader };
         for _ in 0..REQUESTS {
             group.request(Traffic::Writes).await;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::{Command, Expiry, Level, NodeId, SetLevel};
+use raftcache_core::types::{Expiry, NodeId};
 use tokio::time::sleep;
 
 use crate::metrics::RaftMetrics;
@@ -25,8 +25,6 @@ async fn start() -> (Cluster, NodeId, ShardGroup) {
         Options { settings, wal: true, bytes_max: 64 << 20, flush_delay, ..Options::default() };
     let cluster = Cluster::with(options).await;
     let (node, leader) = cluster.leader(&[]).await;
-    let raise = Command::SetLevel(SetLevel { level: Level::THREE });
-    leader.write(vec![raise.into()], soon()).await.unwrap();
     cluster.groups.values().for_each(|group| group.replica().slow_down_snapshots(WALK));
     (cluster, node, leader)
 }

@@ -39,7 +39,7 @@ fn machine() -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
-        level: Level::ONE,
+        level: Level::MAX,
     })
 }
 

@@ -1,8 +1,7 @@
 //! `WATCH` and a doomed `EXEC` at a leader.
 
 use raftcache_core::types::{
-    Command, Consistency, Expiry, Level, Reply, SetLevel, Transaction, TransactionStep, Version,
-    Watch, Write,
+    Command, Consistency, Expiry, Reply, Transaction, TransactionStep, Version, Watch, Write,
 };
 
 use crate::testing::kit::{Cluster, Options, get, put, set, soon};
@@ -18,8 +17,6 @@ fn exec(key: &'static str) -> Write {
 async fn a_watch_and_a_doomed_exec_need_no_other_node() {
     let cluster = Cluster::with(Options::default()).await;
     let (node, leader) = cluster.leader(&[]).await;
-    let raise = Command::SetLevel(SetLevel { level: Level::FOUR });
-    leader.write(vec![raise.into()], soon()).await.unwrap();
     put(&leader, "k", "theirs").await.unwrap();
     let mixed = vec![exec("k"), exec("free"), exec("k"), set("other", "v", Expiry::Never)];
     let replies = leader.write(mixed, soon()).await.unwrap();

@@ -34,13 +34,7 @@ type Blocked = JoinHandle<Option<Result<RespValue, Error>>>;
 /// The key `b` belongs to shard 0, and `a` to shard 1.
 fn pair() -> Pair {
     assert_eq!([b"b", b"a"].map(|key| slot_of(key).0 % 2), [0, 1]);
-    let pair = Pair::new();
-    for (group, table) in pair.groups.iter().zip(&pair.tables) {
-        let command = Command::SetLevel(SetLevel { level: Level::MAX });
-        group.state.lock().apply(vec![Write { request_id: None, command }]);
-        table.send_modify(|table| Arc::make_mut(table).level = Level::MAX);
-    }
-    pair
+    Pair::new()
 }
 
 fn arguments(line: &'static str) -> Vec<Bytes> {
@@ -316,7 +310,7 @@ fn the_longest_check_travels_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_queued_push_wakes_the_oldest_waiter_which_keeps_its_place_if_the_push_fails() {
-    for (level, early_pops) in [(Level::THREE, 0), (Level::MAX, 1)] {
+    for (level, early_pops) in [(Level::THREE, 0), (Level::FOUR, 1), (Level::MAX, 1)] {
         let pair = pair();
         pair.tables[0].send_modify(|table| Arc::make_mut(table).level = level);
         let older = block(&pair, 0, "BLPOP {a}first a 0").await;

@@ -8,16 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::feed::{Content, Detail, Effect, FeedEvent, Filter, KeyEffect, KeyMatch};
-use raftcache_core::types::{Command, Level, SetLevel, Write};
+use raftcache_core::types::{Command, Write};
 use raftcache_raft::testing::kit::soon;
 use tokio::time::timeout_at;
 
 use super::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
 use crate::{ClusterView, Execute, Messaging};
-
-fn raise_level() -> Vec<Write> {
-    vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()]
-}
 
 fn prefix(text: &str, detail: Detail) -> Filter {
     let keys = KeyMatch::Prefix(Bytes::from(text.to_owned()));

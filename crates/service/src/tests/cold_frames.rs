@@ -76,7 +76,7 @@ async fn check(origin: Service<ShardGroup>, keys: Range<usize>) {
 
 #[tokio::test(start_paused = true)]
 async fn cold_reads_hold_up_neither_the_frame_nor_the_lane_of_hot_ones() {
-    let (cluster, leader, origin) = start(Level::TWO).await;
+    let (cluster, leader, origin) = start(Level::MAX).await;
     slow_down(&cluster, leader);
     let read = |keys| task::spawn("read", check(origin.clone(), keys));
     let (began, mut cold) = (now(), vec![read(78..100)]);
@@ -92,7 +92,7 @@ async fn cold_reads_hold_up_neither_the_frame_nor_the_lane_of_hot_ones() {
 
 #[tokio::test(start_paused = true)]
 async fn cold_values_that_overflow_a_frame_are_loaded_once_at_both_levels() {
-    for level in [Level::ONE, Level::TWO] {
+    for level in [Level::ONE, Level::MAX] {
         let (cluster, leader, origin) = start(level).await;
         check(origin, 0..80).await;
         assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.reads.get(), 80);

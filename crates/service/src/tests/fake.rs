@@ -269,6 +269,7 @@ pub(crate) fn table(epoch: u64, replicas: &[u64]) -> RoutingTable {
     RoutingTable {
         epoch: RoutingEpoch(epoch),
         cluster_id: 1,
+        level: Level::MAX,
         slots: vec![SHARD; usize::from(SLOTS)],
         shards: BTreeMap::from([(SHARD, placement)]),
         nodes: BTreeMap::<NodeId, NodeInfo>::new(),

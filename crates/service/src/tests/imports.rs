@@ -6,7 +6,9 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm, Lookup};
 use raftcache_core::types::Resource;
-use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, SHORT_KEY_BYTES_MAX, TTL_MS_MAX};
+use raftcache_core::types::limits::{
+    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, TTL_MS_MAX,
+};
 use raftcache_core::types::*;
 
 use super::machine_fake::*;
@@ -87,7 +89,7 @@ async fn a_far_expiry_is_kept_with_and_without_the_time_of_day() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_entry_does_not_fail_its_batch() {
-    let pair = Pair::new();
+    let pair = Pair::with_lowest_limits();
     let mut entries: Vec<_> = (0..50).map(|n| entry(&format!("key {n}"), 1, None)).collect();
     entries.insert(7, entry("too large", FLAT_VALUE_BYTES_MAX + 1, None));
     let imported = import(&pair, entries).await;
@@ -115,7 +117,9 @@ async fn overload_is_waited_out_and_what_is_left_is_named() {
     let imported = import(&pair, vec![entry("a", 1, None)]).await;
     assert_eq!(imported, Imported { written: 1, ..Imported::default() });
     fail_next(&pair, &overloaded, 10_000);
-    let imported = import(&pair, vec![entry("", 1, None), entry("b", 1, None)]).await;
+    let imported =
+        import(&pair, vec![entry(&"k".repeat(KEY_BYTES_MAX + 1), 1, None), entry("b", 1, None)])
+            .await;
     assert_eq!((imported.written, imported.refused, imported.unfinished), (0, 1, vec![1]));
     assert_eq!(imported.unfinished_because.unwrap().reason, overloaded);
 }

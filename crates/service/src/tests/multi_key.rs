@@ -451,7 +451,8 @@ async fn a_rename_across_shards_is_refused_and_nothing_else() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
-    let pair = Pair::new();
+    let pair = Pair::with_lowest_limits();
+    let steps_max = pair.nodes[0].table().request_limits().steps;
     let scan = |count, pattern: usize| {
         let pattern = Some(vec![b'*'; pattern].into());
         Operation::Scan(ScanRequest {
@@ -492,7 +493,7 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
     };
     let nested = Command::Transaction(Transaction::default());
     for (operation, field) in [
-        (multi(vec![increment("k"); 1_025]), "operations"),
+        (multi(vec![increment("k"); steps_max + 1]), "operations"),
         (multi(vec![write(set("k", vec![0; 800 << 10])); 2]), "operations"),
         (multi(vec![write(nested.clone())]), "command"),
         (multi(vec![TransactionStep::Read(Query::Size(Size::of(SlotSet::all())))]), "operations"),

@@ -87,7 +87,7 @@ async fn a_write_that_answers_a_value_is_not_begun_without_room_for_it() {
 /// What answers more than an entry may, becomes several; what is atomic is refused before it is begun.
 #[tokio::test(start_paused = true)]
 async fn long_answers_among_writes_come_in_several_entries() {
-    let pair = Pair::new();
+    let pair = Pair::with_lowest_limits();
     for at in 0..6 {
         pair.ask(0, set(&format!("{{t}}{at}"), MIB)).await.unwrap();
     }

@@ -1,7 +1,5 @@
 //! Requests that are small and touch much (INV-8).
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
@@ -23,7 +21,7 @@ fn appends(count: usize) -> Vec<TransactionStep> {
 }
 
 async fn with_large_value() -> Pair {
-    let pair = Pair::new();
+    let pair = Pair::with_lowest_limits();
     let value = Value { data: vec![b'v'; VALUE_BYTES].into(), kind: ValueKind::Bytes };
     let (expiry, condition) = (Expiry::Never, Condition::Always);
     let set = Command::Set(Set { key: KEY, value, expiry, condition });
@@ -78,8 +76,7 @@ async fn a_full_shard_serves_the_reads_and_deletes_of_a_pipeline() {
     let protect =
         SetEviction { policy: EvictionPolicy::NoEviction, entries_max: 1, ..Default::default() };
     for group in &pair.groups {
-        let raise = Command::SetLevel(SetLevel { level: Level::MAX });
-        group.state.lock().apply(vec![raise.into(), Command::SetEviction(protect).into()]);
+        group.state.lock().apply(vec![Command::SetEviction(protect).into()]);
     }
     let copy = |to: &'static str| {
         TransactionStep::Write(Command::Copy(CopyKey {
@@ -123,14 +120,7 @@ async fn pipeline(pair: &Pair, node: usize, lines: &[&str]) -> Vec<RespValue> {
 #[tokio::test(start_paused = true)]
 async fn a_pipeline_with_long_replies_returns_every_element_in_order() {
     for node in [0, 1] {
-        let pair = Pair::new();
-        for (group, table) in pair.groups.iter().zip(&pair.tables) {
-            group
-                .state
-                .lock()
-                .apply(vec![Command::SetLevel(SetLevel { level: Level::TWO }).into()]);
-            table.send_modify(|table| Arc::make_mut(table).level = Level::TWO);
-        }
+        let pair = Pair::with_lowest_limits();
         let elements = ["a", "b", "c"].map(|letter| letter.repeat(800_000));
         for element in &elements {
             pipeline(&pair, node, &[&format!("rpush k {element}")]).await;

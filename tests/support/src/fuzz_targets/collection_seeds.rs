@@ -101,7 +101,7 @@ fn applied(owned: SlotSet, writes: Vec<Write>) -> Machine {
         versions_from: 0,
         migrations_after: MigrationId(0),
         owned,
-        level: Level::THREE,
+        level: Level::MAX,
     });
     machine.apply(&Batch { writes, ..Batch::default() }, &mut Vec::new());
     machine

@@ -214,8 +214,7 @@ pub fn applied_batches() -> Target {
     })
 }
 
-/// Snapshots whose checksum is right, whatever is in them: a peer that is wrong, not a disk.
-pub fn snapshots() -> Target {
+fn machine_with_strings(level: Level) -> Machine {
     let owned = SlotSet::all();
     let mut machine = Machine::new(MachineConfig {
         bytes_max: 1 << 20,
@@ -223,7 +222,7 @@ pub fn snapshots() -> Target {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
-        level: Level::ONE,
+        level,
     });
     let mut many: Vec<Write> = (0..20_u8)
         .map(|n| {
@@ -235,8 +234,14 @@ pub fn snapshots() -> Target {
         .collect();
     many.extend(writes().into_iter().filter(|w| !matches!(w.command, Command::Flush(_))));
     machine.apply(&Batch { writes: many, ..batch() }, &mut Vec::new());
+    machine
+}
+
+/// Snapshots whose checksum is right, whatever is in them: a peer that is wrong, not a disk.
+pub fn snapshots() -> Target {
+    let [newest, oldest] = [Level::MAX, Level::ONE].map(machine_with_strings);
     let mut chunks = Vec::new();
-    for mut machine in [machine, collection_seeds::target(collection_seeds::writes())] {
+    for mut machine in [newest, oldest, collection_seeds::target(collection_seeds::writes())] {
         machine.snapshot_begin();
         chunks.extend(std::iter::from_fn(|| machine.snapshot_chunk(1 << 20)));
     }

@@ -35,7 +35,7 @@ fn steps_from_an_old_shard() -> Vec<MigrationStep> {
         versions_from: 0,
         migrations_after: MigrationId::default(),
         owned: SlotSet::all(),
-        level: Level::ONE,
+        level: Level::MAX,
     });
     let apply = |source: &mut Machine, writes| {
         let batch = Batch { stamp_ms: source.log_time_ms() + 1_000, writes, ..Batch::default() };

@@ -11,9 +11,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::codec::part_record::ShardEntry;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::{
-    Batch, Command, Consistency, Expiry, FeedMode, Get, Level, NodeId, Query, ReplicaId, SetLevel,
-};
+use raftcache_core::types::{Batch, Consistency, Expiry, FeedMode, Get, NodeId, Query, ReplicaId};
 
 use crate::formats::frame_codec::{
     AnswerExtras, AppendExtras, addressed, decode_append, encode, encode_append,
@@ -46,10 +44,6 @@ impl Scene {
         cluster.crash(old).await;
         process.task("start", cluster.start_node(old, true)).await.unwrap();
         cluster.until("its guard ends", |all| !all.groups[&old].replica().in_restart_guard()).await;
-        first
-            .write(vec![Command::SetLevel(SetLevel { level: Level::THREE }).into()], soon())
-            .await
-            .unwrap();
         cluster.until("it may lead", |_| first.replica().voters_behind().contains(&(id, 0))).await;
         first.replica().hand_over_to(Some(id), soon()).await.unwrap();
         let (_, group) = cluster.leader(&[next, third]).await;

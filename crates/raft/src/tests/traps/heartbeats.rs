@@ -59,7 +59,7 @@ fn machine() -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
-        level: Level::ONE,
+        level: Level::MAX,
     })
 }
 

@@ -10,7 +10,7 @@ use raftcache_base::runtime::task;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::{Batch, Command, Consistency};
+use raftcache_core::types::{Batch, Command, Consistency, Level};
 
 use crate::formats::frame_codec::decode_append;
 use crate::settings::{RaftSettings, lease};
@@ -31,6 +31,10 @@ async fn reads_when_cut_off(seed: u64, consistency: Consistency) -> bool {
     let cluster = seeded(seed).await;
     let (old, old_group) = cluster.leader(&[]).await;
     put(&old_group, "k", "old").await.unwrap();
+    if consistency == Consistency::Lease {
+        // A leader gets a lease only after it has asked for one.
+        cluster.until("a lease", |_| old_group.replica().leased_term().is_some()).await;
+    }
     cluster.isolate(old);
     let (_, new_group) = cluster.leader(&[old]).await;
     put(&new_group, "k", "new").await.unwrap();
@@ -64,7 +68,7 @@ async fn leased_after_hand_over(seed: u64) -> bool {
     let (old, old_group) = cluster.leader(&[]).await;
     put(&old_group, "k", "old").await.unwrap();
     cluster.wait_equal().await;
-    assert!(old_group.replica().leased_term().is_some(), "before (seed {seed})");
+    cluster.until("a lease", |_| old_group.replica().leased_term().is_some()).await;
     for other in cluster.others(old) {
         cluster.network.cut(other, old);
     }
@@ -101,7 +105,9 @@ async fn without_an_end_at_the_hand_over_a_lease_is_stale() {
 #[tokio::test(start_paused = true)]
 async fn an_append_that_nobody_got_prolongs_no_lease() {
     for seed in SEEDS {
-        let cluster = seeded(seed).await;
+        // Below level 3, every append gets a promise of the same length.
+        let cluster =
+            Cluster::with(Options { seed, level: Level::TWO, ..Options::default() }).await;
         let (old, group) = cluster.leader(&[]).await;
         cluster.wait_equal().await;
         let away = cluster.others(old)[0];

@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::shard::machine::Lookup;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::{Batch, Consistency, Error, Expiry, NodeId};
+use raftcache_core::types::{Batch, Consistency, Error, Expiry, Level, NodeId};
 
 use crate::replica::StartError;
 use crate::shard_group::ShardGroup;
@@ -94,7 +94,8 @@ fn value(group: &ShardGroup) -> Option<Bytes> {
 /// The old leader is cut off and a voter restarts within its lease. Returns a stale lease read and
 /// how long after the restart it was seen.
 async fn restart_inside_the_lease(seed: u64) -> Option<Duration> {
-    let mut options = Options { seed, wal: true, ..Options::default() };
+    // From level 3 on, a lease over such fast links ends before any election.
+    let mut options = Options { seed, level: Level::TWO, wal: true, ..Options::default() };
     // A longer lease than by default, so that an election and a write fit into it.
     options.settings.election_max = Duration::from_millis(1_500);
     let mut cluster = Cluster::with(options).await;

@@ -131,7 +131,7 @@ mod tests {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
-            level: Level::ONE,
+            level: Level::MAX,
         });
         machine.set_tier(Default::default());
         let mut order = SpillOrder::new(1 << 20);

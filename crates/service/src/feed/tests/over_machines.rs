@@ -3,8 +3,8 @@
 use futures_util::FutureExt as _;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Expiry, Flush, FlushTarget, FollowedSource, Reason, RoutingEpoch, ShardId, ShardRole, SlotSet,
-    Transaction, TransactionStep,
+    Expiry, Flush, FlushTarget, FollowedSource, Level, Reason, RoutingEpoch, ShardId, ShardRole,
+    SlotSet, Transaction, TransactionStep,
 };
 use raftcache_raft::testing::kit::set;
 
@@ -15,10 +15,7 @@ use crate::tests::machine_fake::Pair;
 use crate::{LocalGroup as _, Options};
 
 fn pair(feed: FeedLimits) -> Pair {
-    let pair = Pair::with_options(&Options { feed, ..Options::default() });
-    pair.groups.iter().for_each(|group| drop(group.state.lock().apply(raise_level())));
-    pair.change_table(|table| table.level = Level::MAX);
-    pair
+    Pair::with_options(&Options { feed, ..Options::default() })
 }
 
 async fn put(pair: &Pair, key: &str, value: &str) {
@@ -191,7 +188,7 @@ async fn watches_need_level_2_are_limited_and_end_at_a_stop() {
         let options = WatchOptions::new(Filter::default(), WatchStart::Now);
         pair.nodes[0].watch(options, now(), soon()).await.err().unwrap().reason
     };
-    assert!(matches!(refusal(&Pair::new()).await, Reason::LevelTooLow { .. }));
+    assert!(matches!(refusal(&Pair::at(Level::ONE)).await, Reason::LevelTooLow { .. }));
     let pair = pair(FeedLimits { watchers_max: 1, ..FeedLimits::default() });
     drop(live(&pair, "{a}", Detail::Keys).await);
     let mut watch = live(&pair, "", Detail::Keys).await;

@@ -38,9 +38,8 @@ impl Handler for FeedHandler {
 
 async fn start() -> (Cluster, BTreeMap<NodeId, Service<ShardGroup>>) {
     let cluster = Cluster::start(RaftSettings::default(), 16 << 20).await;
-    cluster.leader(&[]).await.1.write(raise_level(), soon()).await.unwrap();
+    cluster.leader(&[]).await;
     let mut table = table(1, &[1, 2, 3]);
-    table.level = Level::MAX;
     for placed in table.shards.values_mut().flat_map(|shard| &mut shard.replicas) {
         placed.replica = ReplicaId(placed.node.0);
     }
