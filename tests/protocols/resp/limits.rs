@@ -291,7 +291,14 @@ async fn half_commands_share_one_limit() {
         // One fits, and four may exceed the limit.
         nodes.until("the others wait", || metrics.waits.waiting.get() >= 14).await;
         assert_eq!(nodes.client(0).await.ask("SET k v").await, ok());
+        // Commands that a pause holds up keep their place above the limit (INV-8).
+        let mut admin = nodes.client(0).await;
+        assert_eq!(admin.ask("CLIENT PAUSE 100000 WRITE").await, ok());
         finish.send_replace(true);
+        let is_paused = |client: &&str| client.contains(" flags=b ");
+        while admin.ask("CLIENT LIST").await.text().lines().filter(is_paused).count() < 4 {}
+        assert!(metrics.waits.waiting.get() >= 14);
+        assert_eq!(admin.ask("CLIENT UNPAUSE").await, ok());
     };
     tokio::join!(futures_util::future::join_all(writers), observer);
     nodes.stop().await;

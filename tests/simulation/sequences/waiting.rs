@@ -182,6 +182,36 @@ fn without_a_queue_of_replies_the_readers_of_a_large_value_are_refused() {
 }
 
 #[test]
+fn transactions_that_wait_for_unread_replies_hold_up_no_pipeline() {
+    simulate(fixed_delay(1), async |cluster| {
+        let mut port = narrow_port();
+        port.limits.clients.replies_size_max = 2 << 20;
+        let connect = || RedisClient::connect_at(&cluster, FOLLOWER, &port).unwrap();
+        ask(&mut connect(), &[format!("SET k {}", "v".repeat(1_000))]).await.unwrap();
+        let mut silent = [(); 10].map(|()| connect());
+        for client in &mut silent {
+            client.send(&multi(vec!["GET k".to_owned(); 1_000])).await.unwrap();
+        }
+        until("replies that wait", || cluster.counted(|of| of.waits.waiting.get() as u64) >= 4)
+            .await;
+        timeout(ms(3_000), count(&mut connect(), "INCR n", 1..=1_000)).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn forwarded_writes_get_replies_that_their_shard_cannot_all_remember() {
+    simulate(fixed_delay(1), async |cluster| {
+        gather_leaders(&cluster).await;
+        let connect = || RedisClient::to(&cluster, FOLLOWER);
+        ask(&mut connect(), &vec![format!("RPUSH l {}", "v".repeat(3_000)); 100]).await.unwrap();
+        let lines = multi(["LRANGE l 0 -1".to_owned(), "EXPIRE l 1000".to_owned()]);
+        let clients =
+            (0..300).map(async |_| ask(&mut connect(), &lines).await.map(|all| all.len()));
+        assert_eq!(try_join_all(clients).await, Ok(vec![104; 300]));
+    });
+}
+
+#[test]
 fn without_a_backlog_a_client_that_sends_before_it_reads_is_closed() {
     needs(Safeguard::InputBacklog, "closed", &fixed_delay(1), async |cluster| {
         let mut client = RedisClient::connect_at(cluster, FOLLOWER, &narrow_port()).unwrap();

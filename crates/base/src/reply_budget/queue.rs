@@ -78,6 +78,11 @@ impl ReplyBudget {
         (measured + measured / 16).max(2 * held.grant.granted_bytes.load(Relaxed))
     }
 
+    /// Whether a value has not fitted since the last wait ended.
+    pub fn has_missed(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.grant.missing_bytes.load(Relaxed) > 0)
+    }
+
     /// Waits until the reply may grow to `bytes`. Cancel safe.
     pub async fn wait_for(&self, bytes: usize) {
         let Some(held) = &self.held else { return };

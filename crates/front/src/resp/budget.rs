@@ -25,10 +25,10 @@ pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The budgets that all connections share.
 #[derive(Clone, Debug)]
 pub(super) struct BufferBudgets {
-    /// What a connection holds up to `FREE_BYTES`.
-    small: ByteBudget,
+    /// What a connection holds up to `FREE_BYTES`, and the backlogs of clients that read no replies yet.
+    pub(super) small: ByteBudget,
     /// What it holds above that.
-    pub(super) large: ByteBudget,
+    large: ByteBudget,
     overdrafts: Arc<Semaphore>,
 }
 

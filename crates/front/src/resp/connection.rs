@@ -106,7 +106,8 @@ impl RespConnection {
         self.session.tracking = None;
         self.session.subscriptions = None;
         self.follow_subscriptions();
-        self.session.release_permits();
+        self.session.batch_permit = None;
+        self.session.overdraft = None;
         match end {
             Ok(exit) => self.close(exit).await,
             Err(error) => self.report_failure(&error),
@@ -227,7 +228,7 @@ impl RespConnection {
                 behind = requests.split_off(requests.len() - from_blocking);
             }
             if self.session.subscriptions.is_some() {
-                self.session.release_permits();
+                self.session.batch_permit = None;
                 Box::pin(self.put_messages()).await;
                 (time, self.resumed) = (None, now());
             }
@@ -283,7 +284,7 @@ impl RespConnection {
 
     /// Waits until `CLIENT PAUSE` lets a command pass. Returns false if the client is gone.
     async fn wait_out_pause(&mut self, client: &Client, request: &Parsed) -> bool {
-        self.session.release_permits();
+        self.session.batch_permit = None;
         let passed =
             self.resp.clients.pause.pass(&*self.resp.front.service, &self.session, request);
         let has_stayed = tokio::select! {
@@ -373,7 +374,7 @@ impl RespConnection {
             // Or a few strangers that read no replies would use up the reply budget of all users.
             output_bytes_max = output_bytes_max.min(UNAUTHENTICATED_BYTES_MAX);
         } else if self.wire.backlog_budget.is_none() {
-            self.wire.backlog_budget = Some(self.resp.budget.large.clone());
+            self.wire.backlog_budget = Some(self.resp.budget.small.clone());
         }
         match self.has_large_input() {
             true => Box::pin(self.reserve_input()).await,
@@ -386,7 +387,7 @@ impl RespConnection {
             if waiting <= output_bytes_max && (has_budget || waiting == 0) {
                 return Ok(None);
             }
-            self.session.release_permits();
+            self.session.batch_permit = None;
             self.wire.input.shrink();
             // If the shared budget is exhausted, drain the output completely.
             let bytes_max = if has_budget { output_bytes_max } else { 0 };

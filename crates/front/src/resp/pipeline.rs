@@ -255,7 +255,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
             Action::Sleep(time) => {
                 self.flush().await;
-                self.session.release_permits();
+                self.session.batch_permit = None;
                 self.sink.write_during(tokio::time::sleep(time)).await;
                 self.waited = Duration::ZERO;
                 PendingReply::Ready(RespValue::OK)
@@ -297,7 +297,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.flush().await;
         // Failures are slow, and a connection that is closed must not work through a pipeline of them.
         self.session.yields = true;
-        self.session.release_permits();
+        self.session.batch_permit = None;
         let log_in = self.session.login.log_in(self.resp.front.service.auth(), credentials);
         match self.sink.write_during(log_in).await {
             Ok(()) => then(self.session),
@@ -354,6 +354,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 if let Some(refused) = self.wait_for_earlier().await {
                     return PendingReply::Ready(refused);
                 }
+                // Its reply may wait for those of other clients.
+                self.session.batch_permit = None;
                 let authorization = Authorization::Checked(self.session.login.user());
                 let client = Some(&*self.session.registration.client as _);
                 let (call, budget) = (

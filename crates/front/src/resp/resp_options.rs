@@ -65,8 +65,8 @@ section! {
         #[serde(with = "size")]
         output_size_max: usize = 16 << 20, 1..=1 << 30;
         /// Total size of incomplete commands and of commands queued by `MULTI`, over all connections that hold up to
-        /// 4 MiB. The others reserve spare memory. It includes the commands of clients that read no replies yet.
-        /// Connections wait at the limit. Capped at 1/16 of `memory.process_max`.
+        /// 4 MiB. The others reserve spare memory. Connections wait at the limit. The commands of clients that read no
+        /// replies yet may take three times as much. Capped at 1/16 of `memory.process_max`.
         #[serde(with = "size")]
         buffers_size_max: usize = 256 << 20, 1..=1 << 40;
         /// Largest reply to `KEYS`. Each key counts as its length plus 32 bytes.

@@ -86,7 +86,7 @@ pub(super) struct Session {
     /// The last command as `CLIENT LIST` shows it: also one that was refused.
     pub(super) last_command: &'static str,
     pub(super) burst: Burst,
-    /// Held while a batch runs, unless the batch is small.
+    /// Held while a batch runs, unless the batch is small. Drop it before a wait whose length a client decides.
     pub(super) batch_permit: Option<BatchPermit>,
     /// Held while the connection finishes a command that exceeds the shared buffers.
     pub(super) overdraft: Option<BufferOverdraft>,
@@ -256,12 +256,6 @@ impl Session {
         }
         (*commands, *wall_ms, *table) = (0, None, None);
         own_shards.clear();
-    }
-
-    /// Releases what other connections wait for. Call it before a wait whose length a client decides.
-    pub(super) fn release_permits(&mut self) {
-        self.batch_permit = None;
-        self.overdraft = None;
     }
 
     /// `RESET`. The client stays registered.

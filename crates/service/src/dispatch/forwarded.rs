@@ -279,9 +279,11 @@ async fn serve_writes<G: LocalGroup>(
     let sizes = replies.iter().map(reply_bytes);
     let (total, largest) =
         sizes.fold((0, 0), |(total, largest), bytes| (total + bytes, bytes.max(largest)));
+    // A busy shard may forget a deferred reply before the origin asks again, so the frame is as large as a reply may be.
+    let frame_bytes_max = bytes_max.max(ANSWER_BYTES_MAX);
     // A large reply is never deferred: no later frame would have room for it.
-    let done = match repeatable && total > ANSWER_BYTES_MAX && largest <= RESULT_BYTES_MAX {
-        true => truncate_to_fit(&mut replies, reply_bytes, ANSWER_BYTES_MAX),
+    let done = match repeatable && total > frame_bytes_max && largest <= RESULT_BYTES_MAX {
+        true => truncate_to_fit(&mut replies, reply_bytes, frame_bytes_max),
         false => Vec::new(),
     };
     let deferred = Deferred { done: done.len() as u64, bytes: [done, not_started].concat() };

@@ -165,9 +165,10 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut results = Indexed::with_capacity(queries.len());
         let mut left =
             vec![ReadQueue { source, reads: Indexed::whole(queries), answered: 0, split_at: None }];
-        let mut extended = None;
+        let mut extended: Option<Box<Caller>> = None;
         while let Some(mut queue) = left.pop() {
             let group = GroupId::of_shard(queue.source.shard);
+            extended.take_if(|last| now() >= last.deadline);
             extended = extended.or_else(|| self.extended(caller, Some(group)));
             let caller = extended.as_deref().unwrap_or(caller);
             let queries = &queue.reads.items[queue.answered..];

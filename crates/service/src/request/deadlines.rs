@@ -65,11 +65,17 @@ impl Caller {
     #[cold]
     pub(crate) fn extended(&self, has_cause: impl FnOnce() -> bool) -> Option<Box<Caller>> {
         let is_due = self.extension_s > 0 && now() >= self.deadline;
-        (is_due && has_cause()).then(|| {
-            let mut caller = Box::new(self.clone());
-            caller.extend_by(u64::MAX);
-            caller
-        })
+        (is_due && has_cause()).then(|| Box::new(self.with_last_deadline()))
+    }
+
+    pub(crate) fn with_last_deadline(&self) -> Caller {
+        let mut caller = self.clone();
+        if caller.budget.is_waiting() {
+            // An earlier part of the request may have waited for room, with only its own deadline standing still.
+            caller.deadline = caller.deadline.max(now());
+        }
+        caller.extend_by(u64::MAX);
+        caller
     }
 }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::backoff::Backoff;
-use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RetryRule, ShardId};
+use raftcache_core::types::{
+    Error, GroupId, NodeId, Outcome, Reason, Resource, RetryRule, ShardId,
+};
 
 /// Hints followed in a row without a pause: two nodes that point at each other must not make a
 /// busy loop.
@@ -236,6 +238,7 @@ impl Attempts {
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
             | Reason::TooStale { .. }
+            | Reason::ResourceExhausted { what: Resource::SpareMemory, .. }
             | Reason::ReadFailed { .. } => last.clone(),
             reason if reason.awaits_acknowledgement() => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),
@@ -267,7 +270,6 @@ impl Attempts {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use raftcache_core::types::Resource;
 
     use super::*;
 

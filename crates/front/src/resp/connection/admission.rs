@@ -56,7 +56,8 @@ impl RespConnection {
         if cost >= BatchCost::UNKNOWN && !std::mem::replace(&mut self.is_in_long_pipeline, true) {
             client.update(|state| state.is_in_long_pipeline = true);
         }
-        let queue = resp.front.service.batch_queue();
+        // Spare memory bounds the large commands, and the batches in flight may be waiting for it.
+        let queue = resp.front.service.batch_queue().filter(|_| self.spare.is_none());
         let Some(queue) = queue.filter(|_| !is_disabled(Safeguard::BatchQueue)) else {
             return Ok(());
         };

@@ -1,7 +1,7 @@
 //! The commands of a client that sends its whole pipeline before it reads a reply.
 //!
 //! The connection runs no command while too many replies are unread. If it also stopped reading, both sides would wait
-//! for ever. So it buffers the input, as far as `resp.buffers_size_max` has room (INV-8, INV-10).
+//! for ever. So it buffers the input, as far as the node has room (INV-8, INV-10).
 
 use std::collections::VecDeque;
 use std::io;
@@ -61,7 +61,7 @@ impl InputBacklog {
             ready!(self.timer.as_mut().poll(cx));
             let mut chunk = match self.chunks.pop_back_if(|last| last.len() < last.capacity()) {
                 Some(last) => last,
-                None if self.reserved.try_grow(CHUNK_BYTES) => BytesMut::with_capacity(CHUNK_BYTES),
+                None if self.reserve_chunk() => BytesMut::with_capacity(CHUNK_BYTES),
                 None => {
                     self.timer.as_mut().reset(now() + RECHECK_INTERVAL);
                     continue;
@@ -77,6 +77,12 @@ impl InputBacklog {
             }
             socket.restart_stall_timeout();
         }
+    }
+
+    /// Leaves a quarter of the budget to other connections.
+    fn reserve_chunk(&mut self) -> bool {
+        let budget = self.reserved.budget();
+        budget.allows(budget.used() / 3 * 4) && self.reserved.try_grow(CHUNK_BYTES)
     }
 
     /// Moves up to `room` bytes to `input`, and returns their number.

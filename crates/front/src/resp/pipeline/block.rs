@@ -117,7 +117,9 @@ impl<O: ReplySink> Pipeline<'_, O> {
         blocked: &mut BlockedClient,
         wait: impl Future<Output = T>,
     ) -> Result<T, RespValue> {
-        self.session.release_permits();
+        self.session.batch_permit = None;
+        // Blocked commands have a budget of their own.
+        self.session.overdraft = None;
         tokio::select! {
             biased;
             () = self.sink.closed() => {}

@@ -158,7 +158,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     /// Ends the batch if the connection closes.
     async fn put_messages(&mut self) {
         if self.session.subscriptions.is_some() {
-            self.session.release_permits();
+            self.session.batch_permit = None;
         }
         let Some(subscriptions) = &self.session.subscriptions else { return };
         let user = (&mut self.session.login, self.resp.front.service.auth());

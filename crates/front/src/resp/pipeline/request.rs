@@ -1,5 +1,7 @@
 //! One request of a pipeline to the service: its deadline and its reply budget.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use raftcache_base::reply_budget::delivery::Delivery;
@@ -43,14 +45,14 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
 
     /// Waits until the replies of other connections leave room for `bytes`.
     pub(super) async fn wait_for_budget(&mut self, budget: &ReplyBudget, bytes: usize) {
-        self.session.release_permits();
+        self.session.batch_permit = None;
         let _wait = self.resp.metrics.waits.begin(Resource::ReplyBytes.label());
         self.sink.write_during(budget.wait_for(bytes)).await;
     }
 
     /// Waits until at most `bytes_max` bytes of replies are unwritten.
     pub(super) async fn drain(&mut self, bytes_max: usize) -> bool {
-        self.session.release_permits();
+        self.session.batch_permit = None;
         self.session.registration.client.set_output_bytes(self.sink.len());
         let drained =
             self.sink.drain_to(bytes_max, &self.session.registration.client.closing).await;
@@ -115,8 +117,16 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         let result = {
             let budget = own.as_ref().unwrap_or(budget);
             // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
-            let run =
-                std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+            let mut run = pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+            let permit = &mut self.session.batch_permit;
+            let run = pin!(poll_fn(|cx| {
+                let polled = run.as_mut().poll(cx);
+                // The reply may now wait until other clients have read theirs.
+                if permit.is_some() && polled.is_pending() && budget.has_missed() {
+                    *permit = None;
+                }
+                polled
+            }));
             match delivery {
                 Some(delivery) => {
                     deliver(self.sink, run, delivery, is_blocking, &mut self.has_left).await

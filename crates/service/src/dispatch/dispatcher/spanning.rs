@@ -187,20 +187,14 @@ impl<G: LocalGroup> Dispatcher<G> {
         let (caller, group) = (retry.caller(), at.group);
         let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
         let reservation = Reservation::new(&caller.budget, bytes)?;
-        let reply = match target {
-            Target::Local => {
-                self.coordinator.submit(group, write, first_epoch, caller.deadline).await?
-            }
-            Target::Remote(node) => {
-                let result = self.forwarder.submit((node, group), write, first_epoch, caller).await;
-                match result.as_ref().map_err(|error| &error.reason) {
-                    Ok(_) => self.router.learn_leader(group, node),
-                    Err(Reason::NotLeader { .. }) => self.router.forget_leader(group, node),
-                    Err(_) => {}
-                }
-                result?
-            }
-            Target::Nowhere => return Err(self.no_target_error(&at)),
+        // The coordinator's queue refuses nothing. A request that is sent again loses its place there, and perhaps its reply.
+        let stays_queued = caller.budget.is_waiting() && caller.extension_s > 0;
+        let last = stays_queued.then(|| caller.with_last_deadline());
+        let sent = self.send_to(&at, target, write, first_epoch, last.as_ref().unwrap_or(caller));
+        let reply = tokio::select! {
+            biased;
+            reply = sent => reply?,
+            error = self.overdue(caller), if stays_queued => return Err(error),
         };
         if let Some(shard) = group.shard().filter(|_| misses >= MISSES_PER_SHARD) {
             let mut search = self.coordinator_search.lock();
@@ -219,6 +213,32 @@ impl<G: LocalGroup> Dispatcher<G> {
             None => caller.budget.reserve(answer.payload_bytes())?,
         }
         answer.into_result()
+    }
+
+    async fn send_to(
+        &self,
+        at: &Located<G>,
+        target: Target,
+        write: Write,
+        first_epoch: RoutingEpoch,
+        caller: &Caller,
+    ) -> Result<Reply, Error> {
+        let group = at.group;
+        match target {
+            Target::Local => {
+                self.coordinator.submit(group, write, first_epoch, caller.deadline).await
+            }
+            Target::Remote(node) => {
+                let result = self.forwarder.submit((node, group), write, first_epoch, caller).await;
+                match result.as_ref().map_err(|error| &error.reason) {
+                    Ok(_) => self.router.learn_leader(group, node),
+                    Err(Reason::NotLeader { .. }) => self.router.forget_leader(group, node),
+                    Err(_) => {}
+                }
+                result
+            }
+            Target::Nowhere => Err(self.no_target_error(at)),
+        }
     }
 
     /// The anchor's shard remembers a reply. Each shard of a pop does, for its put-back.

@@ -2,11 +2,14 @@
 //!
 //! A refused request is retried whole, and the next request of its connection waits for it. So retries keep all order.
 
+use std::time::Duration;
+
 use raftcache_base::reply_budget::delivery::Recipient;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::trace::{self, Stage};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::{Error, GroupId, RetryRule, ShardId};
+use raftcache_core::types::{Error, GroupId, Reason, Resource, RetryRule, ShardId};
+use tokio::time::{sleep, sleep_until};
 
 use super::{Dispatcher, RetryState, ShardRequest};
 use crate::dispatch::abandoned_pops::{OpenPop, is_unwanted};
@@ -15,6 +18,9 @@ use crate::retries::attempts::lacks_space;
 use crate::retries::room_wait::{RoomWait, SpaceShortage};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Located;
+
+/// How often an attempt that has outlasted its deadline checks that the deadline may still grow.
+const OVERTIME_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why a default deadline has grown to `clients.deadline_max`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,11 +81,22 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         trace::report_stage(paused, Stage::Route);
         retry.began = now();
-        if !is_disabled(Safeguard::DeadlineStandsStill) {
+        // The request's own connection may hold the spare memory.
+        if what != Resource::SpareMemory && !is_disabled(Safeguard::DeadlineStandsStill) {
             let moved = retry.extended.get_or_insert_with(|| Box::new(caller.clone()));
             moved.deadline += retry.began - attempted;
         }
         true
+    }
+
+    /// The error of an attempt that was sent with the caller's last deadline. It comes once the present deadline has passed,
+    /// and may not grow.
+    pub(super) async fn overdue(&self, caller: &Caller) -> Error {
+        sleep_until(caller.deadline).await;
+        while self.extension_cause(caller, None).is_some() {
+            sleep(OVERTIME_CHECK_INTERVAL).await;
+        }
+        Reason::DeadlineAfterPropose.into()
     }
 
     /// Retries `OpenPop::of`, which has failed with `error`.
