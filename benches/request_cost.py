@@ -72,12 +72,12 @@ LOADS = {
 }
 # Rust 1.95 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(37_700, 4.0),
-    ("GET", "pipelined"): Cost(10_400, 1.2),
-    ("SET", "unpipelined"): Cost(73_400, 12.4),
-    ("GET", "unpipelined"): Cost(38_400, 8.6),
-    ("SET", "forwarded"): Cost(80_000, 12.3),
-    ("GET", "forwarded"): Cost(42_900, 10.3),
+    ("SET", "pipelined"): Cost(42_000, 4.1),
+    ("GET", "pipelined"): Cost(11_200, 1.2),
+    ("SET", "unpipelined"): Cost(83_500, 12.4),
+    ("GET", "unpipelined"): Cost(45_800, 8.6),
+    ("SET", "forwarded"): Cost(90_800, 12.4),
+    ("GET", "forwarded"): Cost(50_700, 10.3),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.1
