@@ -182,7 +182,7 @@ impl Authenticator {
         from: Requester,
         describe: impl FnOnce() -> (&'static str, Option<String>),
     ) -> Result<Arc<User>, Error> {
-        let Credentials::Password { user, .. } = credentials else {
+        let Credentials::Password { user, digest } = credentials else {
             return self.verify(credentials).await;
         };
         let (address, delayed) = (from.address.map(|address| address.ip()), now() + FAILURE_DELAY);
@@ -192,7 +192,7 @@ impl Authenticator {
         }
         let verified = self.verify(credentials).await;
         if matches!(verified, Err(Error { reason: Reason::WrongPassword, .. })) {
-            self.failures.add(address, user);
+            self.failures.add(address, user, *digest);
             let (command, client) = describe();
             self.denials.record_client(user, ("auth", command), from, client);
             sleep_until(delayed).await;
@@ -294,8 +294,8 @@ mod tests {
         let auth = Authenticator::new(&AuthSettings::default(), &Metrics::new());
         auth.install(["a", "b"].map(|name| User::parse(name, "on >right").unwrap()).into());
         assert_eq!(log_in(&auth, "a", "right").await, (true, Duration::ZERO));
-        for user in ["a", "nobody"].repeat(10) {
-            assert_eq!(log_in(&auth, user, "wrong").await, (false, FAILURE_DELAY));
+        for (guess, user) in ["a", "nobody"].repeat(10).into_iter().enumerate() {
+            assert_eq!(log_in(&auth, user, &guess.to_string()).await, (false, FAILURE_DELAY));
         }
         assert_eq!(log_in(&auth, "a", "right").await, (true, FAILURE_DELAY));
         assert_eq!(log_in(&auth, "b", "right").await, (true, Duration::ZERO));
@@ -303,6 +303,33 @@ mod tests {
             Vec::from_iter(auth.denials().latest(9).iter().map(|entry| entry.count)),
             [10, 10]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_password_slows_no_other_login_and_hides_no_guesses() {
+        let auth = Authenticator::new(&AuthSettings::default(), &Metrics::new());
+        auth.install(vec![User::parse("a", "on >right").unwrap()]);
+        let repeat_for = async |millis: u64| {
+            let end = now() + Duration::from_millis(millis);
+            while now() < end {
+                for password in ["old", "older"] {
+                    assert_eq!(log_in(&auth, "a", password).await, (false, FAILURE_DELAY));
+                }
+            }
+        };
+        for millis in [200, 3_000, 60_000] {
+            repeat_for(millis).await;
+            assert_eq!(log_in(&auth, "a", "right").await, (true, Duration::ZERO), "{millis}");
+        }
+        for guess in 0..100 {
+            log_in(&auth, "a", &format!("guess {guess}")).await;
+            repeat_for(200).await;
+            if guess >= 9 {
+                assert_eq!(log_in(&auth, "a", "right").await, (true, FAILURE_DELAY));
+            }
+        }
+        repeat_for(11_000).await;
+        assert_eq!(log_in(&auth, "a", "right").await, (true, Duration::ZERO));
     }
 
     #[tokio::test]
