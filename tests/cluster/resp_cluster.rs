@@ -63,7 +63,11 @@ async fn masters_have(ports: &[String], keys: &[String]) {
         for port in ports {
             size += call::<usize>(port, &["DBSIZE"]).ok()?;
             listed.extend(call::<Vec<String>>(port, &["KEYS", "*"]).ok()?);
-            scanned.extend(scan(port).ok()?);
+            // Clients scan only the masters that have slots, which end a node's line.
+            let nodes: String = call(port, &["CLUSTER", "NODES"]).ok()?;
+            if nodes.lines().any(|line| line.contains("myself") && !line.ends_with("connected")) {
+                scanned.extend(scan(port).ok()?);
+            }
         }
         listed.sort();
         scanned.sort();
@@ -103,6 +107,8 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     let clients: String = call(&plain, &["CLIENT", "LIST"]).unwrap();
     assert!(clients.contains("name=cluster-client"), "{clients}");
 
+    raftcache(&cluster, 0, &["rebalance"]);
+    let led = scan(&ports[0]).unwrap();
     let fourth = cluster.add_member();
     cluster.launch_with(fourth, &["--resp-cluster", &ports[fourth]]);
     cluster.ready(fourth).await;
@@ -121,6 +127,8 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     call::<()>(&ports[0], &["FLUSHALL"]).unwrap();
     assert_eq!(call::<usize>(&ports[0], &["DBSIZE"]).unwrap(), 0);
     masters_have(&ports, &keys).await;
+    let found = scan(&ports[0]).unwrap();
+    assert!(!led.is_empty() && led.iter().all(|key| found.contains(key)), "{led:?} in {found:?}");
 
     cluster.stop(0).await;
     until("FLUSHALL at every master empties the cluster", FORMS, async || {

@@ -2,16 +2,23 @@
 //!
 //! A slot can go to a master that the client has scanned already, or does not know. So a scan runs in passes, and leaves
 //! a slot to another master only if the slot is still there when the last pass ends. The cursor names its pass.
+//!
+//! No `MOVED` tells a scanning client that its list of masters is outdated. So some scans also cover former slots.
+
+mod former_slots;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_core::redis::plan::Plan;
+use raftcache_core::types::slot::{hash_tag, slot_of};
 use raftcache_core::types::{Error, NodeId, RespValue, SLOTS, Slot, SlotSet};
 use raftcache_service::{Execute, Operation, Response};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::former_slots::FormerSlots;
 use super::redirect::{master_seen_by, own_slots};
 use super::shared::Resp;
 
@@ -21,6 +28,7 @@ const PASSES_MAX: usize = 64;
 const PASS_IDS: u64 = 1 << 21;
 /// The id of the pass over all slots. It needs no state, so every scan ends.
 const WHOLE_PASS: u64 = 1;
+const OBSERVE_EVERY: Duration = Duration::from_millis(250);
 
 type SlotsByMaster = BTreeMap<NodeId, SlotSet>;
 
@@ -59,15 +67,19 @@ impl ScanPass {
     }
 }
 
-/// The passes with their ids, the least recently used first. parking_lot: held for a look-up.
+/// Its locks are parking_lot's: never held across an await.
 #[derive(Default)]
-pub(super) struct ScanPasses(Mutex<VecDeque<(u64, Arc<ScanPass>)>>);
+pub(super) struct ScanPasses {
+    /// The passes with their ids, the least recently used first.
+    known: Mutex<VecDeque<(u64, Arc<ScanPass>)>>,
+    former_slots: Mutex<FormerSlots>,
+}
 
 impl ScanPasses {
     /// Returns the cursor at which the pass begins.
     fn begin(&self, pass: ScanPass) -> u64 {
         let id = pass.id();
-        let mut passes = self.0.lock();
+        let mut passes = self.known.lock();
         match passes.iter().find(|(known, _)| *known == id).map(|(_, known)| **known == pass) {
             Some(true) => {}
             Some(false) => return WHOLE_PASS << u32::BITS,
@@ -82,7 +94,7 @@ impl ScanPasses {
     /// The cursor to continue at, and its pass. If the pass is unknown, the scan starts again over all slots.
     fn resume(&self, cursor: u64) -> (u64, Arc<ScanPass>) {
         let id = cursor >> u32::BITS;
-        let mut passes = self.0.lock();
+        let mut passes = self.known.lock();
         let at = passes.iter().position(|(known, _)| *known == id);
         if let Some((_, pass)) = at.and_then(|at| passes.remove(at)) {
             passes.push_back((id, Arc::clone(&pass)));
@@ -112,6 +124,37 @@ fn slots_of_others(service: &dyn Execute, node: NodeId) -> SlotsByMaster {
     others
 }
 
+/// Keeps the former slots of the cluster port `resp` current, until the front end closes.
+pub(super) async fn observe_slots(resp: Arc<Resp>) {
+    while !resp.cancel.is_cancelled() {
+        resp.scan_passes.former_slots.lock().observe(&*resp.front.service, resp.node);
+        resp.cancel.run_until_cancelled(tokio::time::sleep(OBSERVE_EVERY)).await;
+    }
+}
+
+/// The slot of all keys that match `pattern`, if a hash tag comes before its first wildcard.
+fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+    let mut prefix = Vec::new();
+    let mut rest = pattern.iter().copied();
+    while let Some(byte) = rest.next().filter(|byte| !b"*?[".contains(byte)) {
+        prefix.extend(if byte == b'\\' { rest.next() } else { Some(byte) });
+    }
+    hash_tag(&prefix).map(|_| slot_of(&prefix))
+}
+
+/// The slots that a client may expect of this node. `tagged` is the only slot that the scan can match.
+fn expected_slots(resp: &Resp, tagged: Option<Slot>) -> SlotSet {
+    let own = own_slots(resp);
+    let former = resp.scan_passes.former_slots.lock();
+    match tagged {
+        // All tags share this pass. Each narrows it to its slot.
+        Some(slot) if former.is_recent(slot) => SlotSet::all(),
+        // `CLUSTER SLOTS` names no such master, so the client's list is older.
+        _ if own.is_empty() => former.since_start.clone(),
+        _ => own,
+    }
+}
+
 /// Restricts a command over the whole keyspace to the slots that this master answers for.
 #[inline]
 pub(super) fn restrict(resp: &Resp, plan: &mut Plan) {
@@ -127,16 +170,24 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
     let service = Arc::clone(&resp.front.service);
     let passes = Arc::clone(&resp.scan_passes);
     let node = resp.node;
+    let tagged = scan.pattern.as_deref().and_then(slot_of_pattern);
+    let narrow = |slots: SlotSet| match tagged {
+        Some(slot) => slots.intersection(&SlotSet::range(slot, slot)),
+        None => slots,
+    };
     if scan.cursor == 0 && resp.front.table().level.has_scan_passes() {
-        scan.cursor = passes.begin(ScanPass::new(SlotSet::all(), slots_of_others(&*service, node)));
+        let expected = expected_slots(resp, tagged);
+        let mut others = slots_of_others(&*service, node);
+        others.values_mut().for_each(|theirs| theirs.remove_all(&expected));
+        scan.cursor = passes.begin(ScanPass::new(SlotSet::all(), others));
     }
     if !(WHOLE_PASS..PASS_IDS).contains(&(scan.cursor >> u32::BITS)) {
-        scan.scope.slots = Some(own_slots(resp));
+        scan.scope.slots = Some(narrow(expected_slots(resp, tagged)));
         return;
     }
     let (cursor, pass) = passes.resume(scan.cursor);
     scan.cursor = cursor & u64::from(u32::MAX);
-    scan.scope.slots = Some(pass.slots.clone());
+    scan.scope.slots = Some(narrow(pass.slots.clone()));
     let pass_start = cursor - scan.cursor;
     let render_page = std::mem::replace(render, Box::new(|_| RespValue::OK));
     *render = Box::new(move |mut result: Result<Response, Error>| {
@@ -154,7 +205,57 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_base::runtime::task::spawn;
+    use raftcache_core::types::Level;
+    use tokio::time::sleep;
+
     use super::*;
+    use crate::resp::tests::{ask, cluster_port, place, session};
+
+    #[test]
+    fn a_pattern_has_a_slot_only_if_all_its_matches_have_it() {
+        for pattern in ["{a}", "{a}*", "x{a}[bc]{d}", r"\{a\}?", r"\*{\a}\"] {
+            assert_eq!(slot_of_pattern(pattern.as_bytes()), Some(slot_of(b"a")), "{pattern}");
+        }
+        for pattern in ["", "a*", "*{a}", "?{a}", "{a*}", "{[a]}", "{}{a}*", "{a", r"\\*{a}"] {
+            assert_eq!(slot_of_pattern(pattern.as_bytes()), None, "{pattern}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_former_leader_scans_the_slots_that_an_outdated_client_expects() {
+        for level in [Level::THREE, Level::MAX] {
+            let (resp, service) = cluster_port(&[2, 1], &[2, 1]);
+            let resp = Arc::new(resp);
+            let observer = spawn("former slots", observe_slots(Arc::clone(&resp)));
+            // The numbers of slots in a scan of all keys, and in one of a tag of the second shard.
+            let scanned_after = async |low: u64, high: u64, millis: u64| {
+                place(&service, &[low, 3 - low], &[high, 3 - high]);
+                service.table.lock().level = level;
+                sleep(Duration::from_millis(millis)).await;
+                for line in ["SCAN 0", "SCAN 0 MATCH {a}*"] {
+                    ask(&resp, &mut session(&resp), &[line]).await;
+                }
+                let seen = std::mem::take(&mut *service.seen.lock());
+                Vec::from_iter(seen.into_iter().map(|request| match request.operation {
+                    Operation::Scan(scan) => scan.scope.slots.unwrap().len(),
+                    other => panic!("{other:?}"),
+                }))
+            };
+            assert_eq!(scanned_after(2, 2, 300).await, [0, 0], "it has led nothing");
+            assert_eq!(scanned_after(1, 2, 300).await, [8_192, 0]);
+            assert_eq!(scanned_after(1, 1, 300).await, [16_384, 1]);
+            for millis in [0, 200, 3_000, 60_000] {
+                assert_eq!(scanned_after(1, 2, millis).await, [8_192, 1], "{millis}");
+            }
+            assert_eq!(scanned_after(1, 2, 60_000).await, [8_192, 0], "the duplicates end");
+            for millis in [0, 200, 60_000, 600_000] {
+                assert_eq!(scanned_after(2, 2, millis).await, [16_384, 1], "{millis}");
+            }
+            resp.cancel.cancel();
+            observer.await.unwrap();
+        }
+    }
 
     #[test]
     fn a_scan_whose_pass_is_forgotten_starts_again_over_all_slots_and_advances() {
@@ -169,7 +270,7 @@ mod tests {
             let (cursor, pass) = passes.resume(busy);
             assert_eq!((cursor, pass.slots.len()), (busy, 2));
         }
-        assert_eq!(passes.0.lock().len(), PASSES_MAX, "INV-8");
+        assert_eq!(passes.known.lock().len(), PASSES_MAX, "INV-8");
         let (cursor, pass) = passes.resume(idle);
         assert_eq!((cursor as u32, &pass.slots), (0, &SlotSet::all()));
         assert_eq!(passes.resume(cursor + 9).0, cursor + 9);

@@ -182,39 +182,12 @@ pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use raftcache_core::cluster::table::{ReplicaPlacement, ShardPlacement};
     use raftcache_core::types::{Generation, ReplicaId};
 
     use super::*;
     use crate::FrontLimits;
-    use crate::resp::tests::{Noting, ask, front, session};
-
-    /// Node 1's cluster port. The keys `b` (slot 3300) and `a` (15495) belong to shards 0 and 1, which are placed on
-    /// these nodes.
-    fn cluster_port(low: &[u64], high: &[u64]) -> (Resp, Arc<Noting>) {
-        let (resp, service) = front(FrontLimits::default());
-        place(&service, low, high);
-        (Resp { kind: RespPortKind::Cluster, ..resp }, service)
-    }
-
-    fn place(service: &Noting, low: &[u64], high: &[u64]) {
-        let placement = |nodes: &[u64]| {
-            let replica =
-                |id: &u64| ReplicaPlacement { node: NodeId(*id), replica: ReplicaId(*id) };
-            ShardPlacement::new(Generation::default(), 1, 1, nodes.iter().map(replica).collect())
-        };
-        let node = |id: u64| {
-            (NodeId(id), NodeInfo { resp_addr: format!("node{id}:7101"), ..NodeInfo::default() })
-        };
-        *service.table.lock() = RoutingTable {
-            nodes: (1..=3).map(node).collect(),
-            shards: [(ShardId(0), placement(low)), (ShardId(1), placement(high))].into(),
-            slots: (0..SLOTS).map(|slot| ShardId(slot / (SLOTS / 2))).collect(),
-            ..RoutingTable::default()
-        };
-    }
+    use crate::resp::tests::{ask, cluster_port, front, place, session};
 
     const MOVED_A: &str = "-MOVED 15495 node2:7101\r\n";
 

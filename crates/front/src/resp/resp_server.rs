@@ -18,6 +18,7 @@ use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::connection::RespConnection;
+use super::master_scan::observe_slots;
 use super::pipeline::script_calls;
 use super::resp_options::Redirect;
 use super::sentinel::SentinelMonitor;
@@ -101,6 +102,7 @@ pub fn serve_resp(
     let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
     let cluster =
         cluster.map(|at| data_port(Resp { kind: RespPortKind::Cluster, ..state_of(&at) }, at));
+    let observer = cluster.as_ref().map(|(resp, _)| observe_slots(Arc::clone(resp)));
     let resp_sentinel = resp_sentinel.map(|at| data_port(for_sentinel_clients(state_of(&at)), at));
     let sentinel_port = sentinel_port.map(|at| {
         let resp =
@@ -121,6 +123,7 @@ pub fn serve_resp(
         let relay = relay.serve(service, cancel.clone());
         drop(spawn("resp change relay", connections.track_future(relay)));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
+        drop(observer.map(|run| spawn("former slots", connections.track_future(run))));
         drop(spawn("info sampler", connections.track_future(sampler)));
         let ports = Vec::from_iter(ports.into_iter().flatten());
         join_all(ports.into_iter().map(|(resp, port)| accept(resp, port, &connections))).await;

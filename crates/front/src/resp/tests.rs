@@ -10,14 +10,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, SystemClock, now};
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
-    Answer, Error, Freshness, NodeId, Query, Reason, Reply, ShardAnswer, ShardId, ShardOp,
-    TransactionStep,
+    Answer, Error, Freshness, Generation, NodeId, Query, Reason, ReplicaId, Reply, SLOTS,
+    ShardAnswer, ShardId, ShardOp, TransactionStep,
 };
 use raftcache_service::testing::FakeService;
 use raftcache_service::{NodeStatus, Operation, Request, Response};
@@ -128,6 +128,30 @@ pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
         cancel: CancellationToken::new(),
     };
     (resp, service)
+}
+
+/// Node 1's cluster port. The keys `b` (slot 3300) and `a` (15495) belong to shards 0 and 1, which are placed on
+/// these nodes.
+pub(super) fn cluster_port(low: &[u64], high: &[u64]) -> (Resp, Arc<Noting>) {
+    let (resp, service) = front(FrontLimits::default());
+    place(&service, low, high);
+    (Resp { kind: RespPortKind::Cluster, ..resp }, service)
+}
+
+pub(super) fn place(service: &Noting, low: &[u64], high: &[u64]) {
+    let placement = |nodes: &[u64]| {
+        let replica = |id: &u64| ReplicaPlacement { node: NodeId(*id), replica: ReplicaId(*id) };
+        ShardPlacement::new(Generation::default(), 1, 1, nodes.iter().map(replica).collect())
+    };
+    let node = |id: u64| {
+        (NodeId(id), NodeInfo { resp_addr: format!("node{id}:7101"), ..NodeInfo::default() })
+    };
+    *service.table.lock() = RoutingTable {
+        nodes: (1..=3).map(node).collect(),
+        shards: [(ShardId(0), placement(low)), (ShardId(1), placement(high))].into(),
+        slots: (0..SLOTS).map(|slot| ShardId(slot / (SLOTS / 2))).collect(),
+        ..RoutingTable::default()
+    };
 }
 
 /// A client that takes everything when all is done.
