@@ -67,6 +67,8 @@ x-monitoring: &monitoring
 services:
   node1:
     <<: *node
+    # After `docker network disconnect` and `connect`, the host name resolves again, but not the service's name.
+    hostname: node1
     environment:
       <<: *environment
       RAFTCACHE_NODE__ID: "1"
@@ -89,6 +91,7 @@ services:
 
   node2:
     <<: *node
+    hostname: node2
     environment:
       <<: *environment
       RAFTCACHE_NODE__ID: "2"
@@ -111,6 +114,7 @@ services:
 
   node3:
     <<: *node
+    hostname: node3
     environment:
       <<: *environment
       RAFTCACHE_NODE__ID: "3"
@@ -134,6 +138,7 @@ services:
   # One more, which takes its share of the replicas: docker compose --profile scale up -d node4
   node4:
     <<: *node
+    hostname: node4
     profiles: ["scale"]
     environment:
       <<: *environment

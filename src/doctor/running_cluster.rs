@@ -133,7 +133,7 @@ fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
     let statuses = visits.iter().filter_map(|visit| visit.status.as_ref());
     let tolerance = FaultTolerance::new(table, statuses.clone());
     let replicas = match tolerance.remedy() {
-        Some(remedy) => Finding::warning("replicas", tolerance.to_string(), remedy),
+        Some(remedy) => Finding::warning("replicas", tolerance.to_string(), &remedy),
         None => Finding::ok("replicas", tolerance.to_string()),
     };
     let kinds =

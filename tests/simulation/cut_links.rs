@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftcache_admin_model::{FaultTolerance, TableSummary};
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::eviction_config::EvictionChange;
@@ -57,5 +58,22 @@ fn a_write_whose_relayed_answer_is_lost_has_an_unknown_outcome() {
         }));
         assert_eq!(put(&cluster, node, "k", "last").await.unwrap_err().outcome(), Outcome::Unknown);
         assert_eq!(get(&cluster, leader, "k").await.unwrap().unwrap(), "last");
+    });
+}
+
+#[test]
+fn the_status_promises_no_failure_while_a_link_is_cut() {
+    simulate(true, |cluster| async move {
+        let table = TableSummary::new(&cluster.table().unwrap());
+        let tolerance = || FaultTolerance::new(&table, cluster.statuses().iter());
+        for millis in [200, 3_000, 60_000] {
+            cluster.network.cut(NodeId(1), NodeId(2));
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            assert_eq!(tolerance().failures, Some(0), "after {millis} ms");
+            assert!(tolerance().remedy().unwrap().starts_with("Node 1 cannot connect to node 2"));
+            cluster.network.heal();
+            until("it survives a failure", || tolerance().failures == Some(1)).await;
+            assert_eq!(tolerance().remedy(), None);
+        }
     });
 }

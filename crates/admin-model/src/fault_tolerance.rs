@@ -1,9 +1,9 @@
-//! How many node failures a cluster survives now, by the voters in its groups' logs.
+//! How many node failures a cluster survives now, by the voters in its groups' logs and the connections between them.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use raftcache_core::types::GroupId;
+use raftcache_core::types::{GroupId, NodeId};
 
 use crate::{NodeStatus, ReplicaStatus, TableSummary};
 
@@ -15,16 +15,21 @@ pub struct FaultTolerance {
     /// The size of the smallest voter set.
     voters: usize,
     nodes: usize,
+    /// A node, and a running peer to which it cannot connect.
+    broken_link: Option<(NodeId, NodeId)>,
 }
 
 impl FaultTolerance {
     pub fn new<'a>(table: &TableSummary, statuses: impl Iterator<Item = &'a NodeStatus>) -> Self {
-        let mut running: BTreeMap<GroupId, Vec<&ReplicaStatus>> = BTreeMap::new();
-        for replica in statuses.flat_map(|status| &status.replicas) {
+        let statuses = Vec::from_iter(statuses);
+        let mut running: BTreeMap<GroupId, Vec<(&NodeStatus, &ReplicaStatus)>> = BTreeMap::new();
+        for (node, replica) in
+            statuses.iter().flat_map(|&node| node.replicas.iter().map(move |it| (node, it)))
+        {
             if replica.has_quorum
                 && ["leader", "follower", "candidate"].contains(&replica.role.as_str())
             {
-                running.entry(replica.group).or_default().push(replica);
+                running.entry(replica.group).or_default().push((node, replica));
             }
         }
         let controller = table.nodes.iter().filter(|node| node.controller).count();
@@ -34,35 +39,69 @@ impl FaultTolerance {
             voter_sets(&running.remove(&group).unwrap_or_default(), placed)
         }));
         FaultTolerance {
-            failures: sets.iter().map(|(up, all)| up.checked_sub(all / 2 + 1)).min().flatten(),
+            failures: sets
+                .iter()
+                .map(|(up, all)| failures_survived(up, all / 2 + 1))
+                .min()
+                .flatten(),
             voters: sets.iter().map(|(_, all)| *all).min().unwrap_or(0),
             nodes: table.nodes.len(),
+            broken_link: statuses.iter().find_map(|from| {
+                let to = statuses.iter().find(|to| from.peers_unreachable.contains(&to.node))?;
+                Some((from.node, to.node))
+            }),
         }
     }
 
-    /// What raises the margin, unless it is as large as three or five replicas allow.
-    pub fn remedy(&self) -> Option<&'static str> {
-        if self.failures < Some(self.voters.saturating_sub(1) / 2) {
-            Some("Start the missing nodes, and wait for their replicas.")
-        } else if self.voters >= 3 {
-            None
-        } else if self.nodes >= 3 {
-            Some("Run: raftcache replicas set 3")
-        } else {
-            Some("With three nodes, run: raftcache replicas set 3")
+    /// What to do about a broken link, or a margin below that of three or five replicas.
+    pub fn remedy(&self) -> Option<String> {
+        if let Some((NodeId(from), NodeId(to))) = self.broken_link {
+            return Some(format!(
+                "Node {from} cannot connect to node {to}: check advertise.peer of node {to}, DNS and the firewall."
+            ));
         }
+        let remedy = if self.failures < Some(self.voters.saturating_sub(1) / 2) {
+            "Start the missing nodes, and wait for their replicas."
+        } else if self.voters >= 3 {
+            return None;
+        } else if self.nodes >= 3 {
+            "Run: raftcache replicas set 3"
+        } else {
+            "With three nodes, run: raftcache replicas set 3"
+        };
+        Some(remedy.to_owned())
     }
 }
 
-/// The running voters and all voters of each set of a group. The table's count, `placed`, stands in for older builds.
-fn voter_sets(running: &[&ReplicaStatus], placed: usize) -> Vec<(usize, usize)> {
-    let reporting = running.iter().filter(|of| !of.voters.is_empty());
+/// The nodes of the running voters, and the number of all voters, for each set of a group. The table's count, `placed`,
+/// stands in for older builds.
+fn voter_sets<'a>(
+    running: &[(&'a NodeStatus, &ReplicaStatus)],
+    placed: usize,
+) -> Vec<(Vec<&'a NodeStatus>, usize)> {
+    let reporting = running.iter().map(|(_, of)| of).filter(|of| !of.voters.is_empty());
     let Some(newest) = reporting.max_by_key(|of| (of.term, of.last_index)) else {
-        return vec![(running.len().min(placed), placed)];
+        return vec![(running.iter().map(|(node, _)| *node).take(placed).collect(), placed)];
     };
-    let sets = newest.voters.iter();
-    sets.map(|set| (running.iter().filter(|of| set.contains(&of.replica)).count(), set.len()))
-        .collect()
+    let sets = newest.voters.iter().map(|set| {
+        let voters = running.iter().filter(|(_, of)| set.contains(&of.replica));
+        (voters.map(|(node, _)| *node).collect(), set.len())
+    });
+    sets.collect()
+}
+
+/// How many of the voters `up` may fail, so that one of the rest still has connections to and from a quorum. It tries
+/// every order of failures: a set has at most five voters.
+fn failures_survived(up: &[&NodeStatus], quorum: usize) -> Option<usize> {
+    let dials = |from: &NodeStatus, to: &NodeStatus| !from.peers_unreachable.contains(&to.node);
+    let can_lead = |node: &&NodeStatus| {
+        up.iter().filter(|peer| dials(node, peer) && dials(peer, node)).count() >= quorum
+    };
+    if !up.iter().any(can_lead) {
+        return None;
+    }
+    let without = |at: usize| failures_survived(&[&up[..at], &up[at + 1..]].concat(), quorum);
+    Some((0..up.len()).map(without).min().flatten().map_or(0, |further| further + 1))
 }
 
 impl fmt::Display for FaultTolerance {

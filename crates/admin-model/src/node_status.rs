@@ -52,6 +52,9 @@ pub struct NodeStatus {
     /// See `peers`.
     #[serde(default)]
     pub peers_connected: usize,
+    /// The peers to which this node has no direct connection. Builds below level 5 report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peers_unreachable: Vec<NodeId>,
     /// Rate limit of snapshot transfers, bytes per second.
     #[serde(default)]
     pub snapshot_rate_max: u64,

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftcache_admin_model::GatherAdvice;
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_controller::{Controller, MoveAlarm};
-use raftcache_core::types::Level;
+use raftcache_core::types::{Level, NodeId};
 use raftcache_service::follow::{FeederStatus, Feeders};
 use raftcache_service::{
     FatalEntry, NodeLevels, ReplicaStatus, ShutdownPhase, StatusSource, Verified,
@@ -59,7 +59,7 @@ impl StatusSource for NodeStatusSource {
         self.host.out_of_reach()
     }
 
-    fn peers(&self) -> (usize, usize) {
+    fn peers(&self) -> (usize, Vec<NodeId>) {
         self.host.peers()
     }
 

@@ -238,8 +238,7 @@ impl Compose {
     fn heal_one(&mut self, at: usize) -> anyhow::Result<()> {
         let container = &mut self.containers[at];
         if container.cut_off {
-            let Container { id, service, .. } = &*container;
-            docker(&["network", "connect", "--alias", service, &self.network, id])?;
+            docker(&["network", "connect", &self.network, &container.id])?;
             container.cut_off = false;
         }
         // The rules went with the namespace if the container has ended since.

@@ -41,6 +41,13 @@ async fn three_containers_survive_a_kill_and_keep_their_data() {
     readme(&raftcache_tidy::pages::read("README.md"), &stack.grpc, Reflection::V1).await;
     write(&stack, &[0, 1, 2], "before").await;
 
+    // After the kill, every quorum needs the node that was cut off.
+    stack.network("disconnect", 0);
+    serve(&stack, &[1, 2], "before", SERVED).await;
+    write(&stack, &[1, 2], "before").await;
+    stack.network("connect", 0);
+    serve(&stack, &[0], "before", SERVED).await;
+
     stack.kill(1);
     let killed = now();
     serve(&stack, &[0, 2], "before", SERVED).await;

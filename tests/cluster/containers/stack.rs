@@ -234,6 +234,12 @@ impl Stack {
         docker(&["inspect", "--format", format, &self.container(at)]).unwrap()
     }
 
+    /// `docker network connect` or `disconnect`, without further options.
+    pub fn network(&self, verb: &str, at: usize) {
+        docker(&["network", verb, &format!("{}_default", self.project), &self.container(at)])
+            .unwrap();
+    }
+
     /// SIGKILL.
     pub fn kill(&self, at: usize) {
         docker(&["kill", &self.container(at)]).unwrap();

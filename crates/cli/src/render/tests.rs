@@ -53,6 +53,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         advisories: Vec::new(),
         fatal_entries: Vec::new(),
         peers_connected: 2,
+        peers_unreachable: Vec::new(),
         snapshot_rate_max: 0,
         tier_bytes_max: None,
         auto_shards: false,
@@ -131,7 +132,7 @@ SHARD  GEN  SLOTS  LEADER  TERM  APPLIED  KEYS  BYTES  LIMIT     LAG  REPLICAS
 
 #[test]
 fn failures_are_counted_by_the_running_voters_of_the_weakest_set() {
-    let line = |running: u64, sets: &[u64]| {
+    let line_with = |running: u64, sets: &[u64], broken: &[(u64, u64)]| {
         let voters = Vec::from_iter(sets.iter().map(|size| (1..=*size).map(ReplicaId).collect()));
         let report = |id| {
             let of_group = |group| ReplicaStatus {
@@ -139,13 +140,24 @@ fn failures_are_counted_by_the_running_voters_of_the_weakest_set() {
                 voters: voters.clone(),
                 ..replica(0, id, "follower", 1, 1)
             };
-            node(id, true, [0, 1, 2].map(GroupId).map(of_group).into())
+            let mut report = node(id, true, [0, 1, 2].map(GroupId).map(of_group).into());
+            let peers = broken.iter().filter(|link| link.0 == id).map(|link| NodeId(link.1));
+            report.status.as_mut().unwrap().peers_unreachable = peers.collect();
+            report
         };
         fault_tolerance(&ClusterStatus {
             nodes: (1..=running).map(report).collect(),
             ..three_nodes()
         })
     };
+    let undialled = [(2, 1), (3, 1), (4, 1), (5, 1)];
+    assert!(
+        line_with(3, &[3], &undialled).contains("no node failure. Node 2 cannot connect to node 1")
+    );
+    assert!(line_with(5, &[5], &undialled).contains("survives 1 node failure. Node 2"));
+    assert!(line_with(5, &[5], &[(1, 2)]).contains("survives 2 node failures. Node 1"));
+    assert!(line_with(2, &[3], &[(1, 3), (2, 3)]).contains("failure. Start the missing nodes"));
+    let line = |running: u64, sets: &[u64]| line_with(running, sets, &[]);
     assert_eq!(line(5, &[5]), "the cluster survives 2 node failures\n");
     assert_eq!(line(5, &[5, 3]), "the cluster survives 1 node failure\n");
     assert!(line(3, &[1, 3]).ends_with("no node failure. Run: raftcache replicas set 3\n"));

@@ -231,6 +231,7 @@ impl FakeService for Fake {
             advisories: Vec::new(),
             fatal_entries: Vec::new(),
             peers_connected: 1,
+            peers_unreachable: Vec::new(),
             snapshot_rate_max: 0,
             tier_bytes_max: None,
             auto_shards: false,

@@ -10,7 +10,7 @@ use raftcache_core::cluster::table::{Migration, Phase, RoutingTable, ShardPlacem
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::migration::ownership;
 use raftcache_core::types::ids::names;
-use raftcache_core::types::{GroupId, MigrationId, ShardId};
+use raftcache_core::types::{GroupId, MigrationId, NodeId, ShardId};
 use raftcache_raft::apply::state_machine::StateMachine;
 use raftcache_raft::apply::summary::Summary;
 use raftcache_raft::election::quorum::{Quorum, QuorumState};
@@ -269,11 +269,11 @@ impl StatusSource for Host {
         Host::out_of_reach(self)
     }
 
-    fn peers(&self) -> (usize, usize) {
-        let Some(table) = self.current_table() else { return (0, 0) };
+    fn peers(&self) -> (usize, Vec<NodeId>) {
+        let Some(table) = self.current_table() else { return (0, Vec::new()) };
         let others = || table.nodes.keys().filter(|node| **node != self.node);
-        let connected = others().filter(|node| self.transport.is_connected(**node)).count();
-        (others().count(), connected)
+        let unreachable = others().filter(|node| !self.transport.is_connected(**node));
+        (others().count(), unreachable.copied().collect())
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -26,9 +26,9 @@ pub trait StatusSource: Send + Sync + 'static {
         std::collections::BTreeSet::new()
     }
 
-    /// Other nodes of the cluster, and how many of them are connected.
-    fn peers(&self) -> (usize, usize) {
-        (0, 0)
+    /// The number of other nodes of the cluster, and those of them that are not connected.
+    fn peers(&self) -> (usize, Vec<NodeId>) {
+        (0, Vec::new())
     }
 
     /// Problems that need an operator, although the node serves.
@@ -173,7 +173,7 @@ pub(crate) fn assemble(
     not_ready_because: Vec<String>,
     source: &dyn StatusSource,
 ) -> NodeStatus {
-    let (peers, peers_connected) = source.peers();
+    let (peers, peers_unreachable) = source.peers();
     let (mut warnings, feeders) = (source.warnings(), source.feeders());
     warnings.extend(feeders.iter().filter_map(FeederStatus::warning));
     let fatal_entries = source.fatal_entries();
@@ -194,7 +194,8 @@ pub(crate) fn assemble(
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
         peers,
-        peers_connected,
+        peers_connected: peers - peers_unreachable.len(),
+        peers_unreachable,
         snapshot_rate_max: source.snapshot_rate_max(),
         tier_bytes_max: source.tier_bytes_max(),
         auto_shards: source.has_auto_shards(),
