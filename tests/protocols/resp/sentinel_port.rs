@@ -135,24 +135,37 @@ async fn late_subscriber(nodes: &Nodes, at: usize) -> Client {
     subscriber
 }
 
-/// Waits until all Sentinels name the preferred leader of the only shard, and two replicas. Returns its position.
-async fn settled_master(nodes: &Nodes) -> usize {
+/// Orders the nodes as they succeed a master: the preferred leader of the only shard, then by id.
+fn order_by_succession(nodes: &mut Nodes) {
     let table = nodes.served[0].node().service().table();
-    let master = table.shards.values().next().unwrap().replicas[0].node.0 as usize - 1;
-    let address = nodes.listen[master].resp_sentinel.unwrap();
-    let line = format!("status=ok,address={address},slaves=2,sentinels=3");
-    for at in 0..3 {
-        until("it names the master", PATIENCE, async || {
-            nodes.sentinel(at).await.ask("INFO").await.text().contains(&line).then_some(())
-        })
-        .await;
-    }
-    master
+    let leader = table.shards.values().next().unwrap().replicas[0].node.0 as usize - 1;
+    nodes.served[..=leader].rotate_right(1);
+    nodes.listen[..=leader].rotate_right(1);
+    nodes.resp[..=leader].rotate_right(1);
+}
+
+/// Waits until all Sentinels name the only node with the role of a master, and two replicas. Returns its position.
+async fn settled_master(nodes: &Nodes) -> usize {
+    until("all name one master", PATIENCE, async || {
+        let (mut masters, mut infos) = (Vec::new(), Vec::new());
+        for at in 0..3 {
+            infos.push(nodes.sentinel(at).await.ask("INFO").await);
+            if data_client(nodes, at).await.ask("ROLE").await.items()[0] == bulk("master") {
+                masters.push(at);
+            }
+        }
+        let [master] = masters[..] else { return None };
+        let address = nodes.listen[master].resp_sentinel.unwrap();
+        let line = format!("status=ok,address={address},slaves=2,sentinels=3");
+        infos.iter().all(|info| info.text().contains(&line)).then_some(master)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
     let mut nodes = Nodes::with_sentinels(3, |config| config.cluster.shards = 1).await;
+    order_by_succession(&mut nodes);
     let first = settled_master(&nodes).await;
     nodes.sentinel(first).await.ask(ASK).await;
     let (mut writer, mut listeners) = (data_client(&nodes, first).await, Vec::new());

@@ -249,6 +249,13 @@ rules! {
     RECORD_MAPS, has_record_maps;
 }
 
+rules! {
+    from Level::FIVE:
+
+    /// The master of Sentinel clients stays while it is fit. Older builds move it with the preferred leaders.
+    LASTING_MASTER, has_lasting_master;
+}
+
 /// A record or a peer that states no level has level 1.
 impl Default for Level {
     fn default() -> Self {
@@ -351,6 +358,7 @@ mod tests {
         (4, Level::has_extended_keys),
         (4, Level::has_idle_times),
         (4, Level::has_record_maps),
+        (5, Level::has_lasting_master),
     ];
 
     #[test]

@@ -159,6 +159,8 @@ pub(crate) fn not_ready_because<G: Clone>(
             not_ready_because
                 .push(format!("the replica of {shard} is lost: another takes its place"));
         } else if !registry.contains(GroupId::of_shard(*shard))
+            // A new shard has no slots yet. Its start must not move the clients of Sentinels and load balancers.
+            && table.slots.contains(shard)
             // The source judges these: a fatal entry may stop its shard on all nodes, which still serve the others.
             && !source.fatal_entries().iter().any(|entry| entry.replica == here.replica)
         {
@@ -203,5 +205,24 @@ pub(crate) fn assemble(
         levels: source.levels(),
         replicas: source.replicas(),
         counters: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use raftcache_core::types::{NodeId, ShardId};
+
+    use crate::api::ClusterView as _;
+    use crate::tests::fake::{Cluster, table};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_stays_ready_while_a_new_shard_starts() {
+        let cluster = Cluster::new(1, &[1], Some(1));
+        let mut table = table(2, &[1]);
+        table.shards.insert(ShardId(1), table.shards[&ShardId(0)].clone());
+        cluster.tables[&NodeId(1)].send_replace(Arc::new(table));
+        assert!(cluster.node(1).status().ready);
     }
 }

@@ -142,7 +142,7 @@ pub(super) fn choose_master(
     if reports.get(&own)?.fitness == Fitness::NoQuorum {
         return None;
     }
-    best_node(reports.iter().map(|(node, report)| (*node, report.fitness)), table)
+    best_node(reports.iter().map(|(node, report)| (*node, report.fitness, report.master())), table)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::types::GroupId;
 
 use super::announcer::SentinelAnnouncer;
-use super::report::{Fitness, HostPort, SentinelReport};
+use super::report::{Fitness, HostPort, ReportDetails, SentinelReport};
 use super::{Sentinel, choose_master, live_reports};
 use crate::resp::redirect::split_address;
 use crate::resp::shared::Resp;
@@ -92,6 +92,9 @@ impl SentinelMonitor {
             let updates_view = announcer.is_needed(&resp);
             if updates_view {
                 report.details = announcer.update(&resp, &table, &report);
+            } else if report.is_used && table.level.has_lasting_master() {
+                let master = choose_master(resp.node, &live_reports(&resp), &table);
+                report.details = Some(ReportDetails { master, ..ReportDetails::default() });
             }
             self.sentinel.record(resp.node, self.sentinel.report_for(resp.node, &report));
             let has_quorum = report.fitness != Fitness::NoQuorum;

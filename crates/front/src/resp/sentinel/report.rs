@@ -21,19 +21,23 @@ pub(super) enum Fitness {
 
 /// The node that suits best as master.
 ///
-/// Preferred leaders count, not current ones: many clients reconnect at each switch, and elections should cause none.
+/// Each of `nodes` comes with the master that it names. Many clients reconnect at a switch, so the master that most nodes
+/// name stays until another node is fitter. Only a new master is chosen by the shards that it should lead.
 pub(super) fn best_node(
-    nodes: impl Iterator<Item = (NodeId, Fitness)>,
+    nodes: impl Iterator<Item = (NodeId, Fitness, Option<NodeId>)>,
     table: &RoutingTable,
 ) -> Option<NodeId> {
-    let best = nodes.max_by_key(|(node, fitness)| {
+    let nodes = Vec::from_iter(nodes);
+    let best = nodes.iter().max_by_key(|(node, fitness, _)| {
+        let named = nodes.iter().filter(|(_, _, master)| *master == Some(*node));
+        let votes = if table.level.has_lasting_master() { named.count() } else { 0 };
         let leaders =
             table.active_shards().filter_map(|shard| table.shards[&shard].replicas.first());
         let led = leaders.filter(|leader| leader.node == *node).count();
         let stays = !table.draining.contains(node) && !table.maintenance.contains(node);
-        (*fitness, stays, led, Reverse(*node))
+        (*fitness, stays, votes, led, Reverse(*node))
     });
-    best.map(|(node, _)| node)
+    best.map(|(node, ..)| *node)
 }
 
 /// What the Sentinel port needs of a node. It follows the host and a zero byte, as JSON.
@@ -63,6 +67,7 @@ pub(in crate::resp) struct SentinelReport {
     pub(in crate::resp) host: String,
     pub(in crate::resp) port: u16,
     /// From level 4 on, in a cluster with a Sentinel port. An older build would read it as part of the host.
+    /// From level 5 on, Sentinel clients of the plain port cause one too, with only `master`.
     pub(super) details: Option<ReportDetails>,
 }
 
@@ -70,6 +75,11 @@ impl SentinelReport {
     /// Whether the sender repeats it several times a second.
     pub(super) fn is_frequent(&self) -> bool {
         self.is_used || self.details.is_some()
+    }
+
+    /// The master that the sender names.
+    pub(super) fn master(&self) -> Option<NodeId> {
+        self.details.as_ref()?.master
     }
 
     /// The host and the port with a space between them, as in `+switch-master`.

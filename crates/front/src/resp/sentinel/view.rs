@@ -200,7 +200,9 @@ impl SentinelView {
             return;
         }
         (self.is_cut_off, self.is_cut_off_confirmed) = (false, false);
-        let best = best_node(self.up().map(|node| (node.id, node.report.fitness)), table);
+        let named =
+            |node: &MonitoredNode| if node.id == own { self.master } else { node.report.master() };
+        let best = best_node(self.up().map(|it| (it.id, it.report.fitness, named(it))), table);
         if best != self.candidate() {
             self.candidate = best.map(|node| (node, at));
         }

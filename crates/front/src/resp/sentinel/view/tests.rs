@@ -1,11 +1,11 @@
 use raftcache_base::runtime::clock::now;
-use raftcache_core::cluster::table::NodeInfo;
-use raftcache_core::types::Level;
+use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
 use raftcache_core::types::limits::SENTINEL_NAMES_MAX;
+use raftcache_core::types::{Generation, Level, ReplicaId, ShardId};
 
 use super::*;
-use crate::resp::sentinel::events;
 use crate::resp::sentinel::port_state::SentinelPortState;
+use crate::resp::sentinel::{choose_master, events};
 
 /// Three nodes that exchange reports in rounds of 250 ms.
 struct ThreeNodes {
@@ -16,6 +16,7 @@ struct ThreeNodes {
     /// The connections of the isolated node are down too.
     is_disconnected: bool,
     at: Instant,
+    table: RoutingTable,
 }
 
 fn id(position: usize) -> NodeId {
@@ -30,6 +31,11 @@ impl ThreeNodes {
             isolated: None,
             is_disconnected: false,
             at: now(),
+            table: RoutingTable {
+                nodes: (0..3).map(|at| (id(at), NodeInfo::default())).collect(),
+                level: Level::MAX,
+                ..RoutingTable::default()
+            },
         };
         nodes.run(3);
         assert_eq!(nodes.masters(), [Some(1); 3]);
@@ -64,8 +70,7 @@ impl ThreeNodes {
 
     /// Returns the events of node 3.
     fn run(&mut self, rounds: usize) -> Vec<String> {
-        let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
-        let table = RoutingTable { nodes, level: Level::MAX, ..RoutingTable::default() };
+        let table = self.table.clone();
         let mut published = Vec::new();
         for _ in 0..rounds {
             self.at += Duration::from_millis(250);
@@ -98,6 +103,8 @@ fn assert_in_order(events: &[String], expected: &[&str]) {
 #[test]
 fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
     let mut nodes = ThreeNodes::settled();
+    // Builds of this level move the master back, and all nodes must agree.
+    nodes.table.level = Level::FOUR;
     nodes.isolated = Some(0);
     assert!(nodes.run(3).is_empty());
     let failover = [
@@ -119,6 +126,43 @@ fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
     ];
     assert_in_order(&nodes.run(6), &back);
     assert_eq!(nodes.views.map(|view| view.epoch), [3; 3]);
+}
+
+fn switches(events: &[String]) -> usize {
+    events.iter().filter(|event| event.starts_with("+switch-master")).count()
+}
+
+#[test]
+fn a_failure_of_any_length_moves_the_master_at_most_once() {
+    for rounds in [1, 2, 3, 4, 5, 6, 12, 44, 240] {
+        let mut nodes = ThreeNodes::settled();
+        nodes.isolated = Some(0);
+        let mut events = nodes.run(rounds);
+        nodes.isolated = None;
+        events.extend(nodes.run(40));
+        let count = switches(&events) as u64;
+        assert!(count == 1 || (count == 0 && rounds < 5), "{rounds} rounds: {events:#?}");
+        assert_eq!(nodes.masters(), [Some(1 + count); 3], "{rounds} rounds");
+    }
+}
+
+#[test]
+fn the_master_stays_while_leaders_move_and_leaves_for_maintenance() {
+    let mut nodes = ThreeNodes::settled();
+    nodes.table.slots = vec![ShardId(0)];
+    for (leader, rounds) in [(1, 1), (2, 12), (1, 240), (2, 4)] {
+        let replicas = vec![ReplicaPlacement { node: id(leader), replica: ReplicaId(1) }];
+        let placement = ShardPlacement::new(Generation::default(), 1, 1, replicas);
+        nodes.table.shards.insert(ShardId(0), placement);
+        assert_eq!(switches(&nodes.run(rounds)), 0);
+        let reports = (0..3).map(|from| (id(from), nodes.report(from))).collect();
+        assert_eq!(choose_master(id(2), &reports, &nodes.table), Some(id(0)), "the plain port");
+    }
+    nodes.table.maintenance.insert(id(0));
+    assert_eq!(switches(&nodes.run(12)), 1);
+    nodes.table.maintenance.clear();
+    assert_eq!(switches(&nodes.run(12)), 0);
+    assert_eq!(nodes.masters(), [Some(3); 3]);
 }
 
 #[test]
