@@ -28,6 +28,10 @@ metric_set! {
         #[metric(Section::Disk, "snapshots")]
         pub snapshots_installed: IntCounter =
             r.counter("snapshots_installed_total", "Snapshots that replaced a replica's state");
+        /// [Copies of a snapshot](../operate/nodes.md#follow-a-copy-or-a-start) that had to start over. The log says why.
+        #[metric(Section::Disk, "snapshots")]
+        pub snapshot_copy_restarts: IntCounter =
+            r.counter("snapshot_copy_restarts_total", "Snapshot copies that started over");
         /// Operations per log entry.
         #[metric(Section::Disk, "operations")]
         pub batch_writes: Histogram = r.sizes("batch_writes", "Operations in one Raft entry");

@@ -43,6 +43,7 @@ use crate::log_clock::LogClock;
 use crate::messages::{AppendResponse, RequestVote};
 use crate::replication::acknowledged::Acknowledged;
 use crate::replication::append_pipeline::AppendPipeline;
+use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::follower_pacing::FollowerPacing;
 use crate::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
@@ -62,6 +63,7 @@ pub struct NetworkContext {
     pub(crate) transport: SharedTransport,
     pub(crate) files: Arc<SnapshotFiles>,
     pub(crate) send_rate: SendRate,
+    pub(crate) copies: Arc<Copies>,
     pub(crate) digests: Arc<Digests>,
     /// Appends in flight to one follower.
     pub(crate) appends_in_flight: usize,
@@ -174,7 +176,7 @@ impl FollowerState {
 impl NetworkContext {
     pub(crate) fn new(
         key: LogKey,
-        (transport, send_rate): (SharedTransport, SendRate),
+        (transport, send_rate, copies): (SharedTransport, SendRate, Copies),
         files: Arc<SnapshotFiles>,
         digests: Arc<Digests>,
         applied: Arc<dyn Fn() -> Option<LogId> + Send + Sync>,
@@ -188,6 +190,7 @@ impl NetworkContext {
             transport,
             files,
             send_rate,
+            copies: Arc::new(copies),
             digests,
             applied,
             log,

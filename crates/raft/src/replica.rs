@@ -57,6 +57,7 @@ use crate::log_clock::{AppliedTime, LogClock};
 use crate::long_work::LongWork;
 use crate::network::{NetworkContext, NetworkFactory};
 use crate::reads::freshness::FreshnessTracker;
+use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::lost_replicas::LostReplicas;
 use crate::replication::send_rate::SendRate;
@@ -147,7 +148,7 @@ struct Inner<M: StateMachine> {
     log: LogStore,
     digests: Arc<Digests>,
     freshness: FreshnessTracker,
-    receiver: SnapshotReceiver<M>,
+    receiver: Arc<SnapshotReceiver<M>>,
     context: NetworkContext,
     settings: RaftSettings,
     /// The leader and the quorum, as every report shows them.
@@ -206,7 +207,7 @@ impl<M: StateMachine> Replica<M> {
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,
-            (Arc::clone(&deps.transport), deps.send_rate.clone()),
+            (Arc::clone(&deps.transport), deps.send_rate.clone(), Copies::new(&deps.metrics)),
             Arc::clone(&deps.files),
             Arc::clone(&digests),
             applied_of(&machine),
@@ -221,7 +222,7 @@ impl<M: StateMachine> Replica<M> {
             context.quorum.start_at(until);
         }
         let (leader_view_tx, leader_view) = watch::channel(LeaderView::default());
-        let receiver = SnapshotReceiver::new((key, life), &deps, machine.clone(), log.clone());
+        let receiver = SnapshotReceiver::new((key, life), &deps, machine.clone(), &context);
         let inner = Arc::new(Inner {
             key,
             node,
@@ -230,7 +231,7 @@ impl<M: StateMachine> Replica<M> {
             log,
             digests,
             freshness: FreshnessTracker::new(deps.clock),
-            receiver,
+            receiver: Arc::new(receiver),
             context,
             settings: deps.settings,
             leader_view,

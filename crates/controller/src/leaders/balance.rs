@@ -21,6 +21,8 @@ pub struct Leadership {
     pub caught_up: Vec<ReplicaId>,
     /// Members that do not answer now, while a majority does.
     pub unheard: Vec<ReplicaId>,
+    /// The leader sends a snapshot. Another leader would start that copy over.
+    pub is_copying: bool,
 }
 
 /// Remembers how long leaderships have lasted.
@@ -54,7 +56,9 @@ impl Balancer {
             let here = node_of(table, *key);
             self.changed.contains(key) || here.is_some_and(|node| table.maintenance.contains(&node))
         };
-        let may = |key: &LogKey| is_urgent(key) || (!is_paused && stable(key));
+        let may = |key: &LogKey| {
+            is_urgent(key) || (!is_paused && stable(key) && !leading[key].is_copying)
+        };
         let due = leading.iter().filter(|(key, _)| may(key)).find_map(|(key, leadership)| {
             let preferred = *self.preferred.get(key)?;
             let wanted = preferred != key.replica && leadership.caught_up.contains(&preferred);
@@ -135,7 +139,7 @@ mod tests {
 
     fn leads(key: LogKey, term: u64, caught_up: &[u64]) -> (LogKey, Leadership) {
         let caught_up = caught_up.iter().map(|replica| ReplicaId(*replica)).collect();
-        (key, Leadership { term, caught_up, unheard: Vec::new() })
+        (key, Leadership { term, caught_up, unheard: Vec::new(), is_copying: false })
     }
 
     #[tokio::test(start_paused = true)]
@@ -169,6 +173,9 @@ mod tests {
             };
         let preferred = leads(key(0, 1), 1, &[2, 3]);
         assert_eq!(pick(&table, preferred.clone(), preferred), None);
+        let mut copying = leads(key(0, 2), 1, &[1]);
+        copying.1.is_copying = true;
+        assert_eq!(pick(&table, copying.clone(), copying), None);
         let lagging = leads(key(0, 2), 1, &[3]);
         assert_eq!(pick(&table, lagging.clone(), lagging), None);
         let foreign = leads(key(0, 99), 1, &[1]);

@@ -95,7 +95,10 @@ mod tests {
         let key = LogKey { group: GroupId::of_shard(ShardId(0)), replica: ReplicaId(11) };
         let unheard = |ids: &[u64]| {
             let unheard = ids.iter().copied().map(ReplicaId).collect();
-            BTreeMap::from([(key, Leadership { term: 1, caught_up: Vec::new(), unheard })])
+            BTreeMap::from([(
+                key,
+                Leadership { term: 1, caught_up: Vec::new(), unheard, is_copying: false },
+            )])
         };
         let report = |id| ReportSilent { group: key.group, replica: ReplicaId(id) };
         let (mut silence, start) = (SilenceDetector::default(), clock::now());

@@ -62,7 +62,9 @@ mod tests {
         let (mut shrinks, start) = (StalledShrinks::default(), clock::now());
         for (seconds, silent) in [(0, 1), (4, 3), (10, 3), (11, 1), (15, 1), (16, 1)] {
             let unheard = vec![ReplicaId(silent)];
-            let leading = [(key, Leadership { term: 1, caught_up: Vec::new(), unheard })].into();
+            let leading =
+                [(key, Leadership { term: 1, caught_up: Vec::new(), unheard, is_copying: false })]
+                    .into();
             let due = shrinks.due(start + Duration::from_secs(seconds), &table, &leading);
             assert_eq!(due.map(|report| report.replica.0), (seconds == 16).then_some(9));
         }

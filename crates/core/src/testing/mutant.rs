@@ -39,6 +39,8 @@ pub enum Safeguard {
     TruncateFirst,
     /// `TruncateFirst`, and a log that contradicts its snapshot is dropped at start-up.
     FollowSnapshot,
+    /// A snapshot copy sends an unanswered frame again, and does not start over.
+    ResumeCopy,
     /// An append whose commit index is of a later term than its vote is refused.
     CommitTerm,
     /// Remembered replies age by a clock that cannot jump, and a retry is looked up before any reply is dropped.

@@ -141,7 +141,8 @@ fn leadership<M: StateMachine>(replica: &Replica<M>) -> Option<(LogKey, Leadersh
     let caught_up = behind.filter(|(_, lag)| *lag <= CAUGHT_UP_ENTRIES_MAX);
     let caught_up = caught_up.map(|(id, _)| id).collect();
     let unheard = replica.unheard();
-    Some((replica.key(), Leadership { term: leader.term, caught_up, unheard }))
+    let is_copying = !replica.copies().is_empty();
+    Some((replica.key(), Leadership { term: leader.term, caught_up, unheard, is_copying }))
 }
 
 /// The host as the controller sees it.

@@ -120,7 +120,7 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
             *current = next;
             changed
         });
-        inner.receiver.drop_outvoted();
+        inner.receiver.drop_abandoned();
         let context = inner.context.clone();
         drop(inner);
         tokio::select! {

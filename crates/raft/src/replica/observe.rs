@@ -14,6 +14,7 @@ use crate::apply::applied_machine::OnPanic;
 use crate::apply::summary::Summary;
 use crate::log::compactor;
 use crate::long_work::{LongWork, LongWorkGuard};
+use crate::replication::copies::CopyProgress;
 use crate::replication::send_rate::SendRate;
 use crate::types::term_of;
 
@@ -257,6 +258,11 @@ impl<M: StateMachine> Replica<M> {
     /// The voters by this replica's log: two sets while they change.
     pub fn voters(&self) -> Vec<BTreeSet<ReplicaId>> {
         self.clock().with_voters(<[_]>::to_vec)
+    }
+
+    /// The snapshots that this replica sends now.
+    pub fn copies(&self) -> Vec<CopyProgress> {
+        self.inner.context.copies.sending.lock().values().copied().collect()
     }
 
     pub fn progress(&self) -> Progress {

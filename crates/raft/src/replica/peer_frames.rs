@@ -78,7 +78,9 @@ impl<M: StateMachine> Replica<M> {
             }
             FrameKind::Applied => Ok(applied_by_all::answer(&self.inner.context)),
             // Boxed: every frame would carry its size.
-            FrameKind::Snapshot => Box::pin(self.inner.receiver.handle(raft, payload)).await,
+            FrameKind::Snapshot => {
+                Box::pin(self.inner.receiver.handle(raft, &self.inner.cancel, payload)).await
+            }
             other => Err(PeerRefusal(format!("{other:?} is not a Raft frame"))),
         }
     }

@@ -1,5 +1,6 @@
 //! Receives a snapshot in chunks: each is checked, restored and written as it arrives, so that
-//! nothing is held twice. One transfer at a time; a newer one replaces it.
+//! nothing is held twice. One transfer at a time; a newer one replaces it. A transfer outlasts its connection, and a
+//! repeated frame gets its answer again.
 //!
 //! If the present machine is large, the chunks are only checked and written, and `replace` loads the file.
 
@@ -8,12 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use openraft::Raft;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::snapshot::files::{self, SnapshotEpoch, SnapshotFiles, SnapshotWriter};
 use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use crate::apply::applied_machine::SharedMachine;
 use crate::apply::deferred_drop::drop_elsewhere;
@@ -21,11 +25,13 @@ use crate::apply::state_machine::{Restorer, StateMachine};
 use crate::apply::state_store::StateStore;
 use crate::formats::frame_codec::{decode, encode};
 use crate::log::store::LogStore;
+use crate::network::NetworkContext;
 use crate::replica::ReplicaDeps;
+use crate::replication::copies::Copies;
 use crate::snapshot::data::{SnapshotData, SnapshotOf};
 use crate::snapshot::install::{follows, log_time_grows};
 use crate::snapshot::meta::encode_meta;
-use crate::snapshot::send::{SnapshotFrame, decode_frame};
+use crate::snapshot::send::{RESUME_WITHIN, SnapshotFrame, decode_frame};
 use crate::tier::cold_streams::{new_restorer, spill};
 use crate::tier::residency::Residency;
 use crate::types::{SnapshotMeta, TypeConfig, Vote, term_of};
@@ -33,11 +39,19 @@ use crate::types::{SnapshotMeta, TypeConfig, Vote, term_of};
 struct Incoming<M: StateMachine> {
     id: u64,
     next: u64,
+    received_bytes: u64,
+    advanced_at: Instant,
     vote: Vote,
     meta: SnapshotMeta,
     /// `None` if two machines would exceed the budget.
     restorer: Option<M::Restorer>,
     writer: SnapshotWriter,
+}
+
+struct ReceiverState<M: StateMachine> {
+    incoming: Option<Incoming<M>>,
+    /// The id of the transfer that has just been installed, and the answer to its `End`.
+    installed: Option<(u64, Bytes)>,
 }
 
 /// The receiving side of one replica.
@@ -51,8 +65,9 @@ pub struct SnapshotReceiver<M: StateMachine> {
     residency: Option<Arc<Residency>>,
     /// A tokio lock: it is held while a chunk is written, and it is fair, so frames that arrived in
     /// order are handled in order.
-    incoming: Mutex<Option<Incoming<M>>>,
-    /// A snapshot is being installed. Stays true if the call was dropped meanwhile: openraft goes on.
+    state: Arc<Mutex<ReceiverState<M>>>,
+    copies: Arc<Copies>,
+    /// A snapshot is being installed.
     installs: AtomicBool,
 }
 
@@ -65,11 +80,21 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         (key, life): (LogKey, SnapshotEpoch),
         deps: &ReplicaDeps,
         machine: SharedMachine<M>,
-        log: LogStore,
+        context: &NetworkContext,
     ) -> Self {
         let ReplicaDeps { files, storage, residency, .. } = deps.clone();
-        let (incoming, installs) = (Mutex::new(None), AtomicBool::new(false));
-        SnapshotReceiver { key, life, files, machine, log, storage, residency, incoming, installs }
+        SnapshotReceiver {
+            key,
+            life,
+            files,
+            machine,
+            log: context.log.clone(),
+            storage,
+            residency,
+            state: Arc::new(Mutex::new(ReceiverState { incoming: None, installed: None })),
+            copies: Arc::clone(&context.copies),
+            installs: AtomicBool::new(false),
+        }
     }
 
     /// True while a snapshot is being installed: the log may be cut already.
@@ -77,13 +102,24 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         self.installs.load(Ordering::Acquire)
     }
 
-    /// Frees the memory and the file of a transfer whose leader was deposed: its end may never come, nor another
-    /// transfer in its place (INV-8).
-    pub(crate) fn drop_outvoted(&self) {
+    /// Frees the memory and the file of a transfer whose leader was deposed or has given up: its end may never come,
+    /// nor another transfer in its place (INV-8).
+    pub(crate) fn drop_abandoned(&self) {
         // While a frame is served the transfer is not broken off.
-        let Ok(mut incoming) = self.incoming.try_lock() else { return };
-        let outvoted = incoming.take_if(|transfer| self.log.votes_above(&transfer.vote));
-        drop_elsewhere(&self.files, outvoted.map(|transfer| Box::new(transfer) as Box<dyn Send>));
+        let Ok(mut state) = self.state.try_lock() else { return };
+        let Some(transfer) = &state.incoming else { return };
+        let is_outvoted = self.log.votes_above(&transfer.vote);
+        if is_outvoted || now() - transfer.advanced_at > 2 * RESUME_WITHIN {
+            self.discard(state.incoming.take(), is_outvoted);
+        }
+    }
+
+    fn discard(&self, transfer: Option<Incoming<M>>, is_outvoted: bool) {
+        let Some(transfer) = transfer else { return };
+        if is_outvoted {
+            self.copies.on_restart(self.key, transfer.received_bytes, &"the leader has changed");
+        }
+        drop_elsewhere(&self.files, Some(Box::new(transfer)));
     }
 
     /// Reports a failed write and refuses the frame; the leader starts again later.
@@ -93,30 +129,59 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         refuse(error)
     }
 
-    /// Serves one frame.
+    /// Serves one frame. The work runs in a task, because a lost connection drops this call.
     pub(crate) async fn handle(
-        &self,
+        self: &Arc<Self>,
         raft: &Raft<TypeConfig, StateStore<M>>,
+        stopped: &CancellationToken,
         payload: Bytes,
     ) -> Result<Bytes, PeerRefusal> {
-        let (id, sequence, frame) = decode_frame(payload).map_err(refuse)?;
-        let mut incoming = self.incoming.lock().await;
+        let frame = decode_frame(payload).map_err(refuse)?;
+        let mut state = Arc::clone(&self.state).lock_owned().await;
+        let (this, raft, stopped) = (Arc::clone(self), raft.clone(), stopped.clone());
+        let served = task::spawn("snapshot frame", async move {
+            stopped.run_until_cancelled(Box::pin(this.serve(&raft, &mut state, frame))).await
+        });
+        match served.await {
+            Ok(Some(Some(answer))) => answer,
+            _ => Err(refuse("the replica has stopped")),
+        }
+    }
+
+    async fn serve(
+        &self,
+        raft: &Raft<TypeConfig, StateStore<M>>,
+        state: &mut ReceiverState<M>,
+        (id, sequence, frame): (u64, u64, SnapshotFrame),
+    ) -> Result<Bytes, PeerRefusal> {
+        let ReceiverState { incoming, installed } = state;
+        if incoming.as_ref().is_some_and(|present| present.id == id && sequence < present.next) {
+            return Ok(Bytes::new());
+        }
         match frame {
             SnapshotFrame::Begin { vote, meta } => {
-                if incoming.as_ref().is_some_and(|transfer| transfer.vote > vote) {
+                if incoming.as_ref().is_some_and(|present| present.vote > vote) {
                     return Err(refuse("a newer leader's transfer is under way"));
                 }
-                *incoming = Some(self.begin(id, vote, &meta).await?);
+                let is_outvoted = incoming.as_ref().is_some_and(|present| present.vote != vote);
+                let begun = self.begin(id, vote, &meta).await?;
+                self.discard(incoming.replace(begun), is_outvoted);
+                *installed = None;
                 Ok(Bytes::new())
             }
             SnapshotFrame::Chunk(chunk) => {
-                let transfer = take_current(&mut incoming, id, sequence)?;
+                let transfer = take_current(incoming, id, sequence)?;
                 *incoming = Some(self.chunk(transfer, chunk).await?);
                 Ok(Bytes::new())
             }
             SnapshotFrame::End => {
-                let transfer = take_current(&mut incoming, id, sequence)?;
-                self.install(raft, transfer).await
+                if let Some((_, answer)) = installed.as_ref().filter(|(of, _)| *of == id) {
+                    return Ok(answer.clone());
+                }
+                let transfer = take_current(incoming, id, sequence)?;
+                let answer = self.install(raft, transfer).await?;
+                *installed = Some((id, answer.clone()));
+                Ok(answer)
             }
         }
     }
@@ -129,7 +194,16 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         let budget = self.log.snapshot_memory_bytes();
         let fits = budget.is_none_or(|budget| self.machine.live_bytes() <= budget);
         let restorer = fits.then(|| new_restorer(self.residency.as_ref()));
-        Ok(Incoming { id, next: 1, vote, meta, restorer, writer })
+        Ok(Incoming {
+            id,
+            next: 1,
+            received_bytes: 0,
+            advanced_at: now(),
+            vote,
+            meta,
+            restorer,
+            writer,
+        })
     }
 
     async fn chunk(
@@ -137,6 +211,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         mut transfer: Incoming<M>,
         chunk: Bytes,
     ) -> Result<Incoming<M>, PeerRefusal> {
+        transfer.received_bytes += chunk.len() as u64;
         let kept = self.files.offload(move || {
             let written = transfer.writer.append_chunk(chunk.clone());
             let restored = match &mut transfer.restorer {
@@ -151,6 +226,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         restored.map_err(refuse)?;
         let values = transfer.restorer.as_mut().map(Restorer::take_new_values);
         spill(self.residency.as_ref(), values.unwrap_or_default()).await.map_err(refuse)?;
+        transfer.advanced_at = now();
         Ok(transfer)
     }
 
@@ -208,24 +284,19 @@ impl<M: StateMachine> SnapshotReceiver<M> {
 }
 
 /// The transfer that a frame belongs to. A frame of another transfer (an older leader's, or one that
-/// came late) is refused and leaves the present one alone; one out of its sequence ends it.
+/// came late) is refused and leaves the present one alone. So does a frame that follows a lost one.
 fn take_current<M: StateMachine>(
     incoming: &mut Option<Incoming<M>>,
     id: u64,
     sequence: u64,
 ) -> Result<Incoming<M>, PeerRefusal> {
-    match incoming.as_ref() {
-        None => return Err(refuse("no transfer under way")),
-        Some(present) if present.id != id => {
-            let present = present.id;
-            return Err(refuse(format_args!("transfer {id:x} was replaced by {present:x}")));
+    match incoming.as_ref().map(|present| (present.id, present.next)) {
+        Some((present, _)) if present != id => {
+            Err(refuse(format_args!("transfer {id:x} was replaced by {present:x}")))
         }
-        Some(_) => {}
+        Some((_, next)) if next != sequence => {
+            Err(refuse(format_args!("frame {sequence} where {next} belongs")))
+        }
+        _ => incoming.take().ok_or_else(|| refuse("no transfer under way")),
     }
-    let transfer = incoming.take().expect("looked at above");
-    if transfer.next != sequence {
-        let next = transfer.next;
-        return Err(refuse(format_args!("frame {sequence} where {next} belongs")));
-    }
-    Ok(transfer)
 }

@@ -1,4 +1,7 @@
 //! Sends a snapshot file in chunks, a few in flight: the receiver's answers are the back-pressure.
+//!
+//! A frame without an answer is sent again, so a transfer outlasts a pause or a lost connection. A refusal ends the
+//! transfer, and openraft begins another. Builds below level 5 refuse a frame that they already have.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,14 +11,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
-use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{self, FrameKind};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
-use raftcache_core::types::{NodeId, ReplicaId, wire};
+use raftcache_core::types::{LogKey, NodeId, ReplicaId, wire};
 use raftcache_storage::snapshot::files::{SnapshotFile, SnapshotFiles};
 
 use crate::formats::frame_codec::{addressed, decode};
 use crate::network::NetworkContext;
+use crate::replication::copies::CopyProgress;
 use crate::runtime::random_u64;
 use crate::snapshot::meta::encode_meta;
 use crate::types::{SnapshotMeta, TypeConfig, Vote};
@@ -25,6 +30,9 @@ use crate::types::{SnapshotMeta, TypeConfig, Vote};
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest load that is waited for. A peer may load the file only after the last chunk.
 const LOAD_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
+/// How long a frame is sent again. The leader keeps the file and the log after it meanwhile (INV-8).
+pub(crate) const RESUME_WITHIN: Duration = Duration::from_secs(120);
+const RESEND_PAUSE: Duration = Duration::from_millis(100);
 
 const BEGIN: u8 = 0;
 const CHUNK: u8 = 1;
@@ -91,8 +99,17 @@ pub fn decode_frame(mut input: Bytes) -> Result<(u64, u64, SnapshotFrame), wire:
 
 type Streaming<T> = Result<T, StreamingError<TypeConfig>>;
 
-fn lost(error: &transport::Error) -> StreamingError<TypeConfig> {
-    StreamingError::Unreachable(Unreachable::new(error))
+type FrameCall = BoxFuture<'static, Result<Bytes, transport::Error>>;
+
+/// Why the receiver needs another transfer.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Peer(#[from] transport::Error),
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error("more was written during the copy than the leader's log keeps")]
+    Outdated,
 }
 
 /// Sends a stored snapshot and waits until the peer has installed or refused it.
@@ -104,32 +121,30 @@ pub async fn send_snapshot(
     file: SnapshotFile,
     timeout: Duration,
 ) -> Streaming<SnapshotResponse<TypeConfig>> {
-    let timeout = timeout + Duration::from_secs(file.len / LOAD_BYTES_PER_SECOND_MIN);
-    let mut transfer = Transfer { context, to, id: random_u64(), sequence: 0, timeout };
-    let mut in_flight: VecDeque<BoxFuture<'static, Result<Bytes, transport::Error>>> =
-        VecDeque::new();
-    in_flight.push_back(transfer.send(&SnapshotFrame::Begin { vote, meta: encode_meta(meta) }));
-    let mut file = Some(file);
-    while let Some(reader) = file.take() {
-        let (chunk, reader) = read_chunk(&transfer.context.files, reader).await.map_err(|e| {
-            // A damaged file surfaces as a failed transfer; the log says which.
-            tracing::error!(group = %transfer.context.group, error = %e, "snapshot not readable");
-            StreamingError::Network(NetworkError::new(&e))
-        })?;
-        let Some(chunk) = chunk else { break };
-        file = Some(reader);
-        transfer.context.send_rate.pass(chunk.len()).await;
-        in_flight.push_back(transfer.send(&SnapshotFrame::Chunk(chunk)));
-        while in_flight.len() >= SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
-            && let Some(answer) = in_flight.pop_front()
-        {
-            answer.await.map_err(|e| lost(&e))?;
+    let mut transfer = Transfer {
+        replica: LogKey { group: context.group, replica: to.1 },
+        context,
+        id: random_u64(),
+        index: meta.last_log_id.map_or(0, |id| id.index),
+        sequence: 0,
+        timeout: timeout + Duration::from_secs(file.len / LOAD_BYTES_PER_SECOND_MIN),
+        unanswered: VecDeque::new(),
+        calls: VecDeque::new(),
+        answered_at: None,
+        progress: CopyProgress { to: to.0, total_bytes: file.len, ..CopyProgress::default() },
+    };
+    transfer.send(&SnapshotFrame::Begin { vote, meta: encode_meta(meta) });
+    let answer = transfer.send_file(file).await.map_err(|error| {
+        transfer.report_restart(&error);
+        if let Error::Unreadable(error) = &error {
+            tracing::error!(group = %transfer.context.group, %error, "snapshot not readable");
+            return StreamingError::<TypeConfig>::Network(NetworkError::new(error));
         }
+        StreamingError::Unreachable(Unreachable::new(&error))
+    })?;
+    if transfer.is_outdated() {
+        transfer.report_restart(&Error::Outdated);
     }
-    for answer in in_flight {
-        answer.await.map_err(|e| lost(&e))?;
-    }
-    let answer = transfer.send(&SnapshotFrame::End).await.map_err(|e| lost(&e))?;
     decode(&answer, "snapshot response")
         .map_err(|e| StreamingError::Unreachable(Unreachable::new(&e)))
 }
@@ -141,31 +156,130 @@ async fn read_chunk(
     files.offload(move || Ok((reader.next_chunk()?, reader))).await
 }
 
-struct Transfer {
-    context: NetworkContext,
-    to: (NodeId, ReplicaId),
-    id: u64,
-    sequence: u64,
+struct UnansweredFrame {
+    payload: Bytes,
+    chunk_bytes: u64,
     timeout: Duration,
 }
 
+struct Transfer {
+    context: NetworkContext,
+    /// The receiver.
+    replica: LogKey,
+    id: u64,
+    /// The snapshot's last log index.
+    index: u64,
+    sequence: u64,
+    timeout: Duration,
+    unanswered: VecDeque<UnansweredFrame>,
+    /// One for each unanswered frame.
+    calls: VecDeque<FrameCall>,
+    /// The time of the last answer. Before the first there is nothing to resume: the receiver may be down for long.
+    answered_at: Option<Instant>,
+    progress: CopyProgress,
+}
+
 impl Transfer {
-    fn send(
-        &mut self,
-        frame: &SnapshotFrame,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        let (node, replica) = self.to;
-        let payload = addressed(replica, &encode_frame(self.id, self.sequence, frame));
-        self.sequence += 1;
-        let timeout = match frame {
-            SnapshotFrame::Begin { .. } | SnapshotFrame::Chunk(_) => {
-                CHUNK_TIMEOUT.min(self.timeout)
+    /// Returns the answer to `End`.
+    async fn send_file(&mut self, mut file: SnapshotFile) -> Result<Bytes, Error> {
+        while let (Some(chunk), rest) = read_chunk(&self.context.files, file).await? {
+            file = rest;
+            self.context.send_rate.pass(chunk.len()).await;
+            self.send(&SnapshotFrame::Chunk(chunk));
+            while self.calls.len() >= SNAPSHOT_CHUNKS_IN_FLIGHT_MAX {
+                self.next_answer().await?;
             }
-            SnapshotFrame::End => self.timeout,
+        }
+        while !self.calls.is_empty() {
+            self.next_answer().await?;
+        }
+        self.send(&SnapshotFrame::End);
+        self.next_answer().await
+    }
+
+    fn send(&mut self, frame: &SnapshotFrame) {
+        let payload = addressed(self.replica.replica, &encode_frame(self.id, self.sequence, frame));
+        self.sequence += 1;
+        let (chunk_bytes, timeout) = match frame {
+            SnapshotFrame::Begin { .. } => (0, CHUNK_TIMEOUT),
+            SnapshotFrame::Chunk(chunk) => (chunk.len() as u64, CHUNK_TIMEOUT),
+            SnapshotFrame::End => (0, self.timeout),
         };
-        let deadline = now() + timeout;
-        let group = self.context.group;
+        let frame = UnansweredFrame { payload, chunk_bytes, timeout };
+        self.calls.push_back(self.call(&frame));
+        self.unanswered.push_back(frame);
+    }
+
+    fn call(&self, frame: &UnansweredFrame) -> FrameCall {
+        let (node, group) = (self.progress.to, self.replica.group);
+        let (payload, deadline) = (frame.payload.clone(), now() + frame.timeout);
         self.context.transport.call(node, group, FrameKind::Snapshot, payload, deadline)
+    }
+
+    /// Waits for the answer to the oldest frame.
+    async fn next_answer(&mut self) -> Result<Bytes, Error> {
+        let oldest = self.unanswered.pop_front().zip(self.calls.pop_front());
+        let (frame, call) = oldest.expect("a frame is in flight");
+        let answer = match call.await {
+            Ok(answer) => {
+                self.progress.elapsed += self.answered_at.map_or(Duration::ZERO, |at| now() - at);
+                answer
+            }
+            Err(error) => self.resume(&frame, error).await?,
+        };
+        self.answered_at = Some(now());
+        self.progress.done_bytes += frame.chunk_bytes;
+        self.publish(false);
+        Ok(answer)
+    }
+
+    /// Repeats `frame` alone until it is answered, and then sends the later frames again.
+    async fn resume(
+        &mut self,
+        frame: &UnansweredFrame,
+        mut error: transport::Error,
+    ) -> Result<Bytes, Error> {
+        self.calls.clear();
+        let resumes = self.answered_at.is_some() && !is_disabled(Safeguard::ResumeCopy);
+        let deadline = now() + RESUME_WITHIN;
+        while resumes && now() < deadline && !matches!(error, transport::Error::Refused { .. }) {
+            if self.is_outdated() {
+                return Err(Error::Outdated);
+            }
+            self.publish(true);
+            tokio::time::sleep(RESEND_PAUSE).await;
+            let call = self.call(frame);
+            match call.await {
+                Ok(answer) => {
+                    self.calls = self.unanswered.iter().map(|later| self.call(later)).collect();
+                    return Ok(answer);
+                }
+                Err(next) => error = next,
+            }
+        }
+        Err(error.into())
+    }
+
+    /// Whether entries after the snapshot are purged.
+    fn is_outdated(&self) -> bool {
+        self.context.log.purged_index() > self.index
+    }
+
+    fn publish(&self, is_interrupted: bool) {
+        let progress = CopyProgress { is_interrupted, ..self.progress };
+        self.context.copies.sending.lock().insert(self.id, progress);
+    }
+
+    fn report_restart(&self, why: &Error) {
+        if self.answered_at.is_some() {
+            self.context.copies.on_restart(self.replica, self.progress.done_bytes, why);
+        }
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.context.copies.sending.lock().remove(&self.id);
     }
 }
 

@@ -441,7 +441,12 @@ async fn nothing_starts_while_the_disk_does_not_let_it() {
 #[tokio::test(start_paused = true)]
 async fn a_stable_leadership_goes_back_to_the_preferred_replica() {
     let rig = Rig::new(Host::default());
-    let led = Leadership { term: 3, caught_up: vec![ReplicaId(13)], unheard: Vec::new() };
+    let led = Leadership {
+        term: 3,
+        caught_up: vec![ReplicaId(13)],
+        unheard: Vec::new(),
+        is_copying: false,
+    };
     rig.host.leading.lock().insert(key(2, 14), led);
     rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);

@@ -147,3 +147,14 @@ async fn a_snapshot_behind_an_unfinished_one_is_installed() {
     overlap_two_snapshots(&follower).await.unwrap();
     assert_eq!(follower.applied(), 20);
 }
+
+/// A lost connection drops the calls that it carried.
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_snapshot_is_answered_again_after_its_call_was_dropped() {
+    let follower = LoneFollower::start().await;
+    timeout(FLUSH / 10, follower.snapshot(2, 20)).await.expect_err("the vote is not flushed");
+    let end = encode_frame(20, follower.chunks.len() as u64 + 1, &SnapshotFrame::End);
+    let end = addressed(REPLICA, &end);
+    Box::pin(follower.replica().handle(NodeId(2), FrameKind::Snapshot, end)).await.unwrap();
+    assert_eq!(follower.applied(), 20);
+}

@@ -12,6 +12,7 @@ use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendError, VoteResponse};
 use openraft::{EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::sim_clock::SimClock;
 use raftcache_base::transport::cluster_clock::ClusterClock;
@@ -34,6 +35,7 @@ use crate::log::store::LogStore;
 use crate::log_clock::{AppliedTime, LogClock};
 use crate::messages::{AppendResponse, RequestVote};
 use crate::network::{NetworkContext, NetworkFactory, PeerNetwork};
+use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::lost_replicas::LostReplicas;
 use crate::replication::send_rate::SendRate;
@@ -48,7 +50,7 @@ async fn connection(network: &SimNetwork, lost: LostReplicas) -> PeerNetwork<Mac
     let clock = LogClock::new(key.replica, 150, clock, Box::new(AppliedTime::default));
     let context = NetworkContext::new(
         key,
-        (network.transport(NodeId(1)), SendRate::new(u64::MAX)),
+        (network.transport(NodeId(1)), SendRate::new(u64::MAX), Copies::new(&Metrics::new())),
         Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap()),
         Arc::new(Digests::default()),
         Arc::new(|| None),

@@ -14,7 +14,7 @@ use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 use crate::formats::frame_codec::{addressed, decode};
 use crate::metrics::RaftMetrics;
 use crate::snapshot::meta::encode_meta;
-use crate::snapshot::send::{SnapshotFrame, decode_frame, encode_frame};
+use crate::snapshot::send::{RESUME_WITHIN, SnapshotFrame, decode_frame, encode_frame};
 use crate::testing::kit::{Cluster, Options, Tapped, put, set, soon};
 use crate::types::log_id;
 
@@ -117,6 +117,79 @@ async fn one_snapshot_is_enough_while_much_is_written() {
         assert!(now() - began < Duration::from_secs(60), "it never catches up");
     }
     assert_eq!(begun.load(Ordering::Relaxed), 1, "snapshots sent");
+}
+
+fn restarts(cluster: &Cluster) -> u64 {
+    cluster.metrics.of::<RaftMetrics>().snapshot_copy_restarts.get()
+}
+
+/// A group whose follower has acknowledged so many percent of its snapshot: leader, follower.
+async fn copied_to(percent: u64) -> (Cluster, NodeId, NodeId) {
+    let (cluster, leader, follower) = far_behind(11).await;
+    cluster.network.set_delay(Duration::from_millis(20)..Duration::from_millis(21));
+    cluster.network.heal();
+    let has_come = |all: &Cluster| {
+        let copies = all.groups[&leader].replica().copies();
+        copies.iter().any(|copy| 100 * copy.done_bytes >= percent * copy.total_bytes)
+    };
+    cluster.until("a part is copied", has_come).await;
+    (cluster, leader, follower)
+}
+
+/// Cuts a copy for `pause`. Returns how often it started over.
+async fn restarts_after(percent: u64, pause: Duration, breaks_connection: bool) -> u64 {
+    let (cluster, leader, follower) = copied_to(percent).await;
+    // The frames in flight still arrive, and only their answers are lost, unless the connection breaks.
+    cluster.isolate(follower);
+    if breaks_connection {
+        cluster.network.reset(leader, follower);
+    }
+    tokio::time::sleep(pause).await;
+    recovers(&cluster, leader, follower).await;
+    let has_ended = |all: &Cluster| all.groups[&leader].replica().copies().is_empty();
+    cluster.until("the sender has its last answer", has_ended).await;
+    restarts(&cluster)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_resumes_after_a_pause_or_a_lost_connection() {
+    for pause in [200, 3_000, 60_000].map(Duration::from_millis) {
+        for (percent, breaks) in [(30, false), (30, true), (100, false)] {
+            let restarts = Box::pin(restarts_after(percent, pause, breaks)).await;
+            assert_eq!(restarts, 0, "{pause:?} at {percent} %, connection broken: {breaks}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_resuming_a_short_pause_starts_a_copy_over() {
+    let _out = disable(Safeguard::ResumeCopy);
+    assert_eq!(Box::pin(restarts_after(30, Duration::from_millis(200), true)).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_sides_give_up_a_copy_that_stays_interrupted() {
+    let (cluster, leader, follower) = copied_to(30).await;
+    let files = &cluster.nodes[&follower].files;
+    let with_copy = files.paths().len();
+    cluster.isolate(follower);
+    tokio::time::sleep(2 * RESUME_WITHIN).await;
+    assert!(cluster.groups[&leader].replica().copies().is_empty());
+    cluster.until("its file is gone", |_| files.paths().len() < with_copy).await;
+    recovers(&cluster, leader, follower).await;
+    assert_eq!(restarts(&cluster), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_the_log_no_longer_continues_is_not_resumed() {
+    let (cluster, leader, follower) = copied_to(30).await;
+    cluster.isolate(follower);
+    let replica = cluster.groups[&leader].replica();
+    put(&cluster.groups[&leader], "later", "x").await.unwrap();
+    replica.snapshot_now(soon()).await.unwrap();
+    replica.purge_to_snapshot().await.unwrap();
+    cluster.until("it is given up", |all| restarts(all) == 1).await;
+    recovers(&cluster, leader, follower).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,6 +305,7 @@ async fn half_a_snapshot_of_a_deposed_leader_is_not_kept() {
     }
     let begun = files.paths().into_iter().find(|path| !before.contains(path)).unwrap();
     cluster.until("its file is gone", |_| !files.paths().contains(&begun)).await;
+    assert_eq!(restarts(&cluster), 1);
 }
 
 /// What a second caller gets who misses a key, after a snapshot of the old leader has reached the new one.
