@@ -108,7 +108,14 @@ fn health(status: &NodeStatus) -> Vec<Finding> {
         false => Finding::error(
             "node",
             format!("not ready: {}", status.not_ready_because.join("; ")),
-            "Start the missing nodes. If all run, look up this node's log messages in the runbook.",
+            match status.peers > 0 && status.peers_connected == status.peers {
+                true => {
+                    "Wait if raftcache status shows a start or a copy. Else look up this node's log messages in the runbook."
+                }
+                false => {
+                    "Start the missing nodes. If all run, look up this node's log messages in the runbook."
+                }
+            },
         ),
     };
     let (connected, all) = (status.peers_connected, status.peers);

@@ -112,6 +112,36 @@ async fn the_packaged_node_grows_to_three_and_may_then_die() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_shows_its_progress_and_outlasts_a_pause() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "raft.snapshot_rate_max=1MiB", "--set", "raft.snapshot_log_size=1MiB"];
+    let mut cluster =
+        ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
+    fill(&cluster).await;
+    cluster.kill(2);
+    cluster.launch(2);
+    let status = until("a time left", FORMS, async || {
+        let status = String::from_utf8(ask(&cluster, 0, &["status"]).stdout).unwrap();
+        status.contains(" s left\n").then_some(status)
+    })
+    .await;
+    cluster.process(2).signal("STOP");
+    assert!(status.contains("\nnode 3 receives shard 0 ("), "{status}");
+    assert!(status.contains("no node failure. No node is missing"), "{status}");
+    until("an interrupted copy", FORMS, async || {
+        let (_, page) = cluster.page(0, "/admin/cluster/status").await;
+        page.contains("node 3 has stopped answering the copy of shard 0").then_some(())
+    })
+    .await;
+    cluster.process(2).signal("CONT");
+    survives(&cluster, "1 node failure\n").await;
+    for at in 0..2 {
+        let log = cluster.process(at).err() + &cluster.process(at).out();
+        assert!(!log.contains("snapshot copy starts over"), "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_copies_evict_only_with_consent() {
     let _turn = half_a_turn().await;
     let flags = &["--replicas", "1", "--set", "cluster.maxmemory=4MiB"];

@@ -15,6 +15,8 @@ pub struct FaultTolerance {
     /// The size of the smallest voter set.
     voters: usize,
     nodes: usize,
+    /// A node that holds a replica did not answer.
+    lacks_node: bool,
     /// A node, and a running peer to which it cannot connect.
     broken_link: Option<(NodeId, NodeId)>,
 }
@@ -46,6 +48,10 @@ impl FaultTolerance {
                 .flatten(),
             voters: sets.iter().map(|(_, all)| *all).min().unwrap_or(0),
             nodes: table.nodes.len(),
+            lacks_node: table.nodes.iter().any(|node| {
+                (node.holds > 0 || node.controller)
+                    && statuses.iter().all(|it| it.node != node.node)
+            }),
             broken_link: statuses.iter().find_map(|from| {
                 let to = statuses.iter().find(|to| from.peers_unreachable.contains(&to.node))?;
                 Some((from.node, to.node))
@@ -61,7 +67,10 @@ impl FaultTolerance {
             ));
         }
         let remedy = if self.failures < Some(self.voters.saturating_sub(1) / 2) {
-            "Start the missing nodes, and wait for their replicas."
+            match self.lacks_node {
+                true => "Start the missing nodes, and wait for their replicas.",
+                false => "No node is missing: wait for the replicas that start or catch up.",
+            }
         } else if self.voters >= 3 {
             return None;
         } else if self.nodes >= 3 {

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{FaultTolerance, NodeStatus, NodeSummary, StatusPage, TableSummary};
+use crate::{FaultTolerance, LoadProgress, NodeStatus, NodeSummary, StatusPage, TableSummary};
 
 /// The status of a cluster; the JSON of `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,6 +27,11 @@ pub struct NodeReport {
 }
 
 impl ClusterStatus {
+    /// The starts and copies that are under way.
+    pub fn loading(&self) -> impl Iterator<Item = &LoadProgress> {
+        self.nodes.iter().flat_map(|report| &report.status).flat_map(|status| &status.loading)
+    }
+
     /// Every node answered, is ready, runs its replicas and accepts writes, and no alarm is active.
     pub fn healthy(&self) -> bool {
         self.table.alarms.is_empty()

@@ -48,7 +48,9 @@ pub use gathered_slots::{GatherAdvice, LayoutSummary};
 pub use grpc_metadata::DATABASE_METADATA;
 pub use hot_key_list::{HotKeyOrder, HotKeyRow, HotKeysPage};
 pub use import_needs::ImportNeeds;
-pub use node_status::{FatalEntry, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
+pub use node_status::{
+    FatalEntry, LoadProgress, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
+};
 pub use planned_limits::PlannedLimits;
 pub use replica_counts::{GroupChange, ReplicasOrder, ReplicasPage, ReplicasPlan};
 pub use saved_settings::{SavedSettings, SavedSize};

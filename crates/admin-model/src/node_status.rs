@@ -71,6 +71,9 @@ pub struct NodeStatus {
     pub levels: NodeLevels,
     /// Replicas running here.
     pub replicas: Vec<ReplicaStatus>,
+    /// This node's start, and the copies that it sends. Builds below level 5 report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loading: Vec<LoadProgress>,
     /// In a follower cluster, the shards that this node leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub feeders: Vec<FeederStatus>,
@@ -90,6 +93,18 @@ impl NodeStatus {
 
     /// The payload of a status frame that asks for `counters`. A build of level 1 ignores it.
     pub const WITH_COUNTERS: &[u8] = b"counters";
+}
+
+/// How far a node has loaded its replicas at a start, or has received the copy of one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LoadProgress {
+    /// The node that starts or receives.
+    pub node: NodeId,
+    pub percent: u8,
+    /// At the rate so far; `None` if that says nothing.
+    pub seconds_left: Option<u64>,
+    /// All of this, for an operator.
+    pub text: String,
 }
 
 /// A log entry in which a node has died twice, or has panicked.

@@ -24,6 +24,7 @@ pub fn cluster(status: &ClusterStatus) -> String {
     if !table.shards.is_empty() {
         text += &fault_tolerance(status);
     }
+    text.extend(status.loading().flat_map(|load| [load.text.as_str(), "\n"]));
     text.push('\n');
     let nodes = table.nodes.iter().map(|node| node_row(node, report(status, node.node)));
     let head = ["NODE", "READY", "ZONE", "GRPC", "HTTP", "PEER", "VERSION", "NOTE"];

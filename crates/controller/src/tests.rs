@@ -161,6 +161,7 @@ impl World {
             clock: ClusterClock::new(SimClock::new(1_800_000_000_000)),
             long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),
+            replay: Arc::default(),
             heartbeats: Heartbeats::start(beat, cancel.clone()),
             settings: raft,
             metrics: Metrics::new(),

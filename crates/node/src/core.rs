@@ -375,13 +375,11 @@ async fn make_host(
 ) -> anyhow::Result<Host> {
     let node = NodeId(config.node.id);
     let heartbeats = Heartbeats::start(config.raft.heartbeat, cancel.clone());
-    let storage = Arc::clone(&environment.storage);
+    let (storage, stocked) = (Arc::clone(&environment.storage), Arc::clone(&environment.storage));
     let (disk, dir) = (Arc::clone(&storage.disk), storage.data_dir.clone());
-    let durable = storage.shard_wal.is_some();
-    let stocked = Arc::clone(&storage);
     let opened = raftcache_storage::disk::offload(&storage.disk, move || {
         let shards = SnapshotFiles::new(Arc::clone(&disk), dir.join("snapshots"))?;
-        let shards = if durable { shards } else { shards.without_sync() };
+        let shards = if stocked.shard_wal.is_some() { shards } else { shards.without_sync() };
         let control = SnapshotFiles::new(Arc::clone(&disk), dir.join("controller-snapshots"))?;
         let shortened_on_disk = ShortenedReplicas::open(Arc::clone(&disk), &dir)?;
         let mut started = ReplicasStarted::open(disk, &dir)?;
@@ -418,6 +416,7 @@ async fn make_host(
         stalled: std::sync::atomic::AtomicUsize::new(0),
         leaving: parking_lot::Mutex::default(),
         recovering: Default::default(),
+        starts: Default::default(),
         lost: parking_lot::Mutex::default(),
         shortened,
         shortened_on_disk: Arc::new(parking_lot::Mutex::new(shortened_on_disk)),

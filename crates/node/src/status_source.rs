@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raftcache_admin_model::GatherAdvice;
+use raftcache_admin_model::{GatherAdvice, LoadProgress};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_controller::{Controller, MoveAlarm};
 use raftcache_core::types::{Level, NodeId};
@@ -49,6 +49,7 @@ impl StatusSource for NodeStatusSource {
             reasons.extend(self.controller.users_not_ready().map(str::to_owned));
         }
         reasons.extend(self.controller.stale_table());
+        reasons.extend(self.host.start_progress().map(|start| start.text));
         if self.stops() != ShutdownPhase::No {
             reasons.push("the node is leaving".to_owned());
         }
@@ -99,6 +100,10 @@ impl StatusSource for NodeStatusSource {
 
     fn fatal_entries(&self) -> Vec<FatalEntry> {
         self.host.held_entries()
+    }
+
+    fn loading(&self) -> Vec<LoadProgress> {
+        self.host.start_progress().into_iter().chain(self.host.copy_progress()).collect()
     }
 
     fn feeders(&self) -> Vec<FeederStatus> {

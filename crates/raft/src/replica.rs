@@ -46,6 +46,7 @@ pub(crate) use self::leader_view::LeaderView;
 use self::leader_view::publish_leader_view;
 pub use self::observe::{Leader, Progress};
 use crate::apply::applied_machine::SharedMachine;
+use crate::apply::replay_progress::ReplayProgress;
 use crate::apply::state_machine::StateMachine;
 use crate::apply::state_store::StateStore;
 use crate::election::heartbeat::{Beat, Heartbeats};
@@ -92,6 +93,8 @@ pub struct ReplicaDeps {
     pub clock: Arc<ClusterClock>,
     /// How fast the node sends snapshots.
     pub send_rate: SendRate,
+    /// A new one for each start.
+    pub replay: Arc<ReplayProgress>,
     pub heartbeats: Heartbeats,
     pub long_work: LongWork,
     pub settings: RaftSettings,
@@ -410,6 +413,8 @@ async fn replay<M: StateMachine>(
     let committed = log.committed().map_or(0, |id| id.index);
     let marker = deps.fatal_entries.as_ref().map(|it| it.marker(key, committed, log.last_index()));
     let (machine, store) = (store.shared(), store.with_marker(marker.clone()));
+    let store = store.with_replay(&deps.replay);
+    deps.replay.on_log_read(log, applied_of(&machine));
     if let Some(marker) = &marker {
         marker.on_replay_begun();
     }

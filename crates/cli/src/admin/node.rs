@@ -170,7 +170,7 @@ async fn wait_drained(
         }
         let more = if controller { ", and one of the controller" } else { "" };
         let text = format!("node {} holds {} replicas{more}", node.0, now.holds);
-        progress.show(now.holds + usize::from(controller), text)?;
+        progress.show(now.holds + usize::from(controller), text + &session.loading().await.text)?;
         Ok(None)
     })
     .await?;

@@ -15,7 +15,7 @@ use crate::progress::Progress;
 use crate::{block_on, exit, render};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// No replica move takes this long unless its target node is down.
+/// No replica move goes this long without a copy, unless its target node is down.
 const STALLED_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, clap::Args)]
@@ -56,11 +56,14 @@ pub async fn rebalance(
     let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
     let (mut left, mut since) = (page.moves.len(), now());
     let mut slots_left = 0;
+    let mut percents = 0;
     poll_until(POLL_INTERVAL, async |has_paused| {
+        let loading = session.loading().await;
         if has_paused {
             let answer = session.poll(|admin| send(admin, true)).await?;
             let now_left = json::<MovesPage>(&answer.json)?.moves.len();
-            if now_left != left {
+            if now_left != left || loading.percents > percents {
+                percents = if now_left == left { loading.percents } else { 0 };
                 (left, since) = (now_left, now());
             }
             // Replicas wait while gathered slots spread.
@@ -78,7 +81,7 @@ pub async fn rebalance(
         if left == 0 {
             return Ok(Some(ExitCode::SUCCESS));
         }
-        progress.show(left, format!("{left} replicas move"))?;
+        progress.show(left, format!("{left} replicas move{}", loading.text))?;
         Ok(None)
     })
     .await

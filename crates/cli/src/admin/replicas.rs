@@ -115,14 +115,15 @@ async fn wait_resized(
             let text = format!("{}. The change remains in effect", state(&page));
             return Err(exit::Error::Unavailable(text).into());
         }
-        if page.left != left {
+        let loading = session.loading().await;
+        if page.left != left || !loading.text.is_empty() {
             (left, advanced_at) = (page.left, now());
         }
         let hint = match page.blocked_by.is_none() && advanced_at.elapsed() > SLOW_AFTER {
             true => "; raftcache replicas show names the nodes, and raftcache doctor checks them",
             false => "",
         };
-        progress.show(left, state(&page) + hint)?;
+        progress.show(left, state(&page) + &loading.text + hint)?;
         Ok(None)
     })
     .await

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use raftcache_admin_model::StatusPage;
+use raftcache_admin_model::{NodeSummary, StatusPage, gather_from};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::RoutingEpoch;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
-use crate::connection::target::{Admin, Target, refused};
+use crate::connection::target::{Admin, Target, page, refused};
 use crate::exit;
 use crate::poll::poll_until;
 
@@ -19,6 +19,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
 const UNCHANGED_MAX: Duration = Duration::from_secs(5);
 /// Timeout of that search for a newer table.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two questions to all nodes about their starts and copies.
+const LOADING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A command's connection to one node at a time.
 pub(crate) struct AdminSession<'a> {
@@ -30,6 +32,17 @@ pub(crate) struct AdminSession<'a> {
     epoch: RoutingEpoch,
     /// When `epoch` last grew, or the other nodes were last asked.
     checked: Instant,
+    /// The last result of `loading`, and its time.
+    loading: (LoadingSummary, Instant),
+}
+
+/// The starts and copies under way.
+#[derive(Clone, Default)]
+pub(crate) struct LoadingSummary {
+    /// The end of a line of progress, about the one that has most time left. Empty if none is known.
+    pub(crate) text: String,
+    /// The sum over all. Only a new maximum is progress, because a copy may start over.
+    pub(crate) percents: usize,
 }
 
 impl<'a> AdminSession<'a> {
@@ -41,7 +54,8 @@ impl<'a> AdminSession<'a> {
         let (admin, StatusPage { table, .. }) =
             target.diagnose(target.first_node(|_| Ok(()))).await?;
         let cluster_id = (table.epoch.0 > 0).then_some(table.cluster_id);
-        Ok(AdminSession { target, admin, cluster_id, epoch: table.epoch, checked: now() })
+        let loading = (LoadingSummary::default(), now());
+        Ok(AdminSession { target, admin, cluster_id, epoch: table.epoch, checked: now(), loading })
     }
 
     /// Submits a change without retries: a retry could apply it twice.
@@ -91,6 +105,14 @@ impl<'a> AdminSession<'a> {
         }
     }
 
+    pub(crate) async fn loading(&mut self) -> LoadingSummary {
+        if self.loading.1.elapsed() >= LOADING_INTERVAL {
+            self.loading =
+                (Box::pin(summarize_loading(self.target)).await.unwrap_or_default(), now());
+        }
+        self.loading.0.clone()
+    }
+
     /// Switches to any node that has the newest table seen so far.
     async fn fail_over(&mut self, since: Instant, mut problem: String) -> anyhow::Result<()> {
         let found = poll_until(SEARCH_INTERVAL, async |has_paused| {
@@ -125,6 +147,21 @@ impl<'a> AdminSession<'a> {
         };
         Ok(self.target.first_node(fits).await?.0)
     }
+}
+
+/// Asks all nodes, because only its sender knows a copy.
+async fn summarize_loading(target: &Target) -> Option<LoadingSummary> {
+    let first = timeout(SEARCH_TIMEOUT, target.page()).await.ok()?.ok()?;
+    let ask = |node: NodeSummary| async move {
+        timeout(SEARCH_TIMEOUT, page(&node.grpc_addr, target)).await?
+    };
+    let status = gather_from(first, ask).await;
+    // An interrupted copy has no estimate.
+    let slowest = status
+        .loading()
+        .max_by_key(|load| (load.percent < 100, load.seconds_left.unwrap_or(u64::MAX)))?;
+    let percents = status.loading().map(|load| usize::from(load.percent)).sum();
+    Some(LoadingSummary { text: format!("; {}", slowest.text), percents })
 }
 
 /// Epoch of the routing table of the node that answered.

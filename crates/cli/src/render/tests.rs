@@ -61,6 +61,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         levels: Default::default(),
         counters: None,
         feeders: Vec::new(),
+        loading: Vec::new(),
         replicas,
     };
     NodeReport { node: NodeId(node), status: Some(status), error: None }
@@ -161,7 +162,8 @@ fn failures_are_counted_by_the_running_voters_of_the_weakest_set() {
     assert_eq!(line(5, &[5]), "the cluster survives 2 node failures\n");
     assert_eq!(line(5, &[5, 3]), "the cluster survives 1 node failure\n");
     assert!(line(3, &[1, 3]).ends_with("no node failure. Run: raftcache replicas set 3\n"));
-    assert!(line(4, &[5]).contains("1 node failure. Start the missing nodes"));
+    assert!(line(2, &[3]).contains("no node failure. Start the missing nodes"));
+    assert!(line(4, &[5]).contains("1 node failure. No node is missing"));
 }
 
 #[test]

@@ -239,6 +239,7 @@ impl FakeService for Fake {
             levels: Default::default(),
             counters: None,
             feeders: Vec::new(),
+            loading: Vec::new(),
             replicas: vec![replica],
         }
     }

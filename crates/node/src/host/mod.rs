@@ -3,10 +3,11 @@
 //! The controller starts and stops replicas through `roles.rs`, and `status.rs` reports on them. A replica does not run
 //! if its log is shorter than it has acknowledged (`lost.rs`), or has a fatal entry (`held_replicas.rs`). The node
 //! keeps the files of some replicas that it no longer serves (`leftovers.rs`), and can load one for a recovery
-//! (`survivor.rs`).
+//! (`survivor.rs`). `loading.rs` reports the progress of starts and copies.
 
 pub(crate) mod held_replicas;
 pub(crate) mod leftovers;
+mod loading;
 pub(crate) mod lost;
 pub(crate) mod roles;
 mod status;
@@ -93,6 +94,7 @@ pub struct Host {
     pub(crate) leaving: Mutex<BTreeMap<LogKey, ShardGroup>>,
     /// The set-aside replica that `shard recover` reads.
     pub(crate) recovering: raftcache_service::SurvivorCache,
+    pub(crate) starts: loading::StartTracker,
     /// Replicas that must not run any more, with the reason. Held briefly.
     pub(crate) lost: Mutex<BTreeMap<LogKey, String>>,
     /// Replicas whose log is shorter than what they acknowledged: those here, and those of peers that
@@ -144,6 +146,7 @@ impl Host {
             lost: self.shortened.clone(),
             clock: Arc::clone(&self.cluster_clock),
             send_rate: self.send_rate.clone(),
+            replay: Arc::default(),
             long_work: self.long_work.clone(),
             heartbeats: self.heartbeats.clone(),
             settings: self.settings.clone(),
@@ -237,6 +240,7 @@ impl Host {
             level: start.genesis.level,
         };
         let settings = (start.genesis.eviction.into(), (*start.genesis.role).clone());
+        let _shown = ran_before.then(|| self.starts.begin(start.shard, &deps.replay));
         let group = ShardGroup::start(key, self.node, machine, settings, ran_before, deps).await;
         let group = group.map_err(|error| self.start_error(key, &error, &storage))?;
         if !ran_before {

@@ -12,6 +12,7 @@ mod cache_machine;
 pub mod cluster_machine;
 pub(crate) mod deferred_drop;
 pub mod machine_lock;
+pub mod replay_progress;
 pub mod state_machine;
 pub(crate) mod state_store;
 pub mod summary;

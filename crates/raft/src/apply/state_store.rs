@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::apply::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use crate::apply::deferred_drop::drop_elsewhere;
 use crate::apply::machine_lock::MachineLock;
+use crate::apply::replay_progress::ReplayProgress;
 use crate::apply::state_machine::{Applied, Removed, StateMachine};
 use crate::entry_timer::EntryTimer;
 use crate::log::deferred::{DeferredReader, is_placeholder};
@@ -84,6 +85,7 @@ pub struct StateStore<M: StateMachine> {
     yielded_for: u64,
     /// Names the entry in which the node dies or panics.
     marker: Option<EntryMarker>,
+    replay: Arc<ReplayProgress>,
 }
 
 impl<M: StateMachine> StateStore<M> {
@@ -123,6 +125,7 @@ impl<M: StateMachine> StateStore<M> {
             pace: None,
             yielded_for: 0,
             marker: None,
+            replay: Arc::default(),
         }
     }
 
@@ -156,6 +159,10 @@ impl<M: StateMachine> StateStore<M> {
 
     pub(crate) fn with_marker(self, marker: Option<EntryMarker>) -> Self {
         StateStore { marker, ..self }
+    }
+
+    pub(crate) fn with_replay(self, replay: &Arc<ReplayProgress>) -> Self {
+        StateStore { replay: Arc::clone(replay), ..self }
     }
 
     pub fn builds(&self) -> Arc<BuildStatus> {
@@ -195,10 +202,12 @@ impl<M: StateMachine> StateStore<M> {
                 Err(io::Error::other("no snapshot was built"))
             }
             SnapshotData::File(file) => {
+                self.replay.on_snapshot_opened(meta.last_log_id, file.len);
                 let (at, meta) = ((self.key, self.life), encode_meta(meta));
                 let residency = self.tier.residency();
                 let restored =
-                    Box::pin(restore_file(&self.files, residency, at, meta, *file)).await;
+                    Box::pin(restore_file(&self.files, residency, at, meta, *file, &self.replay))
+                        .await;
                 // The file is intact, so the node starts the replica again when its tier has recovered.
                 restored.map_err(|error| match error.kind() {
                     io::ErrorKind::Interrupted if residency.is_some() => {

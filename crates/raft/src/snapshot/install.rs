@@ -12,6 +12,7 @@ use raftcache_storage::snapshot::files::{
 };
 
 use crate::apply::applied_machine::AppliedMachine;
+use crate::apply::replay_progress::ReplayProgress;
 use crate::apply::state_machine::{Restorer, StateMachine};
 use crate::tier::cold_streams::{new_restorer, spill};
 use crate::tier::residency::Residency;
@@ -58,6 +59,7 @@ pub(crate) async fn restore_file<M: StateMachine>(
     (key, life): (LogKey, SnapshotEpoch),
     meta: Bytes,
     file: SnapshotFile,
+    progress: &Arc<ReplayProgress>,
 ) -> Result<M, io::Error> {
     let directory = Arc::clone(files);
     let begin_copy = move || match directory.current(key)? {
@@ -65,7 +67,9 @@ pub(crate) async fn restore_file<M: StateMachine>(
         _ => directory.begin(key, life, "copied").map(|writer| Some((writer, meta))),
     };
     let copy = files.offload(begin_copy).await?;
-    FileRestore::new(key, file, copy, residency).run(files, residency).await
+    let mut restore = FileRestore::<M>::new(key, file, copy, residency);
+    restore.progress = Arc::clone(progress);
+    restore.run(files, residency).await
 }
 
 /// Restores a machine from a file, and spills its values chunk by chunk.
@@ -75,6 +79,7 @@ pub(crate) struct FileRestore<M: StateMachine> {
     /// Gets every chunk, and is committed with this metadata.
     copy: Option<(SnapshotWriter, Bytes)>,
     restorer: M::Restorer,
+    progress: Arc<ReplayProgress>,
 }
 
 impl<M: StateMachine> FileRestore<M> {
@@ -85,7 +90,13 @@ impl<M: StateMachine> FileRestore<M> {
         copy: Option<(SnapshotWriter, Bytes)>,
         residency: Option<&Arc<Residency>>,
     ) -> Box<Self> {
-        Box::new(FileRestore { key, file, copy, restorer: new_restorer(residency) })
+        Box::new(FileRestore {
+            key,
+            file,
+            copy,
+            restorer: new_restorer(residency),
+            progress: Arc::default(),
+        })
     }
 
     pub(crate) async fn run(
@@ -113,6 +124,7 @@ impl<M: StateMachine> FileRestore<M> {
             if let Some((writer, _)) = &mut self.copy {
                 writer.append_chunk(chunk.clone())?;
             }
+            self.progress.on_chunk(chunk.len());
             self.restorer.push(chunk).map_err(|error| invalid(self.key, &error))?;
             values = self.restorer.take_new_values();
         }

@@ -389,6 +389,7 @@ impl Cluster {
             clock,
             long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),
+            replay: Arc::default(),
             heartbeats: Heartbeats::start(interval, self.cancel.clone()),
             settings,
             metrics: Arc::clone(&self.metrics),

@@ -3,8 +3,8 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::{
-    FatalEntry, FeederStatus, GatherAdvice, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase,
-    Verified,
+    FatalEntry, FeederStatus, GatherAdvice, LoadProgress, NodeLevels, NodeStatus, ReplicaStatus,
+    ShutdownPhase, Verified,
 };
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
@@ -48,6 +48,11 @@ pub trait StatusSource: Send + Sync + 'static {
 
     /// See `NodeStatus::refuses_writes`.
     fn refuses_writes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// See `NodeStatus::loading`.
+    fn loading(&self) -> Vec<LoadProgress> {
         Vec::new()
     }
 
@@ -193,6 +198,7 @@ pub(crate) fn assemble(
         transactions_blocked: source.transactions_blocked(),
         fatal_entries,
         feeders,
+        loading: source.loading(),
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
         peers,

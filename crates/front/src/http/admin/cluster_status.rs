@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{
-    ClusterStatus, LayoutSummary, NodeReport, NodeStatus, NodeSummary, ReplicaStatus, ShardSummary,
-    StatusPage, gather_from,
+    ClusterStatus, LayoutSummary, LoadProgress, NodeStatus, NodeSummary, ReplicaStatus,
+    ShardSummary, StatusPage, gather_from,
 };
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::clock::now;
@@ -69,6 +69,8 @@ struct Node {
     leads: usize,
     move_stalled: Option<String>,
     upgrade_pending: bool,
+    /// Its start, and the copies that it receives.
+    loading: Vec<LoadProgress>,
     /// Null if the node did not answer, or has a build of level 1.
     counters: Option<NodeCounters>,
 }
@@ -178,7 +180,7 @@ impl ClusterStatusPage {
             has_users,
             last_backup_unix_ms: None,
             keys: shards.iter().filter_map(|shard| shard.group.keys).sum(),
-            nodes: table.nodes.iter().map(|node| Node::new(node, &status.nodes)).collect(),
+            nodes: table.nodes.iter().map(|node| Node::new(node, status)).collect(),
             controller: Group::new(GroupId::CONTROLLER, &[], &by_group),
             shards,
             alarms: table.alarms.clone(),
@@ -189,8 +191,8 @@ impl ClusterStatusPage {
 }
 
 impl Node {
-    fn new(at: &NodeSummary, reports: &[NodeReport]) -> Self {
-        let report = reports.iter().find(|report| report.node == at.node);
+    fn new(at: &NodeSummary, cluster: &ClusterStatus) -> Self {
+        let report = cluster.nodes.iter().find(|report| report.node == at.node);
         let status = report.and_then(|report| report.status.as_ref());
         let replicas = status.map_or(&[][..], |status| &status.replicas);
         Node {
@@ -209,6 +211,7 @@ impl Node {
             leads: replicas.iter().filter(|replica| replica.role == "leader").count(),
             move_stalled: status.and_then(|status| status.move_stalled.clone()),
             upgrade_pending: status.is_some_and(|status| status.levels.upgrade_pending),
+            loading: cluster.loading().filter(|load| load.node == at.node).cloned().collect(),
             counters: status.and_then(|status| status.counters.clone()),
         }
     }

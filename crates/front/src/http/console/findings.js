@@ -23,6 +23,7 @@ import { rate } from "./history.js";
 /** Nodes answer at slightly different times, so a busy replica always seems a few entries behind. */
 export const LAG_HIGH = 1000;
 const FAILED_SHARE_HIGH = 0.05;
+const ALL_RUN = "All nodes run. Wait for those that load data, and read why the others are not ready.";
 
 /** @type {(replica: import("./types.js").Replica) => boolean} */
 export const isMissing = (replica) => replica.role === "unknown" || replica.role === "stopped";
@@ -38,7 +39,8 @@ const lacksQuorum = (group) =>
 const missingNodes = (groups) => named("node", [...new Set(groups.flatMap((it) => it.replicas.filter(isMissing).map(({ node }) => node)))]);
 
 /** @type {(status: Status) => (Finding | false)[]} */
-const ofShards = ({ shards, controller, answered_by }) => {
+const ofShards = ({ nodes, shards, controller, answered_by }) => {
+  const allRun = nodes.every((it) => it.error === null);
   /** @type {(some: typeof shards) => string} */
   const ids = (some) => named("shard", some.map((it) => it.shard));
   const down = shards.filter(lacksQuorum);
@@ -52,7 +54,7 @@ const ofShards = ({ shards, controller, answered_by }) => {
     },
     down.length > 0 && {
       tone: "bad", title: `No quorum in ${ids(down)}`, detail: `Requests for ${count(down.reduce((all, it) => all + it.slots, 0), "slot")} fail.`,
-      advice: `Bring back ${missingNodes(down)}. If they run, node ${answered_by} may be cut off: open the console of another node.`,
+      advice: allRun ? ALL_RUN : `Bring back ${missingNodes(down)}. If they run, node ${answered_by} may be cut off: open the console of another node.`,
       runbook: "Requests fail",
     },
     electing.length > 0 && {
@@ -61,7 +63,7 @@ const ofShards = ({ shards, controller, answered_by }) => {
     },
     shards.length > 0 && controller.leader === null && {
       tone: "warn", title: "The controller has no leader", detail: "Orders fail, and no replica or slot moves. Shards with a leader keep serving.",
-      advice: "Start the stopped nodes. Use `raftcache controller recover` only if their disks are lost for good.", runbook: "Force a new controller",
+      advice: allRun ? ALL_RUN : "Start the stopped nodes. Use `raftcache controller recover` only if their disks are lost for good.", runbook: "Force a new controller",
     },
     short.length > 0 && {
       tone: "warn", title: `Replicas are missing in ${ids(short)}`, detail: "Their keys are served, but another failure may stop that.",
@@ -80,6 +82,7 @@ const summary = (messages) => messages.slice(0, 3).map(sentence).join(" ") + (me
 /** @type {(node: ClusterNode) => (Finding | false)[]} */
 const ofNode = (node) => {
   const id = node.node;
+  const loading = (node.loading || []).map((it) => it.text);
   const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked];
   const warnings = node.warnings.filter((it) => !alarms.includes(it));
   return [
@@ -95,6 +98,10 @@ const ofNode = (node) => {
       tone: "warn", isAdvisory: warnings.every((it) => node.advisories.includes(it)),
       title: `Node ${id} has a warning`, detail: summary(warnings),
       advice: "Read its log, and run `raftcache doctor` on its machine.", runbook: "Look up a log message",
+    },
+    loading.length > 0 && {
+      tone: "info", title: `Node ${id} is loading data`, detail: summary(loading),
+      advice: "Keep it running, and follow the progress under Moves.", runbook: "",
     },
     node.state === "maintenance" && {
       tone: "info", title: `Node ${id} is in maintenance`, detail: "It keeps its replicas and leads no shard.",

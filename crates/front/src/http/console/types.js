@@ -34,6 +34,7 @@
  * @property {?string} error
  * @property {?string} move_stalled
  * @property {boolean} upgrade_pending
+ * @property {{percent: number, text: string}[]} [loading] Builds below level 5 report none.
  * @property {?Counters} counters
  */
 

@@ -86,6 +86,7 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
             clock: ClusterClock::new(SimClock::new(WALL_MS)),
             long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),
+            replay: Arc::default(),
             heartbeats: Heartbeats::start(interval, cancel.clone()),
             settings: RaftSettings::default(),
             metrics: Arc::clone(&metrics),

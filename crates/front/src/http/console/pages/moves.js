@@ -73,10 +73,19 @@ const slotMoves = ({ ranges, slots: { left, migrations } }) => {
     }))));
 };
 
+/** @type {(status: Status) => View} */
+const loads = ({ nodes }) => {
+  const all = nodes.flatMap((it) => it.loading || []);
+  if (all.length === 0) return null;
+  return card("Copies and starts", `${integer(all.length)} running`,
+    h("div.body.stack", {}, all.slice(0, ROWS_MAX).map(({ percent, text }) => h("div", {}, sentence(text), progress(text, percent, 100)))));
+};
+
 /** @param {Status} status */
 export const movesPage = (status) => [
   status.controller.leader === null && banner("warn", "Nothing moves while the controller has no leader."),
   ofStalledMove(status).map((it) => h("ul.card", {}, findingItem(it))),
+  loads(status),
   store.replicaCount && resizes(status, store.replicaCount),
   store.placement && [replicaMoves(status, store.placement), slotMoves(store.placement)],
 ];
