@@ -1,7 +1,8 @@
-//! Clients of each protocol that leave while their pops are undecided.
+//! Clients of each protocol that leave while their writes are undecided.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
 
 use raftcache_client::pb::CallRequest;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
@@ -16,6 +17,11 @@ fn sent(address: &str, request: &str) -> TcpStream {
     socket.set_read_timeout(Some(FORMS)).unwrap();
     socket.write_all(request.as_bytes()).unwrap();
     socket
+}
+
+fn posted(address: &str, body: &str) -> TcpStream {
+    let head = format!("POST /call HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json");
+    sent(address, &format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
 }
 
 /// Waits until the series that begin with `name` add up to `sum`.
@@ -46,9 +52,7 @@ async fn clients_that_leave_during_their_pops_lose_no_element() {
     let (node, body) = (&cluster.members[at], r#"{"args":["BRPOP","q",0]}"#);
     let pops = ["BRPOP q 0\r\n", "BZPOPMIN z 0\r\n", "LPOP q\r\nINCR n\r\nLPOP q 2\r\n"];
     let redis = pops.map(|pop| sent(&node.resp, pop));
-    let head =
-        format!("POST /call HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json", node.http);
-    let http = sent(&node.http, &format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
+    let http = posted(&node.http, body);
     let mut grpc = CacheServiceClient::connect(format!("http://{}", node.grpc)).await.unwrap();
     let request = CallRequest { args: vec!["LPOP".into(), "q".into()], ..Default::default() };
     tokio::select! {
@@ -76,4 +80,46 @@ async fn clients_that_leave_during_their_pops_lose_no_element() {
     half_closed.read_to_string(&mut replies).unwrap();
     assert_eq!(replies, ":2\r\n$1\r\nx\r\n:2\r\n");
     assert_eq!(call::<u64>(&mut connect(&cluster, at), "RPUSH h z"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
+    let node = &cluster.members[0];
+    let (resp, http) = (node.resp.clone(), node.http.clone());
+    let mut grpc = CacheServiceClient::connect(format!("http://{}", node.grpc)).await.unwrap();
+    let request = |line: &'static str| CallRequest {
+        args: line.split(' ').map(Into::into).collect(),
+        ..Default::default()
+    };
+    let patient = &mut connect(&cluster, 0);
+    for (round, timeout_ms) in (1..).zip([500, 2_000]) {
+        grpc.call(request("GET grpc")).await.unwrap();
+        cluster.process(0).signal("STOP");
+        send(patient, "INCR patient");
+        let sockets =
+            [sent(&resp, "SET redis v\r\n"), posted(&http, r#"{"args":["SET","http","v"]}"#)];
+        let timeout = Duration::from_millis(timeout_ms);
+        tokio::time::timeout(timeout, grpc.call(request("SET grpc v"))).await.unwrap_err();
+        drop(sockets);
+        cluster.process(0).signal("CONT");
+        assert_eq!(receive::<u64>(patient).unwrap(), round);
+        metric_is(&cluster, 0, "raftcache_abandoned_writes_total", round).await;
+        metric_is(&cluster, 0, "raftcache_requests_in_flight", 0).await;
+        assert_eq!(call::<Vec<String>>(patient, "KEYS *"), ["patient"]);
+    }
+
+    let reader = &mut connect(&cluster, 0);
+    call::<()>(reader, "READONLY");
+    let mut writer = sent(&resp, "PING\r\n");
+    cluster.kill(1);
+    cluster.kill(2);
+    let mut replies = String::new();
+    writer.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, "+PONG\r\n");
+    assert_eq!(call::<String>(reader, "PING"), "PONG");
+    let late = &mut connect(&cluster, 0);
+    send(late, "SET k v");
+    assert_eq!(receive::<()>(late).unwrap_err().code(), Some("CLUSTERDOWN"));
 }

@@ -6,6 +6,7 @@
 //! and the node ([`NodeReplyBudget`]).
 
 pub mod delivery;
+pub mod presence;
 mod queue;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
@@ -18,6 +19,7 @@ use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::delivery::Recipient;
+use self::presence::ClientPresence;
 use self::queue::{ReplyGrant, ReplyQueue};
 use super::byte_budget::ByteBudget;
 use super::metrics::Metrics;
@@ -46,6 +48,7 @@ pub struct ConnectionReplyBudget {
     replies: Arc<NodeReplyBudget>,
     /// Invariant: the sum over the live `HeldReplyBytes`.
     held: AtomicUsize,
+    pub client: Arc<ClientPresence>,
 }
 
 /// Bytes counted against a connection; released on drop.
@@ -96,7 +99,11 @@ impl NodeReplyBudget {
 
     /// Creates the budget of one connection.
     pub fn share(self: &Arc<Self>) -> Arc<ConnectionReplyBudget> {
-        Arc::new(ConnectionReplyBudget { replies: Arc::clone(self), held: AtomicUsize::new(0) })
+        Arc::new(ConnectionReplyBudget {
+            replies: Arc::clone(self),
+            held: AtomicUsize::new(0),
+            client: Arc::default(),
+        })
     }
 }
 
@@ -223,6 +230,12 @@ impl ReplyBudget {
     #[inline]
     pub fn recipient(&self) -> Option<&Recipient> {
         self.recipient.as_deref()
+    }
+
+    /// `None` for the node's own requests.
+    #[inline]
+    pub fn client(&self) -> Option<&ClientPresence> {
+        Some(&self.held.as_ref()?.share.client)
     }
 
     /// Returns this budget for a caller that retries when there is capacity: failures do not count as refusals.

@@ -48,7 +48,7 @@ use crate::memory::feed_rings::RingBudget;
 use crate::memory::shares::MemoryShares;
 use crate::memory::{page_cache, replica_shares, spill_storage};
 use crate::node_control::NodeControl;
-use crate::shard_tasks::{announce_long_work, balance_shards, connect_service};
+use crate::shard_tasks::{balance_shards, connect_service, watch_delays};
 use crate::status_source::NodeStatusSource;
 use crate::{last_majority, local_users, timeline};
 
@@ -127,7 +127,7 @@ impl Node {
         let guard = guard.run(environment.memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&host, &controller, &service, move_alarm, &driver_cancel));
-        guards.push(announce_long_work(&host, &controller, &service, &driver_cancel));
+        guards.push(watch_delays(&host, &controller, &service, &driver_cancel));
         guards.extend(held_replicas::spawn(&host, &service, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));

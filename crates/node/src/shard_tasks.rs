@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use raftcache_base::runtime::task;
 use raftcache_base::transport::SharedTransport;
 use raftcache_controller::leaders::load;
@@ -15,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use crate::host::Host;
 use crate::process_load;
 
-/// Tells all nodes which local shards are doing long work.
-pub(crate) fn announce_long_work(
+/// Tells all nodes which local shards are doing long work, and notes when this node stalls or hears no peer.
+pub(crate) fn watch_delays(
     host: &Host,
     controller: &Controller,
     service: &SharedService,
@@ -25,8 +26,11 @@ pub(crate) fn announce_long_work(
     let (node, work, busy) = (host.node, host.long_work.clone(), service.busy_shards());
     let (table, cancel) = (controller.table(), cancel.clone());
     let transport: SharedTransport = host.relay.clone();
-    task::spawn("long work", async move {
-        cancel.run_until_cancelled(busy.announce((node, &work), &transport, &table)).await;
+    let interruptions = Arc::clone(&host.metrics.interruptions);
+    task::spawn("delays", async move {
+        let long_work = busy.announce((node, &work), &transport, &table);
+        let interruptions = interruptions.watch(|| table.borrow().nodes.len());
+        cancel.run_until_cancelled(join(long_work, interruptions)).await;
     })
 }
 

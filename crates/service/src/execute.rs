@@ -125,7 +125,7 @@ impl<G: LocalGroup> Service<G> {
     pub fn new(parts: ServiceParts<G>) -> Self {
         let ServiceParts { node, options, registry, transport, table, epoch_seen, metrics, .. } =
             parts;
-        let (control, seed) = (Arc::clone(&parts.control), parts.session_seed);
+        let (control, seed, raft) = (Arc::clone(&parts.control), parts.session_seed, &options.raft);
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
         let broker =
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
@@ -146,15 +146,15 @@ impl<G: LocalGroup> Service<G> {
             confirmation: Box::new(move |group| replicas.get(group)?.confirmation()),
             breakers: Arc::clone(&router.breakers),
             busy: Arc::clone(&busy),
+            interruptions: Arc::clone(&metrics.interruptions),
             batches: AtomicU64::new(1),
             limits: options.forward,
-            raft: options.raft.clone(),
+            raft: raft.clone(),
             waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
-        let delay_interval = options.raft.queue_delay_interval;
         let inner = Inner {
-            admission: Admission::new(options.admission, delay_interval, &metrics),
-            batch_queue: BatchQueue::new(&options.admission, options.raft.queue_delay_target),
+            admission: Admission::new(options.admission, raft.queue_delay_interval, &metrics),
+            batch_queue: BatchQueue::new(&options.admission, raft.queue_delay_target),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
                 baselines: Default::default(),
@@ -409,7 +409,7 @@ impl<G: LocalGroup> AccessControl for Service<G> {
     }
 
     async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error> {
-        let _permit = self.inner.admission.admit(1, 0)?;
+        let _permit = self.inner.admission.admit_unlimited()?;
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.control.change_users(change, deadline).await
     }
@@ -453,7 +453,7 @@ impl<G: LocalGroup> Scripting for Service<G> {
     }
 
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
-        let _permit = self.inner.admission.admit(1, source.text.len())?;
+        let _permit = self.inner.admit_code(source.text.len())?;
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.load(source, deadline).await

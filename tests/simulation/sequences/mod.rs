@@ -1,10 +1,12 @@
 //! Pipelines through the real Redis front end, over connections in memory.
 //!
 //! [`rounds`] counts what each shape of request costs. [`faults`] sends seeded pipelines of [`items`] under faults, and
-//! [`rules`] arranges one history for each safeguard. [`checker`] judges the histories of both. [`waiting`] checks INV-10.
+//! [`rules`] arranges one history for each safeguard. [`checker`] judges the histories of both. [`waiting`] checks INV-10,
+//! and [`giving_up`] that abandoned writes do not run late.
 
 mod checker;
 mod faults;
+mod giving_up;
 mod items;
 pub mod redis_client;
 mod rounds;

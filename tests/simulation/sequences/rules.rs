@@ -160,6 +160,8 @@ fn without_pops_that_run_alone_a_reset_loses_a_job() {
 #[test]
 fn without_a_cut_before_pops_a_departed_client_takes_a_job() {
     let items = [Item::Write(0), PopScript(0), PopScript(0)];
+    // The cut must also hold where the wait has another cause than an outage.
+    let _disabled = disable(Safeguard::ClientCheckAfterOutage);
     Scenario::LeavesDuringElection.needs(Safeguard::NoPopAfterLeaving, 1, &items, "jobs");
 }
 

@@ -9,9 +9,11 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::{Safeguard, disable};
+use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{GroupId, ShardId};
 use raftcache_front::metrics::FrontMetrics;
 use raftcache_service::AdmissionLimits;
+use raftcache_service::metrics::ServiceMetrics;
 use tokio::time::{sleep, timeout};
 
 use super::redis_client::{RedisClient, RedisPort, is_error, multi};
@@ -22,9 +24,9 @@ use crate::disks::{put, until};
 use crate::plan::Plan;
 use crate::run::{formed, simulate};
 
-type Verdict = Result<(), String>;
+pub(super) type Verdict = Result<(), String>;
 
-fn play(plan: &Plan, story: &impl AsyncFn(&Cluster) -> Verdict) -> Verdict {
+pub(super) fn play(plan: &Plan, story: &impl AsyncFn(&Cluster) -> Verdict) -> Verdict {
     simulate(plan.clone(), async |cluster| {
         let played = timeout(ms(120_000), Box::pin(story(&cluster))).await;
         played.unwrap_or_else(|_| Err("a client hangs".to_owned()))
@@ -32,7 +34,7 @@ fn play(plan: &Plan, story: &impl AsyncFn(&Cluster) -> Verdict) -> Verdict {
 }
 
 /// The story must pass, and without the safeguard it must fail with the `expected` text.
-fn needs(
+pub(super) fn needs(
     safeguard: Safeguard,
     expected: &str,
     plan: &Plan,
@@ -49,7 +51,7 @@ fn needs(
 }
 
 /// The values of all replies to a pipeline, unless one is an error.
-async fn ask(client: &mut RedisClient, lines: &[String]) -> Result<Vec<String>, String> {
+pub(super) async fn ask(client: &mut RedisClient, lines: &[String]) -> Result<Vec<String>, String> {
     let values = client.ask(lines).await.ok_or("the connection was closed")?.concat();
     values.iter().find(|value| is_error(value)).cloned().map_or(Ok(values), Err)
 }
@@ -95,6 +97,9 @@ async fn full_leader(cluster: &Cluster) -> Verdict {
     let others = async {
         put(cluster, FOLLOWER, "k", "v").await.expect_err("other protocols are refused");
         count(&mut RedisClient::to(cluster, LEADER), "INCR local", 1..=1).await?;
+        ask(&mut RedisClient::to(cluster, LEADER), &["FUNCTION LIST".to_owned()]).await?;
+        let script = ScriptSource::new("return 1".into());
+        leader.service.load_script(script, now() + ms(5_000)).await.unwrap();
         sleep(ms(70_000)).await;
         let warnings = cluster.life(FOLLOWER).unwrap().service.status().warnings;
         drop(all);
@@ -151,6 +156,31 @@ fn without_overtime_a_late_answer_is_an_error() {
             from.0 != LEADER || kind != FrameKind::Forward || now() > until
         }));
         count(&mut RedisClient::to(cluster, FOLLOWER), "INCR n", 1..=3).await
+    });
+}
+
+#[test]
+fn a_request_at_a_slow_coordinator_waits_until_the_last_deadline_and_no_longer() {
+    simulate(fixed_delay(2), async |cluster| {
+        gather_leaders(&cluster).await;
+        let [a, b] = [0, 1].map(|shard| keys_of(&cluster, ShardId(shard)).next().unwrap());
+        let lines = multi([format!("INCR {a}"), format!("INCR {b}")]);
+        let mut client = RedisClient::to(&cluster, FOLLOWER);
+        cluster.process(LEADER).starve("coordinator");
+        let retries = || cluster.counted(|of| of.of::<ServiceMetrics>().retried.get());
+        let before = retries();
+        let resumes = async {
+            sleep(ms(20_000)).await;
+            cluster.process(LEADER).resume(false);
+        };
+        let (values, ()) = tokio::join!(biased; ask(&mut client, &lines), resumes);
+        assert_eq!(values.unwrap()[3..], ["1", "1"]);
+        assert_eq!(retries(), before, "it has kept its place");
+
+        cluster.process(LEADER).starve("coordinator");
+        let began = now();
+        ask(&mut client, &lines).await.unwrap_err();
+        assert_eq!((now() - began + ms(500)).as_secs(), 60);
     });
 }
 

@@ -30,6 +30,7 @@ use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
 pub use self::registrar::{Description, MetricDescriptor, Registrar, Section, WithZeros};
 use crate::metric_set;
+use crate::runtime::interruptions::Interruptions;
 use crate::script_calls::ScriptCalls;
 
 /// Prefix of all metric names except the process metrics.
@@ -61,6 +62,7 @@ metric_set! {
         sets: Arc<[SetSlot; SETS_MAX]> = Arc::default();
         pub events: Arc<EventLog> = Arc::default();
         pub script_calls: Arc<ScriptCalls> = Arc::default();
+        pub interruptions: Arc<Interruptions> = Arc::default();
         pub history: Arc<CounterHistory> = Arc::default();
         /// The running version.
         #[metric(Section::Process, "1")]
@@ -70,6 +72,10 @@ metric_set! {
         #[metric(Section::Requests, "requests")]
         pub refused: IntCounterVec = r.counters("requests_refused_total", "Requests refused by a limit", &["limit"]);
         pub waits: ClientWaits = ClientWaits::register(r);
+        /// Writes of Redis clients that got no further attempt, because [their client had given up](../guarantees.md#a-client-gives-up-on-a-write).
+        /// A pipeline counts once for each shard and batch.
+        #[metric(Section::Requests, "requests")]
+        pub abandoned_writes: IntCounter = r.counter("abandoned_writes_total", "Writes whose client had given up");
         /// Requests above a size limit, for which no retry helps. `limit` is the setting.
         #[metric(Section::Requests, "requests")]
         pub oversized: Arc<OversizedRequests> =

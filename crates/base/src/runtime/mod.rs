@@ -3,6 +3,7 @@
 pub mod build_id;
 pub mod clock;
 pub mod heavy;
+pub mod interruptions;
 pub mod log_limit;
 pub mod secret;
 #[cfg(any(test, feature = "testing"))]

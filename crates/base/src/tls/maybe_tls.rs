@@ -19,7 +19,7 @@ pub enum MaybeTls {
     Plain(TcpStream),
     Tls(Box<TlsStream<BufReader<TcpStream>>>),
     /// A client of the simulation.
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     Memory(tokio::io::DuplexStream),
 }
 
@@ -35,7 +35,7 @@ impl MaybeTls {
         match self {
             MaybeTls::Plain(socket) => Some(socket),
             MaybeTls::Tls(stream) => Some(stream.get_ref().0.get_ref()),
-            #[cfg(feature = "testing")]
+            #[cfg(any(test, feature = "testing"))]
             MaybeTls::Memory(_) => None,
         }
     }
@@ -86,7 +86,7 @@ impl AsyncRead for MaybeTls {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
                 read => read,
             }),
-            #[cfg(feature = "testing")]
+            #[cfg(any(test, feature = "testing"))]
             MaybeTls::Memory(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
@@ -97,7 +97,7 @@ macro_rules! delegate {
         match $stream.get_mut() {
             MaybeTls::Plain(socket) => Pin::new(socket).$method($($argument),*),
             MaybeTls::Tls(stream) => Pin::new(stream).$method($($argument),*),
-            #[cfg(feature = "testing")]
+            #[cfg(any(test, feature = "testing"))]
             MaybeTls::Memory(stream) => Pin::new(stream).$method($($argument),*),
         }
     };

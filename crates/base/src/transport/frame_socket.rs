@@ -135,6 +135,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Ok(None)
     }
 
+    /// When the peer last showed that it is alive.
+    #[inline]
+    pub fn peer_active_at(&self) -> Instant {
+        self.peer_active_at
+    }
+
     /// False if `frame` would join too many large frames (INV-8).
     pub fn has_room_for(&self, frame: &Frame) -> bool {
         !(self.splitter.is_full() && self.splitter.takes(frame))

@@ -6,6 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -21,12 +22,16 @@ use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
 use super::{FrameKind, Handler, PeerRefusal, other_cluster};
 use crate::metrics::Metrics;
+use crate::runtime::clock::Instant;
+use crate::runtime::interruptions::CLIENT_PATIENCE;
 use crate::tls::{MaybeTls, close_gracefully};
 
 /// Reads per turn, before the replies so far are sent.
 const READS_PER_TURN: usize = 16;
 /// Replies are sent without waiting once they reach this size. While as many bytes are unsent, nothing is read.
 const GATHERED_BYTES: usize = 64 * 1024;
+/// After a silence, the frames that were sent before it arrive within this time.
+const LATE_FRAMES_WINDOW: Duration = Duration::from_millis(50);
 
 /// A future that reads requests, starts and drives their handlers, and sends the replies. Resolves when the peer
 /// closes its side, after which it expects no replies, or with the error that broke the connection.
@@ -49,6 +54,10 @@ pub struct InboundConnection {
     outbox: VecDeque<Frame>,
     outbox_bytes: usize,
     ended: bool,
+    /// A longer silence means that a node has stalled, or the link has failed.
+    silence_max: Duration,
+    /// Set while the frames read may be from before such a silence.
+    late_until: Option<Instant>,
     /// Lets other tasks finish more replies for the next write.
     step: YieldOnce,
 }
@@ -96,6 +105,8 @@ impl InboundConnection {
             outbox: VecDeque::new(),
             outbox_bytes: 0,
             ended: false,
+            silence_max: options.keepalive_interval + CLIENT_PATIENCE,
+            late_until: None,
             step: YieldOnce::default(),
         }
     }
@@ -123,6 +134,11 @@ impl InboundConnection {
             };
             if let Some(refusal) = self.refuse_foreign(kind) {
                 self.finish(id, Ok(Err(refusal)));
+                continue;
+            }
+            // The clients may have given up meanwhile. Their node checks that before it retries.
+            if self.late_until.is_some() && kind == FrameKind::Forward {
+                self.finish(id, Ok(Err(PeerRefusal("the frame may be late".to_owned()))));
                 continue;
             }
             let (from, group): (NodeId, GroupId) = (self.from, frame.group);
@@ -223,14 +239,26 @@ impl InboundConnection {
             if self.ended || !self.inbox.is_empty() || !self.has_capacity() {
                 return Ok(!self.inbox.is_empty() && self.has_capacity());
             }
+            let silent_since = self.socket.peer_active_at();
             match self.socket.poll_read(cx, &mut self.inbox) {
                 Poll::Ready(read) => self.ended = !read?,
                 Poll::Pending => return Ok(false),
             }
+            self.on_read(silent_since);
             let bytes: usize = self.inbox.iter().map(Frame::size_bytes).sum();
             self.metrics.peers.received_bytes.inc_by(bytes as u64);
         }
         Ok(true)
+    }
+
+    #[inline]
+    fn on_read(&mut self, silent_since: Instant) {
+        let at = self.socket.peer_active_at();
+        self.metrics.interruptions.on_peer_heard(self.silence_max.as_millis() as u64);
+        if at >= silent_since + self.silence_max {
+            self.late_until = Some(at + LATE_FRAMES_WINDOW);
+        }
+        self.late_until.take_if(|until| at >= *until);
     }
 
     /// Moves the outbox to the socket; later replies accumulate while these are written.

@@ -248,6 +248,14 @@ pub enum Safeguard {
     InputBacklog,
     /// An error invites a retry only if no later write of its connection can take effect.
     SafeRetryCodes,
+    /// After a stall of the node, a write waits until its front end has checked that the client is still connected.
+    ClientCheckAfterStall,
+    /// A write that has outlasted a failover is retried only if its client is still connected.
+    ClientCheckAfterOutage,
+    /// A write stops waiting for room if its client has left.
+    ClientCheckWhileWaiting,
+    /// Writes that were queued before a stall go back to their senders.
+    QueuesReturnAfterStall,
 }
 
 /// Always false without the feature `testing`.
@@ -280,8 +288,8 @@ mod switched {
 
     thread_local! {
         // A simulation runs in one thread.
-        /// One bit for each disabled safeguard.
-        static OUT: Cell<u128> = const { Cell::new(0) };
+        /// Whether each safeguard is disabled.
+        static OUT: [Cell<bool>; 256] = const { [const { Cell::new(false) }; 256] };
         static FAILS_EARLY: Cell<Option<NodeId>> = const { Cell::new(None) };
         static EARLY_FAILURES: Cell<u64> = const { Cell::new(0) };
     }
@@ -318,37 +326,33 @@ mod switched {
         true
     }
 
-    const fn bit(which: Safeguard) -> u128 {
-        1 << which as u64
-    }
-
     /// Enables the safeguard again when dropped.
     #[derive(Debug)]
     pub struct DisabledGuard(Safeguard);
 
     impl Drop for DisabledGuard {
         fn drop(&mut self) {
-            OUT.set(OUT.get() & !bit(self.0));
+            OUT.with(|out| out[self.0 as usize].set(false));
         }
     }
 
     /// Disables one safeguard on this thread until the guard is dropped.
     pub fn disable(which: Safeguard) -> DisabledGuard {
-        OUT.set(OUT.get() | bit(which));
+        OUT.with(|out| out[which as usize].set(true));
         DisabledGuard(which)
     }
 
     /// Lets `work` run on another thread without the safeguards that are disabled on this one.
     pub fn inherit(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
-        let disabled = OUT.get();
+        let disabled = OUT.with(Clone::clone);
         move || {
-            OUT.set(disabled);
+            OUT.with(|out| out.iter().zip(&disabled).for_each(|(own, other)| own.swap(other)));
             work();
         }
     }
 
     /// Whether a test has disabled the safeguard on this thread.
     pub fn is_disabled(which: Safeguard) -> bool {
-        OUT.get() & bit(which) != 0
+        OUT.with(|out| out[which as usize].get())
     }
 }

@@ -262,6 +262,7 @@ impl RespConnection {
             if requests.is_empty() {
                 self.session.batch_permit = None;
                 self.batch_bytes = 0;
+                self.wire.presence.set_in_doubt(false);
                 self.send_replies(client).await?;
             }
             if let Some(end) = self.wait_for_capacity().await? {

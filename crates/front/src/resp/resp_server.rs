@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::SystemClock;
 use raftcache_base::runtime::task::spawn;
@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
+use super::clients::departure::close_when_cut_off;
 use super::connection::RespConnection;
 use super::master_scan::observe_slots;
 use super::pipeline::script_calls;
@@ -95,7 +96,7 @@ pub fn serve_resp(
     let resp = Arc::new(state_of(&plain));
     let script_calls = script_calls::serve(Arc::clone(&resp));
     let ports = [&resp_sentinel, &sentinel_port].map(|port| port.as_ref().map(port_number));
-    let sampler = samples::run(Arc::clone(&resp));
+    let checks = join(samples::run(Arc::clone(&resp)), close_when_cut_off(Arc::clone(&resp)));
     let monitor = monitor.map(|monitor| monitor.start(Arc::clone(&resp), ports));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, cancel.clone()).keeping_quiet();
@@ -124,7 +125,7 @@ pub fn serve_resp(
         drop(spawn("resp change relay", connections.track_future(relay)));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
         drop(observer.map(|run| spawn("former slots", connections.track_future(run))));
-        drop(spawn("info sampler", connections.track_future(sampler)));
+        drop(spawn("resp checks", connections.track_future(checks)));
         let ports = Vec::from_iter(ports.into_iter().flatten());
         join_all(ports.into_iter().map(|(resp, port)| accept(resp, port, &connections))).await;
         cancel.cancelled().await;

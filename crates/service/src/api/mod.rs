@@ -113,8 +113,7 @@ pub trait ClusterView: Send + Sync {
 
     /// Whether every active shard has a quorum. False before the cluster has formed.
     fn has_all_quorums(&self) -> bool {
-        let table = self.table();
-        !table.slots.is_empty() && table.active_shards().all(|shard| self.has_quorum(shard))
+        all_have_quorum(&self.table(), |shard| self.has_quorum(shard))
     }
 
     /// False if the other node cannot be reached now.
@@ -256,4 +255,8 @@ pub trait Configure: Send + Sync {
         events: KeyspaceEvents,
         deadline: Instant,
     ) -> Result<(), Error>;
+}
+
+pub(crate) fn all_have_quorum(table: &RoutingTable, has_quorum: impl Fn(ShardId) -> bool) -> bool {
+    !table.slots.is_empty() && table.active_shards().all(has_quorum)
 }

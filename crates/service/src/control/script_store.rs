@@ -32,6 +32,8 @@ const READS_IN_FLIGHT_MAX: usize = 8;
 /// Callers of each of the two kinds, in flight or waiting. More are refused. It is above the default number of Redis
 /// connections (INV-10).
 const CALLERS_MAX: usize = 16 * 1024;
+/// Scripts and libraries that are being loaded count against admission only above this size.
+const LOADING_BYTES_MAX: usize = 8 << 20;
 
 /// A node's access to script texts. Front ends use it through [`Scripting`](crate::Scripting).
 pub struct ScriptStore {
@@ -41,6 +43,7 @@ pub struct ScriptStore {
     pub(crate) writes: CallQueue,
     /// One at a time, so that the changes of one node do not conflict.
     pub(crate) library_changes: CallQueue,
+    pub(crate) loading_bytes: Semaphore,
     reads: CallQueue,
     script_bytes_max: usize,
 }
@@ -73,6 +76,7 @@ impl ScriptStore {
             cache: Mutex::new(cache),
             control,
             writes: queue(Resource::ScriptLoads, WRITES_IN_FLIGHT_MAX),
+            loading_bytes: Semaphore::new(LOADING_BYTES_MAX),
             library_changes: queue(Resource::LibraryChanges, 1),
             reads: queue(Resource::ScriptLookups, READS_IN_FLIGHT_MAX),
             script_bytes_max: limits.script_size_max,

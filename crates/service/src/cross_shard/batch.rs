@@ -141,6 +141,7 @@ async fn hold_and_run(
     if is_disabled(Safeguard::CloseBeforeHold) {
         queued.extend(coordinator.take());
     }
+    coordinator.return_stalled(&mut queued);
     // INV-5: a caller that gave up before this line was told `Rejected`.
     queued.retain(|one| one.caller.claim.send());
     mark_losses(holds, &mut queued);

@@ -13,6 +13,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::{task, watch};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::CrossRequest;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
 use raftcache_core::types::script::BusyFunction;
@@ -62,6 +63,7 @@ pub(super) struct QueuedRequest {
 }
 
 pub(super) struct BatchCaller {
+    queued_at: Instant,
     pub(super) deadline: Instant,
     /// At most the routing epoch at the request's first attempt.
     pub(super) first_epoch: RoutingEpoch,
@@ -166,6 +168,7 @@ impl Coordinator {
         self.push(QueuedRequest {
             request: CrossRequest { write, growth: 0, may_predate_loss: false },
             caller: BatchCaller {
+                queued_at: now(),
                 deadline,
                 first_epoch,
                 runs_alone: false,
@@ -237,6 +240,20 @@ impl Coordinator {
             taken.push(next);
         }
         taken
+    }
+
+    /// Returns the requests that were queued before a stall. Their senders check that the clients are still there, and retry.
+    /// A request that runs alone stays, because its transfer of a large value would start over.
+    pub(super) fn return_stalled(&self, requests: &mut Vec<QueuedRequest>) {
+        let at = now();
+        let is_late = |one: &mut QueuedRequest| {
+            self.metrics.interruptions.has_stalled(one.caller.queued_at, at)
+                && !one.caller.runs_alone
+                && !is_disabled(Safeguard::QueuesReturnAfterStall)
+        };
+        for late in requests.extract_if(.., is_late) {
+            late.caller.answer(Err(Reason::DeadlineBeforePropose.into()));
+        }
     }
 
     pub(crate) fn next_commit_id(&self) -> CommitId {

@@ -1,6 +1,7 @@
 //! Runs one shard request on its shard, local or remote: retries until an attempt succeeds, an error is final, or the
 //! deadline passes.
 
+mod client_check;
 mod one_shard;
 mod spanning;
 mod waiting;
@@ -21,6 +22,7 @@ use raftcache_core::types::{
     ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
+use self::client_check::Outage;
 use self::waiting::{ExtensionCause, RefusedRequest};
 use crate::cross_shard::Coordinator;
 use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop};
@@ -118,6 +120,7 @@ struct RetryState<'a, G: LocalGroup> {
     /// The shard request's caller, once its deadline has moved.
     extended: Option<Box<Caller>>,
     extension: Option<ExtensionCause>,
+    outage: Outage,
     /// Set once the request has waited for room.
     refused: Option<Box<RefusedRequest<'a>>>,
     /// The node's own id, from the first attempt that needs it.
@@ -153,15 +156,18 @@ impl<G: LocalGroup> Dispatcher<G> {
         request: &ShardRequest,
         mut last: Option<&mut Target>,
     ) -> StepResult {
-        let pop = match OpenPop::of(self, request) {
-            Ok(pop) => pop,
-            Err(error) => Box::pin(self.wait_for_pop_id(request, error)).await?,
+        let pop = match request.caller.budget.recipient() {
+            Some(_) => Box::pin(self.open_pop(request)).await?,
+            None => None,
         };
         let mut retry = RetryState::new(request, pop);
         let mut first_time = Some(retry.began);
         loop {
-            let at = self.router.locate(request.route);
             let time = first_time.take().unwrap_or_else(now);
+            if self.doubts_client(&retry, time) {
+                Box::pin(self.check_client(&mut retry)).await;
+            }
+            let at = self.router.locate(request.route);
             if retry.must_end(time, self, at.as_ref().ok()) {
                 let error = retry.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
@@ -200,7 +206,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             if self.leaves_shard(request, &error) {
                 break;
             }
-            if Box::pin(self.wait_for_room(&mut retry, &error, time)).await {
+            if let Some(what) = request.caller.awaited_resource(&error)
+                && Box::pin(self.wait_for_room(&mut retry, what, &error, time)).await
+            {
                 continue;
             }
             match self.after_failure(&mut retry, &at, target, error) {
@@ -468,6 +476,7 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
             request,
             extended: None,
             extension: None,
+            outage: Outage::None,
             refused: None,
             issued: None,
             began: now(),
@@ -493,8 +502,9 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         }
     }
 
-    /// Tells a pop the outcome of a failed attempt.
+    /// Notes an outage, and tells a pop the outcome of a failed attempt.
     fn on_failure(&mut self, error: &Error) {
+        self.note_outage(&error.reason);
         if let Some((pop, client)) = &mut self.pop {
             pop.on_failure(client, error, &self.attempts);
         }

@@ -1,9 +1,12 @@
 //! The service's metrics. The front ends measure durations.
 
+use std::sync::Arc;
+
 use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::client_waits::ClientWaits;
 use raftcache_base::reply_budget::is_over_budget;
+use raftcache_base::runtime::interruptions::Interruptions;
 use raftcache_core::types::{
     Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
 };
@@ -37,6 +40,8 @@ pub(crate) struct Measures {
     pub(crate) retried: IntCounter,
     pub(crate) coordinated: IntCounter,
     pub(crate) waits: ClientWaits,
+    pub(crate) interruptions: Arc<Interruptions>,
+    pub(crate) abandoned_writes: IntCounter,
     refused: IntCounterVec,
 }
 
@@ -60,6 +65,8 @@ impl Measures {
             retried: own.retried.clone(),
             coordinated: own.balance.coordinated.clone(),
             waits: metrics.waits.clone(),
+            interruptions: Arc::clone(&metrics.interruptions),
+            abandoned_writes: metrics.abandoned_writes.clone(),
             refused: metrics.refused.clone(),
         }
     }

@@ -2,6 +2,7 @@
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Error, Resource};
+use tokio::sync::SemaphorePermit;
 
 use super::Inner;
 use crate::admission::Permit;
@@ -20,6 +21,18 @@ impl<G: LocalGroup> Inner<G> {
             false => self.admission.admit_arrived(operation.weight(), bytes, *arrived)?,
         };
         Ok((permit, bytes))
+    }
+
+    /// Admits a script or a library of `bytes`. These have some room of their own, which other requests cannot fill.
+    pub(super) fn admit_code(
+        &self,
+        bytes: usize,
+    ) -> Result<(Permit<'_>, Option<SemaphorePermit<'_>>), Error> {
+        match self.scripts.loading_bytes.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))
+        {
+            Ok(own) => Ok((self.admission.admit_unlimited()?, Some(own))),
+            Err(_) => Ok((self.admission.admit(1, bytes)?, None)),
+        }
     }
 
     /// Admits a write that adds data while the process exceeds its memory limit.

@@ -24,7 +24,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 #[async_trait]
 impl<G: LocalGroup> LibraryStore for Service<G> {
     async fn libraries(&self, deadline: Instant) -> Result<Arc<Libraries>, Error> {
-        let _permit = self.inner.admit_keyless(Some(0), now(), deadline).await?;
+        let _permit = self.inner.admit_keyless(None, now(), deadline).await?;
         self.inner.libraries_in_force(deadline).await.map(|table| Arc::clone(&table.libraries))
     }
 
@@ -38,7 +38,8 @@ impl<G: LocalGroup> LibraryStore for Service<G> {
             LibraryChange::Add(added, _) => added.iter().map(libraries::Library::bytes).sum(),
             LibraryChange::Delete(_) => 0,
         };
-        let _permit = inner.admit_keyless(Some(bytes), now(), deadline).await?;
+        let _bytes = inner.admit_code(bytes)?;
+        let _permit = inner.admit_keyless(None, now(), deadline).await?;
         let _turn = inner.scripts.library_changes.enter(deadline).await?;
         loop {
             let table = inner.libraries_in_force(deadline).await?;
@@ -68,7 +69,7 @@ impl<G: LocalGroup> LibraryStore for Service<G> {
         deadline: Instant,
     ) -> Result<(Arc<Libraries>, Option<BusyFunction>), Error> {
         let inner = &*self.inner;
-        let _permit = inner.admit_keyless(Some(0), now(), deadline).await?;
+        let _permit = inner.admit_keyless(None, now(), deadline).await?;
         // A busy function delays an edit, so this does not wait for one.
         let table = inner.current_table(deadline).await?;
         let (kind, until) = (FrameKind::BusyFunction, deadline.min(now() + PEER_TIMEOUT));

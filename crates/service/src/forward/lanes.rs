@@ -15,12 +15,14 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use prometheus::{Histogram, IntCounter};
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::interruptions::Interruptions;
 use raftcache_base::runtime::{heavy, watch};
 use raftcache_base::trace::FrameTimes;
 use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request, Response};
 use raftcache_core::codec::forward_timing::ServedTimes;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
@@ -50,6 +52,7 @@ pub(crate) struct Links {
     pub(crate) confirmation: Box<dyn Fn(GroupId) -> Option<Confirmation> + Send + Sync>,
     pub(crate) breakers: Arc<PeerBreakers>,
     pub(crate) busy: Arc<BusyShards>,
+    pub(crate) interruptions: Arc<Interruptions>,
     /// Number of the last frame.
     pub(crate) batches: AtomicU64,
     pub(crate) limits: ForwardLimits,
@@ -211,6 +214,9 @@ impl Lanes {
     /// Sends frames of a lane while it has something queued and may have more in flight.
     fn send_frames(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
+        if id.1.is_none() {
+            return_stalled(lane, &self.links.interruptions);
+        }
         let in_flight_max =
             if id.2 == LaneKind::Large { 1 } else { self.links.raft.batches_in_flight };
         while lane.in_flight < in_flight_max {
@@ -307,6 +313,17 @@ impl Lanes {
             true => Ok((answers, deferred)),
             false => Err(lost(consistency, "an odd answer".to_owned())),
         }
+    }
+}
+
+/// Returns the writes that were queued before a stall. Their callers check that the clients are still there, and retry.
+fn return_stalled(lane: &mut Lane, node: &Interruptions) {
+    let is_late = |first: &mut Outgoing| {
+        node.has_stalled(first.queued_at, now()) && !is_disabled(Safeguard::QueuesReturnAfterStall)
+    };
+    while let Some(outgoing) = lane.queued.pop_front_if(is_late) {
+        let error = keep_unknown(&outgoing, Reason::DeadlineBeforePropose.into());
+        outgoing.answer(Err(error), None);
     }
 }
 

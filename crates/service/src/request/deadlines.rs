@@ -65,14 +65,15 @@ impl Caller {
     #[cold]
     pub(crate) fn extended(&self, has_cause: impl FnOnce() -> bool) -> Option<Box<Caller>> {
         let is_due = self.extension_s > 0 && now() >= self.deadline;
-        (is_due && has_cause()).then(|| Box::new(self.with_last_deadline()))
+        let last = (is_due && has_cause()).then(|| self.with_last_deadline())?;
+        (now() < last.deadline).then(|| Box::new(last))
     }
 
     pub(crate) fn with_last_deadline(&self) -> Caller {
         let mut caller = self.clone();
-        if caller.budget.is_waiting() {
+        if let Some(client) = self.budget.client() {
             // An earlier part of the request may have waited for room, with only its own deadline standing still.
-            caller.deadline = caller.deadline.max(now());
+            caller.deadline = caller.deadline.max(client.waited_until());
         }
         caller.extend_by(u64::MAX);
         caller

@@ -44,7 +44,7 @@ impl<F: Fn(NodeId, FrameKind, Bytes) -> Handled + Send + Sync + 'static> Handler
     }
 }
 
-fn echo() -> Arc<dyn Handler> {
+pub(super) fn echo() -> Arc<dyn Handler> {
     Arc::new(Serve(|_, _, payload| async move { Ok(payload) }.boxed()))
 }
 

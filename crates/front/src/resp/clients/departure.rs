@@ -1,4 +1,4 @@
-//! Ends the connections of all data ports when the node stops, and those of `listen.resp_sentinel` when it is cut off.
+//! Ends the connections of all data ports when the node stops or is cut off.
 //!
 //! A client passes a refusal to its application, but connects again when its connection ends. It then repeats the commands
 //! that got no reply, or their whole pipeline. So a connection ends between pipelines wherever that is possible (INV-10).
@@ -16,10 +16,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{Client, ClientType, Clients};
 use crate::front_handle::Shutdown;
 use crate::resp::sentinel::view::SentinelView;
-use crate::resp::shared::RespPortKind;
+use crate::resp::shared::{Resp, RespPortKind};
 
 /// How often a stopping node looks for connections to close.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node checks that it reaches the others. After a stall of its own, it reconnects within this time.
+const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(in crate::resp) struct ClientDeparture {
@@ -103,7 +105,46 @@ impl ClientDeparture {
     }
 }
 
+/// Closes the connections that may write, once each time the node loses a majority of the nodes. Otherwise a client's kernel
+/// would deliver old commands when the link returns (INV-4). Runs until the front end closes.
+pub(in crate::resp) async fn close_when_cut_off(resp: Arc<Resp>) {
+    let service = &resp.front.service;
+    // `None` until the node has reached the others.
+    let mut failed_checks: Option<u64> = None;
+    while timeout(PEER_CHECK_INTERVAL, resp.cancel.cancelled()).await.is_err() {
+        let table = service.table();
+        let lost =
+            table.nodes.keys().filter(|node| **node != resp.node && !service.is_connected(**node));
+        if service.has_all_quorums() || 2 * lost.count() <= table.nodes.len() {
+            failed_checks = (!table.slots.is_empty()).then_some(0);
+            continue;
+        }
+        failed_checks = failed_checks.map(|count| count + 1);
+        if failed_checks == Some(2) {
+            resp.clients.matching(Client::may_write).iter().for_each(|client| client.stop_writes());
+            let closed = resp.clients.drain(Client::may_write);
+            if closed > 0 {
+                tracing::warn!(
+                    closed,
+                    "cut off from most nodes: closed the connections of Redis clients"
+                );
+            }
+        }
+    }
+}
+
 impl Client {
+    fn may_write(&self) -> bool {
+        self.inspect(|state| {
+            !state.readonly && !state.is_monitor && state.kind() != ClientType::PubSub
+        })
+    }
+
+    /// The running writes get no further attempt.
+    pub(super) fn stop_writes(&self) {
+        self.presence.get().inspect(|presence| presence.mark_left());
+    }
+
     /// How long a stopping node waits for the connection to become idle. After that, it closes between two batches.
     fn stop_grace(&self, times: Shutdown) -> Duration {
         let is_blocked = self.is_waiting();

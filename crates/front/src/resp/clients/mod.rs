@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
+use raftcache_base::reply_budget::presence::ClientPresence;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;
@@ -86,6 +87,8 @@ pub(super) struct Client {
     active_ms: AtomicU64,
     /// Cancelled by `CLIENT KILL`, when the node stops, and when the connection has ended.
     pub(super) closing: CancellationToken,
+    /// Set by the connection's `Wire`.
+    pub(super) presence: OnceLock<Arc<ClientPresence>>,
     pub(super) invalidations: Invalidations,
     pub(super) traffic: ClientTraffic,
     /// parking_lot: held for a copy, never across an await.
@@ -319,7 +322,10 @@ impl Clients {
     pub(super) fn kill(&self, filter: impl Fn(&Client) -> bool, own: u64) -> (usize, bool) {
         let (own_client, others): (Vec<_>, Vec<_>) =
             self.matching(filter).into_iter().partition(|client| client.id == own);
-        others.iter().for_each(|client| client.closing.cancel());
+        for client in &others {
+            client.stop_writes();
+            client.closing.cancel();
+        }
         (others.len(), !own_client.is_empty())
     }
 
@@ -392,6 +398,7 @@ impl Client {
             since: now(),
             active_ms: AtomicU64::new(0),
             closing,
+            presence: OnceLock::new(),
             invalidations: Invalidations::default(),
             traffic: ClientTraffic::default(),
             state: Mutex::default(),

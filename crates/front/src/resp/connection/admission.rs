@@ -66,11 +66,17 @@ impl RespConnection {
             return Ok(());
         }
         self.hold();
+        let began = now();
         let _wait = resp.metrics.waits.begin("batches");
         let entered =
             self.session.registration.client.closing.run_until_cancelled(queue.enter(cost));
         self.session.batch_permit = Box::pin(self.wire.wait_for(entered)).await?;
         self.resumed = now();
+        // The service does not know how long ago the batch arrived.
+        let presence = &self.wire.presence;
+        presence.set_in_doubt(
+            presence.unchecked(&resp.metrics.interruptions, began, self.resumed).is_some(),
+        );
         Ok(())
     }
 

@@ -19,6 +19,8 @@ use crate::resp::budget::RECHECK_INTERVAL;
 use crate::socket::connection::Connection;
 
 const CHUNK_BYTES: usize = 32 * 1024;
+/// The send and receive buffers of a TCP connection, at Linux's default limits.
+const KERNEL_BYTES_MAX: usize = 10 << 20;
 /// A client that takes replies this often is reading, and TCP holds its further commands.
 const READING_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -59,24 +61,47 @@ impl InputBacklog {
         }
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            let mut chunk = match self.chunks.pop_back_if(|last| last.len() < last.capacity()) {
-                Some(last) => last,
-                None if self.reserve_chunk() => BytesMut::with_capacity(CHUNK_BYTES),
-                None => {
-                    self.timer.as_mut().reset(now() + RECHECK_INTERVAL);
-                    continue;
-                }
-            };
-            let read = pin!(socket.read_buf(&mut chunk)).poll(cx);
-            match chunk.is_empty() {
-                true => self.reserved.shrink(CHUNK_BYTES),
-                false => self.chunks.push_back(chunk),
+            match ready!(self.poll_read(cx, socket))? {
+                None => self.timer.as_mut().reset(now() + RECHECK_INTERVAL),
+                Some(0) => return Poll::Ready(Ok(())),
+                Some(_) => socket.restart_stall_timeout(),
             }
-            if ready!(read)? == 0 {
+        }
+    }
+
+    /// Ready at the end of the input. Gives up without a wake-up if the budget is full, or the client is surely still sending.
+    pub(super) fn poll_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &mut Connection,
+    ) -> Poll<io::Result<()>> {
+        while self.held_bytes() <= KERNEL_BYTES_MAX
+            && let Some(read) = ready!(self.poll_read(cx, socket))?
+        {
+            if read == 0 {
                 return Poll::Ready(Ok(()));
             }
-            socket.restart_stall_timeout();
         }
+        Poll::Pending
+    }
+
+    /// Reads once. `None` if the budget is full.
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &mut Connection,
+    ) -> Poll<io::Result<Option<usize>>> {
+        let mut chunk = match self.chunks.pop_back_if(|last| last.len() < last.capacity()) {
+            Some(last) => last,
+            None if self.reserve_chunk() => BytesMut::with_capacity(CHUNK_BYTES),
+            None => return Poll::Ready(Ok(None)),
+        };
+        let read = pin!(socket.read_buf(&mut chunk)).poll(cx);
+        match chunk.is_empty() {
+            true => self.reserved.shrink(CHUNK_BYTES),
+            false => self.chunks.push_back(chunk),
+        }
+        read.map_ok(Some)
     }
 
     /// Leaves a quarter of the budget to other connections.

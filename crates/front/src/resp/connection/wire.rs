@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use raftcache_base::byte_budget::ByteBudget;
 use raftcache_base::reply_budget::HeldReplyBytes;
 use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::reply_budget::presence::ClientPresence;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::RespValue;
@@ -32,6 +33,7 @@ const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(in crate::resp) struct Wire {
     socket: Connection,
     client: Arc<Client>,
+    pub(super) presence: Arc<ClientPresence>,
     /// Read and not yet parsed.
     pub(in crate::resp) input: InputBuffer,
     /// Follows `input`.
@@ -70,9 +72,12 @@ pub(in crate::resp) enum Event {
 impl Wire {
     pub(in crate::resp) fn new(socket: Connection, client: Arc<Client>) -> Self {
         let held = socket.handle().0.replies().hold(0);
+        let presence = Arc::clone(&socket.handle().0.replies().client);
+        client.presence.get_or_init(|| Arc::clone(&presence));
         Wire {
             socket,
             client,
+            presence,
             input: InputBuffer::new(),
             backlog: None,
             backlog_budget: None,
@@ -179,6 +184,28 @@ impl Wire {
             ready!(backlog.poll_fill(cx, &mut self.socket, self.output.len()))?;
         }
         Poll::Pending
+    }
+
+    /// While the service doubts that the client is still there, takes the end of its input for giving up.
+    #[inline]
+    fn watch_client(&mut self, cx: &mut Context<'_>) {
+        if self.presence.is_in_doubt() && self.poll_input_end(cx).is_ready() {
+            self.presence.mark_left();
+        }
+    }
+
+    /// A close is invisible behind unread input, so this buffers as much as the kernels of both sides may hold.
+    #[cold]
+    fn poll_input_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // A probe exists only after the end of the input.
+        if self.failed.is_none() && self.probe.is_none() {
+            let Some(budget) = &self.backlog_budget else { return Poll::Pending };
+            let backlog = self.backlog.get_or_insert_with(|| Box::new(InputBacklog::new(budget)));
+            let read = poll_fn(|cx| backlog.poll_end(cx, &mut self.socket));
+            // Unconstrained, or a busy task would find the socket open.
+            self.failed = ready!(tokio::task::coop::unconstrained(read).poll_unpin(cx)).err();
+        }
+        Poll::Ready(())
     }
 
     pub(super) fn backlog_bytes(&self) -> usize {
@@ -361,6 +388,7 @@ impl ReplySink for Wire {
     {
         let mut work = pin!(work);
         poll_fn(|cx| {
+            self.watch_client(cx);
             // Work that needs no wait costs no system call.
             if let done @ Poll::Ready(_) = work.as_mut().poll(cx) {
                 return done;
@@ -392,6 +420,7 @@ impl ReplySink for Wire {
                     }
                 }
             }
+            self.watch_client(cx);
             Poll::Pending
         })
         .await;

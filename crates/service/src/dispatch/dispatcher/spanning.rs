@@ -17,7 +17,6 @@ use raftcache_core::types::{
 use tokio::time::sleep_until;
 
 use super::{Dispatcher, RetryState, ShardRequest};
-use crate::dispatch::abandoned_pops::OpenPop;
 use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
@@ -70,11 +69,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     async fn run_at_coordinator(&self, request: &ShardRequest) -> StepResult {
-        let pop = match OpenPop::of(self, request) {
-            Ok(pop) => pop,
-            Err(error) => Box::pin(self.wait_for_pop_id(request, error)).await?,
-        };
-        let mut retry = RetryState::new(request, pop);
+        let mut retry = RetryState::new(request, self.open_pop(request).await?);
         self.coordinate(&mut retry).await
     }
 
@@ -103,6 +98,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut awaited = ShardId::default();
         let result = loop {
             let time = now();
+            if self.doubts_client(retry, time) {
+                Box::pin(self.check_client(retry)).await;
+            }
             if retry.must_end(time, self, None) {
                 break Err(retry.attempts.expired(Some(awaited)));
             }
@@ -112,7 +110,9 @@ impl<G: LocalGroup> Dispatcher<G> {
                 Err(error) => error,
             };
             retry.on_failure(&error);
-            if Box::pin(self.wait_for_room(retry, &error, time)).await {
+            if let Some(what) = retry.request.caller.awaited_resource(&error)
+                && Box::pin(self.wait_for_room(retry, what, &error, time)).await
+            {
                 continue;
             }
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {

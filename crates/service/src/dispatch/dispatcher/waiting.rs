@@ -11,7 +11,9 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, GroupId, Reason, Resource, RetryRule, ShardId};
 use tokio::time::{sleep, sleep_until};
 
+use super::client_check::Outage;
 use super::{Dispatcher, RetryState, ShardRequest};
+use crate::api::all_have_quorum;
 use crate::dispatch::abandoned_pops::{OpenPop, is_unwanted};
 use crate::request::Caller;
 use crate::retries::attempts::lacks_space;
@@ -46,15 +48,15 @@ impl RefusedRequest<'_> {
 }
 
 impl<G: LocalGroup> Dispatcher<G> {
-    /// Waits after the attempt that began at `attempted`. Returns false at once if the caller does not wait for `error`.
+    /// Waits for `what` after the attempt that began at `attempted`. Returns false at once if a lack of space has lasted.
     pub(super) async fn wait_for_room<'a>(
         &'a self,
         retry: &mut RetryState<'a, G>,
+        what: Resource,
         error: &Error,
         attempted: Instant,
     ) -> bool {
         let caller = &retry.request.caller;
-        let Some(what) = caller.awaited_resource(error) else { return false };
         let shortage = lacks_space(&error.reason).then_some(&self.shortage);
         if shortage.is_some_and(|shortage| !shortage.is_new()) {
             return false;
@@ -79,12 +81,20 @@ impl<G: LocalGroup> Dispatcher<G> {
             }
             _ => refused.wait.pause().await,
         }
+        // The deadline stands still only for a client that is still there.
+        if now() >= caller.deadline
+            && retry.outage != Outage::Checked
+            && !is_disabled(Safeguard::ClientCheckWhileWaiting)
+        {
+            self.check_client(retry).await;
+        }
         trace::report_stage(paused, Stage::Route);
         retry.began = now();
         // The request's own connection may hold the spare memory.
         if what != Resource::SpareMemory && !is_disabled(Safeguard::DeadlineStandsStill) {
             let moved = retry.extended.get_or_insert_with(|| Box::new(caller.clone()));
             moved.deadline += retry.began - attempted;
+            caller.budget.client().inspect(|client| client.on_waited());
         }
         true
     }
@@ -99,22 +109,21 @@ impl<G: LocalGroup> Dispatcher<G> {
         Reason::DeadlineAfterPropose.into()
     }
 
-    /// Retries `OpenPop::of`, which has failed with `error`.
-    pub(super) async fn wait_for_pop_id<'a>(
+    /// `OpenPop::of`, for which a Redis client waits until a request id is free.
+    pub(super) async fn open_pop<'a>(
         &self,
         request: &'a ShardRequest,
-        error: Error,
     ) -> Result<Option<(Box<OpenPop<G>>, &'a Recipient)>, Error> {
-        if let Some(what) = request.caller.awaited_resource(&error) {
-            let mut wait = RoomWait::new(&self.measures.waits, what);
-            while !is_unwanted(request) {
-                wait.pause().await;
-                if let Ok(pop) = OpenPop::of(self, request) {
-                    return Ok(pop);
-                }
-            }
+        let mut wait = None;
+        loop {
+            let error = match OpenPop::of(self, request) {
+                Ok(pop) => return Ok(pop),
+                Err(error) => error,
+            };
+            let awaited = request.caller.awaited_resource(&error).filter(|_| !is_unwanted(request));
+            let Some(what) = awaited else { return Err(self.measures.refused(error)) };
+            wait.get_or_insert_with(|| RoomWait::new(&self.measures.waits, what)).pause().await;
         }
-        Err(self.measures.refused(error))
     }
 
     /// The caller with its last deadline, if the present one has passed and may grow. `None` stands for any group.
@@ -140,13 +149,12 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// All shards count, because a dead one can keep the slots of others locked.
     fn has_all_quorums(&self) -> bool {
-        let table = self.router.table();
-        !table.slots.is_empty() && table.active_shards().all(|shard| self.has_quorum(shard))
+        all_have_quorum(&self.router.table(), |shard| self.has_quorum(shard))
     }
 }
 
 impl<G: LocalGroup> RetryState<'_, G> {
-    /// Whether no attempt may start at `time`: the client of a pop has left, or the deadline has passed for good.
+    /// Whether no attempt may start at `time`: the client of a write has left, or the deadline has passed for good.
     #[inline]
     pub(super) fn must_end(
         &mut self,
@@ -155,6 +163,7 @@ impl<G: LocalGroup> RetryState<'_, G> {
         at: Option<&Located<G>>,
     ) -> bool {
         is_unwanted(self.request)
+            || dispatcher.drops_write(self)
             || self.extension == Some(ExtensionCause::SlowCluster) && !dispatcher.has_all_quorums()
             || time >= self.caller().deadline && !self.extend(dispatcher, at)
     }
@@ -170,6 +179,6 @@ impl<G: LocalGroup> RetryState<'_, G> {
         self.extension = cause;
         // The last node was slow, and has not failed.
         self.avoid = None;
-        now() < self.caller().deadline
+        true
     }
 }

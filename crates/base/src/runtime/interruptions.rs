@@ -1,0 +1,176 @@
+//! The times at which a node's clients may have given up on it unseen: it stalled, or it heard no peer.
+//!
+//! Their commands are then still in a socket or a queue, and must not run late (docs/adr/0066-abandoned-writes.md).
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::time::Duration;
+
+use super::clock::{Instant, now};
+
+/// A client may give up on a request that is held up for this long.
+pub const CLIENT_PATIENCE: Duration = Duration::from_millis(250);
+const STALL_MS: u64 = CLIENT_PATIENCE.as_millis() as u64;
+const BEAT_MS: u64 = 50;
+/// After a stall, the node has this long to accept and read what has arrived meanwhile.
+const CATCH_UP_MS: u64 = 500;
+/// After the node fell silent, a client's kernel may deliver old commands for this long. A longer loss of the link closes the
+/// Redis connections.
+const RETRANSMIT_MS: u64 = 10_000;
+const NEVER: u64 = u64::MAX;
+
+/// Identifies an interruption. A later one is greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Interruption(u64);
+
+/// Times are milliseconds since `epoch`, and 0 if there was no such event.
+#[derive(Debug)]
+pub struct Interruptions {
+    epoch: Instant,
+    /// When the node was last seen running. `NEVER` while stalls are not watched.
+    alive_ms: AtomicU64,
+    stall_ended_ms: AtomicU64,
+    /// How much longer all peers may stay silent. It counts beats, so that a stall of this node is no silence.
+    silence_left_ms: AtomicU64,
+    fell_silent_ms: AtomicU64,
+}
+
+impl Default for Interruptions {
+    fn default() -> Self {
+        Interruptions {
+            epoch: now(),
+            alive_ms: AtomicU64::new(NEVER),
+            stall_ended_ms: AtomicU64::new(0),
+            silence_left_ms: AtomicU64::new(0),
+            fell_silent_ms: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Interruptions {
+    /// Watches the node until it is dropped. `nodes` counts the cluster's members: the clients of a single node have no
+    /// other to turn to, and the silence of an only peer says nothing about this node.
+    pub async fn watch(&self, nodes: impl Fn() -> usize) {
+        let _unwatch = Unwatch(self);
+        loop {
+            let at_ms = self.ms(now());
+            self.observe(at_ms);
+            self.alive_ms.store(if nodes() > 1 { at_ms } else { NEVER }, SeqCst);
+            let count_down = |left: u64| (left > 0).then(|| left.saturating_sub(BEAT_MS));
+            let left = self.silence_left_ms.fetch_update(Relaxed, Relaxed, count_down);
+            if left.is_ok_and(|left| left <= BEAT_MS) && nodes() > 2 {
+                self.fell_silent_ms.store(at_ms, Relaxed);
+            }
+            tokio::time::sleep(Duration::from_millis(BEAT_MS)).await;
+        }
+    }
+
+    /// A peer was heard, and will be again within `silence_ms` unless a link fails.
+    #[inline]
+    pub fn on_peer_heard(&self, silence_ms: u64) {
+        self.silence_left_ms.store(silence_ms, Relaxed);
+    }
+
+    /// Whether a stall has ended after `since`. `at` is the present time.
+    pub fn has_stalled(&self, since: Instant, at: Instant) -> bool {
+        let ended_ms = self.observe(self.ms(at));
+        ended_ms > 0 && ended_ms > self.ms(since)
+    }
+
+    /// The last interruption that may have delayed a request, which `began` on a connection that was `opened` before. `at` is
+    /// the present time.
+    pub fn last(&self, opened: Instant, began: Instant, at: Instant) -> Option<Interruption> {
+        let at_ms = self.ms(at);
+        let began_ms = if began == at { at_ms } else { self.ms(began) };
+        let stall_ms = self.observe(at_ms);
+        let silence_ms = self.fell_silent_ms.load(Relaxed);
+        let after_stall = stall_ms > 0 && began_ms < stall_ms + CATCH_UP_MS;
+        let after_silence =
+            silence_ms > 0 && began_ms < silence_ms + RETRANSMIT_MS && self.ms(opened) < silence_ms;
+        let stall = after_stall.then_some(Interruption(stall_ms));
+        if after_silence { stall.max(Some(Interruption(silence_ms))) } else { stall }
+    }
+
+    /// Returns the end of the last stall. After one, any task may run before `watch` does.
+    #[inline]
+    fn observe(&self, at_ms: u64) -> u64 {
+        let unseen_ms = at_ms.saturating_sub(self.alive_ms.load(SeqCst));
+        if unseen_ms >= STALL_MS {
+            self.stall_ended_ms.fetch_max(at_ms, SeqCst);
+        }
+        // A busy node that runs `watch` late has not stalled.
+        if unseen_ms >= BEAT_MS {
+            self.alive_ms.fetch_max(at_ms, SeqCst);
+        }
+        self.stall_ended_ms.load(SeqCst)
+    }
+
+    #[inline]
+    fn ms(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.epoch).as_millis() as u64
+    }
+}
+
+struct Unwatch<'a>(&'a Interruptions);
+
+impl Drop for Unwatch<'_> {
+    fn drop(&mut self) {
+        self.0.alive_ms.store(NEVER, SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    async fn watched(nodes: usize, story: impl AsyncFn(&Interruptions)) {
+        let node = Interruptions::default();
+        tokio::select! {
+            biased;
+            () = node.watch(|| nodes) => {}
+            () = story(&node) => {}
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_concerns_the_requests_up_to_shortly_after_it() {
+        for (nodes, stall_ms, counts) in [(3, 150, false), (3, 300, true), (1, 300, false)] {
+            watched(nodes, async |node| {
+                let before = now();
+                sleep(ms(1_000)).await;
+                advance(ms(stall_ms)).await;
+                assert_eq!(node.last(now(), now(), now()).is_some(), counts);
+                assert!(!node.has_stalled(now(), now()));
+                sleep(ms(1_000)).await;
+                assert_eq!(node.last(before, now(), now()), None);
+                assert_eq!(node.last(before, before, now()).is_some(), counts);
+                assert_eq!(node.has_stalled(before, now()), counts);
+            })
+            .await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_concerns_the_connections_from_before_it() {
+        watched(3, async |node| {
+            let opened = now();
+            for _ in 0..4 {
+                node.on_peer_heard(750);
+                sleep(ms(500)).await;
+            }
+            assert_eq!(node.last(opened, now(), now()), None);
+            sleep(ms(3_000)).await;
+            assert!(node.last(opened, now(), now()).is_some());
+            assert_eq!(node.last(now(), now(), now()), None);
+            sleep(ms(RETRANSMIT_MS)).await;
+            assert_eq!(node.last(opened, now(), now()), None);
+        })
+        .await;
+    }
+}

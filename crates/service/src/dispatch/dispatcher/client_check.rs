@@ -1,0 +1,108 @@
+//! Keeps a write that its client has given up from running late (INV-4, docs/adr/0066-abandoned-writes.md).
+//!
+//! After an interruption of this node or an outage of the shard, the write pauses before its next attempt. Meanwhile its front
+//! end reads the socket. gRPC and HTTP then drop the request of a caller that has left, and Redis marks the connection.
+
+use std::time::Duration;
+
+use raftcache_base::reply_budget::presence::ClientPresence;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::interruptions::{CLIENT_PATIENCE, Interruption};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{Reason, ShardOp};
+
+use super::{Dispatcher, RetryState};
+use crate::routing::local_group::LocalGroup;
+
+/// A check has two such pauses. On a busy node, the first may end before the socket's task has run.
+const CHECK_PAUSE: Duration = Duration::from_millis(10);
+/// A node that stalls during each check must still make progress.
+const CHECKS_MAX: usize = 3;
+
+/// Whether an attempt has found the shard without a reachable leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Outage {
+    None,
+    Met,
+    /// The Redis connection has watched its socket since.
+    Checked,
+}
+
+impl<G: LocalGroup> Dispatcher<G> {
+    /// Whether `check_client` must run before an attempt at `time`.
+    #[inline]
+    pub(super) fn doubts_client(&self, retry: &RetryState<'_, G>, time: Instant) -> bool {
+        retry.outage == Outage::Met && time >= retry.began + CLIENT_PATIENCE
+            || retry.is_write() && self.unchecked_interruption(retry, time).is_some()
+    }
+
+    fn unchecked_interruption(
+        &self,
+        retry: &RetryState<'_, G>,
+        time: Instant,
+    ) -> Option<Interruption> {
+        let client = retry.request.caller.budget.client()?;
+        let unchecked = client.unchecked(&self.measures.interruptions, retry.began, time);
+        unchecked.filter(|_| !is_disabled(Safeguard::ClientCheckAfterStall))
+    }
+
+    /// A read only starts the check, for the writes behind it.
+    pub(super) async fn check_client(&self, retry: &mut RetryState<'_, G>) {
+        retry.outage = Outage::Checked;
+        let Some(client) = retry.request.caller.budget.client() else { return };
+        client.set_in_doubt(true);
+        if !retry.is_write() {
+            return;
+        }
+        for _ in 0..CHECKS_MAX {
+            let interruption = self.unchecked_interruption(retry, now());
+            tokio::time::sleep(CHECK_PAUSE).await;
+            tokio::time::sleep(CHECK_PAUSE).await;
+            client.on_checked(interruption.unwrap_or_default());
+            if self.unchecked_interruption(retry, now()).is_none() {
+                break;
+            }
+        }
+    }
+
+    /// Whether the request is a write whose client has left. Counts it then.
+    #[inline]
+    pub(super) fn drops_write(&self, retry: &RetryState<'_, G>) -> bool {
+        let client = || retry.request.caller.budget.client();
+        let is_abandoned = retry.is_write() && client().is_some_and(ClientPresence::has_left);
+        if is_abandoned {
+            self.measures.abandoned_writes.inc();
+        }
+        is_abandoned
+    }
+}
+
+impl<G: LocalGroup> RetryState<'_, G> {
+    #[inline]
+    fn is_write(&self) -> bool {
+        matches!(self.request.operation, ShardOp::Write(_))
+    }
+
+    /// Notes a Redis client's failed attempt if its cause is an outage. One that has lasted to its deadline was only slow.
+    pub(super) fn note_outage(&mut self, reason: &Reason) {
+        let is_outage = match reason {
+            Reason::NotLeader { .. }
+            | Reason::NoLeader { .. }
+            | Reason::NoQuorum { .. }
+            | Reason::NoReplica { .. }
+            | Reason::StorageFailed { .. }
+            | Reason::Stopping => true,
+            Reason::Lost { .. } | Reason::ReadFailed { .. } | Reason::DeadlineBeforePropose => {
+                now() + CLIENT_PATIENCE < self.caller().deadline
+            }
+            _ => false,
+        };
+        if is_outage
+            && self.outage == Outage::None
+            && self.request.caller.budget.is_waiting()
+            && !is_disabled(Safeguard::ClientCheckAfterOutage)
+        {
+            self.outage = Outage::Met;
+        }
+    }
+}

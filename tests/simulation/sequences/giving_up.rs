@@ -1,0 +1,140 @@
+//! INV-4: a write that its client has given up does not run late, when the client may have deleted the key elsewhere.
+
+use raftcache_base::transport::FrameKind;
+use raftcache_core::testing::mutant::Safeguard;
+use raftcache_core::types::ShardId;
+use raftcache_service::AdmissionLimits;
+use tokio::time::sleep;
+
+use super::redis_client::{RedisClient, multi};
+use super::waiting::{Verdict, ask, needs, play};
+use super::{FOLLOWER, LEADER, fixed_delay, gather_leaders, ms};
+use crate::cluster::Cluster;
+use crate::cross_shard::stage::{keys_of, require};
+
+const BYSTANDER: u64 = 3;
+
+fn spanning(cluster: &Cluster) -> Vec<String> {
+    multi([0, 1].map(|shard| format!("SET {} v", keys_of(cluster, ShardId(shard)).next().unwrap())))
+}
+
+/// A command, a pipeline of several batches and reads, and a transaction over shards. Together they write `KEYS` keys.
+fn shapes(cluster: &Cluster) -> [Vec<String>; 3] {
+    [
+        vec!["SET one v".to_owned()],
+        vec![format!("SET many {}", "v".repeat(100)); 1_500],
+        spanning(cluster),
+    ]
+}
+
+const KEYS: usize = 4;
+
+async fn send_each(cluster: &Cluster, node: u64, pipelines: &[Vec<String>]) -> Vec<RedisClient> {
+    let mut clients = Vec::new();
+    for lines in pipelines {
+        let mut client = RedisClient::to(cluster, node);
+        client.send(lines).await.unwrap();
+        clients.push(client);
+    }
+    clients
+}
+
+/// Beside those of the clients that leave, a patient client's write must apply once.
+async fn patient(cluster: &Cluster, node: u64) -> RedisClient {
+    send_each(cluster, node, &[vec!["INCR patient".to_owned()]]).await.remove(0)
+}
+
+async fn expect_keys(cluster: &Cluster, mut patient: RedisClient, count: usize) -> Verdict {
+    let reply = patient.reply().await.unwrap();
+    require(reply == ["1"], "the patient client's reply", &reply)?;
+    // Virtual time, in which late attempts end.
+    sleep(ms(6_000)).await;
+    let keys = ask(&mut RedisClient::to(cluster, BYSTANDER), &["KEYS *".to_owned()]).await?;
+    require(keys.len() == 1 + count, "keys", &keys)
+}
+
+async fn stall(cluster: &Cluster, node: u64, length_ms: u64, keys: usize) -> Verdict {
+    gather_leaders(cluster).await;
+    cluster.process(node).pause();
+    let patient = patient(cluster, node).await;
+    drop(send_each(cluster, node, &shapes(cluster)).await);
+    sleep(ms(length_ms)).await;
+    cluster.process(node).resume(node == LEADER);
+    expect_keys(cluster, patient, keys).await
+}
+
+#[test]
+fn without_a_check_after_a_stall_the_commands_of_closed_connections_run() {
+    for (node, length_ms) in
+        [(LEADER, 300), (LEADER, 1_200), (FOLLOWER, 1_200), (LEADER, 11_000), (FOLLOWER, 60_000)]
+    {
+        needs(Safeguard::ClientCheckAfterStall, "keys", &fixed_delay(2), async |cluster| {
+            stall(cluster, node, length_ms, 0).await
+        });
+    }
+}
+
+#[test]
+fn commands_before_a_close_run_after_a_short_stall() {
+    let story = async |cluster: &Cluster| stall(cluster, FOLLOWER, 190, KEYS).await;
+    assert_eq!(play(&fixed_delay(2), &story), Ok(()));
+}
+
+#[test]
+fn without_a_return_from_the_queues_a_write_runs_after_a_stall() {
+    for (node, task, shape) in [(FOLLOWER, "forward", 0), (LEADER, "coordinator", 2)] {
+        needs(Safeguard::QueuesReturnAfterStall, "keys", &fixed_delay(2), async |cluster| {
+            gather_leaders(cluster).await;
+            cluster.process(node).starve(task);
+            let patient = patient(cluster, node).await;
+            let clients = send_each(cluster, node, &shapes(cluster)[shape..=shape]).await;
+            sleep(ms(5)).await;
+            cluster.process(node).pause();
+            sleep(ms(500)).await;
+            drop(clients);
+            cluster.process(node).resume(false);
+            expect_keys(cluster, patient, 0).await
+        });
+    }
+}
+
+#[test]
+fn without_a_check_after_an_outage_a_write_runs_at_the_next_leader() {
+    needs(Safeguard::ClientCheckAfterOutage, "keys", &fixed_delay(2), async |cluster| {
+        gather_leaders(cluster).await;
+        cluster.network.set_filter(Box::new(|_, _, kind| {
+            !matches!(kind, FrameKind::PreVote | FrameKind::Vote | FrameKind::EarlyVote)
+        }));
+        cluster.crash(LEADER);
+        let patient = patient(cluster, FOLLOWER).await;
+        let clients = send_each(cluster, FOLLOWER, &shapes(cluster)).await;
+        sleep(ms(400)).await;
+        drop(clients);
+        cluster.network.heal();
+        expect_keys(cluster, patient, 0).await
+    });
+}
+
+async fn full_leader(cluster: &Cluster, length_ms: u64, keys: usize) -> Verdict {
+    gather_leaders(cluster).await;
+    let leader = cluster.life(LEADER).unwrap();
+    let all = leader.service.admission().admit(AdmissionLimits::default().requests_max, 0).unwrap();
+    let patient = patient(cluster, FOLLOWER).await;
+    drop(send_each(cluster, FOLLOWER, &shapes(cluster)).await);
+    sleep(ms(length_ms)).await;
+    drop(all);
+    expect_keys(cluster, patient, keys).await
+}
+
+#[test]
+fn without_a_check_while_it_waits_a_write_outlasts_its_client_and_its_deadline() {
+    needs(Safeguard::ClientCheckWhileWaiting, "keys", &fixed_delay(2), async |cluster| {
+        full_leader(cluster, 8_000, 0).await
+    });
+}
+
+#[test]
+fn commands_before_a_close_run_after_a_wait_for_room() {
+    let story = async |cluster: &Cluster| full_leader(cluster, 3_000, KEYS).await;
+    assert_eq!(play(&fixed_delay(2), &story), Ok(()));
+}
