@@ -12,7 +12,7 @@ use raftcache_base::runtime::watch;
 use raftcache_client::{Client, Options};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
-    Error, Generation, GroupId, NodeId, Reason, ReplicaId, RoutingEpoch, SLOTS, ShardId,
+    Error, Generation, GroupId, Level, NodeId, Reason, ReplicaId, RoutingEpoch, SLOTS, ShardId,
 };
 use raftcache_front::{FrontHandle, FrontLimits, serve_grpc};
 use raftcache_service::testing::{FakeService, MachineGroup, MachineGroupOptions, standalone};
@@ -55,8 +55,7 @@ pub struct World {
 
 impl World {
     fn new() -> World {
-        // The level of the tables that the nodes publish.
-        let level = RoutingTable::default().level;
+        let level = Level::MAX;
         let options =
             MachineGroupOptions { level, bytes_max: 1 << 24, records: true, ..Default::default() };
         let groups: Vec<_> = (0..SHARDS).map(|_| MachineGroup::new(options.clone())).collect();
@@ -202,6 +201,7 @@ impl Nodes {
             slots,
             shards: (0..SHARDS).map(|shard| (ShardId(shard), placement.clone())).collect(),
             nodes: (1..).map(NodeId).zip(self.addrs.iter().map(info)).collect(),
+            level: Level::MAX,
             ..RoutingTable::default()
         });
         self.world.table.send_replace(table);
