@@ -374,6 +374,16 @@ groups:
           description: '{{ $labels.instance }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of memory.process_max.'
           runbook_url: docs/operate/runbook.md#raftcachememoryhigh
 
+      - alert: RaftcacheNodeSlow
+        expr: raftcache_alarms_active{job=~".*raftcache.*", kind="node_slow"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node is much slower than its peers.
+          description: '{{ $labels.instance }} of {{ $labels.job }} has a slow or hung disk, or gets no CPU.'
+          runbook_url: docs/operate/runbook.md#raftcachenodeslow
+
       - alert: RaftcacheWritesRefused
         expr: raftcache_alarms_active{job=~".*raftcache.*", kind="writes_refused"} > 0
         for: 2m

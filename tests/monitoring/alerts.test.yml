@@ -185,6 +185,18 @@ tests:
           - {labels: '{alertname="RaftcacheTransactionsBlocked", job="raftcache-a"}', value: 1}
       - {expr: *firing, eval_time: 3m, exp_samples: []}
 
+  - name: a node is slow
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_alarms_active{job="raftcache-a", instance="a1", kind="node_slow"}', values: 0 1 1 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheNodeSlow", job="raftcache-a", instance="a1", kind="node_slow"}', value: 1}
+      - {expr: *firing, eval_time: 3m, exp_samples: []}
+
   - name: a log entry kills a node
     interval: 1m
     input_series:

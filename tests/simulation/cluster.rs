@@ -436,6 +436,13 @@ impl Cluster {
         store.files.set_failing(failing);
     }
 
+    /// See `SimDisk::set_slowdown`.
+    pub fn slow_disk(&self, id: u64, slowdown: Duration) {
+        let stores = self.stores.lock();
+        stores[&id].shard_disk.set_slowdown(slowdown);
+        stores[&id].control_disk.set_slowdown(slowdown);
+    }
+
     pub fn shard_disks(&self) -> Vec<Arc<SimDisk>> {
         self.stores.lock().values().map(|store| Arc::clone(&store.shard_disk)).collect()
     }

@@ -56,6 +56,7 @@ mod sequences;
 mod shrink;
 mod slots;
 mod slots_model;
+mod slow_nodes;
 mod source_link;
 mod spans;
 mod steps;

@@ -67,6 +67,9 @@ pub struct AlarmsPage {
     /// See `NodeStatus::transactions_blocked`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions_blocked: Vec<String>,
+    /// See `NodeStatus::slow_because`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_slow: Vec<String>,
     /// Nodes that did not answer. Their own alarms are unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent_nodes: Vec<NodeId>,
@@ -88,6 +91,7 @@ impl AlarmsPage {
             move_stalled: statuses().find_map(|status| status.move_stalled.clone()),
             writes_refused: of_nodes(|status| &status.refuses_writes),
             transactions_blocked: of_nodes(|status| &status.transactions_blocked),
+            node_slow: of_nodes(|status| &status.slow_because),
             silent_nodes: silent.map(|report| report.node).collect(),
         }
     }

@@ -41,6 +41,7 @@ impl ClusterStatus {
                         && s.move_stalled.is_none()
                         && s.refuses_writes.is_empty()
                         && s.transactions_blocked.is_empty()
+                        && s.slow_because.is_empty()
                         && s.fatal_entries.is_empty()
                 })
             })

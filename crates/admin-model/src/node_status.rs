@@ -36,6 +36,9 @@ pub struct NodeStatus {
     /// The shards that this node leads and that wait for a vote on a cross-shard batch; also in `warnings`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions_blocked: Vec<String>,
+    /// The alarm `node_slow`: the disk hangs, or the node lags far behind its peers; also in `warnings`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slow_because: Vec<String>,
     /// The log entries at which replicas of this node have stopped; also in `warnings`. It stays ready for the other
     /// shards, unless other nodes still serve that shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -39,7 +39,7 @@ use crate::doctor::Checkup;
 use crate::environment::Environment;
 use crate::guards::memory_guard::MemoryGuard;
 use crate::guards::{
-    clock_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
+    clock_guard, leader_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
 };
 use crate::handler::PeerHandler;
 use crate::host::roles::ControlHost;
@@ -315,6 +315,7 @@ fn spawn_guards(
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
+        task::spawn("leader guard", leader_guard::run(host(), cancel())),
         task::spawn("memory check", check),
         task::spawn("replica shares", shares),
     ];
@@ -398,6 +399,7 @@ async fn make_host(
         relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
         sentinel: Arc::new(Sentinel::new(&config.sentinel)),
         peer_space: Default::default(),
+        lag: Default::default(),
         heartbeats,
         long_work: LongWork::default(),
         send_rate: SendRate::new(config.raft.snapshot_rate_max),

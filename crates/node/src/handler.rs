@@ -64,6 +64,7 @@ impl Handler for PeerHandler {
             FrameKind::LowSpace => {
                 Box::pin(std::future::ready(self.host.peer_space.receive(from, payload)))
             }
+            FrameKind::Lag => Box::pin(std::future::ready(Ok(self.host.lag.report()))),
             FrameKind::LongWork => {
                 self.service.busy_shards().on_announced(group);
                 Box::pin(std::future::ready(Ok(Bytes::new())))

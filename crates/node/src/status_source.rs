@@ -80,11 +80,16 @@ impl StatusSource for NodeStatusSource {
         let mut warnings = self.host.warnings();
         warnings.extend(self.controller.ignored_settings());
         warnings.extend(self.move_stalled());
+        warnings.extend(self.host.slow_alarm());
         let table = Arc::clone(&self.controller.table().borrow());
         warnings.extend(above_quota::warnings(&table, &self.host.registry));
         warnings.extend(above_quota::eviction_warning(&table, &self.host.registry));
         warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
         warnings
+    }
+
+    fn slow_because(&self) -> Vec<String> {
+        Vec::from_iter(self.host.slow_alarm())
     }
 
     fn refuses_writes(&self) -> Vec<String> {

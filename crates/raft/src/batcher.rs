@@ -268,7 +268,9 @@ pub struct Batcher {
     scripts: ScriptRunner,
     parts: Arc<PartWriter>,
     backlog: VecDeque<QueuedUnit>,
-    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers, Instant)>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Instant)>>,
+    /// Invariant: one for each entry in flight, in their order.
+    callers: VecDeque<Callers>,
     #[cfg(test)]
     panics: Arc<AtomicU8>,
 }
@@ -337,6 +339,7 @@ impl Batcher {
             parts,
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
+            callers: VecDeque::new(),
             #[cfg(test)]
             panics: Arc::clone(&queue.panics),
         };
@@ -377,8 +380,8 @@ impl Batcher {
                 && (!self.is_paced || self.backlog.len() < BATCH_WRITES_MAX);
             tokio::select! {
                 biased;
-                Some((result, callers, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                    self.answer(result, callers, proposed);
+                Some((result, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.answer(result, proposed);
                 }
                 Some(delivery) = self.inbox.recv() => self.receive(*delivery),
                 () = self.turns.link.readers_left.notified(), if self.turns.has_holds() => {}
@@ -394,7 +397,7 @@ impl Batcher {
                 // Until then nothing can be stamped.
                 () = clock.changed(), if needs_stamp => {}
                 // It stays at its last value once the replica has stopped.
-                Ok(()) = leader_view.changed() => self.refuse_without_quorum(),
+                Ok(()) = leader_view.changed() => self.refuse_unless_leading(),
                 () = &mut idle => {
                     let next = self.on_timer().await;
                     idle.as_mut().reset(next);
@@ -541,7 +544,8 @@ impl Batcher {
                     false => callers.writes = Some(batch.writes),
                 }
                 let at = self.proposed_at;
-                self.in_flight.push_back(Box::pin(async move { (answer.await, callers, at) }));
+                self.in_flight.push_back(Box::pin(async move { (answer.await, at) }));
+                self.callers.push_back(callers);
             }
             Err(error) => {
                 self.opening = None;
@@ -550,7 +554,8 @@ impl Batcher {
         }
     }
 
-    fn answer(&mut self, result: Option<WriteResult>, callers: Callers, proposed: Instant) {
+    fn answer(&mut self, result: Option<WriteResult>, proposed: Instant) {
+        let callers = self.callers.pop_front().expect("each entry in flight has callers");
         self.gate.on_answered();
         #[cfg(test)]
         self.panic_if_asked(2);

@@ -106,6 +106,8 @@ pub enum FrameKind {
     Holders = 50,
     /// Read when a migration last advanced at a node. A build below level 4 refuses it as unknown.
     MoveProgress = 51,
+    /// Read how long a node waits for its disk or CPU. A build below level 5 refuses it as unknown.
+    Lag = 57,
 }
 
 impl FrameKind {
@@ -145,6 +147,7 @@ impl FrameKind {
             45 => FrameKind::BusyFunction,
             50 => FrameKind::Holders,
             51 => FrameKind::MoveProgress,
+            57 => FrameKind::Lag,
             _ => return None,
         })
     }

@@ -58,7 +58,8 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
     let none = page.alarms.is_empty()
         && page.move_stalled.is_none()
         && page.writes_refused.is_empty()
-        && page.transactions_blocked.is_empty();
+        && page.transactions_blocked.is_empty()
+        && page.node_slow.is_empty();
     show(target, &page, out)?;
     let mut members = status.table.nodes.iter().filter(|node| node.state == NodeState::Member);
     if none && let Some(silent) = members.find(|node| page.silent_nodes.contains(&node.node)) {
@@ -126,7 +127,8 @@ fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Res
         let refused = page.writes_refused.iter().map(|why| format!("writes_refused: {why}\n"));
         let blocked =
             page.transactions_blocked.iter().map(|why| format!("transactions_blocked: {why}\n"));
-        let of_node: String = stalled.chain(refused).chain(blocked).collect();
+        let slow = page.node_slow.iter().map(|why| format!("node_slow: {why}\n"));
+        let of_node: String = stalled.chain(refused).chain(blocked).chain(slow).collect();
         match page.alarms.is_empty() && !of_node.is_empty() {
             true => of_node,
             false => render::alarms(&page.alarms, ALARMS_MAX) + &of_node,

@@ -50,6 +50,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         move_stalled: None,
         refuses_writes: Vec::new(),
         transactions_blocked: Vec::new(),
+        slow_because: Vec::new(),
         advisories: Vec::new(),
         fatal_entries: Vec::new(),
         peers_connected: 2,

@@ -10,6 +10,14 @@ pub enum Safeguard {
     PreVote,
     /// A leader whose majority is silent renews the promise of no follower, not even of one that answers.
     CheckQuorum,
+    /// A node that lags far behind a majority hands its leaderships over.
+    SlowNodeYields,
+    /// A node is slow only in comparison with its peers.
+    SlowByComparison,
+    /// A replica whose disk holds up a vote stops naming the old leader, and releases its callers.
+    StalledVote,
+    /// A vote is given only once it is written, however long that takes.
+    VoteWrittenFirst,
     /// A leader that hears from no follower stops renewing promises after two heartbeats, not after an election
     /// time-out.
     DeafSoon,

@@ -101,6 +101,8 @@ impl Scrape {
         stalled.set(i64::from(status.move_stalled.is_some()));
         let blocked = front.alarms_active.with_label_values(&["transactions_blocked"]);
         blocked.set(i64::from(!status.transactions_blocked.is_empty()));
+        let slow = front.alarms_active.with_label_values(&["node_slow"]);
+        slow.set(i64::from(!status.slow_because.is_empty()));
         let refused = front.alarms_active.with_label_values(&["writes_refused"]);
         refused.set(i64::from(!status.refuses_writes.is_empty()));
         let mut families = metrics.gather();

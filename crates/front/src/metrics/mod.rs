@@ -82,8 +82,8 @@ metric_set! {
         #[metric(Section::Shards, "times")]
         pub shard_generation: IntGaugeVec =
             r.gauges("shard_generation", "Generation of the shard; more than 1 means that it lost all its data", &["shard"]);
-        /// Active alarms: `majority_lost`, `digest_differs`, `source_lost`, `move_stalled`, `transactions_blocked` or
-        /// `writes_refused`.
+        /// Active alarms: `majority_lost`, `digest_differs`, `source_lost`, `move_stalled`, `node_slow`,
+        /// `transactions_blocked` or `writes_refused`.
         /// `replica_lost` is always 0.
         #[metric(Section::Cluster, "alarms")]
         pub alarms_active: IntGaugeVec = r.gauges("alarms_active", "Alarms nobody has acknowledged", &["kind"]);

@@ -228,6 +228,7 @@ impl FakeService for Fake {
             move_stalled: None,
             refuses_writes: Vec::new(),
             transactions_blocked: Vec::new(),
+            slow_because: Vec::new(),
             advisories: Vec::new(),
             fatal_entries: Vec::new(),
             peers_connected: 1,

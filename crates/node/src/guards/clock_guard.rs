@@ -1,11 +1,9 @@
 //! Compares the node's clocks with those of its peers. While they deviate from a majority, the node warns and
-//! transfers its leaderships. Log time stays correct either way (`time::log_time`).
+//! is reluctant to lead. Log time stays correct either way (`time::log_time`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::log_time::Deviation;
 use tokio::time::sleep;
@@ -19,8 +17,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS: u32 = 3;
 /// Consecutive polls before wall time counts as unknown: no node knows it just after a cluster starts.
 const POLLS_WITHOUT_WALL: u32 = 10;
-/// Time-out for transferring leaderships.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A flag that changes only after several consecutive observations.
 #[derive(Debug, Default)]
@@ -86,15 +82,11 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
         }
         host.metrics.of::<NodeMetrics>().clock_wrong.set(wrong.value.into());
         host.metrics.of::<NodeMetrics>().wall_time_unknown.set(unknown.value.into());
-        let deadline = now() + TRANSFER_TIMEOUT;
-        let groups = host.registry.all();
-        let see =
-            groups.iter().map(|(_, group)| group.replica().set_clock_wrong(wrong.value, deadline));
-        if cancel.run_until_cancelled(join_all(see)).await.is_none() {
-            return;
+        for (_, group) in host.registry.all() {
+            group.replica().set_clock_wrong(wrong.value);
         }
         if let Some(replica) = host.controller_replica() {
-            replica.set_clock_wrong(wrong.value, deadline).await;
+            replica.set_clock_wrong(wrong.value);
         }
     }
 }

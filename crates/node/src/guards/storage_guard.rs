@@ -1,4 +1,4 @@
-//! Watches the node's disk: transfers leaderships while space is low, stops the durable replicas when the disk fails,
+//! Watches the node's disk: tells the replicas while space is low, stops the durable replicas when the disk fails,
 //! and restarts them when it accepts writes again.
 //!
 //! That restart takes the crash recovery path: the logs are opened and checked, and the replicas recover under their
@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_storage::disk::offload;
@@ -21,11 +20,6 @@ use crate::host::Host;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls between two measurements of disk usage.
 const POLLS_PER_MEASUREMENT: u32 = 10;
-/// Polls with low space before leaderships are transferred. By then the peers have reported whether their disks are
-/// full too, and those get none.
-const POLLS_BEFORE_SHEDDING: u32 = 2;
-/// Time-out for all leadership transfers of one poll.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between attempts to use a failed disk.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// The backoff is not reset for a disk that fails again within this time.
@@ -57,7 +51,7 @@ impl TierPauses {
 /// Runs until cancelled.
 pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     let mut health = host.storage.health.watch();
-    let (mut polls, mut low_polls) = (0u32, 0u32);
+    let mut polls = 0u32;
     let (mut backoff, mut healed): (Backoff, Option<Instant>) = (BACKOFF, None);
     let mut tier_pauses = TierPauses::default();
     loop {
@@ -69,16 +63,11 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
             if cancel.run_until_cancelled(restart(&host, pause, &mut backoff)).await.is_none() {
                 return;
             }
-            (low_polls, healed) = (0, Some(now()));
+            healed = Some(now());
         }
         let measure = polls.is_multiple_of(POLLS_PER_MEASUREMENT);
         polls = polls.wrapping_add(1);
-        let low = check_space(&host, measure).await;
-        low_polls = if low.is_some() { low_polls.saturating_add(1) } else { 0 };
-        let shed = report_pressure(&host, low, low_polls > POLLS_BEFORE_SHEDDING);
-        if cancel.run_until_cancelled(shed).await.is_none() {
-            return;
-        }
+        report_pressure(&host, check_space(&host, measure).await);
         tokio::select! {
             biased;
             () = cancel.cancelled() => return,
@@ -113,20 +102,15 @@ async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
 }
 
 /// Reports the disk pressure to the durable replicas. In-memory replicas depend only on the tier.
-async fn report_pressure(host: &Host, low: Option<LowSpace>, shed: bool) {
+fn report_pressure(host: &Host, low: Option<LowSpace>) {
     let reserve = low.map(|low| low.reserve_bytes);
-    let deadline = now() + TRANSFER_TIMEOUT;
-    let groups = if host.durable() { host.registry.all() } else { Vec::new() };
-    let replicas = groups.iter().map(|(_, group)| group.replica());
-    let report_to = |replica| {
-        raftcache_raft::replica::Replica::see_disk_pressure(replica, reserve, shed, deadline)
-    };
-    join_all(replicas.map(report_to)).await;
-    if let Some(replica) = host.controller_replica() {
-        replica.see_disk_pressure(reserve, shed, deadline).await;
+    for (_, group) in host.registry.all() {
+        group.replica().see_disk_pressure(reserve.filter(|_| host.durable()));
+        group.replica().see_tier_pressure();
     }
-    let groups = host.registry.all();
-    join_all(groups.iter().map(|(_, group)| group.replica().see_tier_pressure(deadline))).await;
+    if let Some(replica) = host.controller_replica() {
+        replica.see_disk_pressure(reserve);
+    }
 }
 
 /// Stops everything durable, waits until the disk can be used, and opens the logs again. The driver

@@ -59,6 +59,7 @@ pub struct Host {
     pub(crate) relay: Arc<RelayTransport>,
     pub(crate) sentinel: Arc<raftcache_front::resp::sentinel::Sentinel>,
     pub(crate) peer_space: crate::guards::peer_space::PeerSpace,
+    pub(crate) lag: crate::guards::leader_guard::NodeLag,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) send_rate: SendRate,
     pub(crate) long_work: LongWork,

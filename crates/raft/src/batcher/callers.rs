@@ -50,8 +50,13 @@ impl Callers {
         }
     }
 
-    pub(super) fn fail(self, error: &Error) {
-        for (_, caller) in self.waiting {
+    pub(super) fn fail(mut self, error: &Error) {
+        self.release(error);
+    }
+
+    /// Answers the callers before their entry is answered.
+    pub(super) fn release(&mut self, error: &Error) {
+        for (_, caller) in self.waiting.drain(..) {
             // A caller whose deadline passed is gone.
             let _ = caller.send(Err(error.clone()));
         }

@@ -7,6 +7,7 @@ use raftcache_core::types::{Error, Write};
 
 use super::turns::record_of;
 use super::{Batcher, Callers, EntryForm, QueuedUnit, is_tick};
+use crate::replica::lost_in_stall;
 
 /// The units of one entry.
 pub(super) struct Taken {
@@ -66,16 +67,23 @@ impl Batcher {
         Taken { writes, bytes, callers, has_scripts, form }
     }
 
-    /// Refuses all queued units while there is no quorum. Entries in flight may never complete, and the units behind
+    /// Refuses all queued units unless this replica leads. Entries in flight may never complete, and the units behind
     /// them were not proposed.
-    pub(super) fn refuse_without_quorum(&mut self) {
-        if !self.replica.has_lost_quorum() {
+    pub(super) fn refuse_unless_leading(&mut self) {
+        if self.replica.is_leader() {
             return;
+        }
+        if self.replica.is_stalled() {
+            // Only the callers leave. Limits and scripts must still know of the entries.
+            self.callers.iter_mut().for_each(|callers| callers.release(&lost_in_stall()));
         }
         while let Ok(next) = self.rx.try_recv() {
             self.backlog.push_back(next);
         }
-        let error = self.replica.no_quorum();
+        let error = match self.replica.has_lost_quorum() {
+            true => self.replica.no_quorum(),
+            false => self.replica.not_leader(),
+        };
         self.refuse_all(&error);
     }
 

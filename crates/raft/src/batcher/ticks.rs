@@ -60,7 +60,7 @@ impl Batcher {
     pub(super) async fn on_timer(&mut self) -> Instant {
         if now() >= self.ticks.check_at {
             self.ticks.check_at = now() + CHECK_INTERVAL;
-            self.refuse_without_quorum();
+            self.refuse_unless_leading();
             self.propose_touches().await;
             self.tick_if_due().await;
             self.parts.cancel_abandoned().await;

@@ -7,5 +7,6 @@ mod purger;
 pub(crate) mod recovery;
 pub mod spill;
 pub(crate) mod spilled_run;
+pub(crate) mod stall;
 pub(crate) mod state;
 pub(crate) mod store;

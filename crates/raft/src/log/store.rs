@@ -26,6 +26,7 @@ use crate::log::deferred::defer;
 use crate::log::entry_codec::{encode_log_id, encode_vote, payload_parts};
 use crate::log::recovery::{restore, restore_spilling};
 use crate::log::spill::LogSpill;
+use crate::log::stall::{CoreStall, watch_write};
 use crate::log::state::MemoryLog;
 use crate::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 
@@ -58,6 +59,7 @@ struct LogShared {
     appends_submitted: AtomicU64,
     /// Counts the appends whose flush has ended, with or without success.
     appends_ended: watch::Sender<u64>,
+    stall: watch::Sender<CoreStall>,
 }
 
 impl LogStore {
@@ -108,6 +110,7 @@ impl LogStore {
             shrank_relayed: Notify::new(),
             appends_submitted: AtomicU64::new(0),
             appends_ended: watch::Sender::new(0),
+            stall: watch::Sender::default(),
         };
         LogStore { shared: Arc::new(shared) }
     }
@@ -162,6 +165,10 @@ impl LogStore {
             let mut ended = self.shared.appends_ended.subscribe();
             ended.wait_for(|ended| *ended >= submitted).await.expect("the log holds a sender");
         }
+    }
+
+    pub(crate) fn watch_stall(&self) -> watch::Receiver<CoreStall> {
+        self.shared.stall.subscribe()
     }
 
     pub(crate) fn timer(&self) -> &Arc<EntryTimer> {
@@ -472,7 +479,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Persist, then reply: a vote that could be forgotten elects two leaders in one term. The vote for nobody
         // promises nothing, and after a crash it would contradict the one that `initialize` makes up.
         if *vote != vote_for_nobody() {
-            self.submit_awaited(WalOp::Vote(encode_vote(vote))).await.map_err(io_error)?;
+            let write = self.submit_awaited(WalOp::Vote(encode_vote(vote)));
+            watch_write(&self.shared.stall, vote.leader_id.term, write).await.map_err(io_error)?;
         }
         self.shared.state.lock().vote = Some(*vote);
         Ok(())
@@ -564,7 +572,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         // Awaited: openraft may publish a snapshot next, and after a crash a log that contradicts the
         // snapshot on the disk would be found (see `follow_snapshot`).
-        self.submit_awaited(op).await.map_err(io_error)
+        let write = self.submit_awaited(op);
+        watch_write(&self.shared.stall, self.vote_term(), write).await.map_err(io_error)
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {

@@ -1,21 +1,25 @@
-//! A replica is reluctant to lead while its node's disk or tier is full, its clock is wrong, or the node stops.
+//! A replica is reluctant to lead while its node is slow or stops, its disk or tier is full, or its clock is wrong.
 //!
 //! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
 //! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
 //! under disk pressure it then refuses writes that add data.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::{Command, Error, Reason, Resource, Write};
+use raftcache_core::types::{Command, Error, NodeId, Reason, ReplicaId, Resource, Write};
 use raftcache_storage::health::LowSpace;
 
 use super::{Replica, StateMachine};
+use crate::election::quorum::is_majority;
 use crate::formats::frame_codec::decode;
 use crate::log::compactor;
 use crate::types::{LogId, TypeConfig};
@@ -56,6 +60,8 @@ pub(super) struct DiskPressure {
     reserve_bytes: AtomicU64,
     /// The node's clock is wrong.
     wrong_clock: AtomicBool,
+    /// The node waits far longer for its disk or CPU than a majority.
+    is_slow: AtomicBool,
     /// Memory for values is full, and the tier takes no writes.
     full_tier: AtomicBool,
     /// The node stops.
@@ -75,49 +81,81 @@ pub(super) struct DiskPressure {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Tells the replica whether the disk has less space than this reserve; to be called again about
-    /// once a second while it has. With `shed` it gives a leadership away, or refuses writes.
-    pub async fn see_disk_pressure(
-        &self,
-        reserve_bytes: Option<u64>,
-        shed: bool,
-        deadline: Instant,
-    ) {
+    /// Tells the replica whether the disk has less space than this reserve. Call this and the next three at least about
+    /// once a second: they also let a reluctant replica campaign if nobody leads.
+    pub fn see_disk_pressure(&self, reserve_bytes: Option<u64>) {
         let pressure = &self.inner.pressure;
         let limit = reserve_bytes.unwrap_or(0);
-        if pressure.reserve_bytes.swap(limit, Ordering::AcqRel) == 0 && limit == 0 {
-            return;
+        let before = pressure.reserve_bytes.swap(limit, Ordering::AcqRel);
+        if before == 0 || limit == 0 {
+            pressure.refuses.store(false, Ordering::Release);
         }
-        let shed = shed && reserve_bytes.is_some();
-        let stays = shed && self.is_leader() && !self.shed(deadline).await;
-        pressure.refuses.store(stays, Ordering::Release);
-        self.update_campaigning();
-    }
-
-    /// Tells the replica whether the node's clock is wrong; to be called again about once a second. A leader
-    /// hands over if somebody wants to lead, and goes on if nobody does.
-    pub async fn set_clock_wrong(&self, is_wrong: bool, deadline: Instant) {
-        let was_wrong = self.inner.pressure.wrong_clock.swap(is_wrong, Ordering::AcqRel);
-        if !was_wrong && !is_wrong {
-            return;
-        }
-        if is_wrong && self.is_leader() {
-            self.shed(deadline).await;
-        }
-        self.update_campaigning();
-    }
-
-    /// To be called about once a second. A leader hands over if its tier is full at two calls in a row: by then its peers
-    /// have reported whether theirs are full too.
-    pub async fn see_tier_pressure(&self, deadline: Instant) {
-        let is_full = self.inner.tier.residency().is_some_and(|residency| residency.is_full());
-        let was_full = self.inner.pressure.full_tier.swap(is_full, Ordering::AcqRel);
-        if was_full && is_full && self.is_leader() {
-            self.shed(deadline).await;
-        }
-        if was_full || is_full {
+        if before > 0 || limit > 0 {
             self.update_campaigning();
         }
+    }
+
+    pub fn set_clock_wrong(&self, is_wrong: bool) {
+        self.set_reason(&self.inner.pressure.wrong_clock, is_wrong);
+    }
+
+    pub fn set_slow(&self, is_slow: bool) {
+        self.set_reason(&self.inner.pressure.is_slow, is_slow);
+    }
+
+    pub fn see_tier_pressure(&self) {
+        let is_full = self.inner.tier.residency().is_some_and(|residency| residency.is_full());
+        self.set_reason(&self.inner.pressure.full_tier, is_full);
+    }
+
+    fn set_reason(&self, reason: &AtomicBool, holds: bool) {
+        if reason.swap(holds, Ordering::AcqRel) || holds {
+            self.update_campaigning();
+        }
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.inner.pressure.is_slow.load(Ordering::Acquire)
+    }
+
+    /// Whether the disk or the tier is full.
+    pub fn lacks_space(&self) -> bool {
+        let pressure = &self.inner.pressure;
+        pressure.reserve_bytes.load(Ordering::Acquire) > 0
+            || pressure.full_tier.load(Ordering::Acquire)
+    }
+
+    /// The members on `nodes`, if they can elect and commit by themselves.
+    pub fn majority_on(&self, nodes: &BTreeSet<NodeId>) -> Option<BTreeSet<ReplicaId>> {
+        let unheard = self.unheard();
+        let members =
+            Arc::clone(&self.inner.raft.server_metrics().borrow_watched().membership_config);
+        let there = members.membership().nodes().filter(|(_, at)| nodes.contains(&at.node));
+        let there =
+            BTreeSet::from_iter(there.map(|(id, _)| *id).filter(|id| !unheard.contains(id)));
+        is_majority(members.membership().get_joint_config(), |id| there.contains(id))
+            .then_some(there)
+    }
+
+    /// Transfers the leadership of a reluctant replica, if a voter is willing. A replica that is only slow needs a majority
+    /// on the `faster` nodes, because its own vote may never be written.
+    pub async fn step_aside(&self, faster: &BTreeSet<NodeId>, deadline: Instant) {
+        let pressure = &self.inner.pressure;
+        let successor = if self.lacks_space() || pressure.wrong_clock.load(Ordering::Acquire) {
+            self.successor_among(|id| !self.inner.context.missed_heartbeat(id))
+        } else {
+            let majority = self.majority_on(faster).filter(|_| self.is_slow());
+            majority.and_then(|voters| self.successor_among(|id| voters.contains(&id)))
+        };
+        if successor.is_some()
+            && let Err(error) = self.hand_over_to(successor, deadline).await
+        {
+            tracing::warn!(replica = %self.inner.key, %error, "leadership not handed over");
+            // Each attempt stops proposals, so the next must not follow at once.
+            tokio::time::sleep_until(deadline).await;
+        }
+        let is_full = pressure.reserve_bytes.load(Ordering::Acquire) > 0;
+        pressure.refuses.store(is_full && self.is_leader(), Ordering::Release);
     }
 
     /// The node stops: from now on the replica would rather not lead, and it hands over. To be called again before the
@@ -130,26 +168,12 @@ impl<M: StateMachine> Replica<M> {
         self.hand_over(deadline).await
     }
 
-    /// Transfers the leadership if a voter is willing; true if this replica no longer leads.
-    async fn shed(&self, deadline: Instant) -> bool {
-        if self.successor(None).is_none() {
-            return false;
-        }
-        match self.hand_over(deadline).await {
-            Ok(()) => !self.is_leader(),
-            Err(error) => {
-                tracing::warn!(replica = %self.inner.key, %error, "leadership not handed over");
-                false
-            }
-        }
-    }
-
     /// True while it would rather not lead.
     pub fn is_reluctant(&self) -> bool {
         let pressure = &self.inner.pressure;
-        pressure.reserve_bytes.load(Ordering::Acquire) > 0
+        self.lacks_space()
+            || self.is_slow()
             || pressure.wrong_clock.load(Ordering::Acquire)
-            || pressure.full_tier.load(Ordering::Acquire)
             || pressure.leaves.load(Ordering::Acquire)
     }
 
@@ -199,8 +223,7 @@ impl<M: StateMachine> Replica<M> {
         let refuses = self.is_reluctant() && !self.inner.pressure.leaves.load(Ordering::Acquire);
         if refuses && *request.to_node_id() == self.inner.key.replica {
             return Err(PeerRefusal(
-                "its disk has little space, or its clock is wrong: it does not take over"
-                    .to_owned(),
+                "it is slow, lacks space or has a wrong clock: it does not take over".to_owned(),
             ));
         }
         Ok(())

@@ -19,6 +19,11 @@ use crate::types::{Payload, TypeConfig};
 type ReadError = RaftError<TypeConfig, LinearizableReadError<TypeConfig>>;
 pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
+/// The outcome of a proposal that openraft cannot answer, because it waits for the disk. The next leader may commit it.
+pub(crate) fn lost_in_stall() -> Error {
+    Reason::Lost { detail: "the disk of the former leader stalls".to_owned() }.into()
+}
+
 impl<M: StateMachine> Replica<M> {
     /// Hands a payload to openraft; the answer comes through the receiver. An error means that it
     /// was surely not proposed.
@@ -54,8 +59,9 @@ impl<M: StateMachine> Replica<M> {
             return Err(Reason::DeadlineBeforePropose.into());
         }
         let answer = self.submit(payload).await?;
-        match tokio::time::timeout_at(deadline, answer).await {
-            Ok(result) => self.conclude(result).map(|(_, applied)| applied),
+        match tokio::time::timeout_at(deadline, self.unless_stalled(answer)).await {
+            Ok(Some(result)) => self.conclude(result).map(|(_, applied)| applied),
+            Ok(None) => Err(lost_in_stall()),
             Err(_) => Err(Reason::DeadlineAfterPropose.into()),
         }
     }
@@ -77,7 +83,10 @@ impl<M: StateMachine> Replica<M> {
     pub async fn barrier(&self, deadline: Instant) -> Result<(), Error> {
         let late = || Error::from(Reason::ReadFailed { detail: "deadline passed".to_owned() });
         let asked = self.inner.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        // Boxed: every confirmation would carry its size.
+        let asked = Box::pin(self.unless_stalled(asked));
         let linearizer = tokio::time::timeout_at(deadline, asked).await.map_err(|_| late())?;
+        let linearizer = linearizer.ok_or_else(|| self.not_leader())?;
         let linearizer: Linearizer<TypeConfig> = linearizer.map_err(|e| self.read_error(e))?;
         let left = deadline.saturating_duration_since(now());
         match linearizer.try_await_ready(&self.inner.raft, Some(left)).await {

@@ -20,6 +20,8 @@ use crate::types::{LogId, TypeConfig, Vote};
 pub(crate) struct LeaderView {
     pub(crate) leader: Option<Leader>,
     pub(crate) quorum: QuorumState,
+    /// openraft waits for the disk, and answers nobody.
+    pub(crate) is_stalled: bool,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -31,6 +33,22 @@ impl<M: StateMachine> Replica<M> {
     /// True if no majority was heard of for so long that requests are not kept waiting for one.
     pub fn has_lost_quorum(&self) -> bool {
         self.inner.leader_view.borrow().quorum == QuorumState::Lost
+    }
+
+    /// See `LeaderView::is_stalled`.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.inner.leader_view.borrow().is_stalled
+    }
+
+    /// Waits for an answer of openraft; `None` once the disk holds it up.
+    pub(super) async fn unless_stalled<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
+        let mut view = self.watch_leader_view();
+        let stalls = async { view.wait_for(|view| view.is_stalled).await.is_ok() };
+        tokio::select! {
+            biased;
+            answer = answer => Some(answer),
+            true = stalls => None,
+        }
     }
 
     pub(crate) fn watch_leader_view(&self) -> watch::Receiver<LeaderView> {
@@ -97,11 +115,14 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
     leader_view: &watch::Sender<LeaderView>,
 ) {
     let Some(mut server) = this.upgrade().map(|inner| inner.raft.server_metrics()) else { return };
+    let Some(mut stalls) = this.upgrade().map(|inner| inner.log.watch_stall()) else { return };
     let mut last = None;
     loop {
         let Some(inner) = this.upgrade() else { return };
         let role = ServerRole::of(&server.borrow_and_update());
-        let leads = role.leader.filter(|_| role.state == ServerState::Leader);
+        let stall = *stalls.borrow_and_update();
+        let leader = role.leader.filter(|leader| leader.term >= stall.term);
+        let leads = leader.filter(|_| role.state == ServerState::Leader);
         if let Some(leader) = leads {
             // By the votes of a majority.
             inner.context.quorum.on_leader_contact(leader.term, None);
@@ -109,8 +130,11 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
         }
         inner.leads_term.store(leads.map_or(0, |leader| leader.term), Ordering::Release);
         let quorum = inner.evaluate();
-        let next =
-            LeaderView { leader: role.leader.filter(|_| quorum.is_led()), quorum: quorum.state };
+        let next = LeaderView {
+            leader: leader.filter(|_| quorum.is_led()),
+            quorum: quorum.state,
+            is_stalled: stall.is_ongoing,
+        };
         if next.leader.is_some() && next.leader != last {
             last = next.leader;
             inner.count_leader();
@@ -127,6 +151,7 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
             biased;
             changed = role_changed(&mut server, role) => if !changed { break },
             () = context.quorum.new_leader() => {}
+            Ok(()) = stalls.changed() => {}
             () = tokio::time::sleep(quorum.recheck_after()) => {}
         }
     }

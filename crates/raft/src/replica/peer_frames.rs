@@ -36,6 +36,9 @@ impl<M: StateMachine> Replica<M> {
         let raft = &self.inner.raft;
         let payload = take_target(payload, self.inner.key.replica)?;
         if kind == FrameKind::Append {
+            if self.is_slow() {
+                return Box::pin(self.handle_append_in_time(from, payload)).await;
+            }
             return self.handle_append(from, payload).await;
         }
         self.check_not_shortened()?;
@@ -145,6 +148,18 @@ impl<M: StateMachine> Replica<M> {
         Err(PeerRefusal(format!("the log holds {held} bytes, the bound is {bytes_max}")))
     }
 
+    /// Gives an append up once its leader has. Appends that wait for a hung disk would fill the peer's connection, and
+    /// block its other frames.
+    async fn handle_append_in_time(
+        &self,
+        from: NodeId,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerRefusal> {
+        let limit = self.inner.settings.no_quorum_after();
+        let answer = tokio::time::timeout(limit, self.handle_append(from, payload)).await;
+        answer.map_err(|_| refuse("the disk stalls"))?
+    }
+
     async fn handle_append(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerRefusal> {
         let inner = &self.inner;
         let (began, arrived) = (now(), inner.freshness.arrived());
@@ -158,6 +173,10 @@ impl<M: StateMachine> Replica<M> {
             let (reluctant, shortened) = (true, true);
             let answer = AnswerExtras { clock, reluctant, shortened, ..AnswerExtras::default() };
             return Ok(encode_append_response(&AppendResponse::Conflict, answer));
+        }
+        if self.is_stalled() {
+            // INV-8: openraft's queue would keep each retry, with its entries.
+            return Err(refuse("the disk stalls"));
         }
         if !request.entries.is_empty() {
             self.check_log_bound()?;

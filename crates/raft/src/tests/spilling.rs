@@ -114,13 +114,12 @@ async fn a_leader_with_a_full_disk_refuses_growth_and_hands_over() {
     check(&leader, 0..keys, Consistency::Quorum).await;
     let delete = Command::Delete(Delete { key: "a".into(), condition: Condition::Always });
     leader.write(vec![delete.into()], soon()).await.unwrap();
-    for _ in 0..2 {
-        leader.replica().see_tier_pressure(soon()).await;
-    }
+    leader.replica().see_tier_pressure();
+    leader.replica().step_aside(&[].into(), soon()).await;
     put(&cluster.leader(&[node]).await.1, "a", &value_of("a")).await.unwrap();
     cluster.nodes[&node].files.set_scratch_faults(ScratchFaults::default());
     settle(&cluster).await;
-    leader.replica().see_tier_pressure(soon()).await;
+    leader.replica().see_tier_pressure();
     assert!(!leader.replica().is_reluctant());
 }
 

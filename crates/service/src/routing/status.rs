@@ -41,6 +41,11 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See `NodeStatus::slow_because`.
+    fn slow_because(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// See `NodeStatus::fatal_entries`.
     fn fatal_entries(&self) -> Vec<FatalEntry> {
         Vec::new()
@@ -196,6 +201,7 @@ pub(crate) fn assemble(
         advisories: Vec::new(),
         refuses_writes: source.refuses_writes(),
         transactions_blocked: source.transactions_blocked(),
+        slow_because: source.slow_because(),
         fatal_entries,
         feeders,
         loading: source.loading(),

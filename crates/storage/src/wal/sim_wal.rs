@@ -11,6 +11,9 @@ use raftcache_core::types::LogKey;
 use crate::wal::log_image::LogImage;
 use crate::wal::{Error, FlushCallback, Recovered, Wal, WalOp};
 
+/// How often a slow flush checks whether it may end.
+const SLOWDOWN_STEP: Duration = Duration::from_millis(10);
+
 /// One node's disk: outlives the node's crashes.
 #[derive(Debug)]
 pub struct SimDisk {
@@ -34,6 +37,8 @@ struct DiskState {
     broken: bool,
     /// While set, the device fails with this error; survives crashes.
     failing: Option<std::io::ErrorKind>,
+    /// Added to each flush; survives crashes.
+    slowdown: Duration,
     skip_fsync: bool,
     keep_unflushed: bool,
     random: u64,
@@ -72,6 +77,7 @@ impl SimDisk {
             flushing: false,
             broken: false,
             failing: None,
+            slowdown: Duration::ZERO,
             skip_fsync: false,
             keep_unflushed: true,
             random: seed,
@@ -150,6 +156,11 @@ impl SimDisk {
     /// not written.
     pub fn set_failing(&self, failing: Option<std::io::ErrorKind>) {
         self.state.lock().failing = failing;
+    }
+
+    /// Makes each flush take so much longer, also a running one. With `Duration::MAX` the disk hangs.
+    pub fn set_slowdown(&self, slowdown: Duration) {
+        self.state.lock().slowdown = slowdown;
     }
 
     /// Whether a crash could lose a change.
@@ -255,6 +266,11 @@ impl SimWal {
                     state.pending.len()
                 };
                 tokio::time::sleep(delay).await;
+                let mut added = Duration::ZERO;
+                while added < disk.state.lock().slowdown {
+                    tokio::time::sleep(SLOWDOWN_STEP).await;
+                    added += SLOWDOWN_STEP;
+                }
                 let (due, result) = {
                     let mut state = disk.state.lock();
                     if state.epoch != epoch {

@@ -1,9 +1,12 @@
 //! A holder for a write-ahead log that may fail and be reopened.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::LogKey;
 
 use crate::health::{Reporter, StorageHealth};
@@ -11,6 +14,25 @@ use crate::wal::{Error, FlushCallback, LogAccess, Recovered, ScannedLog, VisitRe
 
 /// Opens the engine on the existing files.
 pub type OpenWal = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;
+
+/// When each unacknowledged change was submitted, oldest first. The engine's queue bounds it. Held for moments.
+type SubmitTimes = Arc<Mutex<VecDeque<Instant>>>;
+
+/// Counts a change as unacknowledged until dropped. An engine acknowledges changes in their order.
+struct TimedChange(SubmitTimes);
+
+impl TimedChange {
+    fn begin(times: &SubmitTimes) -> Self {
+        times.lock().push_back(now());
+        TimedChange(Arc::clone(times))
+    }
+}
+
+impl Drop for TimedChange {
+    fn drop(&mut self) {
+        self.0.lock().pop_front();
+    }
+}
 
 /// Holds the open write-ahead log. Each reopening creates a new engine. A handle from before a failure stays dead,
 /// so that no replica of an earlier storage epoch writes into a later one.
@@ -21,6 +43,7 @@ pub struct WalSlot {
     /// nobody asks for a handle then.
     current: Mutex<Option<Arc<WatchedWal>>>,
     health: Arc<StorageHealth>,
+    submitted: SubmitTimes,
 }
 
 impl fmt::Debug for WalSlot {
@@ -37,9 +60,16 @@ impl WalSlot {
         health: &Arc<StorageHealth>,
         open: OpenWal,
     ) -> Arc<Self> {
-        let first = WatchedWal { engine, reporter: health.reporter() };
+        let submitted = SubmitTimes::default();
+        let first =
+            WatchedWal { engine, reporter: health.reporter(), submitted: Arc::clone(&submitted) };
         let current = Mutex::new(Some(Arc::new(first)));
-        Arc::new(WalSlot { name, open, current, health: Arc::clone(health) })
+        Arc::new(WalSlot { name, open, current, health: Arc::clone(health), submitted })
+    }
+
+    /// How long the oldest unacknowledged change has waited. Never blocks on the device.
+    pub fn longest_wait(&self) -> Duration {
+        self.submitted.lock().front().map_or(Duration::ZERO, Instant::elapsed)
     }
 
     /// Name of its directory.
@@ -81,23 +111,28 @@ impl WalSlot {
         let mut current = self.current.lock();
         assert!(current.is_none(), "a slot is opened when it is closed");
         let engine = (self.open)()?;
-        *current = Some(Arc::new(WatchedWal { engine, reporter: self.health.reporter() }));
+        let submitted = Arc::clone(&self.submitted);
+        *current =
+            Some(Arc::new(WatchedWal { engine, reporter: self.health.reporter(), submitted }));
         Ok(())
     }
 }
 
-/// An engine whose failures are reported.
+/// An engine whose failures are reported, and whose changes are timed.
 #[derive(Debug)]
 struct WatchedWal {
     engine: Arc<dyn Wal>,
     reporter: Reporter,
+    submitted: SubmitTimes,
 }
 
 impl WatchedWal {
     /// Reports a failure before it calls `done`.
-    fn reporting(&self, done: FlushCallback) -> FlushCallback {
+    fn reporting(&self, done: FlushCallback, is_timed: bool) -> FlushCallback {
         let reporter = self.reporter.clone();
+        let timed = is_timed.then(|| TimedChange::begin(&self.submitted));
         Box::new(move |result| {
+            drop(timed);
             if let Err(error) = &result {
                 report_failure(&reporter, error);
             }
@@ -149,11 +184,13 @@ impl Wal for WatchedWal {
     }
 
     fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {
-        self.engine.submit(key, op, self.reporting(done));
+        // A commit index lingers on purpose.
+        let is_timed = !matches!(op, WalOp::Committed(_));
+        self.engine.submit(key, op, self.reporting(done, is_timed));
     }
 
     fn flush(&self, key: LogKey, done: FlushCallback) {
-        self.engine.flush(key, self.reporting(done));
+        self.engine.flush(key, self.reporting(done, true));
     }
 
     fn remove(&self, key: LogKey) -> Result<(), Error> {

@@ -62,6 +62,7 @@ struct Node {
     advisories: Vec<String>,
     refuses_writes: Vec<String>,
     transactions_blocked: Vec<String>,
+    slow_because: Vec<String>,
     version: Option<String>,
     error: Option<String>,
     /// Replicas it runs, the controller's included, and how many of them lead.
@@ -205,6 +206,7 @@ impl Node {
             transactions_blocked: status
                 .map(|s| s.transactions_blocked.clone())
                 .unwrap_or_default(),
+            slow_because: status.map(|s| s.slow_because.clone()).unwrap_or_default(),
             version: status.map(|status| status.version.clone()),
             error: report.and_then(|report| report.error.clone()),
             replicas: replicas.len(),

@@ -83,7 +83,7 @@ const summary = (messages) => messages.slice(0, 3).map(sentence).join(" ") + (me
 const ofNode = (node) => {
   const id = node.node;
   const loading = (node.loading || []).map((it) => it.text);
-  const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked];
+  const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked, ...node.slow_because];
   const warnings = node.warnings.filter((it) => !alarms.includes(it));
   return [
     node.error !== null && !isDrained(node) && node.state !== "maintenance" && {
@@ -158,10 +158,14 @@ export const ofStalledMove = (status) => status.nodes.filter((it) => it.move_sta
  */
 export const ofNodeAlarms = (status) => {
   /** @type {(Finding | false)[]} */
-  const all = status.nodes.flatMap(({ node, refuses_writes, transactions_blocked }) => [
+  const all = status.nodes.flatMap(({ node, refuses_writes, transactions_blocked, slow_because }) => [
     refuses_writes.length > 0 && {
       tone: "warn", title: `Node ${node} refuses writes`, detail: summary(refuses_writes),
       advice: "Delete keys, or raise the limit. The alarm clears itself.", runbook: "Handle an alarm",
+    },
+    slow_because.length > 0 && {
+      tone: "warn", title: `Node ${node} is slow`, detail: summary(slow_because),
+      advice: "Check its disk and its CPU limit, or replace it. The alarm clears itself.", runbook: "Handle an alarm",
     },
     transactions_blocked.length > 0 && {
       tone: "warn", title: `Transactions are blocked on node ${node}`, detail: summary(transactions_blocked),

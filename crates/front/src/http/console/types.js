@@ -30,6 +30,7 @@
  * @property {string[]} advisories
  * @property {string[]} refuses_writes
  * @property {string[]} transactions_blocked
+ * @property {string[]} slow_because
  * @property {?string} version
  * @property {?string} error
  * @property {?string} move_stalled

@@ -88,7 +88,8 @@ async fn little_room_moves_the_leadership_to_those_who_want_it_and_else_refuses_
     let (first, group) = cluster.leader(&[]).await;
     put(&group, "k", "v").await.unwrap();
     let tell = async |node: NodeId, room: Option<u64>| {
-        cluster.groups[&node].replica().see_disk_pressure(room, true, soon()).await;
+        cluster.groups[&node].replica().see_disk_pressure(room);
+        cluster.groups[&node].replica().step_aside(&[].into(), soon()).await;
     };
     tell(first, Some(77)).await;
     let (second, group) = cluster.leader(&[first]).await;

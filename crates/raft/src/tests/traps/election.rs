@@ -122,7 +122,7 @@ async fn a_reluctant_replica_with_the_longest_log_campaigns_in_time() {
         put(&group, "k", "first").await.unwrap();
         cluster.wait_equal().await;
         let [reluctant, behind] = cluster.others(old)[..] else { panic!("two followers") };
-        cluster.groups[&reluctant].replica().see_disk_pressure(Some(1), false, soon()).await;
+        cluster.groups[&reluctant].replica().see_disk_pressure(Some(1));
         cluster.network.cut(old, behind);
         put(&group, "k", "second").await.unwrap();
         cluster.crash(old).await;

@@ -1,0 +1,97 @@
+//! A node's lag: how long its work waits for the disk or for a CPU (docs/adr/0067-slow-nodes.md). Pure.
+//!
+//! A node judges itself by a median, and its peers by a mean. So one stall does not make a node slow, but keeps it from
+//! counting as fast.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Samples of 2 s, and of 10 s.
+const RECENT_SAMPLES: usize = 20;
+const KEPT_SAMPLES: usize = 100;
+/// A late sample also stands for the missed ones, but not for all: a single pause is over when the node notices it.
+const REPEATS_MAX: u128 = 3;
+/// A shorter lag is not worth a transfer.
+const LAG_MIN: Duration = Duration::from_millis(75);
+/// Longer lags count as this one, so that a peer with a quarter of a second is never fast.
+const LAG_MAX: Duration = Duration::from_secs(2);
+const FASTER_BY: u32 = 8;
+/// A process that gets this much of a CPU is late because of its load, which would follow the leaderships.
+const BUSY_CPUS: f64 = 0.2;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LagSample {
+    /// Age of the oldest unacknowledged write to a log.
+    pub(super) disk: Duration,
+    /// How late the sample's timer fired.
+    pub(super) timer: Duration,
+    /// CPUs that the process has used since the last sample.
+    pub(super) cpus: f64,
+}
+
+/// A lag that has held for most of the recent time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LastingLag {
+    pub(super) time: Duration,
+    /// For operators.
+    pub(super) resource: &'static str,
+}
+
+impl LastingLag {
+    pub(super) fn far_exceeds(self, peer_mean: Duration) -> bool {
+        peer_mean < self.time / FASTER_BY
+    }
+}
+
+/// The newest samples come first.
+#[derive(Debug, Default)]
+pub(super) struct LagHistory(VecDeque<LagSample>);
+
+impl LagHistory {
+    pub(super) fn record(&mut self, sample: LagSample) {
+        let missed = (sample.timer + SAMPLE_INTERVAL / 2).as_millis() / SAMPLE_INTERVAL.as_millis();
+        for _ in 0..REPEATS_MAX.min(1 + missed) {
+            self.0.push_front(sample);
+        }
+        self.0.truncate(KEPT_SAMPLES);
+    }
+
+    pub(super) fn lasting(&self) -> Option<LastingLag> {
+        let median = |resource, lag: fn(&LagSample) -> Duration| {
+            let mut lags = Vec::from_iter(self.0.iter().take(RECENT_SAMPLES).map(lag));
+            lags.sort_unstable();
+            let time = lags.into_iter().nth_back(RECENT_SAMPLES / 2)?.min(LAG_MAX);
+            (time >= LAG_MIN).then_some(LastingLag { time, resource })
+        };
+        // A write also ages while the process does not run.
+        let disk = median("its disk", |of| of.disk.saturating_sub(of.timer));
+        let cpu = median("a CPU", |of| if of.cpus < BUSY_CPUS { of.timer } else { Duration::ZERO });
+        disk.into_iter().chain(cpu).max_by_key(|lag| lag.time)
+    }
+
+    /// The mean of the recent samples or of all, whichever is more.
+    pub(super) fn mean(&self) -> Duration {
+        let mean = |count: usize| {
+            let lags = self.0.iter().take(count).map(|of| of.disk.max(of.timer).min(LAG_MAX));
+            lags.sum::<Duration>() / count as u32
+        };
+        mean(RECENT_SAMPLES).max(mean(KEPT_SAMPLES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_one_pause_nor_the_own_load_is_a_lasting_lag() {
+        for (pauses, cpus, lasts) in [(1, 0.0, false), (4, 0.0, true), (40, 0.9, false)] {
+            let pause = Duration::from_secs(60);
+            let mut history = LagHistory::default();
+            (0..pauses).for_each(|_| history.record(LagSample { disk: pause, timer: pause, cpus }));
+            assert_eq!(history.lasting().is_some(), lasts, "{pauses} pauses");
+            assert!(history.mean() > LAG_MAX / FASTER_BY, "no peer takes it for fast");
+        }
+    }
+}
