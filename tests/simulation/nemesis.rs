@@ -254,6 +254,7 @@ impl Nemesis {
                 self.book.note(format_args!("disk of n{victim}: {kind}"));
                 self.cluster.set_disk(victim, Some(kind));
             }
+            DiskHangs => self.disk_hangs().await,
             DiskLow => {
                 let leader = self.leader();
                 self.cluster.set_free_bytes(leader, Some(0));
@@ -271,6 +272,7 @@ impl Nemesis {
     async fn heal(&mut self) {
         for id in self.cluster.ids() {
             self.cluster.set_disk(id, None);
+            self.cluster.slow_disk(id, Duration::ZERO);
             self.cluster.set_free_bytes(id, None);
         }
         self.cluster.network.heal();
@@ -329,6 +331,17 @@ impl Nemesis {
         self.cluster.network.set_duplicates(Duration::ZERO..latest);
         self.rest(200, 1_000).await;
         self.hand_over().await;
+    }
+
+    async fn disk_hangs(&mut self) {
+        let leader = self.leader();
+        let slowdown = if self.one_in(3) { Duration::from_millis(250) } else { Duration::MAX };
+        self.book.note(format_args!("flushes of n{leader} take {slowdown:?}"));
+        self.cluster.slow_disk(leader, slowdown);
+        self.rest(200, 4_000).await;
+        if self.cluster.plan.durable && self.one_in(3) {
+            self.crash(&[leader]).await;
+        }
     }
 
     async fn slow_links(&mut self, id: u64) {

@@ -50,6 +50,8 @@ pub enum Fault {
     Purge,
     /// A node's disk refuses everything for a while; the process goes on.
     DiskFails,
+    /// A leader's disk hangs, or is slow. The node may crash before its writes end.
+    DiskHangs,
     /// A node's disk has less room than its reserve for a while.
     DiskLow,
     /// One node crashes, starts again, hears the others for a moment and is then alone.
@@ -76,7 +78,7 @@ pub enum Fault {
     LoseAll,
 }
 
-pub const NO_CRASHES: [Fault; 23] = [
+pub const NO_CRASHES: [Fault; 25] = [
     Resets,
     FeignedDeath,
     FeignedDeath,
@@ -97,6 +99,8 @@ pub const NO_CRASHES: [Fault; 23] = [
     HandOver,
     Purge,
     DiskFails,
+    DiskHangs,
+    DiskHangs,
     DiskLow,
     WrongRate,
     Leap,
