@@ -9,12 +9,22 @@ ledger=${LEDGER:-run/campaign/ledger.tsv}
 commit=${COMMIT:-$(git describe --always --dirty --exclude '*')}
 dir=$(dirname "$ledger")
 mixed=kill,partition,pause,slow,restart,lossy,throttle,clock,disk,shards
+# Clusters that share the machine hold each other up.
+((${JOBS:-1} > 1)) || : "${OUTAGE_MAX=3s}"
+timed=${OUTAGE_MAX:+--outage-max=$OUTAGE_MAX}
 
 names=()
 declare -A times arguments
 entry() { names+=("$1"); times[$1]=$2; arguments[$1]=${*:3}; }
-for nemesis in kill restart pause partition slow lossy throttle damage disk slow-disk clock nodes shards; do
+for nemesis in kill restart pause partition throttle disk; do
+  entry "$nemesis" "$short" --nemesis "$nemesis" "$timed"
+done
+for nemesis in slow lossy damage slow-disk hung-disk clock nodes shards; do
   entry "$nemesis" "$short" --nemesis "$nemesis"
+done
+entry hung-disk-writes "$short" --nemesis hung-disk --fault 15s --calm 15s --workload give-up --shards 1 "$timed"
+for length in 1200ms 5s; do
+  entry "give-up-$length" "$short" --nemesis pause --fault "$length" --workload give-up --processes 18 "$timed"
 done
 resets=reset,reset-refuse,reset-one-sided
 entry reset "$short" --nemesis reset --fault 500ms --calm 500ms

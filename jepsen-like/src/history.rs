@@ -108,6 +108,9 @@ pub const WORK_UNTIL_US: &str = "work_until_us";
 /// The fact that says when an upgrade was finished, microseconds since the run began. Only its checks follow.
 pub const UPGRADED_US: &str = "upgraded_us";
 
+/// The fact that says for how long a shard may answer nobody, microseconds.
+pub const OUTAGE_MAX_US: &str = "outage_max_us";
+
 /// The fact that lists the workloads in which a script must succeed.
 pub const SCRIPT_WORKLOADS: &str = "script_workloads";
 

@@ -10,6 +10,7 @@
 //! recopying    runs a follower cluster, and makes it copy its source again and again
 //! strategy     turns a strategy for hot keys on, and checks that it was used
 //! spilling     turns compression and a disk tier on, and checks that both were used
+//! outages      judges for how long a shard answered nobody
 //! demo         the same to look at
 //! cluster/     nodes as processes with a proxy between them, containers of Compose, or just addresses
 //! workloads/   what clients do; one file a workload: its operations, its clients, its rule
@@ -32,6 +33,7 @@ pub mod history;
 pub mod near_limit;
 pub mod nemesis;
 pub mod nodes;
+mod outages;
 pub mod recopying;
 pub mod report;
 pub mod run;

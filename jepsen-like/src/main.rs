@@ -80,13 +80,14 @@ struct RunArgs {
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
     /// that is started here. Nor are `workers` and `consumers` (level 3), or `follower`, which starts a second cluster. `cross` means
     /// `cross-*` but `cross-full`, which goes alone, as `full-order` does. They need level 3 and `resp.cross_shard = "atomic"`.
-    /// `all,cross` means both sets.
+    /// `all,cross` means both sets. `give-up` is in neither.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where
     /// only --addr is given. `shards` (they come, are split and go) goes beside the others, on any cluster. On a cluster that
     /// is started here there are `slow` and `lossy` (links), `throttle` (a node gets a tenth of its time), `damage` (to the
-    /// files of a node), `disk` (full), `slow-disk`, `clock` and, alone, `nodes` (they come, are drained, die, get new disks and go).
+    /// files of a node), `disk` (full), `slow-disk`, `hung-disk`, `clock` and, alone, `nodes`
+    /// (they come, are drained, die, get new disks and go).
     /// `reset`, `reset-refuse` and `reset-one-sided` end the peer connections of a living leader there.
     /// `upgrade` needs --old-binary, and goes alone or with `kill`, `partition` and `pause`.
     #[arg(long, value_parser = nemeses)]
@@ -113,6 +114,9 @@ struct RunArgs {
     /// Longest operation, with all attempts of the client.
     #[arg(long, default_value = "3s", value_parser = duration)]
     deadline: Duration,
+    /// The run is invalid if a shard answers nobody for longer. For idle machines, and faults that leave a majority.
+    #[arg(long, value_parser = duration)]
+    outage_max: Option<Duration>,
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
@@ -372,6 +376,7 @@ impl RunArgs {
             processes: usize::from(self.processes),
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             deadline: self.deadline,
+            outage_max: self.outage_max,
             retries: !self.no_retries,
             scripts: !at_level_one,
             hot_keys: self.hot_keys.clone(),
@@ -564,7 +569,7 @@ mod tests {
         assert!(rate("0").is_err() && rate("NaN").is_err() && rate("20").is_ok());
         let wrong = several::<Nemesis>("kill,rain").unwrap_err();
         let known = "kill, restart, pause, partition, slow, lossy, reset, reset-refuse, reset-one-sided, \
-                     throttle, damage, disk, slow-disk, clock, nodes, shards, upgrade";
+                     throttle, damage, disk, slow-disk, hung-disk, clock, nodes, shards, upgrade";
         assert!(wrong.ends_with(&format!("there are {known}, all and none")), "{wrong}");
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());

@@ -42,6 +42,8 @@ pub enum Nemesis {
     Disk,
     /// Each flush of a node's logs takes long; needs strace.
     SlowDisk,
+    /// No flush of a leader ends; needs strace.
+    HungDisk,
     /// The wall clock of a node jumps, and jumps back; needs libfaketime.
     Clock,
     /// Nodes come, are drained, die, get new disks and go.
@@ -59,6 +61,7 @@ impl Nemesis {
 
     fn needs_leader(self) -> bool {
         matches!(self, Nemesis::Reset | Nemesis::ResetRefuse | Nemesis::ResetOneSided)
+            || self == Nemesis::HungDisk
     }
 
     /// Whether it is done to processes only.
@@ -83,6 +86,7 @@ impl fmt::Display for Nemesis {
             Nemesis::Damage => "damage",
             Nemesis::Disk => "disk",
             Nemesis::SlowDisk => "slow-disk",
+            Nemesis::HungDisk => "hung-disk",
             Nemesis::Clock => "clock",
             Nemesis::Nodes => "nodes",
             Nemesis::Shards => "shards",
@@ -230,6 +234,7 @@ pub(crate) fn begin(
             let delay = Duration::from_millis(FLUSH_MS[random.random_range(0..FLUSH_MS.len())]);
             slow = Some((cluster.slow_disk(at, delay)?, delay));
         }
+        Nemesis::HungDisk => slow = Some((cluster.slow_disk(at, SlowDisk::HUNG)?, SlowDisk::HUNG)),
         Nemesis::Clock => {
             let off_s = OFF_S[random.random_range(0..OFF_S.len())];
             target += &format!(", {off_s:+} s");
@@ -256,7 +261,10 @@ pub(crate) async fn stand(
     for fault in &mut faults {
         if let Some((slow, delay)) = fault.slow.take() {
             let flushes = tokio::task::block_in_place(|| slow.end())?;
-            fault.target += &format!(", {flushes} flushes of {delay:?}");
+            fault.target += &match fault.kind {
+                Nemesis::HungDisk => format!(", {flushes} flushes"),
+                _ => format!(", {flushes} flushes of {delay:?}"),
+            };
         }
     }
     tokio::task::block_in_place(|| cluster.heal())?;

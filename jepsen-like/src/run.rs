@@ -17,9 +17,12 @@ use tokio::sync::watch;
 use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
 use crate::foreign::{Foreign, Library};
-use crate::history::{FAILED, Facts, History, Line, Protocol, SCRIPT_WORKLOADS, WORK_UNTIL_US};
+use crate::history::{
+    FAILED, Facts, History, Line, OUTAGE_MAX_US, Protocol, SCRIPT_WORKLOADS, WORK_UNTIL_US,
+};
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
+use crate::outages;
 use crate::recopying;
 use crate::shards;
 use crate::spilling;
@@ -51,6 +54,8 @@ pub struct Plan {
     pub seed: u64,
     /// Longest operation, attempts of the client included.
     pub deadline: Duration,
+    /// Longest time for which a shard may answer nobody.
+    pub outage_max: Option<Duration>,
     /// Whether clients try again under their request ids.
     pub retries: bool,
     /// Whether Redis clients send some operations as Lua scripts. The cluster must be at level 2.
@@ -103,6 +108,9 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     let book = Arc::new(Book::new(LineWriter::new(file), move |key| first.shard_of(key)));
     book.write(&Line::Run { run: facts(plan, cluster) });
     book.fact(SCRIPT_WORKLOADS, script_workloads(plan, &nodes, &client));
+    if let Some(max) = plan.outage_max {
+        book.fact(OUTAGE_MAX_US, json!(max.as_micros()));
+    }
     let name = format!("jepsen-{:08x}", rand::random::<u32>());
     let target = (name.as_str(), &nodes[..], &table);
     let working = Box::pin(async {
@@ -138,7 +146,8 @@ pub fn judge(path: &Path, limit: Duration) -> anyhow::Result<(History, Vec<Judge
     let said = || path.display().to_string();
     let file = File::open(path).with_context(said)?;
     let history = History::read(BufReader::new(file)).with_context(said)?;
-    let judgements = check::check(&history, limit).with_context(said)?;
+    let mut judgements = check::check(&history, limit).with_context(said)?;
+    outages::judge(&history, &mut judgements);
     Ok((history, judgements))
 }
 

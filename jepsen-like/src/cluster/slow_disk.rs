@@ -1,5 +1,5 @@
 //! A slow disk without root or a special file system: strace holds up each flush of the threads that write a node's
-//! logs. All other threads run as before.
+//! logs. All other threads run as before. A hung disk holds up the flushes of all threads, so no snapshot ends either.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -21,14 +21,21 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
+    /// The delay of a hung disk. Its flushes go on as soon as the fault ends.
+    pub const HUNG: Duration = Duration::from_secs(1_800);
+
     pub(super) fn begin(process: Pid, delay: Duration, log: PathBuf) -> anyhow::Result<SlowDisk> {
         let mut command = Command::new("strace");
-        for thread in std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()))? {
-            let thread = thread?;
-            // A thread that has just ended has no name.
-            let name = std::fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
-            if name.trim_end() == FLUSHER {
-                command.arg("-p").arg(thread.file_name());
+        if delay == SlowDisk::HUNG {
+            command.args(["-f", "-p", &process.as_raw_nonzero().to_string()]);
+        } else {
+            for thread in std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()))? {
+                let thread = thread?;
+                // A thread that has just ended has no name.
+                let name = std::fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
+                if name.trim_end() == FLUSHER {
+                    command.arg("-p").arg(thread.file_name());
+                }
             }
         }
         ensure!(command.get_args().len() > 0, "slow-disk: the node has no thread {FLUSHER}");

@@ -13,6 +13,7 @@ pub mod counter;
 pub mod fill;
 pub mod follower_bank;
 pub mod full_shards;
+pub mod give_up;
 pub mod ids;
 pub mod job_queue;
 pub mod lock;
@@ -87,6 +88,8 @@ pub enum Kind {
     Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
+    /// Clients give up on a write, repeat it and delete the key: it does not return.
+    GiveUp,
     /// As `append` and `list`, over several shards. Needs level 3, as the next six do.
     CrossList,
     /// As `bank`, over several shards, also with `WATCH` and `MGET`.
@@ -127,6 +130,7 @@ impl fmt::Display for Kind {
             Kind::Consumers => "consumers",
             Kind::Watch => "watch",
             Kind::Capacity => "capacity",
+            Kind::GiveUp => "give-up",
             Kind::CrossList => "cross-list",
             Kind::CrossBank => "cross-bank",
             Kind::CrossMove => "cross-move",
@@ -140,7 +144,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 28] = [
+    pub const ALL: [Kind; 29] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -162,6 +166,7 @@ impl Kind {
         Kind::Consumers,
         Kind::Watch,
         Kind::Capacity,
+        Kind::GiveUp,
         Kind::CrossList,
         Kind::CrossBank,
         Kind::CrossMove,
@@ -182,9 +187,10 @@ impl Kind {
     }
 
     /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, `follower` starts a second
-    /// one, and the others need level 3.
+    /// one, `give-up` fails on earlier releases, and the others need level 3.
     pub fn is_usual(self) -> bool {
         !matches!(self, Kind::Capacity | Kind::Workers | Kind::Consumers | Kind::Follower)
+            && self != Kind::GiveUp
             && !self.spans_shards()
     }
 
@@ -258,6 +264,7 @@ impl Kind {
             Kind::Scan => scan::check(history),
             Kind::Fill => fill::check(history, search),
             Kind::Bounded => bounded::check(history),
+            Kind::GiveUp => give_up::check(history),
             Kind::Capacity => capacity::check(history, search),
         }
     }
@@ -308,6 +315,7 @@ impl Kind {
             Kind::Pipeline => drive(pipelined_reads::Clients::new(&name), callers, healed).await,
             Kind::Scan => drive(scan::Clients::new(&name), callers, healed).await,
             Kind::Fill => drive(fill::Clients::new(&name), callers, healed).await,
+            Kind::GiveUp => drive(give_up::Clients::new(&name), callers, healed).await,
             Kind::Bounded => drive(bounded::Clients::new(&name), callers, healed).await,
             Kind::Capacity => {
                 drive(capacity::Clients::new(&name, &capacity::tags(table)?), callers, healed).await

@@ -40,6 +40,8 @@ impl Object {
             Kind::Consumers | Kind::Order | Kind::CrossOrder | Kind::FullOrder => None,
             // Its search is that of `register`.
             Kind::Capacity | Kind::Follower => None,
+            // It forbids a late write, which a register allows.
+            Kind::GiveUp => None,
         }
     }
 }
