@@ -21,8 +21,8 @@ from benches.compare.raw_client import raise_file_limit
 
 GROUPS = {"scenarios": [*scenarios.SCENARIOS], "varied": scenarios.VARIED, "events": [*events.EVENTS]}
 NAMES = [*scenarios.SCENARIOS, *events.EVENTS]
-# The events have the inputs of these two scenarios.
-GROUPS["short"] = [name for name in NAMES if name not in ("sets", "idle-workers")]
+# The events have the inputs of the first two scenarios, and the third takes minutes.
+GROUPS["short"] = [name for name in NAMES if name not in ("sets", "idle-workers", "killed-pops")]
 VARIANTS = ("--scale=10", "--memory-mib=512", "--all-nodes", "--busy-loops=2")
 
 

@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack
 
+import killed_pops
 import loads
 from clients.counters import Bystander
 from clients.jobs import Celery, Rq
@@ -85,9 +86,10 @@ SCENARIOS = {
     "large-value": lambda stage: stage.burst(loads.reads, 500, 1, 1_000_000, stage.servers.near_and_far_keys()),
     "long-pipeline": lambda stage: stage.burst(loads.reads, 1, 100_000, 1000, stage.servers.near_and_far_keys()),
     "dead-shard": dead_shard,
+    "killed-pops": killed_pops.run,
 }
 # These must also hold in every variant.
-VARIED = [name for name in SCENARIOS if name not in ("long-pipeline", "dead-shard")]
-NEED_SHARDS = {"dead-shard"}
+VARIED = [name for name in SCENARIOS if name not in ("long-pipeline", "dead-shard", "killed-pops")]
+NEED_SHARDS = {"dead-shard", "killed-pops"}
 # With three replicas on three nodes, no shard can be down alone.
 SETTINGS = {"dead-shard": {"cluster.replicas": 1}}

@@ -65,6 +65,7 @@ async fn settings_are_named_and_return_on_request() {
     for line in [
         "SET k v",
         "CONFIG SET notify-keyspace-events Ex",
+        "CONFIG SET pop-delivery at-least-once",
         "ACL SETUSER shop on >shop ~k +get",
         "ACL SETUSER default >old",
     ] {
@@ -81,6 +82,7 @@ async fn settings_are_named_and_return_on_request() {
         "policy: noeviction instead of lru",
         "size: 16MiB, 6000 entries instead of 32MiB",
         "keyspace-events: ",
+        "pop-delivery: at-least-once instead of at-most-once",
         "scripts: 1",
         "users: default, saver, shop",
     ];

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::SHARDS_MAX;
 use raftcache_core::types::validate::invalid;
@@ -19,6 +20,9 @@ pub struct SavedSettings {
     pub size: Option<SavedSize>,
     pub hot_keys: Option<HotKeyConfig>,
     pub keyspace_events: Option<String>,
+    /// Absent below level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pop_delivery: Option<PopDelivery>,
     /// The stored rules of each user, by name.
     pub users: Option<BTreeMap<String, String>>,
     /// The number of loaded scripts. Their texts travel apart, because they need not be UTF-8.
@@ -60,6 +64,7 @@ impl SavedSettings {
             size: Some(SavedSize::of(table)),
             hot_keys: Some(table.hot_keys),
             keyspace_events: Some(table.keyspace_events.to_string()),
+            pop_delivery: table.level.has_pop_confirmations().then_some(table.pop_delivery),
             users: Some(users.map(|(name, user)| (name.clone(), user.rules.clone())).collect()),
             scripts,
         }

@@ -11,6 +11,7 @@ mod participant;
 mod read_ticks;
 mod recording;
 mod script_writes;
+mod unconfirmed_pops;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -40,7 +41,6 @@ use self::locked_reads::{ReadWait, refuse_locked, shown_version};
 pub use crate::batcher::donors::Donor;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
 use crate::batcher::{BatchQueue, Batcher};
-use crate::cross_shard::recovery;
 use crate::fill_tokens::FillTokens;
 use crate::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
 use crate::metrics::RaftMetrics;
@@ -142,13 +142,8 @@ impl ShardGroup {
         let (touches, quota) = (Arc::<Touches>::default(), Arc::<QuotaLink>::default());
         let scripts = ScriptRunner::new(replica.clone(), is_simulated, &metrics);
         let script_control = scripts.control();
-        let (queue, batcher) = Batcher::new(
-            replica.clone(),
-            scripts,
-            Arc::clone(&touches),
-            Arc::clone(&quota),
-            metrics.of(),
-        );
+        let (queue, batcher) =
+            Batcher::new(replica.clone(), scripts, touches.clone(), quota.clone(), metrics.of());
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (stop, batched) = (cancel.clone(), replica.clone());
@@ -186,17 +181,8 @@ impl ShardGroup {
             cancel,
             tasks,
         };
-        Ok(ShardGroup { inner: Arc::new(inner) }.recovering_batches())
-    }
-
-    fn recovering_batches(self) -> Self {
-        let (stop, link) = (self.inner.cancel.clone(), Arc::clone(&self.inner.queue.link));
-        let replica = self.replica().clone();
-        self.inner.tasks.spawn(task::inherited("batch recovery", async move {
-            let recover = || recovery::run(&link, &replica);
-            stop.run_until_cancelled(task::restarted("batch recovery", recover)).await;
-        }));
-        self
+        let group = ShardGroup { inner: Arc::new(inner) };
+        Ok(group.recovering_batches().putting_pops_back(metrics.of()))
     }
 
     /// Panics of its tasks on request.

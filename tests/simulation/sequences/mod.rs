@@ -11,6 +11,7 @@ mod items;
 pub mod redis_client;
 mod rounds;
 mod rules;
+mod unconfirmed_pops;
 mod waiting;
 
 use std::time::Duration;

@@ -12,6 +12,9 @@ use super::ReplyBudget;
 pub trait UndeliveredPop: Debug + Send {
     /// The elements stay popped.
     fn confirm(self: Box<Self>);
+
+    /// Whether the shard puts the elements back if this node dies before `confirm`.
+    fn is_recorded(&self) -> bool;
 }
 
 /// The client of one request with pops, as the service sees it.
@@ -64,6 +67,11 @@ impl Delivery {
     /// Whether dropping it would take a pop back.
     pub fn has_pops(&self) -> bool {
         !self.0.pops.lock().is_empty()
+    }
+
+    /// Whether `confirm` must wait until the reply is written to the socket.
+    pub fn awaits_write(&self) -> bool {
+        self.0.pops.lock().iter().any(|pop| pop.is_recorded())
     }
 
     /// The client gets the reply.

@@ -25,6 +25,7 @@ pub enum SettingKind {
     Size,
     HotKeys,
     KeyspaceEvents,
+    PopDelivery,
     Scripts,
     Users,
 }
@@ -202,6 +203,12 @@ impl SettingsPlan {
                 present.keyspace_events.as_ref(),
                 |classes| format!("{classes:?}"),
             ),
+            pop_delivery: self.changed(
+                (SettingKind::PopDelivery, "pop-delivery"),
+                saved.pop_delivery,
+                Some(&present.pop_delivery.unwrap_or_default()),
+                ToString::to_string,
+            ),
             users: restores_users.then_some(users),
             scripts: None,
         };
@@ -261,11 +268,16 @@ impl SettingsPlan {
         connections: &Connections<'_>,
     ) -> anyhow::Result<RestoredSettings> {
         let SettingsPlan { changes: SettingsCopy { settings, scripts }, mut report, .. } = self;
-        let SavedSettings { hot_keys, keyspace_events, users, .. } = settings;
+        let SavedSettings { hot_keys, keyspace_events, pop_delivery, users, .. } = settings;
         let none = SavedSettings::default;
-        if hot_keys.is_some() || keyspace_events.is_some() {
-            send(connections, &SavedSettings { hot_keys, keyspace_events, ..none() }, None, false)
-                .await?;
+        if hot_keys.is_some() || keyspace_events.is_some() || pop_delivery.is_some() {
+            send(
+                connections,
+                &SavedSettings { hot_keys, keyspace_events, pop_delivery, ..none() },
+                None,
+                false,
+            )
+            .await?;
         }
         for script in &scripts {
             send(connections, &none(), Some(script), false).await?;

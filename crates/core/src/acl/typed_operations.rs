@@ -82,6 +82,7 @@ impl Rights {
             | Command::RaiseVersions(_)
             | Command::Acknowledge(_)
             | Command::PutBack(_)
+            | Command::ConfirmPops(_)
             | Command::PutValue(_)
             | Command::TransferValue(_)
             | Command::SwapDatabases(_)

@@ -10,6 +10,7 @@ pub mod keyspace_events;
 pub mod machine;
 pub mod membership;
 pub mod placement;
+pub mod pop_delivery;
 pub mod quota_policy;
 pub mod reconcile;
 pub mod resize;

@@ -13,6 +13,7 @@ use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
+use super::pop_delivery::PopDelivery;
 use super::resize::Resize;
 use super::sizing::MemoryReports;
 use super::slot_layout::SlotLayout;
@@ -112,6 +113,9 @@ pub struct RoutingTable {
     /// Invariant: the default below level 4.
     #[serde(skip)]
     pub layout: SlotLayout,
+    /// Invariant: the default below level 5.
+    #[serde(skip)]
+    pub pop_delivery: PopDelivery,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).

@@ -42,6 +42,7 @@ const RESIZES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'R'];
 const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
 const BACKUPS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'S'];
 const LAYOUT_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'L'];
+const POP_DELIVERY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'P'];
 
 /// The cluster's settings; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -186,6 +187,12 @@ fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a
     rest = decode_libraries(table, rest)?;
     rest = decode_field(BACKUPS_TAG, &mut table.backups, level.has_backup_state(), rest)?;
     rest = decode_field(LAYOUT_TAG, &mut table.layout, level.has_slot_gathering(), rest)?;
+    rest = decode_field(
+        POP_DELIVERY_TAG,
+        &mut table.pop_delivery,
+        level.has_pop_confirmations(),
+        rest,
+    )?;
     decode_settings(table, rest)
 }
 
@@ -206,6 +213,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_libraries(table, &mut out);
         encode_field(BACKUPS_TAG, &table.backups, &mut out);
         encode_field(LAYOUT_TAG, &table.layout, &mut out);
+        encode_field(POP_DELIVERY_TAG, &table.pop_delivery, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());

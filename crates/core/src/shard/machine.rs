@@ -74,7 +74,7 @@ use super::shared_values::{LentValue, SharedValues};
 use super::snapshot::SnapshotWalk;
 use super::uploads::Uploads;
 use super::watcher::SharedWatcher;
-use crate::redis::pops::is_pop;
+use crate::redis::pops::{is_pop, put_backs};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::fields::value_digest;
 use crate::types::database::client_key;
@@ -420,7 +420,11 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let pops = is_pop(&write.command);
-        if pops && let Err(refusal) = self.admit_pop(idempotency_key.origin) {
+        if pops
+            && let Err(refusal) = self
+                .admit_pop(idempotency_key.origin)
+                .and_then(|()| self.admit_unconfirmed(idempotency_key))
+        {
             return Reply::Refused(refusal);
         }
         // The most frequent writes do not compute their slots again.
@@ -457,6 +461,9 @@ impl Machine {
             self.remember_pop(id, slots, (command, reply), version);
         } else {
             self.retries.remember(id, slots, reply, version);
+        }
+        if pops && self.awaits_confirmation(id) {
+            self.record_unconfirmed(put_backs(command, id.id, id.part), version);
         }
         if let Command::PutBack(put_back) = command {
             self.fence_pop(put_back);

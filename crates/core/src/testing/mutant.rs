@@ -122,6 +122,14 @@ pub enum Safeguard {
     ScriptReplyLogged,
     /// The pop of a client that has left is not retried, and its elements are put back.
     AbandonedPops,
+    /// A leader puts back the pops that their node does not confirm.
+    UnconfirmedPopsReturn,
+    /// Unconfirmed pops migrate with their slots.
+    UnconfirmedPopsMove,
+    /// A confirmation is sent again until the owner of its slot has applied it.
+    ConfirmationRetries,
+    /// A node confirms a pop only after it has written the reply to the socket.
+    ConfirmAfterWrite,
     /// A read of a hot key never joins one that has begun.
     RoundCloses,
     /// Reads that one frame leaves unanswered continue in their order.

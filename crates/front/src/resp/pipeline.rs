@@ -161,7 +161,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             // A reply that waits for no step is encoded at once, so that its bytes are counted.
             if self.steps.is_empty() && !self.awaits_exec() {
                 self.flush().await;
-                self.settle_tracking();
+                self.settle_replies();
             }
             let yields = std::mem::take(&mut self.session.yields);
             let has_budget =
@@ -174,12 +174,13 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
         }
         self.flush().await;
-        self.settle_tracking();
+        self.settle_replies();
     }
 
     /// The replies of all started commands are in the output.
     #[inline]
-    fn settle_tracking(&mut self) {
+    fn settle_replies(&mut self) {
+        self.sink.on_replies_put();
         if let Some(tracking) = &mut self.session.tracking {
             tracking.settle(self.resp.front.service.auth());
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
-use raftcache_base::runtime::heavy;
+use raftcache_base::runtime::{heavy, task};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Command, Error, Generation, Level, Reason};
@@ -13,13 +13,25 @@ use tokio::time::timeout_at;
 
 use super::{ShardGroup, late};
 use crate::batcher::EntryForm;
-use crate::cross_shard::{Held, LocalOverlay, LockedCommit, Message, Participants, Response};
+use crate::cross_shard::{
+    Held, LocalOverlay, LockedCommit, Message, Participants, Response, recovery,
+};
 use crate::replica::Chunks;
 
 /// How long batches use the leader's overlay after one has asked a follower for an idle time.
 const LEADER_OVERLAY_TIME: Duration = Duration::from_secs(10);
 
 impl ShardGroup {
+    pub(super) fn recovering_batches(self) -> Self {
+        let (stop, link) = (self.inner.cancel.clone(), Arc::clone(&self.inner.queue.link));
+        let replica = self.replica().clone();
+        self.inner.tasks.spawn(task::inherited("batch recovery", async move {
+            let recover = || recovery::run(&link, &replica);
+            stop.run_until_cancelled(task::restarted("batch recovery", recover)).await;
+        }));
+        self
+    }
+
     /// Lets the group take part in batches, and recover them. `generation` is the one that this replica belongs to.
     pub fn set_participants(&self, generation: Generation, participants: Weak<dyn Participants>) {
         let link = &self.inner.queue.link;

@@ -13,6 +13,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, Level, NodeId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
@@ -200,6 +201,11 @@ impl<G: LocalGroup> Configure for Service<G> {
         checked?;
         let table = self.order(Order::SetEviction(change), deadline).await?;
         Ok(EvictionChanged::logged(table, &usage))
+    }
+
+    async fn set_pop_delivery(&self, to: PopDelivery, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_level(Level::POP_CONFIRMATIONS, until).await?;
+        self.order(Order::SetPopDelivery(to), until).await.map(drop)
     }
 
     async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {

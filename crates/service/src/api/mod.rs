@@ -13,6 +13,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
@@ -245,6 +246,12 @@ pub trait Configure: Send + Sync {
         change: EvictionChange,
         deadline: Instant,
     ) -> Result<EvictionChanged, Error>;
+
+    /// Changes `pop-delivery` for the cluster, and waits until this node has the change.
+    ///
+    /// # Errors
+    /// `LevelTooLow` below level 5; any error of the controller's group.
+    async fn set_pop_delivery(&self, to: PopDelivery, deadline: Instant) -> Result<(), Error>;
 
     /// Changes `notify-keyspace-events` for the cluster, and waits until this node has the change.
     ///

@@ -2,6 +2,9 @@
 //!
 //! A pop is abandoned if its client leaves, or is told `Unknown` and has no request id to retry with. The node then sends
 //! `PutBack` in the background. It keeps the pop's request id in use meanwhile, so the shard keeps the reply.
+//!
+//! Under `pop-delivery at-least-once` the node also confirms each delivered pop, and the shard takes back the others if
+//! the node dies (docs/adr/0068-unconfirmed-pops.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -14,15 +17,20 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::delivery::{Recipient, UndeliveredPop};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
+use raftcache_core::cluster::pop_delivery::PopDelivery;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pops::{is_revocable, needs_client, put_backs};
+use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::commands::PutBack;
+use raftcache_core::types::commands::{ConfirmPops, PutBack};
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::limits::{ABANDONED_POPS_MAX, PUT_BACK_MS_MAX};
+use raftcache_core::types::limits::{
+    ABANDONED_POPS_MAX, ACKNOWLEDGED_IDS_MAX, PUT_BACK_MS_MAX, RECORDED_PUT_BACKS_BYTES_MAX,
+};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Sent, ShardAnswer,
-    ShardId, ShardOp,
+    ShardId, ShardOp, Slot,
 };
 use tokio::task::JoinHandle;
 
@@ -35,7 +43,11 @@ use crate::routing::local_group::LocalGroup;
 
 /// A frame that gets no answer must not use up the whole time of a put-back.
 const RUN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a stopping node waits for its put-backs.
+/// How long confirmations gather for one batch. A node that dies meanwhile has their elements delivered twice.
+const CONFIRMATION_LINGER: Duration = Duration::from_millis(1);
+/// A confirmation that gets no answer is sent again well before the shard gives up on it.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping node waits for its put-backs and confirmations.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// What became of an abandoned pop. With several keys, the greatest counts.
@@ -50,10 +62,12 @@ enum PutBackResult {
 /// The labels of `PutBackResult`.
 const RESULTS: [&str; 4] = ["nothing_taken", "put_back", "key_deleted", "failed"];
 
-/// The put-backs of a node.
+/// The put-backs and confirmations of a node.
 pub(crate) struct AbandonedPops {
     // parking_lot: never held across an await.
     tasks: Mutex<Vec<JoinHandle<Option<()>>>>,
+    /// Confirmations for the next batch. Invariant: unless it is empty, a task is about to take it. Locked before `tasks`.
+    delivered: Mutex<Vec<(RequestId, Slot)>>,
     results: IntCounterVec,
 }
 
@@ -64,7 +78,25 @@ impl AbandonedPops {
         for result in RESULTS {
             results.with_label_values(&[result]);
         }
-        AbandonedPops { tasks: Mutex::default(), results }
+        AbandonedPops { tasks: Mutex::default(), delivered: Mutex::default(), results }
+    }
+
+    /// False if the node has too many such tasks, or no runtime any more.
+    fn try_spawn(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> bool {
+        let mut tasks = self.tasks.lock();
+        if tasks.len() >= tasks.capacity().min(ABANDONED_POPS_MAX) {
+            tasks.retain(|task| !task.is_finished());
+        }
+        let may_spawn =
+            tasks.len() < ABANDONED_POPS_MAX && tokio::runtime::Handle::try_current().is_ok();
+        if may_spawn {
+            tasks.push(spawn(name, work));
+        }
+        may_spawn
     }
 
     fn count(&self, result: PutBackResult) {
@@ -90,6 +122,20 @@ pub(crate) fn is_unwanted(request: &ShardRequest) -> bool {
     request.caller.budget.recipient().is_some_and(Recipient::has_left)
         && matches!(&request.operation, ShardOp::Write(write) if needs_client(&write.command))
         && !is_disabled(Safeguard::AbandonedPops)
+}
+
+/// Marks the id if the shards are to record the pop until this node confirms it.
+fn pop_id(table: &RoutingTable, command: &Command, id: RequestId) -> RequestId {
+    // A shard that records nothing would not put the pop back after it has reached the level.
+    if table.pop_delivery == PopDelivery::AtMostOnce
+        || !table.shards.values().all(|shard| shard.level.has_pop_confirmations())
+    {
+        return id;
+    }
+    let put_backs = put_backs(command, id, 0);
+    let is_recorded = put_backs.iter().any(|put_back| !put_back.pops.is_empty())
+        && PutBack::total_bytes(&put_backs) <= RECORDED_PUT_BACKS_BYTES_MAX;
+    if is_recorded { id.with_confirmation() } else { id }
 }
 
 /// A pop under one of the node's request ids, from its first attempt to its delivery. Dropping it abandons it.
@@ -130,7 +176,7 @@ impl<G: LocalGroup> OpenPop<G> {
         let issued = dispatcher.ids.take_owned()?;
         let pop = OpenPop {
             dispatcher: dispatcher.acknowledger.dispatcher(),
-            id: issued.id(),
+            id: pop_id(&dispatcher.router.table(), &write.command, issued.id()),
             issued: Some(issued),
             part: request.caller.part,
             command: write.command.clone(),
@@ -164,8 +210,17 @@ impl<G: LocalGroup> OpenPop<G> {
 }
 
 impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
+    fn is_recorded(&self) -> bool {
+        self.id.needs_confirmation()
+    }
+
     fn confirm(mut self: Box<Self>) {
         self.may_be_applied = false;
+        if self.is_recorded()
+            && let Some(dispatcher) = self.dispatcher.upgrade()
+        {
+            dispatcher.queue_confirmation(self.id, &Slots::of(&self.command));
+        }
         if let Some((shard, bytes @ 1..)) = self.answered
             && let Some(dispatcher) = self.dispatcher.upgrade()
         {
@@ -181,17 +236,10 @@ impl<G: LocalGroup> Drop for OpenPop<G> {
         let Some(issued) = self.issued.take().filter(|_| self.may_be_applied) else { return };
         let Some(dispatcher) = self.dispatcher.upgrade() else { return };
         let commands = put_backs(&self.command, self.id, self.part);
-        let mut tasks = dispatcher.abandoned.tasks.lock();
-        if tasks.len() >= tasks.capacity().min(ABANDONED_POPS_MAX) {
-            tasks.retain(|task| !task.is_finished());
+        let work = take_back(Arc::clone(&dispatcher), (issued, self.id), commands);
+        if dispatcher.ids.are_scarce() || !dispatcher.abandoned.try_spawn("put back", work) {
+            dispatcher.abandoned.count(PutBackResult::Failed);
         }
-        if tasks.len() >= ABANDONED_POPS_MAX
-            || dispatcher.ids.are_scarce()
-            || tokio::runtime::Handle::try_current().is_err()
-        {
-            return dispatcher.abandoned.count(PutBackResult::Failed);
-        }
-        tasks.push(spawn("put back", take_back(Arc::clone(&dispatcher), issued, commands)));
     }
 }
 
@@ -203,7 +251,7 @@ impl<G: LocalGroup> std::fmt::Debug for OpenPop<G> {
 
 async fn take_back<G: LocalGroup>(
     dispatcher: Arc<Dispatcher<G>>,
-    issued: IssuedId<'static>,
+    (_in_use, id): (IssuedId<'static>, RequestId),
     commands: Vec<PutBack>,
 ) {
     let deadline = now() + Duration::from_millis(PUT_BACK_MS_MAX);
@@ -224,11 +272,57 @@ async fn take_back<G: LocalGroup>(
     let table = dispatcher.router.table();
     let by_owner = BTreeMap::from_iter(slots.into_iter().map(|slot| (table.owner(slot), slot)));
     for slot in by_owner.into_values() {
-        dispatcher.acknowledger.on_abandoned(&table, issued.id(), slot);
+        dispatcher.acknowledger.on_abandoned(&table, id, slot);
     }
 }
 
 impl<G: LocalGroup> Dispatcher<G> {
+    fn queue_confirmation(self: &Arc<Self>, id: RequestId, slots: &Slots) {
+        let mut delivered = self.abandoned.delivered.lock();
+        if !delivered.is_empty()
+            || self.abandoned.try_spawn("confirm pops", Arc::clone(self).confirm_batch())
+        {
+            delivered.extend(slots.as_slice().iter().map(|slot| (id, *slot)));
+        }
+    }
+
+    async fn confirm_batch(self: Arc<Self>) {
+        tokio::time::sleep(CONFIRMATION_LINGER).await;
+        let mut pops = std::mem::take(&mut *self.abandoned.delivered.lock());
+        let deadline = now() + Duration::from_millis(PUT_BACK_MS_MAX);
+        loop {
+            let table = self.router.table();
+            let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
+            for (id, slot) in pops {
+                by_shard.entry(table.owner(slot).unwrap_or_default()).or_default().push((id, slot));
+            }
+            let mut sends = Vec::new();
+            for (shard, pops) in &by_shard {
+                for chunk in pops.chunks(ACKNOWLEDGED_IDS_MAX) {
+                    sends.push(self.confirm_at(*shard, chunk.to_vec()));
+                }
+            }
+            pops = join_all(sends).await.concat();
+            if pops.is_empty() || now() >= deadline || is_disabled(Safeguard::ConfirmationRetries) {
+                return;
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Returns the confirmations to send again, perhaps to the new owners of their slots.
+    async fn confirm_at(
+        &self,
+        shard: ShardId,
+        pops: Vec<(RequestId, Slot)>,
+    ) -> Vec<(RequestId, Slot)> {
+        let command = Command::ConfirmPops(ConfirmPops { pops: pops.clone() });
+        match self.run_internal(shard, command, now() + CONFIRMATION_TIMEOUT).await {
+            Ok(Reply::Done) => Vec::new(),
+            _ => pops,
+        }
+    }
+
     async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
         // An older build cannot decode the command.
         self.router.table().level.allows(Level::PUT_BACKS)?;

@@ -17,6 +17,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
@@ -243,6 +244,10 @@ impl<T: FakeService> Configure for T {
         _: EvictionChange,
         _: Instant,
     ) -> Result<EvictionChanged, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn set_pop_delivery(&self, _: PopDelivery, _: Instant) -> Result<(), Error> {
         Err(Reason::NotReady.into())
     }
 

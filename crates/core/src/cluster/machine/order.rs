@@ -5,6 +5,7 @@ use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::eviction_config::EvictionChange;
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
+use crate::cluster::pop_delivery::PopDelivery;
 use crate::cluster::slot_layout::LayoutChange;
 use crate::cluster::table::RoutingTable;
 use crate::types::ShardId;
@@ -36,6 +37,8 @@ pub enum Order {
     SetHotKeys(HotKeyConfig),
     /// Change `notify-keyspace-events`.
     SetKeyspaceEvents(KeyspaceEvents),
+    /// Change `pop-delivery`. The caller has checked for level 5.
+    SetPopDelivery(PopDelivery),
     /// Give every shard and the controller this many replicas.
     SetReplicas(u16),
     /// Gather or spread the slots, whatever the load. No front end offers it. The caller has checked for level 4.
@@ -74,6 +77,7 @@ impl Order {
                 ClusterCommand::Reconfigure(Reconfigure::Layout { change, after })
             }
             Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
+            Order::SetPopDelivery(to) => ClusterCommand::Reconfigure(Reconfigure::PopDelivery(to)),
             Order::SetKeyspaceEvents(events) => {
                 ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))
             }

@@ -10,6 +10,7 @@ use crate::cluster::eviction_config::{
 };
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
+use crate::cluster::pop_delivery::PopDelivery;
 use crate::cluster::sizing::{NodeMemory, QuotaClaim};
 use crate::cluster::slot_layout::LayoutChange;
 use crate::cluster::slot_quotas::SourceBytes;
@@ -74,6 +75,7 @@ pub enum Reconfigure {
         migration: MigrationId,
         bytes: SourceBytes,
     },
+    PopDelivery(PopDelivery),
 }
 
 impl Reconfigure {
@@ -89,6 +91,7 @@ impl Reconfigure {
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
             Reconfigure::Layout { .. } => Level::SLOT_GATHERING,
             Reconfigure::CommitSlots { .. } => Level::BUDGET_SHARES,
+            Reconfigure::PopDelivery(_) => Level::POP_CONFIRMATIONS,
             _ => Level::TWO,
         }
     }
@@ -136,6 +139,10 @@ impl ClusterMachine {
             Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),
             Reconfigure::GatherLeader { shard, from, to } => {
                 return self.gather_leader(shard, from, to);
+            }
+            Reconfigure::PopDelivery(delivery) => {
+                table.pop_delivery = delivery;
+                Ok(())
             }
             Reconfigure::KeyspaceEvents(events) => {
                 table.keyspace_events = events;

@@ -11,7 +11,9 @@ pub use crate::shard::migration::outgoing::MigrationLag;
 use crate::shard::migration::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::shard::migration::outgoing_trees::TreeDelta;
 use crate::shard::replies::popped_keys::PoppedKey;
+use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;
 use crate::shard::unfilled::Unfilled;
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
@@ -171,6 +173,9 @@ impl Machine {
         let mut trees = trees.encode_within(FENCED_TREE_BYTES_MAX)?;
         trees.extend(self.cursor_to_send(migration));
         trees.extend(self.popped.of_slots(&slots).map(PoppedKey::to_record));
+        if !is_disabled(Safeguard::UnconfirmedPopsMove) {
+            trees.extend(self.popped.unconfirmed.of_slots(&slots).map(UnconfirmedPop::to_record));
+        }
         Some(FinalDelta { trees, ..delta })
     }
 

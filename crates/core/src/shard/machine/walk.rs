@@ -44,6 +44,7 @@ impl Machine {
         ));
         walk.feed_lease = self.feed.lease.to_record();
         walk.popped = self.popped.iter().cloned().collect();
+        walk.unconfirmed = self.popped.unconfirmed.iter().cloned().collect();
         walk.parts = self.assembly.export();
         walk.batch_pieces = self.batches.export();
         walk.follower = self.copy.export().collect();

@@ -15,6 +15,7 @@ use crate::shard::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::replies::popped_keys::{PoppedKey, PoppedKeys};
 use crate::shard::replies::session::Session;
+use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;
 use crate::shard::snapshot::record::{Record, get_record};
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Level, Manifest, Origin, Part};
@@ -126,6 +127,7 @@ pub struct DecodedPart {
     trees: BTreeMap<Bytes, Option<StagedEntry>>,
     entries: Vec<(u32, StagedEntry)>,
     popped: Vec<PoppedKey>,
+    unconfirmed: Vec<UnconfirmedPop>,
     sessions: Vec<StagedSession>,
 }
 
@@ -159,6 +161,7 @@ impl DecodedPart {
                 }
                 Record::FeedLease(lease) => decoded.feed_lease = lease,
                 Record::PoppedKey(popped) => decoded.popped.push(popped),
+                Record::UnconfirmedPop(pop) => decoded.unconfirmed.push(pop),
                 Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
@@ -233,6 +236,7 @@ impl Staging {
         }
         self.sessions.extend(decoded.sessions);
         decoded.popped.into_iter().for_each(|popped| self.popped.insert(popped));
+        decoded.unconfirmed.into_iter().for_each(|pop| self.popped.unconfirmed.insert(pop));
         self.stream = fold(&[self.stream, part.number.into(), xxh3_64(&part.records)]);
         self.cursor = decoded.cursor.or(self.cursor.take());
         self.parts += 1;
@@ -386,6 +390,10 @@ impl Staging {
     /// If it is neither.
     pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
         match record {
+            Record::UnconfirmedPop(pop) => {
+                self.popped.unconfirmed.insert(pop);
+                Ok(())
+            }
             Record::PoppedKey(popped) => {
                 self.popped.insert(popped);
                 Ok(())

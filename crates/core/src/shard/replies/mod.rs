@@ -7,6 +7,7 @@
 //! (`stored_reply.rs`, `large_reply.rs`). Snapshots carry the sessions (`session_record.rs`).
 //!
 //! The reply of a pop also lets the shard put the elements back, unless the key was deleted since (`popped_keys.rs`).
+//! `unconfirmed_pops.rs` lets it do that without the pop's node.
 //!
 //! This folder has the state. `shard::machine::replies` has the rules that need the whole machine.
 
@@ -17,3 +18,4 @@ pub mod session;
 pub mod session_record;
 pub mod sessions;
 pub mod stored_reply;
+pub mod unconfirmed_pops;

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::shard::digest::fold;
 use crate::shard::keyspace::NEVER;
+use crate::shard::replies::unconfirmed_pops::UnconfirmedPops;
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::database::client_key;
 use crate::types::limits::POPPED_KEYS_BYTES_MAX;
@@ -77,6 +78,8 @@ pub struct PoppedKeys {
     budget: BudgetShare,
     /// Invariant: the wrapping sum of their digests.
     digest: u64,
+    /// They outlast the deletion of their keys, and then put nothing back.
+    pub unconfirmed: UnconfirmedPops,
 }
 
 impl PoppedKeys {
@@ -150,7 +153,7 @@ impl PoppedKeys {
 
     /// 0 without keys, as below level 3.
     pub fn digest(&self) -> u64 {
-        self.digest
+        self.digest.wrapping_add(self.unconfirmed.digest())
     }
 }
 

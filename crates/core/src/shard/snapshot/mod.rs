@@ -29,6 +29,7 @@ use super::removals::Removals;
 use super::replies::popped_keys::PoppedKey;
 use super::replies::session::Session;
 use super::replies::session_record::fragments;
+use super::replies::unconfirmed_pops::UnconfirmedPop;
 use super::unfilled::Unfilled;
 use super::uploads::Uploads;
 use crate::collection::Large;
@@ -127,6 +128,10 @@ impl StagingWalk {
                     out.staged(self.migration);
                     out.page(&popped.to_record());
                 }
+                for pop in self.staging.popped.unconfirmed.iter() {
+                    out.staged(self.migration);
+                    out.page(&pop.to_record());
+                }
                 if let Some(moved) = &self.staging.cursor {
                     out.staged(self.migration);
                     out.page(&follower_record(&moved.encode()));
@@ -192,6 +197,7 @@ pub struct SnapshotWalk {
     pub(super) follower: VecDeque<Bytes>,
     /// The unwritten popped keys.
     pub(super) popped: Vec<PoppedKey>,
+    pub(super) unconfirmed: Vec<UnconfirmedPop>,
     /// The unwritten parts of a large batch.
     pub(super) parts: VecDeque<LoggedPart>,
     /// The unwritten pieces of `CommitState::export`.
@@ -239,6 +245,7 @@ impl SnapshotWalk {
             entries: EntryWriter::default(),
             follower: VecDeque::new(),
             popped: Vec::new(),
+            unconfirmed: Vec::new(),
             parts: VecDeque::new(),
             batch_pieces: VecDeque::new(),
             eviction,
@@ -297,6 +304,7 @@ impl SnapshotWalk {
     fn next_exported(&mut self) -> Option<Bytes> {
         let item = self.follower.pop_front().map(|item| follower_record(&item));
         item.or_else(|| self.popped.pop().map(|popped| popped.to_record()))
+            .or_else(|| self.unconfirmed.pop().map(|pop| pop.to_record()))
             .or_else(|| self.parts.pop_front().map(|part| part.to_record()))
             .or_else(|| self.batch_pieces.pop_front().map(|piece| piece_record(&piece)))
     }
@@ -385,6 +393,7 @@ impl SnapshotWalk {
             && self.uploads.is_empty()
             && self.follower.is_empty()
             && self.popped.is_empty()
+            && self.unconfirmed.is_empty()
             && self.parts.is_empty()
             && self.batch_pieces.is_empty()
             && self.entries.unfinished.is_none();

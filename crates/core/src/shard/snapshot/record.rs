@@ -21,6 +21,7 @@ use crate::shard::removals::{Removals, get_removals};
 use crate::shard::replies::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::session_record::{get_session, put_session};
+use crate::shard::replies::unconfirmed_pops::{RECORD_UNCONFIRMED_POP, UnconfirmedPop};
 use crate::shard::unfilled::{Unfilled, ValueHoles};
 use crate::shard::uploads::INCOMING_MARK;
 use crate::types::commands::fields::{get_key, put_key};
@@ -324,6 +325,7 @@ pub enum Record {
     Upload(PageRecord),
     FeedLease(FeedLease),
     PoppedKey(PoppedKey),
+    UnconfirmedPop(UnconfirmedPop),
     Part(LoggedPart),
     BatchPiece(Bytes),
 }
@@ -338,6 +340,7 @@ impl Record {
             Record::Staged(_, record) => record.level(),
             Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::BatchPiece(_) => Level::THREE,
+            Record::UnconfirmedPop(_) => Level::POP_CONFIRMATIONS,
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)
@@ -434,6 +437,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         RECORD_BATCH_PIECE => get_bytes(input, "batches").map(Record::BatchPiece),
         RECORD_PART => LoggedPart::decode(input).map(Record::Part),
         RECORD_POPPED_KEY => PoppedKey::decode(input).map(Record::PoppedKey),
+        RECORD_UNCONFIRMED_POP => UnconfirmedPop::decode(input).map(Record::UnconfirmedPop),
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
         RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {
             settings: SetEviction::read(input)?,

@@ -186,6 +186,10 @@ impl PartialMachine {
                 self.feed_lease = lease;
                 Ok(())
             }
+            Record::UnconfirmedPop(pop) => {
+                self.popped.unconfirmed.insert(pop);
+                Ok(())
+            }
             Record::PoppedKey(popped) => {
                 self.popped.insert(popped);
                 Ok(())

@@ -37,6 +37,7 @@ pub use group::{Flush, FlushTarget, Overdraft, RaiseVersions, SetEviction, SetLe
 pub use internal::batch_record::{
     AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
 };
+pub use internal::confirm_pops::ConfirmPops;
 pub use internal::feed_lease::{FeedMode, RecordFeed};
 pub use internal::following::{FollowedSource, Replicate, ShardRole};
 pub use internal::last_change::LastChange;
@@ -291,6 +292,8 @@ commands! {
         SwapDatabases(SwapDatabases) = 57, Outcome;
         /// A step of a large value on its way to another shard.
         TransferValue(Box<TransferValue>) = 70, Outcome;
+        /// Keep delivered pops from being put back.
+        ConfirmPops(ConfirmPops) = 80, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -384,6 +387,7 @@ impl Command {
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
+            Command::ConfirmPops(_) => Level::POP_CONFIRMATIONS,
             Command::TransferValue(_) => Level::VALUE_TRANSFERS,
             Command::PutValue(put) if put.value.base().is_some() => Level::VALUE_TRANSFERS,
             Command::PutBack(_)
@@ -415,6 +419,7 @@ impl Command {
             | Command::Tick
             | Command::KillScript
             | Command::Acknowledge(_)
+            | Command::ConfirmPops(_)
             | Command::RecordFeed(_)
             | Command::SetEviction(_)
             | Command::SetRole(_)

@@ -68,6 +68,7 @@ kinds! {
     TransferValue = "transfer_value",
     IdleTime = "idle_time",
     MarkUsed = "mark_used",
+    ConfirmPops = "confirm_pops",
 }
 
 impl OperationKind {
@@ -78,7 +79,7 @@ impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, CrossShard, LastChange, MarkUsed, Migrate, PutBack, PutValue,
+            Acknowledge, ConfirmPops, CrossShard, LastChange, MarkUsed, Migrate, PutBack, PutValue,
             RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit,
             SetRole, SwapDatabases, Tick, TransferValue,
         };
@@ -92,6 +93,7 @@ impl OperationKind {
                 | ScriptResult
                 | Acknowledge
                 | PutBack
+                | ConfirmPops
                 | LastChange
                 | MarkUsed
                 | PutValue

@@ -220,6 +220,12 @@ pub const POP_REPLIES_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub const POP_REPLY_HOLD_MS: u64 = 2 * DEADLINE_MS_DEFAULT;
 /// Bytes of the keys that a group keeps in `PoppedKeys`.
 pub const POPPED_KEYS_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of `UnconfirmedPops` from which on a group refuses further such pops. The last admitted ones may exceed it.
+pub const UNCONFIRMED_POPS_BYTES_MAX: usize = 1024 * 1024;
+/// Encoded bytes of the put-backs that a group records for one request.
+pub const RECORDED_PUT_BACKS_BYTES_MAX: usize = 256 * 1024;
+/// A leader puts a pop back once it has seen it unconfirmed for this long. Well above an election.
+pub const POP_CONFIRMATION_MS: u64 = POP_REPLY_HOLD_MS / 2;
 /// Abandoned pops that a node takes back at a time.
 pub const ABANDONED_POPS_MAX: usize = 16 * 1024;
 /// How long a node tries to take back an abandoned pop. Its retries must stay within `SESSION_IDLE_MS_MAX`.

@@ -50,7 +50,10 @@ fn check_rights(
 ) -> Result<(), Denial> {
     rights.check_order(Some(Access::WRITE))?;
     let lines: [(bool, &[&'static str]); 3] = [
-        (settings.keyspace_events.is_some(), &["config", "set", "", ""]),
+        (
+            settings.keyspace_events.is_some() || settings.pop_delivery.is_some(),
+            &["config", "set", "", ""],
+        ),
         (has_scripts, &["script", "load", ""]),
         (settings.users.is_some(), &["acl", "setuser", ""]),
     ];
@@ -66,6 +69,7 @@ fn summary(settings: &SavedSettings, has_scripts: bool, dry_run: bool) -> OrderS
         settings.size.map(|_| "the cache size".to_owned()),
         settings.hot_keys.map(|_| "the hot-key settings".to_owned()),
         settings.keyspace_events.as_ref().map(|_| "the keyspace notifications".to_owned()),
+        settings.pop_delivery.map(|delivery| format!("the pop delivery {delivery}")),
         has_scripts.then(|| "scripts".to_owned()),
         settings.users.as_ref().map(|users| named("user", &Vec::from_iter(users.keys()))),
     ];
@@ -240,6 +244,9 @@ impl AdminGrpc {
             return Err(Reason::NotReady.into());
         }
         table.level.allows(Level::RECONFIGURATION)?;
+        if settings.pop_delivery.is_some() {
+            table.level.allows(Level::POP_CONFIRMATIONS)?;
+        }
         let events =
             settings.keyspace_events.as_deref().map(str::parse::<KeyspaceEvents>).transpose();
         let events = events.map_err(|why| invalid("keyspace_events", why))?;
@@ -255,6 +262,7 @@ impl AdminGrpc {
         );
         steps.extend(settings.hot_keys.map(Order::SetHotKeys).map(SettingChange::Order));
         steps.extend(events.map(Order::SetKeyspaceEvents).map(SettingChange::Order));
+        steps.extend(settings.pop_delivery.map(Order::SetPopDelivery).map(SettingChange::Order));
         steps.extend(scripts.iter().cloned().map(SettingChange::Script));
         steps.extend((!users.is_empty()).then_some(SettingChange::Users(users)));
         if *dry_run {

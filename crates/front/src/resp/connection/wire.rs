@@ -54,6 +54,10 @@ pub(in crate::resp) struct Wire {
     failed: Option<io::Error>,
     /// Holds the output back while it has popped elements for a client that may be gone.
     probe: Option<Box<ResetProbe>>,
+    /// Pops that are confirmed once their replies are written, the oldest first.
+    unwritten_pops: Vec<Delivery>,
+    /// How many of them have had their replies put.
+    put_pops: usize,
     /// Something was written since the last flush.
     dirty: bool,
 }
@@ -88,6 +92,8 @@ impl Wire {
             pushed_bytes: 0,
             failed: None,
             probe: None,
+            unwritten_pops: Vec::new(),
+            put_pops: 0,
             dirty: false,
         }
     }
@@ -343,7 +349,17 @@ impl Wire {
             }
             self.dirty = false;
         }
+        self.confirm_written_pops();
         Ok(Poll::Ready(()))
+    }
+
+    #[inline]
+    fn confirm_written_pops(&mut self) {
+        if self.put_pops > 0 && self.output.is_empty() && !self.dirty {
+            self.unwritten_pops
+                .drain(..std::mem::take(&mut self.put_pops))
+                .for_each(Delivery::confirm);
+        }
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Event>> {
@@ -359,6 +375,13 @@ impl Wire {
         self.input.on_read(read, room);
         self.client.traffic.on_read(read);
         Poll::Ready(Ok(Event::Read))
+    }
+}
+
+impl Drop for Wire {
+    /// The last pop is put back first, so that a list regains its order.
+    fn drop(&mut self) {
+        self.unwritten_pops.reverse();
     }
 }
 
@@ -433,6 +456,16 @@ impl ReplySink for Wire {
         // Unconstrained, or a busy task would find the socket empty.
         let read = poll_fn(|cx| Poll::Ready(self.read_now(cx)));
         tokio::task::coop::unconstrained(read).now_or_never() == Some(true)
+    }
+
+    fn confirm_when_written(&mut self, delivery: Delivery) {
+        self.unwritten_pops.push(delivery);
+    }
+
+    #[inline]
+    fn on_replies_put(&mut self) {
+        self.put_pops = self.unwritten_pops.len();
+        self.confirm_written_pops();
     }
 
     fn confirm_unless_reset(&mut self, delivery: Delivery) {

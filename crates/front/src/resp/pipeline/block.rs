@@ -35,7 +35,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 Err(error) => return error_reply(&error),
             };
         loop {
-            self.settle_tracking();
+            self.settle_replies();
             let (began, mut blocked) =
                 (now(), BlockedClient::new(&self.session.registration.client));
             let turn = self.wait_for_turn(&mut waiter, &mut blocked, row, args).await;

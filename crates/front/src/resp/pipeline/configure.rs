@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::RespValue;
 
 use super::Pipeline;
 use super::reply_sink::ReplySink;
 use crate::access::audit;
+use crate::admin::order_event::OrderSummary;
 use crate::admin::order_wording::Summarize as _;
 use crate::resp::server::{self, ConfigChange};
 
@@ -34,7 +36,30 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 Err(error) => return error,
             }
         }
+        if let Some(delivery) = change.pop_delivery {
+            match self.set_pop_delivery(delivery).await {
+                Ok(()) => {}
+                Err(RespValue::Error(text))
+                    if changes_eviction || change.keyspace_events.is_some() =>
+                {
+                    return RespValue::error(format!(
+                        "UNKNOWN other settings were changed; {text}"
+                    ));
+                }
+                Err(error) => return error,
+            }
+        }
         server::configure_node(self.resp, self.session, change)
+    }
+
+    async fn set_pop_delivery(&mut self, delivery: PopDelivery) -> Result<(), RespValue> {
+        let (login, deadline) = (&self.session.login, self.call().deadline);
+        let order = format!("CONFIG SET pop-delivery {delivery}");
+        let origin = audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
+        let event = origin.begin(OrderSummary::new(format!("set the pop delivery to {delivery}")));
+        let run = self.resp.front.service.set_pop_delivery(delivery, deadline);
+        self.waited = Duration::ZERO;
+        event.end(self.sink.write_during(run).await).map_err(|error| error_reply(&error))
     }
 
     async fn set_eviction(&mut self, change: EvictionChange) -> Result<(), RespValue> {

@@ -7,6 +7,7 @@ use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::blocking_command::may_wait;
 use raftcache_core::redis::command_table::row_of;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Command, ShardOp, Write};
 use raftcache_service::Operation;
 
@@ -33,12 +34,18 @@ pub(super) async fn deliver<F: Future<Output: Send> + Send>(
     is_blocking: bool,
     has_left: &mut bool,
 ) -> Option<F::Output> {
+    // These pops may have to wait for the room that the earlier ones take in their shard.
+    sink.on_replies_put();
     let grace_ends = now() + HALF_CLOSE_GRACE;
     tokio::select! {
         biased;
         () = sink.closed() => {}
         result = request.as_mut() => {
-            delivery.confirm();
+            if delivery.awaits_write() && !is_disabled(Safeguard::ConfirmAfterWrite) {
+                sink.confirm_when_written(delivery);
+            } else {
+                delivery.confirm();
+            }
             return Some(result);
         }
     }

@@ -145,7 +145,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         args: &[Bytes],
     ) -> Result<usize, RespValue> {
         heavy_polls::leave();
-        self.settle_tracking();
+        self.settle_replies();
         // A pause or a kill may come during the wait, and concerns the next command.
         self.session.yields = true;
         let until = command.timeout.map(|timeout| now() + timeout);

@@ -32,6 +32,14 @@ pub(in crate::resp) trait ReplySink: Send {
         false
     }
 
+    /// Confirms the pops once the replies up to the next `on_replies_put` are written.
+    fn confirm_when_written(&mut self, delivery: Delivery) {
+        delivery.confirm();
+    }
+
+    /// The replies of all finished requests have been put.
+    fn on_replies_put(&mut self) {}
+
     /// After `closed`: confirms the pops in the next replies once the client proves to be still reading.
     fn confirm_unless_reset(&mut self, delivery: Delivery);
 

@@ -26,6 +26,7 @@ use crate::socket::listen::KEEPALIVE_IDLE;
 use crate::validate;
 
 const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
+const POP_DELIVERY: &str = "pop-delivery";
 
 pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> Action {
     let args = args.get(2..).unwrap_or_default();
@@ -99,6 +100,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("maxmemory", table.budget_of(status.node).to_string()),
         ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
         (KEYSPACE_EVENTS, table.keyspace_events.to_string()),
+        (POP_DELIVERY, table.pop_delivery.to_string()),
         ("port", resp.port.to_string()),
         ("protected-mode", "no".to_owned()),
         (

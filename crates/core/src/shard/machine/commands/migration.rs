@@ -157,6 +157,7 @@ impl Machine {
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
         self.if_recording(|recorder| recorder.owned(migration));
+        popped.unconfirmed.iter().for_each(|pop| self.popped.unconfirmed.insert(pop.clone()));
         // The slots may have been here before.
         self.popped.remove_slots(slots, None);
         for key in popped.iter() {
@@ -256,6 +257,7 @@ impl Machine {
             let gone = slots.clone();
             self.ownership.freed(migration);
             self.free_replies(&gone);
+            self.popped.unconfirmed.remove_slots(&gone);
         }
         let before = self.bytes();
         ids.into_iter().for_each(|id: EntryId| self.remove(id));

@@ -26,6 +26,11 @@ impl Machine {
         if let Some(refusal) = self.check_key(&put_back.key) {
             return Reply::Refused(refusal);
         }
+        // The pop's node and any leader may send it, and only the first acts.
+        if self.awaits_confirmation(&put_back.pop_id()) && !self.popped.unconfirmed.remove(put_back)
+        {
+            return Reply::NotFound;
+        }
         let (version, reply) = match self.retries.reply(&put_back.pop_id()) {
             Some(StoredReply::Popped(popped)) => (popped.0, popped.1.clone()),
             Some(StoredReply::Large(large)) => match large.pop_version {

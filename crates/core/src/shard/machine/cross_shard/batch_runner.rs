@@ -13,7 +13,7 @@ use super::overlay_links::{OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
 use super::room_balance::credits;
 use super::transfer_state::NeededTransfer;
-use crate::redis::pops::is_revocable;
+use crate::redis::pops::{is_revocable, put_backs};
 use crate::redis::pubsub::without_messages;
 use crate::shard::batch_ledger::retry_waits;
 use crate::shard::keyspace::logical_bytes;
@@ -261,9 +261,18 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         let first = anchor(command);
         let first_shard = self.links.use_slot(first)?;
         let mut anchors = BTreeMap::from([(first_shard, first)]);
+        let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
         if request_id.is_some_and(|id| id.origin == Origin::Node) && is_revocable(command) {
             for slot in declared_keys(command).map(|key| slot_of(key)) {
                 anchors.entry(self.links.use_slot(slot)?).or_insert(slot);
+            }
+            if let Some(id) = request_id.filter(|id| id.id.needs_confirmation()) {
+                for put_back in put_backs(command, id.id, id.part) {
+                    by_shard
+                        .entry(self.links.use_slot(slot_of(&put_back.key))?)
+                        .or_default()
+                        .push(put_back);
+                }
             }
         }
         let (slots, mut tasks) = (Slots::of(command), Vec::new());
@@ -275,6 +284,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
                 anchor,
                 slots,
                 is_pop: false,
+                put_backs: by_shard.remove(&shard).unwrap_or_default(),
                 reply: Reply::Done,
             });
             self.anchors.extend(id.clone().map(|id| (shard, id)));

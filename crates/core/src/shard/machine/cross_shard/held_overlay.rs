@@ -464,7 +464,7 @@ impl OverlayState {
         let OverlayState { overlay, request, totals, replies, script_time_us, .. } = self;
         let writes = std::mem::take(&mut request.writes);
         let reply_bytes =
-            reply.as_ref().map_or(0, |of| of.reply.payload_bytes() + 2 * of.slots.len());
+            reply.as_ref().map_or(0, |of| of.reply.payload_bytes() + of.lists_bytes());
         totals.budget.charge_entry(writes.len(), request.bytes + reply_bytes, request.work);
         totals.budget.charge_memory(request.memory.allocated);
         let created = overlay.changes().filter(|[old, new]| old.is_none() && new.is_some());

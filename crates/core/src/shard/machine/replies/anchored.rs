@@ -73,6 +73,7 @@ impl Machine {
         }
         if anchored.is_pop {
             self.admit_pop_beside(origin, reserved().pinned_bytes)?;
+            self.admit_unconfirmed(&anchored.id)?;
         }
         Ok(())
     }
@@ -116,6 +117,9 @@ impl Machine {
             let slots = Slots::from_slots(anchored.slots.iter().copied());
             if self.retries.lookup(&id, &slots, version) != RetryStatus::New {
                 continue;
+            }
+            if let Some(first) = request.writes.first().filter(|_| self.awaits_confirmation(&id)) {
+                self.record_unconfirmed(anchored.put_backs.clone(), first.version);
             }
             let mut reply = anchored.reply.clone();
             if !matches!(reply, Reply::Spanning { .. }) {

@@ -3,6 +3,7 @@
 //! Some writes need room for their reply before they take effect. A pop acts only if its reply can be pinned
 //! (`pops.rs`). A write with a large reply waits while earlier ones fill their budget (`large.rs`). A request over
 //! several shards reserves the room in the shard of its anchor (`anchored.rs`).
+//! A pop may also wait for the confirmation of its delivery (`unconfirmed.rs`).
 //!
 //! Replies migrate with their slots. `retry_horizon.rs` tells the leader how far back those of a slot reach.
 
@@ -10,3 +11,4 @@ pub(super) mod anchored;
 mod large;
 mod pops;
 mod retry_horizon;
+mod unconfirmed;

@@ -70,8 +70,14 @@ pub(super) fn batch_of(machine: &Machine, lines: &[&str]) -> Prepare {
 /// Gives the first request the id 1 and the anchor `a`.
 fn with_reply(mut batch: Prepare, is_pop: bool, reply: Reply) -> Prepare {
     let (id, anchor) = (id(1).into(), slot_of(b"a"));
-    batch.body.requests[0].reply =
-        Some(AnchoredReply { id, anchor, slots: vec![anchor], is_pop, reply });
+    batch.body.requests[0].reply = Some(AnchoredReply {
+        id,
+        anchor,
+        slots: vec![anchor],
+        is_pop,
+        put_backs: Vec::new(),
+        reply,
+    });
     batch
 }
 

@@ -8,10 +8,10 @@ use crate::types::batch_commit::{
     CommitDecision, CommitId, Participant, get_commit_ids, get_participants, get_shards, get_u128,
     put_commit_ids, put_participants, put_shards,
 };
-use crate::types::commands::Command;
 use crate::types::commands::body::CommandBody;
 use crate::types::commands::fields::{get_bool, get_count, get_option, put_option};
 use crate::types::commands::transaction::decode_unnested;
+use crate::types::commands::{Command, PutBack};
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{
@@ -32,6 +32,9 @@ const IS_EXTENDED: u8 = 2;
 const EXTENSION_BYTES: usize = 40;
 /// With this flag, `beside` follows.
 const IS_BESIDE: u8 = 16;
+/// The flags of a reply. With the second, `put_backs` follows.
+const IS_POP: u8 = 1;
+const HAS_PUT_BACKS: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitRecord {
@@ -128,6 +131,8 @@ pub struct AnchoredReply {
     pub slots: Vec<Slot>,
     /// The request removed elements, on any shard.
     pub is_pop: bool,
+    /// For this shard's keys, if the request is a pop that needs a confirmation. Level 5.
+    pub put_backs: Vec<PutBack>,
     pub reply: Reply,
 }
 
@@ -244,7 +249,7 @@ impl PrepareBody {
     pub fn encoded_bytes(&self) -> usize {
         let writes: usize = self.writes().map(|write| 10 + write.command.encoded_bytes()).sum();
         let of_reply =
-            |one: &AnchoredReply| FIXED_BYTES + 2 * one.slots.len() + reply_bytes_max(&one.reply);
+            |one: &AnchoredReply| FIXED_BYTES + one.lists_bytes() + reply_bytes_max(&one.reply);
         let replies: usize = self.replies().map(of_reply).sum();
         let fixed = FIXED_BYTES + if self.is_extended() { EXTENSION_BYTES } else { 0 };
         let beside = CommitId::ENCODED_BYTES_MAX * self.beside.len();
@@ -333,6 +338,11 @@ impl PreparedRequest {
 }
 
 impl AnchoredReply {
+    /// Upper bound of the encoded size of the slots and the put-backs.
+    pub fn lists_bytes(&self) -> usize {
+        2 * self.slots.len() + PutBack::total_bytes(&self.put_backs)
+    }
+
     pub fn encode(&self, out: &mut BytesMut) {
         let IdempotencyKey { id, part, origin, age_ms_max } = self.id;
         out.put_u128_le(id.session);
@@ -343,7 +353,14 @@ impl AnchoredReply {
         put_varint(out, self.anchor.0.into());
         put_varint(out, self.slots.len() as u64);
         self.slots.iter().for_each(|slot| put_varint(out, slot.0.into()));
-        out.put_u8(self.is_pop.into());
+        let flags = if self.is_pop { IS_POP } else { 0 };
+        if self.put_backs.is_empty() {
+            out.put_u8(flags);
+        } else {
+            out.put_u8(flags | HAS_PUT_BACKS);
+            put_varint(out, self.put_backs.len() as u64);
+            self.put_backs.iter().for_each(|put_back| put_back.put(out));
+        }
         put_reply(out, &self.reply);
     }
 
@@ -357,10 +374,16 @@ impl AnchoredReply {
         let anchor = get_slot(input)?;
         let count = get_count(input, WHAT, SLOTS.into())?;
         let slots = (0..count).map(|_| get_slot(input)).collect::<Result<_, _>>()?;
-        let is_pop = get_bool(input, WHAT)?;
+        let flags = get_u8(input, WHAT)?;
+        let count = match flags & !IS_POP {
+            0 => 0,
+            HAS_PUT_BACKS => get_varint(input, WHAT)?,
+            _ => return Err(Error::Tag { what: WHAT, tag: flags.into() }),
+        };
+        let put_backs = (0..count).map(|_| PutBack::get(input)).collect::<Result<_, _>>()?;
         let mut reply = get_reply(input)?;
         // The reply is remembered, and must not keep the bytes of all writes alive.
         reply.detach(usize::MAX);
-        Ok(AnchoredReply { id, anchor, slots, is_pop, reply })
+        Ok(AnchoredReply { id, anchor, slots, is_pop: flags & IS_POP != 0, put_backs, reply })
     }
 }

@@ -1,7 +1,7 @@
 //! The commands and queries that nodes build for their own mechanisms.
 //!
 //! - **Pops.** A node acknowledges a delivered reply (`acknowledge.rs`), and takes back a pop whose reply reached
-//!   nobody (`put_back.rs`).
+//!   nobody (`put_back.rs`). Under `pop-delivery at-least-once` it confirms every other pop (`confirm_pops.rs`).
 //! - **Requests over several shards.** `batch_record.rs` has the log records of the commit. `put_value.rs` and
 //!   `swap_databases.rs` are writes inside such a commit. `last_change.rs` validates a read over several shards.
 //!   `value_transfer.rs` sends a large value ahead of its commit.
@@ -12,6 +12,7 @@
 
 pub(super) mod acknowledge;
 pub(super) mod batch_record;
+pub(super) mod confirm_pops;
 pub(super) mod feed_lease;
 pub(super) mod following;
 pub(super) mod last_change;

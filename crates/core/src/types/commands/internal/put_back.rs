@@ -50,6 +50,22 @@ impl PutBack {
     pub fn pop_id(&self) -> IdempotencyKey {
         IdempotencyKey { part: self.part, ..self.id.into() }
     }
+
+    /// Upper bound of the encoded size of these commands.
+    pub fn total_bytes(put_backs: &[PutBack]) -> usize {
+        put_backs.iter().map(CommandBody::encoded_bytes).sum()
+    }
+
+    /// Appends the command without its tag.
+    pub(crate) fn put(&self, out: &mut BytesMut) {
+        self.encode(out);
+    }
+
+    /// Reads what `put` wrote. The result does not keep the input alive.
+    pub(crate) fn get(input: &mut Bytes) -> Result<Self, wire::Error> {
+        let put_back = Self::decode(input)?;
+        Ok(PutBack { key: Bytes::copy_from_slice(&put_back.key), ..put_back })
+    }
 }
 
 impl CommandBody for PutBack {

@@ -4,10 +4,11 @@ use bytes::Bytes;
 use raftcache_base::trace::SLOW_ENTRIES_MAX;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::redis::parse::{is, parse_i64, printable, syntax_error};
 use raftcache_core::types::{EvictionPolicy, RespValue};
 
-use super::{KEYSPACE_EVENTS, settings};
+use super::{KEYSPACE_EVENTS, POP_DELIVERY, settings};
 use crate::resp::server::maxmemory::{self, parse_memory};
 use crate::resp::shared::Resp;
 
@@ -15,11 +16,12 @@ const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing
 const NO_INTEGER: &str = "argument couldn't be parsed into an integer";
 const NO_MEMORY_VALUE: &str = "argument must be a memory value";
 
-/// The changes of one `CONFIG SET`. The first two are the whole cluster's.
+/// The changes of one `CONFIG SET`. The first three are the whole cluster's.
 #[derive(Default)]
 pub(in crate::resp) struct ConfigChange {
     pub(in crate::resp) eviction: EvictionChange,
     pub(in crate::resp) keyspace_events: Option<KeyspaceEvents>,
+    pub(in crate::resp) pop_delivery: Option<PopDelivery>,
     pub(super) log_level: Option<Bytes>,
     pub(super) slow_threshold_us: Option<i64>,
     pub(super) slow_entries_max: Option<usize>,
@@ -84,6 +86,11 @@ impl ConfigChange {
                 let events: KeyspaceEvents = text.parse()?;
                 let may_differ = level.has_keyspace_events() || events != table.keyspace_events;
                 self.keyspace_events = may_differ.then_some(events);
+            }
+            POP_DELIVERY => {
+                let delivery: PopDelivery = text.parse()?;
+                let may_differ = level.has_pop_confirmations() || delivery != table.pop_delivery;
+                self.pop_delivery = may_differ.then_some(delivery);
             }
             "loglevel" => self.log_level = Some(value.clone()),
             "slowlog-log-slower-than" | "commandlog-execution-slower-than" => {

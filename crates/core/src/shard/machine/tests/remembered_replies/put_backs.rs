@@ -6,6 +6,7 @@ use crate::shard::machine::tests::call_rows::{redis, restored};
 use crate::shard::machine::tests::config;
 use crate::shard::machine::tests::transfers::{fill, must};
 use crate::shard::machine::{Machine, MachineConfig};
+use crate::types::commands::ConfirmPops;
 use crate::types::slot::slot_of;
 use crate::types::*;
 
@@ -116,6 +117,47 @@ fn a_pop_that_arrives_after_its_put_back_does_not_run() {
         send(machine, request(1, pop));
         assert_eq!(redis(machine, "llen a"), RespValue::Integer(1), "{pop}");
     }
+}
+
+fn unconfirmed(sequence: u64, pop: &str) -> Write {
+    Write { request_id: Some(id(sequence).with_confirmation().into()), ..request(sequence, pop) }
+}
+
+fn confirm(machine: &mut Machine, sequence: u64, key: &str) {
+    let pops = vec![(id(sequence).with_confirmation(), slot_of(key.as_bytes()))];
+    assert_eq!(send(machine, Command::ConfirmPops(ConfirmPops { pops })), Reply::Done);
+}
+
+#[test]
+fn an_unconfirmed_pop_returns_once_and_a_confirmed_one_never() {
+    let machine = &mut shard("rpush a x y z; rpush b x");
+    for (pop, sequence) in ["lpop a", "blpop no a b 0", "lpop b", "lpop no"].into_iter().zip(1..) {
+        send(machine, unconfirmed(sequence, pop));
+    }
+    send(machine, request(5, "lpop a"));
+    let pops = machine.unconfirmed_pops();
+    assert_eq!(pops.len(), 3);
+    confirm(machine, 1, "a");
+    must(machine, "del b");
+    for (pop, first) in pops.iter().zip([Reply::NotFound, Reply::Done, DELETED]) {
+        for reply in [first, Reply::NotFound] {
+            *machine = restored(machine);
+            assert_eq!(send(machine, Command::PutBack(Box::new(pop.put_back.clone()))), reply);
+        }
+    }
+    assert_eq!(redis(machine, "llen a"), RespValue::Integer(1));
+    assert_eq!((machine.popped.unconfirmed.bytes(), machine.popped.unconfirmed.digest()), (0, 0));
+}
+
+#[test]
+fn unconfirmed_pops_are_bounded() {
+    let key = "k".repeat(4_000);
+    let machine = &mut shard(&format!("rpush {key}{}", " x".repeat(300)));
+    let pop = |sequence| unconfirmed(sequence, &format!("lpop {key}"));
+    let full = Reply::Refused(Refusal::PopRepliesFull);
+    let refused = (1..300).find(|sequence| send(machine, pop(*sequence)) == full).unwrap();
+    confirm(machine, refused - 1, &key);
+    assert_ne!(send(machine, pop(refused)), full);
 }
 
 #[test]
