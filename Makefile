@@ -220,7 +220,7 @@ test-libraries: ## Run Redis client libraries while leaders are killed: docs/ref
 	exec tests/libraries/run.sh --binary "$$binary"
 
 test-applications: PROFILE = dev
-test-applications: ## Count the errors that applications see under load and restarts (TIER=all: more load, and Valkey): docs/internals/testing.md
+test-applications: ## Count the errors that applications see under load and restarts (TIER=all: more load, sick nodes, Valkey): docs/internals/testing.md
 	@$(SERVER)
 	exec tests/applications/run.sh --binary "$$binary" $(if $(filter all,$(TIER)),--control --variants,--only short)
 

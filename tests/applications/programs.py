@@ -7,13 +7,13 @@ import subprocess
 from contextlib import contextmanager, suppress
 
 
-class NotInstalled(Exception):
-    pass
+class Unavailable(Exception):
+    """This machine lacks a program or a permission."""
 
 
 def require(what, command, env=None):
     if not shutil.which(command[0]) or subprocess.run(command, env=env, capture_output=True, check=False).returncode:
-        raise NotInstalled(f"{what} is not installed")
+        raise Unavailable(f"{what} is not installed")
 
 
 @contextmanager

@@ -4,7 +4,7 @@ import time
 import traceback
 from contextlib import contextmanager
 
-from programs import NotInstalled
+from programs import Unavailable
 
 COLUMNS = ("answered", "errors", "closed", "exited", "lost", "doubled", "returned", "lost jobs", "longest wait")
 
@@ -28,7 +28,7 @@ class Report:
         """Lets the run go on after a part that cannot finish."""
         try:
             yield
-        except NotInstalled as reason:
+        except Unavailable as reason:
             print(f"skipped: {name} ({reason})")
         except Exception:  # noqa: BLE001 - any exception is the part's verdict
             self.failures.append(name)
@@ -41,6 +41,9 @@ class Report:
         with self.guard(f"{servers.label}, {name}"):
             try:
                 yield tallies
+            except Unavailable:
+                tallies.clear()
+                raise
             finally:
                 for tally in tallies:
                     self.add(servers.label, name, tally)
@@ -52,5 +55,7 @@ class Report:
         print_line("ok" if tally.passes() else "FAILED", server, event, tally.client, cells)
         if not tally.passes():
             self.failures.append(f"{server}, {event}, {tally.client}")
+            if tally.is_late():
+                note(f"the limit for a wait is {tally.wait_max_s} s")
             for text, count in (tally.errors + tally.closed).most_common():
                 note(f"{count} x {text}")

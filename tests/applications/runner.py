@@ -1,5 +1,6 @@
 """Starts the servers and clients of the scenarios and of the events."""
 
+import itertools
 import shutil
 import sys
 import tempfile
@@ -8,9 +9,11 @@ from pathlib import Path
 
 import events
 import scenarios
+import sick_nodes
 from clients.counters import Bystander, NodeRedis, PhpRedis, RedisPy
 from clients.jobs import Celery, Rq, Sidekiq
 from clients.seaweedfs import SeaweedFs
+from namespaces import NAMESPACES
 from programs import spawned
 from report import note
 from traffic import Traffic
@@ -23,13 +26,15 @@ PROCESS_SHARE = 0.85
 
 
 @contextmanager
-def running(report, make, options, settings):
+def running(report, make, options, settings, own_disks=False):
     root, failures = Path(tempfile.mkdtemp(prefix="raftcache-applications-")), len(report.failures)
     servers = make(unused_ports(), root / "run")
     limit_mib = servers.has_shards and options.memory_mib
     servers.settings = settings | ({"memory.process_max": f"{int(limit_mib * PROCESS_SHARE)}MiB"} if limit_mib else {})
     try:
         with ExitStack() as stack:
+            for node in servers.nodes if own_disks else ():
+                stack.enter_context(NAMESPACES.own_disk(node))
             stack.callback(servers.stop)
             servers.start()
             for _ in range(options.busy_loops):
@@ -77,6 +82,19 @@ def run_events(report, make, options, names):
             clients = [writer.client for writer in traffic.writers if not writer.tally.exited]
 
 
+def run_sick_nodes(report, make, options, names):
+    own_disks = NAMESPACES.is_own and not sick_nodes.NEED_OWN_DISKS.isdisjoint(names)
+    with running(report, make, options, {}, own_disks) as servers, ExitStack() as stack:
+        clients = list(start_applications(report, servers, stack, options.clients))
+        for name, length_s in itertools.product(names, options.fault_seconds or [sick_nodes.LENGTH_S]):
+            note(f"{name} for {length_s:g} s:")
+            with report.event(servers, name) as tallies, Traffic(clients, tallies) as traffic:
+                sick_nodes.EVENTS[name](servers, traffic, length_s)
+                for tally in tallies if options.idle else ():
+                    tally.wait_max_s = sick_nodes.WAIT_MAX_S
+            clients = [client for client in clients if not client.has_exited()]
+
+
 def run(report, make, options, names):
     """`make` builds the servers from free ports and a directory."""
     for name in filter(names.__contains__, scenarios.SCENARIOS):
@@ -85,3 +103,6 @@ def run(report, make, options, names):
     if chosen := [name for name in events.EVENTS if name in names]:
         with report.guard("the events"):
             run_events(report, make, options, chosen)
+    if chosen := [name for name in sick_nodes.EVENTS if name in names]:
+        with report.guard("the sick nodes"):
+            run_sick_nodes(report, make, options, chosen)

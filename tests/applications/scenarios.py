@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack
 
+import giving_up
 import killed_pops
 import loads
 from clients.counters import Bystander
@@ -22,6 +23,7 @@ class Stage(ExitStack):
     def __init__(self, servers, options, tallies):
         super().__init__()
         self.servers, self.scale, self.tallies = servers, options.scale, tallies
+        self.lengths_s = options.fault_seconds
         self.nodes = servers.writable if options.all_nodes else servers.writable[:1]
         self.ports = [servers.port_of(node) for node in self.nodes]
 
@@ -90,6 +92,7 @@ SCENARIOS = {
 }
 # These must also hold in every variant.
 VARIED = [name for name in SCENARIOS if name not in ("long-pipeline", "dead-shard", "killed-pops")]
+SCENARIOS |= giving_up.SCENARIOS
 NEED_SHARDS = {"dead-shard", "killed-pops"}
 # With three replicas on three nodes, no shard can be down alone.
 SETTINGS = {"dead-shard": {"cluster.replicas": 1}}

@@ -8,6 +8,7 @@ from pathlib import Path
 from cluster import Cluster
 from failover.deployments import DATA, NAME, SENTINEL, RedisDeployment, eventually
 from failover.wire import Connection, info_fields
+from namespaces import NAMESPACES
 from programs import require
 
 from benches.local_cluster import PATIENCE_S
@@ -29,6 +30,21 @@ class Servers:
 
     def connect(self):
         return Connection(self.port_of(self.nodes[0]), PATIENCE_S)
+
+    def master(self):
+        """The node that all Sentinels name."""
+
+        def named_by(node):
+            with Connection(node.port[SENTINEL], PATIENCE_S) as sentinel:
+                return (sentinel.ask(f"SENTINEL GET-MASTER-ADDR-BY-NAME {self.master_name}") or [0])[-1]
+
+        def agreed():
+            ports = {int(named_by(node)) for node in self.nodes}
+            masters = [node for node in self.nodes if ports == {node.port[DATA]}]
+            assert masters, f"the Sentinels name the ports {ports}"
+            return masters[0]
+
+        return eventually(agreed)
 
     def info(self, section):
         with self.connect() as connection:
@@ -52,6 +68,32 @@ class Raftcache(Servers, Cluster):
         super().start()
         self.wait("every shard to answer", lambda: self.key_count(self.entry))
         self.wait("a leader on each node", lambda: self.keys_by_leader().keys() == {node.number for node in self.nodes})
+
+    def program(self, node):
+        return [*NAMESPACES.attach(node), self.binary]
+
+    def signal(self, node, number):
+        node.process.send_signal(number)
+
+    def crash(self, node):
+        self.earlier_peak_mib[node] = max(self.earlier_peak_mib[node], peak_rss_mib(node.process))
+        node.kill()
+
+    def settle(self):
+        self.wait_ready()
+        for node in self.nodes:
+            self.wait(f"node {node.number} to reach every shard", lambda node=node: self.key_count(node))
+
+    def lead_all(self, node):
+        """Repeats its orders, because a node that was slow declines to lead for a while."""
+
+        def leads_all():
+            others = [shard for shard, (leader, _) in self.leaders().items() if leader != node.number]
+            for shard in others:
+                self.entry.request("/admin/leaders", {"shard": shard, "node": node.number})
+            return not others
+
+        self.wait(f"node {node.number} to lead every shard", leads_all, ADMIN_S)
 
     def restart(self, node):
         self.earlier_peak_mib[node] = max(self.earlier_peak_mib[node], peak_rss_mib(node.process))
@@ -101,6 +143,19 @@ class Valkey(Servers, RedisDeployment):
             self.launch(node)
         self.settle()
 
+    def prefix(self, node):
+        return NAMESPACES.attach(node)
+
+    def signal(self, node, number):
+        for process in self.processes(node):
+            process.send_signal(number)
+
+    def crash(self, node):
+        self.kill(node)
+
+    def lead_all(self, node):
+        """Only the master leads."""
+
     def restart(self, node):
         for process in self.processes(node):
             process.terminate()
@@ -122,3 +177,11 @@ class Valkey(Servers, RedisDeployment):
 
     def peaks_mib(self):
         return [peak_rss_mib(self.processes(node)[0]) for node in self.nodes]
+
+
+class FailingOverValkey(Valkey):
+    """Its Sentinels replace a silent master as soon as ours do."""
+
+    down_after_ms = 1000
+    # A Sentinel of Valkey keeps this flag of its peers after a failover.
+    stale_flag = ",master_down"

@@ -1,5 +1,6 @@
 """What one client saw during one event, and the verdict on it."""
 
+import math
 import re
 from collections import Counter
 from dataclasses import dataclass, field
@@ -11,6 +12,8 @@ DISCONNECTION = re.compile(
     r"Connect(ion)?\w*Error|BrokenPipe|broken pipe|[Cc]onnection (refused|reset|lost|closed)|ECONN|EPIPE|\bEOF\b|Socket closed"
     r"|read error on connection|went away|Error processing response from Redis node|No master found|LOADING|BusyLoadingError"
 )
+NO_QUORUM = re.compile(r"CLUSTERDOWN|ClusterDownError")
+TIMEOUT = re.compile(r"TimeoutError|i/o timeout")
 
 
 @dataclass
@@ -18,12 +21,21 @@ class Tally:
     client: str
     # Whether the client's own node stops, and so closes connections.
     may_close: bool = False
+    # Whether its own node fails. A client that times out closes its connection.
+    may_time_out: bool = False
+    # Whether its own node is cut off. Clients can reach such a node before it has reconnected to its peers.
+    may_lack_quorum: bool = False
+    # Whether the fault is within the window in which an abandoned write may run late.
+    may_return: bool = False
+    wait_max_s: float = math.inf
     acknowledged: int = 0
     errors: Counter = field(default_factory=Counter)
     closed: Counter = field(default_factory=Counter)
     exited: int = 0
     lost: int = 0
     doubled: int = 0
+    # The doubled writes that a library may have sent again, because its node failed.
+    resent: int = 0
     returned: int = 0
     lost_jobs: int = 0
     longest_s: float = 0
@@ -31,7 +43,7 @@ class Tally:
     def fail(self, failure, count=1):
         """Counts an exception or a text. Texts that differ only in numbers count as one."""
         text = failure if isinstance(failure, str) else f"{type(failure).__name__}: {failure}"
-        is_closed = DISCONNECTION.search(text) and not REFUSAL.search(text)
+        is_closed = (DISCONNECTION.search(text) or (self.may_time_out and TIMEOUT.search(text))) and not REFUSAL.search(text)
         (self.closed if is_closed else self.errors)[re.sub(r"\d+", "N", " ".join(text.split()))[:240]] += count
 
     def waited(self, seconds):
@@ -43,8 +55,12 @@ class Tally:
         self.doubled += times_applied > 1
 
     def unexpected(self):
-        return self.errors if self.may_close else self.errors + self.closed
+        errors = Counter({text: count for text, count in self.errors.items() if not (self.may_lack_quorum and NO_QUORUM.search(text))})
+        return errors if self.may_close else errors + self.closed
+
+    def is_late(self):
+        return self.longest_s > self.wait_max_s and not self.may_close
 
     def passes(self):
-        damage = self.exited + self.lost + self.doubled + self.returned + self.lost_jobs
-        return self.acknowledged > 0 and not damage and not self.unexpected()
+        damage = self.exited + self.lost + self.doubled - self.resent + self.lost_jobs + (0 if self.may_return else self.returned)
+        return self.acknowledged > 0 and not damage and not self.unexpected() and not self.is_late()

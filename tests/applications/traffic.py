@@ -23,6 +23,8 @@ class Writer(threading.Thread):
         self.client, self.tally = client, Tally(client.name)
         # By token, whether it must be stored.
         self.added, self.removed = {}, set()
+        # The tokens that were under way while the client's node failed.
+        self.is_failing, self.in_doubt = False, set()
         self.stopping, self.succeeded, self.turn = threading.Event(), threading.Event(), threading.Lock()
 
     def attempt(self, action, token):
@@ -43,6 +45,8 @@ class Writer(threading.Thread):
             with self.turn:
                 token = f"{self.client.prefix}{next(SERIAL)}"
                 self.added[token] = self.attempt(self.client.add, token)
+                if self.is_failing:
+                    self.in_doubt.add(token)
                 if self.client.runs_jobs:
                     self.await_job(token)
                 # A write that the client gave up is the likeliest to return.
@@ -73,6 +77,7 @@ class Writer(threading.Thread):
             tally.fail(text)
         for (token, is_due), count in zip(self.added.items(), client.counts(list(self.added)), strict=True):
             tally.compare(is_due, count)
+            tally.resent += count > 1 and client.resends and token in self.in_doubt
             tally.returned += token in self.removed and count > 0
         if client.runs_jobs:
             tally.lost_jobs, tally.lost = tally.lost, 0
@@ -82,7 +87,7 @@ class Traffic:
     """A context manager. Every client has a write acknowledged before the body, and another after it."""
 
     def __init__(self, clients, tallies):
-        self.writers = [Writer(client) for client in clients]
+        self.writers, self.tallies = [Writer(client) for client in clients], tallies
         tallies += [writer.tally for writer in self.writers]
 
     def __enter__(self):
@@ -100,16 +105,27 @@ class Traffic:
             with ThreadPoolExecutor(len(self.writers)) as pool:
                 list(pool.map(Writer.check, self.writers))
 
-    def await_progress(self):
+    def await_progress(self, but=()):
         for writer in self.writers:
             writer.succeeded.clear()
-        self.await_success()
+        self.await_success(but)
 
-    def await_success(self):
+    def await_success(self, but=()):
         deadline = time.monotonic() + 2 * PATIENCE_S
         for writer in self.writers:
-            if not writer.client.has_exited() and not writer.succeeded.wait(deadline - time.monotonic()):
+            if writer not in but and not writer.client.has_exited() and not writer.succeeded.wait(deadline - time.monotonic()):
                 writer.tally.fail("the client makes no progress")
+
+    @contextmanager
+    def failing(self, writers, is_cut_off):
+        """The node of `writers` fails without warning. They may time out, lose connections and send commands again."""
+        for writer in writers:
+            writer.tally.may_close = writer.tally.may_time_out = writer.is_failing = True
+            writer.tally.may_lack_quorum = is_cut_off
+        yield
+        self.await_progress()
+        for writer in writers:
+            writer.is_failing = False
 
     @contextmanager
     def losing(self, node):

@@ -20,6 +20,8 @@ class Failure(Exception):
 class Client(ExitStack):
     modes = (PLAIN, BY_SENTINEL, CLUSTER)
     runs_jobs, pause_s, prefix = False, 0.05, "token"
+    # Whether the library may send a command again after a lost connection.
+    resends = True
 
     def __init__(self, servers, mode=PLAIN, node=None):
         super().__init__()

@@ -16,6 +16,7 @@ class Bystander(Client):
     """A bare connection, which hides no error behind a retry."""
 
     library, modes, pause_s = "bystander", (PLAIN,), 0.01
+    resends = False
 
     def start(self):
         self.connection = None
@@ -34,6 +35,16 @@ class Bystander(Client):
 
     def remove(self, token):
         self.call(f"DEL {token}")
+
+
+class BulkWriter(Bystander):
+    """Writes up to 10 MB a second to one shard."""
+
+    library, pause_s = "bulk writer", 0.05
+
+    def add(self, token):
+        self.call(f"SET bulk {'x' * 500_000}")
+        super().add(token)
 
 
 class RedisPy(Client):

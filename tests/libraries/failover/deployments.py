@@ -37,7 +37,7 @@ def connect(node, listener, password=PASSWORD):
 
 
 class Deployment:
-    password = PASSWORD
+    password, stale_flag = PASSWORD, ""
 
     def __init__(self, ports, directory):
         directory.mkdir()
@@ -76,7 +76,8 @@ class Deployment:
                         if down and port == down.port[listener]:
                             assert "s_down" in state["flags"], state
                         else:
-                            assert (state["flags"], state.get("master-link-status", "ok")) == (role, "ok"), state
+                            flags = state["flags"].removesuffix(self.stale_flag)
+                            assert (flags, state.get("master-link-status", "ok")) == (role, "ok"), state
         return master
 
     def settle(self):
@@ -107,9 +108,14 @@ class RedisDeployment(Deployment):
             for listener, lines in ((DATA, server + replica), (SENTINEL, sentinel)):
                 (node.data / listener).write_text("\n".join([f"bind {HOST}", f"port {node.port[listener]}", *lines, ""]))
 
+    def prefix(self, _node):
+        """What precedes the program on the command line."""
+        return []
+
     def launch(self, node):
+        program = [*self.prefix(node), self.program]
         with node.log.open("ab") as log:
-            commands = ([self.program, node.data / DATA], [self.program, node.data / SENTINEL, "--sentinel"])
+            commands = ([*program, node.data / DATA], [*program, node.data / SENTINEL, "--sentinel"])
             self.running[node] = [subprocess.Popen(command, cwd=node.data, stdout=log, stderr=log) for command in commands]
         with eventually(lambda: connect(node, SENTINEL)) as sentinel:
             # With the default periods, a host takes up to 30 s to rejoin.
