@@ -19,4 +19,5 @@ pub mod routing;
 pub mod rpc_access;
 pub mod service;
 mod stream_buffers;
+mod stream_window;
 mod watch_rpc;

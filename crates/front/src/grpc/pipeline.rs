@@ -19,6 +19,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
 use super::commands::{PipelineResult, read};
+use super::stream_window::{StreamWindow, is_overload};
 use super::{error_status, fields};
 use crate::access::Authorization;
 use crate::front_end::{FrontEnd, RequestContext};
@@ -73,7 +74,7 @@ where
         cancelled: Box::pin(cancel.cancelled_owned()),
         stopping: Some(stopping),
         in_flight: FuturesUnordered::new(),
-        in_flight_max,
+        window: StreamWindow::new(in_flight_max),
         bytes: 0,
         bytes_max,
         reply_bytes,
@@ -87,6 +88,7 @@ where
 struct Completion {
     weight: Weight,
     reply: pb::PipelineResponse,
+    met_overload: bool,
     /// Released when the reply is yielded: the response body counts its bytes from then on.
     budget: ReplyBudget,
 }
@@ -132,10 +134,9 @@ struct Pipeline<I, M, F> {
     cancelled: Pin<Box<WaitForCancellationFutureOwned>>,
     /// How the stream ends when it is cancelled; taken once.
     stopping: Option<Status>,
-    /// Invariant: at most `in_flight_max` long; while it is full no input is read, so HTTP/2
-    /// flow control holds the client back.
+    /// Invariant: it fits `window`. While that is full no input is read, so HTTP/2 flow control holds the client back.
     in_flight: FuturesUnordered<F>,
-    in_flight_max: usize,
+    window: StreamWindow,
     /// Invariant: the sum of the weights over `in_flight`. While it is not below `bytes_max` no input
     /// is read either.
     bytes: usize,
@@ -161,7 +162,7 @@ where
     F: Future<Output = Completion>,
 {
     fn has_capacity(&self) -> bool {
-        self.in_flight.len() < self.in_flight_max && self.bytes < self.bytes_max
+        self.in_flight.len() < self.window.size() && self.bytes < self.bytes_max
     }
 
     /// Takes what has arrived, up to the limit. True if anything was started.
@@ -170,6 +171,7 @@ where
             // What was not read was surely not applied, and the status says so.
             self.input = Input::Closed(self.stopping.take());
         }
+        self.window.grow(cx);
         let mut started = false;
         while self.has_capacity() {
             let Input::Open(input) = &mut self.input else { break };
@@ -214,13 +216,16 @@ where
                     let less = this.reply_bytes - this.reply_bytes / 8;
                     this.reply_bytes = answered.budget.bytes().max(less);
                 }
+                if answered.met_overload {
+                    this.window.on_overload(this.in_flight.len());
+                }
                 this.yielded = true;
                 return Poll::Ready(Some(Ok(answered.reply)));
             }
             if this.read(cx) {
                 continue;
             }
-            assert!(this.in_flight.len() <= this.in_flight_max, "the bound holds");
+            assert!(this.in_flight.len() <= this.window.size(), "the bound holds");
             assert!(
                 this.bytes == 0 || !this.in_flight.is_empty(),
                 "what is answered weighs nothing"
@@ -245,7 +250,9 @@ async fn one(
 ) -> Completion {
     let id = request.id;
     let budget = front.grpc_reply_budget(caller.activity.as_deref(), 1, None);
-    let result = match answer(&front, request, times, &caller, &budget).await {
+    let result = answer(&front, request, times, &caller, &budget).await;
+    let met_overload = result.as_ref().is_err_and(is_overload);
+    let result = match result {
         Ok(answered) => answered,
         Err(error) => {
             pb::pipeline_response::Result::Failure(error_status::failure(&error, &front.table()))
@@ -253,7 +260,7 @@ async fn one(
     };
     let routing_epoch = front.table().epoch.0;
     let reply = pb::PipelineResponse { id, result: Some(result), routing_epoch };
-    Completion { weight, reply, budget }
+    Completion { weight, reply, met_overload, budget }
 }
 
 async fn answer(
