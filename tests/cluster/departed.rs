@@ -94,7 +94,10 @@ async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up()
         ..Default::default()
     };
     let patient = &mut connect(&cluster, 0);
-    for (round, timeout_ms) in (1..).zip([500, 2_000]) {
+    let reader = &mut connect(&cluster, 0);
+    call::<()>(reader, "READONLY");
+    let mut writer = sent(&resp, "PING\r\n");
+    for (round, timeout_ms) in (1..).zip([200, 2_000]) {
         grpc.call(request("GET grpc")).await.unwrap();
         cluster.process(0).signal("STOP");
         send(patient, "INCR patient");
@@ -103,6 +106,8 @@ async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up()
         let timeout = Duration::from_millis(timeout_ms);
         tokio::time::timeout(timeout, grpc.call(request("SET grpc v"))).await.unwrap_err();
         drop(sockets);
+        // The pause goes on, while the gRPC client sends its cancellation.
+        tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.process(0).signal("CONT");
         assert_eq!(receive::<u64>(patient).unwrap(), round);
         metric_is(&cluster, 0, "raftcache_abandoned_writes_total", round).await;
@@ -110,9 +115,6 @@ async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up()
         assert_eq!(call::<Vec<String>>(patient, "KEYS *"), ["patient"]);
     }
 
-    let reader = &mut connect(&cluster, 0);
-    call::<()>(reader, "READONLY");
-    let mut writer = sent(&resp, "PING\r\n");
     cluster.kill(1);
     cluster.kill(2);
     let mut replies = String::new();

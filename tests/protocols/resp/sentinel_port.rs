@@ -203,6 +203,7 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
     while !listeners[1].0.reply().await.items()[2].text().starts_with("late ") {}
     assert_eq!(listeners[0].1.rest().await, "", "a promotion closes the replica's clients");
     let mut plain = Client::connect(&nodes.listen[0].resp.to_string()).await;
+    assert_eq!(plain.ask("READONLY").await.text(), "OK");
     assert_eq!(writer.ask("ROLE").await.items()[0], bulk("master"), "one without INFO stays");
     let applied = until("the shard has a leader", PATIENCE, async || {
         let reply = data_client(&nodes, 0).await.ask("INCRBY n 0").await;

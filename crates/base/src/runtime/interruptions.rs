@@ -17,6 +17,9 @@ const CATCH_UP_MS: u64 = 500;
 /// After the node fell silent, a client's kernel may deliver old commands for this long. A longer loss of the link closes the
 /// Redis connections.
 const RETRANSMIT_MS: u64 = 10_000;
+/// A shorter stall costs a node neither its quorum nor its connections.
+const LONG_STALL_MS: u64 = 750;
+const RECONNECT_MS: u64 = 2_000;
 const NEVER: u64 = u64::MAX;
 
 /// Identifies an interruption. A later one is greater.
@@ -30,6 +33,7 @@ pub struct Interruptions {
     /// When the node was last seen running. `NEVER` while stalls are not watched.
     alive_ms: AtomicU64,
     stall_ended_ms: AtomicU64,
+    reconnects_until_ms: AtomicU64,
     /// How much longer all peers may stay silent. It counts beats, so that a stall of this node is no silence.
     silence_left_ms: AtomicU64,
     fell_silent_ms: AtomicU64,
@@ -41,6 +45,7 @@ impl Default for Interruptions {
             epoch: now(),
             alive_ms: AtomicU64::new(NEVER),
             stall_ended_ms: AtomicU64::new(0),
+            reconnects_until_ms: AtomicU64::new(0),
             silence_left_ms: AtomicU64::new(0),
             fell_silent_ms: AtomicU64::new(0),
         }
@@ -77,6 +82,13 @@ impl Interruptions {
         ended_ms > 0 && ended_ms > self.ms(since)
     }
 
+    /// Whether a long stall has ended so recently that the silence of the peers proves nothing.
+    pub fn is_reconnecting(&self) -> bool {
+        let at_ms = self.ms(now());
+        self.observe(at_ms);
+        at_ms < self.reconnects_until_ms.load(SeqCst)
+    }
+
     /// The last interruption that may have delayed a request, which `began` on a connection that was `opened` before. `at` is
     /// the present time.
     pub fn last(&self, opened: Instant, began: Instant, at: Instant) -> Option<Interruption> {
@@ -97,6 +109,9 @@ impl Interruptions {
         let unseen_ms = at_ms.saturating_sub(self.alive_ms.load(SeqCst));
         if unseen_ms >= STALL_MS {
             self.stall_ended_ms.fetch_max(at_ms, SeqCst);
+            if unseen_ms >= LONG_STALL_MS {
+                self.reconnects_until_ms.fetch_max(at_ms + RECONNECT_MS, SeqCst);
+            }
         }
         // A busy node that runs `watch` late has not stalled.
         if unseen_ms >= BEAT_MS {

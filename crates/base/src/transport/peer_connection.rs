@@ -58,6 +58,8 @@ pub struct InboundConnection {
     silence_max: Duration,
     /// Set while the frames read may be from before such a silence.
     late_until: Option<Instant>,
+    /// The socket has been empty since that silence.
+    has_caught_up: bool,
     /// Lets other tasks finish more replies for the next write.
     step: YieldOnce,
 }
@@ -107,6 +109,7 @@ impl InboundConnection {
             ended: false,
             silence_max: options.keepalive_interval + CLIENT_PATIENCE,
             late_until: None,
+            has_caught_up: true,
             step: YieldOnce::default(),
         }
     }
@@ -242,7 +245,10 @@ impl InboundConnection {
             let silent_since = self.socket.peer_active_at();
             match self.socket.poll_read(cx, &mut self.inbox) {
                 Poll::Ready(read) => self.ended = !read?,
-                Poll::Pending => return Ok(false),
+                Poll::Pending => {
+                    self.has_caught_up = true;
+                    return Ok(false);
+                }
             }
             self.on_read(silent_since);
             let bytes: usize = self.inbox.iter().map(Frame::size_bytes).sum();
@@ -257,8 +263,9 @@ impl InboundConnection {
         self.metrics.interruptions.on_peer_heard(self.silence_max.as_millis() as u64);
         if at >= silent_since + self.silence_max {
             self.late_until = Some(at + LATE_FRAMES_WINDOW);
+            self.has_caught_up = false;
         }
-        self.late_until.take_if(|until| at >= *until);
+        self.late_until.take_if(|until| self.has_caught_up && at >= *until);
     }
 
     /// Moves the outbox to the socket; later replies accumulate while these are written.

@@ -154,14 +154,15 @@ impl<G: LocalGroup> Dispatcher<G> {
     pub(crate) async fn run_noting_target(
         &self,
         request: &ShardRequest,
-        mut last: Option<&mut Target>,
+        last: Option<&mut Target>,
     ) -> StepResult {
         let pop = match request.caller.budget.recipient() {
             Some(_) => Box::pin(self.open_pop(request)).await?,
             None => None,
         };
         let mut retry = RetryState::new(request, pop);
-        let mut first_time = Some(retry.began);
+        let (mut first_time, mut unread) = (Some(retry.began), Target::Nowhere);
+        let last = last.unwrap_or(&mut unread);
         loop {
             let time = first_time.take().unwrap_or_else(now);
             if self.doubts_client(&retry, time) {
@@ -190,17 +191,15 @@ impl<G: LocalGroup> Dispatcher<G> {
             };
             let believed = at.local.as_ref().and_then(LocalGroup::leader);
             let target = self.target(&mut retry, &at);
-            if let Some(last) = &mut last {
-                **last = target;
-            }
+            *last = target;
             retry.before_attempt();
             let error = match self.attempt(&mut retry, &at, target).await {
                 Some(Ok(answer)) => {
                     retry.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
                     return Ok(answer);
                 }
-                Some(Err(error)) => error,
-                None => self.no_target_error(&at),
+                Some(Err(error)) => self.discount_stall(&request.caller, error),
+                None => self.discount_stall(&request.caller, self.no_target_error(&at)),
             };
             retry.on_failure(&error);
             if self.leaves_shard(request, &error) {
@@ -399,7 +398,11 @@ impl<G: LocalGroup> Dispatcher<G> {
         };
         let may_serve_here = retry.any_replica() && at.local.is_some();
         // INV-5: only a later attempt can settle a write that may have been proposed.
-        if !has_no_quorum || may_serve_here || retry.attempts.may_have_been_proposed() {
+        if !has_no_quorum
+            || may_serve_here
+            || retry.attempts.may_have_been_proposed()
+            || self.awaits_reconnect(retry.caller())
+        {
             return None;
         }
         let left = self.router.left_in_outage(at.shard, self.status.as_ref())?;

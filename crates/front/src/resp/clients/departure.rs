@@ -20,7 +20,7 @@ use crate::resp::shared::{Resp, RespPortKind};
 
 /// How often a stopping node looks for connections to close.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a node checks that it reaches the others. After a stall of its own, it reconnects within this time.
+/// How often a node checks that it reaches the others. Two checks in a row must fail.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -119,10 +119,16 @@ pub(in crate::resp) async fn close_when_cut_off(resp: Arc<Resp>) {
             failed_checks = (!table.slots.is_empty()).then_some(0);
             continue;
         }
+        if resp.metrics.interruptions.is_reconnecting() {
+            continue;
+        }
         failed_checks = failed_checks.map(|count| count + 1);
         if failed_checks == Some(2) {
-            resp.clients.matching(Client::may_write).iter().for_each(|client| client.stop_writes());
-            let closed = resp.clients.drain(Client::may_write);
+            resp.clients
+                .matching(Client::may_write_late)
+                .iter()
+                .for_each(|client| client.stop_writes());
+            let closed = resp.clients.drain(Client::may_write_late);
             if closed > 0 {
                 tracing::warn!(
                     closed,
@@ -134,10 +140,12 @@ pub(in crate::resp) async fn close_when_cut_off(resp: Arc<Resp>) {
 }
 
 impl Client {
-    fn may_write(&self) -> bool {
-        self.inspect(|state| {
-            !state.readonly && !state.is_monitor && state.kind() != ClientType::PubSub
-        })
+    /// A connection from after the loss has shown that its link works.
+    fn may_write_late(&self) -> bool {
+        self.since.elapsed() > 2 * PEER_CHECK_INTERVAL
+            && self.inspect(|state| {
+                !state.readonly && !state.is_monitor && state.kind() != ClientType::PubSub
+            })
     }
 
     /// The running writes get no further attempt.

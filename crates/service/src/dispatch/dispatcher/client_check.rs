@@ -59,7 +59,10 @@ impl<G: LocalGroup> Dispatcher<G> {
             tokio::time::sleep(CHECK_PAUSE).await;
             tokio::time::sleep(CHECK_PAUSE).await;
             client.on_checked(interruption.unwrap_or_default());
-            if self.unchecked_interruption(retry, now()).is_none() {
+            // A Redis connection goes on watching its socket.
+            if retry.request.caller.budget.is_waiting()
+                || self.unchecked_interruption(retry, now()).is_none()
+            {
                 break;
             }
         }

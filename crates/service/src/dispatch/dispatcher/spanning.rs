@@ -107,7 +107,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             retry.before_attempt();
             let error = match self.submit(retry, misses, first_epoch).await {
                 Ok(answer) => break Ok(answer),
-                Err(error) => error,
+                Err(error) => self.discount_stall(&retry.request.caller, error),
             };
             retry.on_failure(&error);
             if let Some(what) = retry.request.caller.awaited_resource(&error)

@@ -150,6 +150,22 @@ impl<G: LocalGroup> Dispatcher<G> {
     /// All shards count, because a dead one can keep the slots of others locked.
     fn has_all_quorums(&self) -> bool {
         all_have_quorum(&self.router.table(), |shard| self.has_quorum(shard))
+            || self.measures.interruptions.is_reconnecting()
+    }
+
+    /// Whether the caller waits although this node has no quorum, because its own stall may be the cause.
+    pub(super) fn awaits_reconnect(&self, caller: &Caller) -> bool {
+        caller.budget.is_waiting() && self.measures.interruptions.is_reconnecting()
+    }
+
+    /// Turns a lost quorum into a missing leader while the caller `awaits_reconnect`.
+    pub(super) fn discount_stall(&self, caller: &Caller, error: Error) -> Error {
+        match error.reason {
+            Reason::NoQuorum { group, .. } if self.awaits_reconnect(caller) => {
+                Reason::NoLeader { group }.into()
+            }
+            _ => error,
+        }
     }
 }
 
