@@ -124,11 +124,8 @@ pub(in crate::resp) async fn close_when_cut_off(resp: Arc<Resp>) {
         }
         failed_checks = failed_checks.map(|count| count + 1);
         if failed_checks == Some(2) {
-            resp.clients
-                .matching(Client::may_write_late)
-                .iter()
-                .for_each(|client| client.stop_writes());
-            let closed = resp.clients.drain(Client::may_write_late);
+            // Without replies: a library connects again after a close, but passes an error to its application.
+            let (closed, _) = resp.clients.kill(Client::may_write_late, 0);
             if closed > 0 {
                 tracing::warn!(
                     closed,
@@ -146,11 +143,6 @@ impl Client {
             && self.inspect(|state| {
                 !state.readonly && !state.is_monitor && state.kind() != ClientType::PubSub
             })
-    }
-
-    /// The running writes get no further attempt.
-    pub(super) fn stop_writes(&self) {
-        self.presence.get().inspect(|presence| presence.mark_left());
     }
 
     /// How long a stopping node waits for the connection to become idle. After that, it closes between two batches.

@@ -323,7 +323,7 @@ impl Clients {
         let (own_client, others): (Vec<_>, Vec<_>) =
             self.matching(filter).into_iter().partition(|client| client.id == own);
         for client in &others {
-            client.stop_writes();
+            client.presence.get().inspect(|presence| presence.mark_left());
             client.closing.cancel();
         }
         (others.len(), !own_client.is_empty())

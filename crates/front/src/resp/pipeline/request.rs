@@ -138,7 +138,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             let response = result.as_ref().and_then(|result| result.as_ref().ok());
             tracking.on_response(response, &self.resp.front.table());
         }
-        self.session.has_unsent_pop |= pops;
+        self.session.has_unsent_pop |= pops && matches!(result, Some(Ok(_)));
         // Later commands have waited for this one, not for the node.
         self.waited = Duration::ZERO;
         result.unwrap_or_else(|| {

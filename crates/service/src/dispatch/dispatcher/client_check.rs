@@ -14,18 +14,22 @@ use raftcache_core::types::{Reason, ShardOp};
 use super::{Dispatcher, RetryState};
 use crate::routing::local_group::LocalGroup;
 
-/// A check has two such pauses. On a busy node, the first may end before the socket's task has run.
-const CHECK_PAUSE: Duration = Duration::from_millis(10);
+/// A check has two such pauses. On a busy node, the first may end before the socket's task has run. Together they exceed
+/// Linux's delayed acknowledgement of a retransmitted command, before which the client does not send its close again.
+const CHECK_PAUSE: Duration = Duration::from_millis(30);
 /// A node that stalls during each check must still make progress.
 const CHECKS_MAX: usize = 3;
 
-/// Whether an attempt has found the shard without a reachable leader.
+/// How far a request is with the check of its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outage {
     None,
+    /// An attempt has found the shard without a reachable leader.
     Met,
     /// The Redis connection has watched its socket since.
     Checked,
+    /// The write goes back to its caller, who retries it if it still waits.
+    Returned,
 }
 
 impl<G: LocalGroup> Dispatcher<G> {
@@ -66,9 +70,15 @@ impl<G: LocalGroup> Dispatcher<G> {
                 break;
             }
         }
+        // An operation on a stream cannot be cancelled, so no check shows that its caller has left.
+        if retry.request.caller.request_id.is_some()
+            && self.measures.interruptions.is_reconnecting()
+        {
+            retry.outage = Outage::Returned;
+        }
     }
 
-    /// Whether the request is a write whose client has left. Counts it then.
+    /// Whether the request is a write that gets no further attempt. Counts it if its client has left.
     #[inline]
     pub(super) fn drops_write(&self, retry: &RetryState<'_, G>) -> bool {
         let client = || retry.request.caller.budget.client();
@@ -76,7 +86,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         if is_abandoned {
             self.measures.abandoned_writes.inc();
         }
-        is_abandoned
+        is_abandoned || retry.outage == Outage::Returned
     }
 }
 
