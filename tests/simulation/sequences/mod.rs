@@ -4,6 +4,7 @@
 //! [`rules`] arranges one history for each safeguard. [`checker`] judges the histories of both. [`waiting`] checks INV-10,
 //! and [`giving_up`] that abandoned writes do not run late.
 
+mod atomic_reads;
 mod checker;
 mod faults;
 mod giving_up;

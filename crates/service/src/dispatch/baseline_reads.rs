@@ -82,8 +82,7 @@ impl BaselinePart {
     }
 
     fn discard_results(&mut self, caller: &Caller) {
-        let lengths = self.results.drain(..).flatten().map(|answer| answer.payload_bytes());
-        lengths.filter(|bytes| *bytes > 0).for_each(|bytes| caller.budget.release(bytes));
+        discard(&mut self.results, caller);
     }
 
     /// Whether the results held at the baseline, by the answers to `checks`. Moves the baseline, and drops outdated
@@ -112,7 +111,37 @@ impl BaselinePart {
     }
 }
 
+/// Drops results, and releases their reply budget.
+pub(super) fn discard(results: &mut Vec<StepResult>, caller: &Caller) {
+    let lengths = results.drain(..).flatten().map(|answer| answer.payload_bytes());
+    lengths.filter(|bytes| *bytes > 0).for_each(|bytes| caller.budget.release(bytes));
+}
+
 impl<G: LocalGroup> Dispatcher<G> {
+    /// Whether `reads_at_once` can serve several queries, wherever their slots move meanwhile.
+    pub(super) fn may_read_at_once(&self, queries: &[Query], caller: &Caller) -> bool {
+        let mut slots = queries.iter().flat_map(Query::keys).map(|key| slot_of(key));
+        let first = slots.next();
+        queries.len() > 1
+            && self.router.table().level.has_cross_shard_commits()
+            && (self.may_span(caller) || slots.all(|slot| Some(slot) == first))
+    }
+
+    /// `reads_at_once` for steps that are not split yet.
+    pub(super) async fn read_steps_at_once(
+        &self,
+        steps: Vec<TransactionStep>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let table = self.router.table();
+        let owner = |step: &TransactionStep| {
+            Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(steps.iter().map(owner));
+        self.reads_at_once(&table, Indexed::whole(steps).split(&owners), consistency, caller).await
+    }
+
     /// The results of linearizable reads, by place. `parts` were split by `table`, and have no writes.
     pub(crate) fn reads_at_once<'a>(
         &'a self,

@@ -106,13 +106,18 @@ impl<G: LocalGroup> Dispatcher<G> {
             TransactionStep::Read(query) => query,
             TransactionStep::Write(_) => unreachable!("no step writes"),
         }));
+        // Shared reads may show several states, which the steps of one command must not (INV-9).
+        let hot = hot.filter(|_| commands.is_empty());
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
         let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
             _ if queries.len() > ORDINARY_ENTRY_STEPS_MAX => {
                 Box::pin(self.many_reads(shard, queries, consistency, caller)).await
             }
             Some(read) => Box::pin(self.hot_reads(read, queries)).await,
-            None => self.reads(shard, queries, consistency, caller).await,
+            None => {
+                let is_atomic = caller.span == ShardSpan::Whole || !commands.is_empty();
+                self.read_part(shard, queries, consistency, is_atomic, caller).await
+            }
         };
         refuse_behind_first(&mut items, caller);
         Indexed { indices: part.indices, items }
@@ -230,13 +235,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller: &Caller,
         results: &mut Indexed<StepResult>,
     ) -> Option<Error> {
-        let table = self.router.table();
-        let owner = |step: &TransactionStep| {
-            Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
-        };
-        let owners = Vec::from_iter(reads.items.iter().map(owner));
-        let parts = Indexed::whole(reads.items).split(&owners);
-        let mut found = self.reads_at_once(&table, parts, Consistency::Linearizable, caller).await;
+        let mut found =
+            self.read_steps_at_once(reads.items, Consistency::Linearizable, caller).await;
         let first = found.iter().position(|one| one.as_ref().is_err_and(is_over_budget));
         let error = first.and_then(|at| {
             let refusal = found[at].clone();

@@ -3,6 +3,7 @@
 //! They run in rounds. A round answers the first of the remaining reads from one state, behind one barrier or lease check.
 //! It begins after the round before it has ended, so no read shows an older state than an earlier one (INV-1). If a round
 //! answers nothing, one read goes through `Dispatcher::run`, which handles failures. A read may thus be done twice.
+//! The reads of a command such as `MGET` must show one state (INV-9), so they start over with `baseline_reads` instead.
 
 use std::iter::repeat_with;
 
@@ -19,6 +20,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::reads::late_answers::LateAnswers;
 
+use crate::dispatch::baseline_reads::discard;
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::dispatch::indexed::Indexed;
 use crate::forward::UnansweredReads;
@@ -99,11 +101,23 @@ fn is_range(query: &Query) -> bool {
 
 impl<G: LocalGroup> Dispatcher<G> {
     /// One result for each query.
-    pub(crate) async fn reads(
+    pub(crate) fn reads(
+        &self,
+        shard: ShardId,
+        queries: Vec<Query>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> impl Future<Output = Vec<StepResult>> {
+        self.read_part(shard, queries, consistency, false, caller)
+    }
+
+    /// One result for each query. With `is_atomic`, linearizable ones show one point in time.
+    pub(crate) async fn read_part(
         &self,
         shard: ShardId,
         mut queries: Vec<Query>,
         consistency: Consistency,
+        is_atomic: bool,
         caller: &Caller,
     ) -> Vec<StepResult> {
         let group = GroupId::of_shard(shard);
@@ -127,6 +141,11 @@ impl<G: LocalGroup> Dispatcher<G> {
             _ => Vec::new(),
         };
         if results.len() < queries.len() {
+            if is_atomic && !consistency.any_replica() && self.may_read_at_once(&queries, caller) {
+                discard(&mut results, caller);
+                let steps = queries.into_iter().map(TransactionStep::Read).collect();
+                return Box::pin(self.read_steps_at_once(steps, consistency, caller)).await;
+            }
             if results.is_empty() && !source.unanswered.has_sizes() {
                 source.target = Target::Nowhere;
             }
