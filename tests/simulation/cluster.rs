@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::clock::{Clock as _, now};
 use raftcache_base::runtime::random::Random;
 use raftcache_base::runtime::sim_clock::SimClock;
 use raftcache_base::runtime::sim_process::SimProcess;
@@ -454,6 +454,14 @@ impl Cluster {
 
     pub fn jump_clock(&self, id: u64, delta_ms: i64) {
         self.stores.lock()[&id].clock.jump(delta_ms);
+    }
+
+    /// Steps all wall clocks to their median. Jumps and wrong rates leave them apart.
+    pub fn align_clocks(&self) {
+        let mut clocks = Vec::from_iter(self.stores.lock().values().map(|of| of.clock.clone()));
+        clocks.sort_by_key(|clock| clock.wall_us());
+        let median_us = clocks[clocks.len() / 2].wall_us();
+        clocks.iter().for_each(|clock| clock.jump((median_us - clock.wall_us()) / 1_000));
     }
 
     pub fn set_clock_rate(&self, id: u64, rate_ppm: u64) {

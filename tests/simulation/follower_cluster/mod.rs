@@ -186,6 +186,9 @@ async fn under_faults(seed: u64) -> Vec<String> {
     })
     .await;
     follower.cluster.network.set_drop_probability(0.0);
+    // A follower waits for as long as either side has no wall time.
+    source.cluster.align_clocks();
+    follower.cluster.align_clocks();
     violations.extend(formed(&follower.cluster).await.err());
     violations.extend(settled(&follower.cluster).await.err());
     let (tokens, written) = (source.fencing_tokens(1).await, source.write(0).await);
