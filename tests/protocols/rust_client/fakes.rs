@@ -168,7 +168,8 @@ impl Nodes {
             let (served, pinned) = (AtomicU64::new(0), Mutex::default());
             let node = Arc::new(FakeNode { id, world, script, served, pinned });
             let cancel = CancellationToken::new();
-            let (limits, metrics) = (FrontLimits::default(), Metrics::new());
+            let (mut limits, metrics) = (FrontLimits::default(), Metrics::new());
+            limits.clients.message_max = 4 << 20;
             let mode = serve_grpc(listener.into(), node.clone(), limits, &metrics, cancel.clone());
             nodes.nodes.push(node);
             nodes.stop.push((cancel, Some(mode)));
