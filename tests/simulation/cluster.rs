@@ -456,7 +456,6 @@ impl Cluster {
         self.stores.lock()[&id].clock.jump(delta_ms);
     }
 
-    /// Steps all wall clocks to their median. Jumps and wrong rates leave them apart.
     pub fn align_clocks(&self) {
         let mut clocks = Vec::from_iter(self.stores.lock().values().map(|of| of.clock.clone()));
         clocks.sort_by_key(|clock| clock.wall_us());

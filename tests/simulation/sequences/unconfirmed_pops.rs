@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::{NodeId, ShardId};
@@ -176,9 +177,16 @@ async fn pause(cluster: &Cluster, node: u64, length_ms: u64, doubled_max: usize)
 }
 
 #[test]
-fn without_repeated_confirmations_a_paused_leader_doubles_jobs() {
+fn without_repeated_confirmations_a_lost_frame_doubles_a_job() {
     needs(Safeguard::ConfirmationRetries, "doubled", &plan(), async |cluster| {
-        pause(cluster, LEADER, 7_000, 0).await
+        let queues = fill(cluster, AT_LEAST_ONCE).await;
+        let mut worker = RedisClient::to(cluster, FOLLOWER);
+        let jobs = ask(&mut worker, &[format!("RPOP {}", queues[0])]).await?;
+        let until = now() + ms(1_000);
+        cluster
+            .network
+            .set_filter(Box::new(move |_, _, kind| kind != FrameKind::Forward || now() > until));
+        judge(cluster, &queues, jobs, 0).await
     });
 }
 
@@ -189,6 +197,7 @@ fn only_a_long_pause_of_the_workers_node_doubles_jobs() {
         (FOLLOWER, 3_000, 0),
         (FOLLOWER, 8_000, IN_DOUBT),
         (FOLLOWER, 60_000, IN_DOUBT),
+        (LEADER, 7_000, 0),
     ] {
         let story = async |cluster: &Cluster| pause(cluster, paused, length_ms, doubled_max).await;
         assert_eq!(play(&plan(), &story), Ok(()), "node {paused} for {length_ms} ms");
