@@ -95,6 +95,7 @@ struct Store {
     /// The highest level of the build that the next start runs.
     build: Level,
     clock: Arc<SimClock>,
+    true_clock: Arc<SimClock>,
     incarnation: u64,
     /// Starts of the node, on whatever disks: no two lives draw the same random numbers.
     lives: u64,
@@ -158,7 +159,7 @@ impl Cluster {
         network.set_reordering(plan.reorder);
         let mut stores = BTreeMap::new();
         for id in 1..=plan.nodes {
-            let clock = SimClock::new(1_800_000_000_000);
+            let [clock, true_clock] = [1_800_000_000_000; 2].map(SimClock::new);
             let apart = plan.walls_differ_ms();
             clock.jump((random.bits() % (2 * apart + 1)) as i64 - apart as i64);
             let (shard_disk, control_disk, files) = blank_disks(&mut random, plan.bug);
@@ -171,6 +172,7 @@ impl Cluster {
                 directory: Arc::default(),
                 build: plan.first_build,
                 clock,
+                true_clock,
                 incarnation: 0,
                 lives: 0,
             };
@@ -456,11 +458,11 @@ impl Cluster {
         self.stores.lock()[&id].clock.jump(delta_ms);
     }
 
+    /// Steps all wall clocks to the true time. Jumps and wrong rates leave them apart.
     pub fn align_clocks(&self) {
-        let mut clocks = Vec::from_iter(self.stores.lock().values().map(|of| of.clock.clone()));
-        clocks.sort_by_key(|clock| clock.wall_us());
-        let median_us = clocks[clocks.len() / 2].wall_us();
-        clocks.iter().for_each(|clock| clock.jump((median_us - clock.wall_us()) / 1_000));
+        for store in self.stores.lock().values() {
+            store.clock.jump((store.true_clock.wall_us() - store.clock.wall_us()) / 1_000);
+        }
     }
 
     pub fn set_clock_rate(&self, id: u64, rate_ppm: u64) {
