@@ -458,6 +458,13 @@ impl Cluster {
         self.stores.lock()[&id].clock.jump(delta_ms);
     }
 
+    /// Whether most wall clocks agree, with a margin for the nodes' measurements.
+    pub fn has_wall_time(&self) -> bool {
+        let mut walls = Vec::from_iter(self.stores.lock().values().map(|of| of.clock.wall_ms()));
+        walls.sort_unstable();
+        walls.windows(walls.len() / 2 + 1).any(|most| most[most.len() - 1] - most[0] < 450)
+    }
+
     /// Steps all wall clocks to the true time. Jumps and wrong rates leave them apart.
     pub fn align_clocks(&self) {
         for store in self.stores.lock().values() {

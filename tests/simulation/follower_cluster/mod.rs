@@ -43,6 +43,8 @@ const SEEDS: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(120);
 /// After faults of clocks, a shard may log a new offset to wall time, which moves its deadlines (ADR 0005).
 const CLOCK_FAULTS_MS: u64 = 2_000;
+/// Without wall time, a shard that restarts does not count up to this much of its past (ADR 0005).
+const UNCOUNTED_MS: u64 = 10_000;
 
 /// A cluster, and a client of it.
 struct Site {
@@ -186,13 +188,15 @@ async fn under_faults(seed: u64) -> Vec<String> {
     })
     .await;
     follower.cluster.network.set_drop_probability(0.0);
+    let have_wall_time = source.cluster.has_wall_time() && follower.cluster.has_wall_time();
+    let tolerance_ms = if have_wall_time { CLOCK_FAULTS_MS } else { UNCOUNTED_MS };
     // A follower waits for as long as either side has no wall time.
     source.cluster.align_clocks();
     follower.cluster.align_clocks();
     violations.extend(formed(&follower.cluster).await.err());
     violations.extend(settled(&follower.cluster).await.err());
     let (tokens, written) = (source.fencing_tokens(1).await, source.write(0).await);
-    violations.extend(differences(&written, &follower.copy().await, CLOCK_FAULTS_MS));
+    violations.extend(differences(&written, &follower.copy().await, tolerance_ms));
     let while_following = std::mem::take(&mut its_book.era.lock().history);
     violations.extend(while_following.check_as_copy_of(&book.era.lock().history).err());
     follower.promote().await;
