@@ -272,6 +272,16 @@ groups:
           description: '{{ $value }} requests wait at {{ $labels.instance }} of {{ $labels.job }}.'
           runbook_url: docs/operate/runbook.md#raftcacheclientswait
 
+      - alert: RaftcachePopsLost
+        expr: sum by (job) (increase(raftcache_unconfirmed_pops_total{job=~".*raftcache.*", result="failed"}[15m])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Jobs may be lost.
+          description: '{{ $labels.job }} could not put back the elements of pops that no node confirmed.'
+          runbook_url: docs/operate/runbook.md#raftcachepopslost
+
       # One is enough: it fails again at each retry, and some client libraries hide the error.
       - alert: RaftcacheOversizedRequests
         expr: sum by (job, limit) (increase(raftcache_oversized_requests_total{job=~".*raftcache.*"}[15m])) > 0

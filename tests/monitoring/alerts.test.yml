@@ -319,6 +319,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftcacheClientsWait", job="raftcache-a", instance="a1"}', value: 1}
 
+  - name: one pop that was not put back
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_unconfirmed_pops_total{job="raftcache-a", instance="a1", result="failed"}', values: 0 0 1x30}
+      - {series: 'raftcache_unconfirmed_pops_total{job="raftcache-b", instance="b1", result="put_back"}', values: 0 0 1x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="RaftcachePopsLost", job="raftcache-a"}', value: 1}
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+
   - name: one oversized request
     interval: 1m
     input_series:
