@@ -63,7 +63,7 @@ impl FaultTolerance {
     pub fn remedy(&self) -> Option<String> {
         if let Some((NodeId(from), NodeId(to))) = self.broken_link {
             return Some(format!(
-                "Node {from} cannot connect to node {to}: check advertise.peer of node {to}, DNS and the firewall."
+                "Node {from} cannot connect to node {to}. Unless one has just started, check advertise.peer of node {to}, DNS and the firewall."
             ));
         }
         let remedy = if self.failures < Some(self.voters.saturating_sub(1) / 2) {
