@@ -82,6 +82,7 @@ section! {
         idle_timeout: QuietTimeout<600> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(86_400).into();
         /// The node closes a connection whose client reads no replies, or pauses inside a Redis command, for this time.
         /// [Subscribers](docs/guide/pubsub.md#limits) may pause longer.
+        /// While replies wait for the budget, a connection with 8 MiB unread gets a tenth of it.
         #[serde(with = "time")]
         stall_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);
         /// Idle time before the node sends a keepalive on a gRPC connection.

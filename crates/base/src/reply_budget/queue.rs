@@ -10,12 +10,14 @@ use std::time::Duration;
 use raftcache_core::types::{Error, Resource};
 use tokio::sync::Mutex;
 
-use super::{HeldReplyBytes, ReplyBudget};
+use super::{ConnectionReplyBudget, HeldReplyBytes, ReplyBudget};
 use crate::byte_budget::{ByteBudget, ReservedBytes};
 use crate::runtime::backoff::Backoff;
 
 /// The first in the queue polls, so that releasing a reply wakes nobody.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
+/// A few dozen connections with this much unread fill the default budget.
+const LARGE_HOLDER_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplyQueue {
@@ -35,6 +37,17 @@ pub(super) struct ReplyGrant {
     unspent_bytes: AtomicUsize,
 }
 
+impl ConnectionReplyBudget {
+    pub fn is_large_holder(&self) -> bool {
+        self.load() >= LARGE_HOLDER_BYTES
+    }
+
+    /// Whether any reply of the node waits for the budget.
+    pub fn has_waiters(&self) -> bool {
+        self.replies.queue.held.used() > 0
+    }
+}
+
 impl HeldReplyBytes {
     /// Checks that `bytes` more fit a reply that may wait. It does not overtake the queue.
     pub(super) fn check_in_order(
@@ -48,7 +61,7 @@ impl HeldReplyBytes {
         if own.saturating_add(bytes) <= self.grant.granted_bytes.load(Relaxed) {
             self.spend_grant(bytes);
             Ok(())
-        } else if replies.queue.held.used() > 0 {
+        } else if self.share.has_waiters() {
             Err(Error::exhausted(Resource::ReplyBytes, replies.all.limit()))
         } else {
             self.share.check(own, connection, node, bytes)

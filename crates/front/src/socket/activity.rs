@@ -21,6 +21,8 @@ use crate::front_limits::ClientLimits;
 /// Bytes of an HTTP/2 connection preface (24) and the first frame header (9), RFC 9113, section 3.4. A client that
 /// has sent them speaks HTTP/2, and gets keepalive probes from then on.
 pub const HTTP2_GREETING_BYTES: usize = 33;
+/// Shortens the stall time-out of a connection whose unread replies make others wait.
+const LARGE_HOLDER_DIVISOR: u64 = 10;
 
 /// How long a connection may keep this node waiting.
 #[derive(Clone, Copy, Debug)]
@@ -291,6 +293,11 @@ impl Activity {
             let may_pause =
                 self.subscribed.load(Ordering::Relaxed) && !self.replies.crowds_others();
             due(if may_pause { now_us } else { since_us }, stall_us, CloseReason::Stalled)?;
+            // Else the waiters would sit out a whole time-out for each few clients that never read.
+            if self.replies.is_large_holder() {
+                let since_us = if self.replies.has_waiters() { since_us } else { now_us };
+                due(since_us, stall_us / LARGE_HOLDER_DIVISOR, CloseReason::Stalled)?;
+            }
         }
         if self.requests.load(Ordering::Relaxed) == 0 {
             // Without a time-out for the handshake, the one for idleness counts from the start.
