@@ -6,7 +6,7 @@ Each node runs under its own group id, by which nftables knows its connections.
 import ctypes
 import shutil
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from programs import Unavailable
@@ -81,10 +81,23 @@ class Namespaces:
         subprocess.run(["mount", "-o", f"remount,size={size_bytes}", node.data], capture_output=True, check=True)
 
 
+def tcp_sockets():
+    return [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+
+
+def local_ports(pid):
+    files = set()
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        # The process may have closed it meanwhile.
+        with suppress(FileNotFoundError):
+            files.add(str(descriptor.readlink()))
+    return {int(row[1][-4:], 16) for row in tcp_sockets() if f"socket:[{row[9]}]" in files}
+
+
 def abandoned_connections(ports):
     """Those that a client has closed, while its kernel still sends or the server has not closed its end."""
     ends = {f"{port:04X}" for port in ports}
-    rows = (line.split()[1:4] for line in Path("/proc/net/tcp").read_text().splitlines())
+    rows = (row[1:4] for row in tcp_sockets())
     return sum({FIN_WAIT1: remote, CLOSE_WAIT: local}.get(state, "")[-4:] in ends for local, remote, state in rows)
 
 

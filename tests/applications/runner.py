@@ -1,6 +1,5 @@
 """Starts the servers and clients of the scenarios and of the events."""
 
-import itertools
 import shutil
 import sys
 import tempfile
@@ -86,7 +85,7 @@ def run_sick_nodes(report, make, options, names):
     own_disks = NAMESPACES.is_own and not sick_nodes.NEED_OWN_DISKS.isdisjoint(names)
     with running(report, make, options, {}, own_disks) as servers, ExitStack() as stack:
         clients = list(start_applications(report, servers, stack, options.clients))
-        for name, length_s in itertools.product(names, options.fault_seconds or [sick_nodes.LENGTH_S]):
+        for name, length_s in sick_nodes.with_lengths(names, options.fault_seconds):
             note(f"{name} for {length_s:g} s:")
             with report.event(servers, name) as tallies, Traffic(clients, tallies) as traffic:
                 sick_nodes.EVENTS[name](servers, traffic, length_s)

@@ -10,8 +10,14 @@ from traffic import Traffic
 
 # Longer than a request's deadline without a quorum, and than the default timeouts of redis-py and go-redis.
 LENGTH_S = 8
+# The link returns as the node closes its connections, and after the kernel has slowed its retransmissions.
+LENGTHS_S = {"own-cut-off": (2.5, LENGTH_S, 20)}
 # On an idle machine, a sick node delays the clients of the others by at most this.
 WAIT_MAX_S = 3
+
+
+def with_lengths(names, chosen_s):
+    return [(name, length_s) for name in names for length_s in chosen_s or LENGTHS_S.get(name, [LENGTH_S])]
 
 
 def other_node(fault, servers, traffic, length_s):
@@ -20,7 +26,7 @@ def other_node(fault, servers, traffic, length_s):
     node = next(node for node in reversed(servers.nodes) if node != master)
     servers.lead_all(node)
     own = [writer for writer in traffic.writers if writer.client.mode == CLUSTER]
-    with traffic.failing(own, fault is faults.cut_off):
+    with traffic.failing(own):
         with fault(servers, node):
             time.sleep(length_s)
             traffic.await_progress(but=own)
@@ -40,7 +46,7 @@ def own_node(fault, servers, traffic, length_s):
     for node in dict.fromkeys([servers.master(), servers.nodes[0]]):
         servers.lead_all(node)
         own = [writer for writer in traffic.writers if node in writer.client.nodes]
-        with traffic.failing(own, fault is faults.cut_off), traffic.losing(node):
+        with traffic.failing(own), traffic.losing(node):
             with fault(servers, node):
                 time.sleep(length_s)
             faults.await_recovery(servers, node)

@@ -12,7 +12,6 @@ DISCONNECTION = re.compile(
     r"Connect(ion)?\w*Error|BrokenPipe|broken pipe|[Cc]onnection (refused|reset|lost|closed)|ECONN|EPIPE|\bEOF\b|Socket closed"
     r"|read error on connection|went away|Error processing response from Redis node|No master found|LOADING|BusyLoadingError"
 )
-NO_QUORUM = re.compile(r"CLUSTERDOWN|ClusterDownError")
 TIMEOUT = re.compile(r"TimeoutError|i/o timeout")
 
 
@@ -23,8 +22,6 @@ class Tally:
     may_close: bool = False
     # Whether its own node fails. A client that times out closes its connection.
     may_time_out: bool = False
-    # Whether its own node is cut off. Clients can reach such a node before it has reconnected to its peers.
-    may_lack_quorum: bool = False
     # Whether the fault is within the window in which an abandoned write may run late.
     may_return: bool = False
     wait_max_s: float = math.inf
@@ -55,8 +52,7 @@ class Tally:
         self.doubled += times_applied > 1
 
     def unexpected(self):
-        errors = Counter({text: count for text, count in self.errors.items() if not (self.may_lack_quorum and NO_QUORUM.search(text))})
-        return errors if self.may_close else errors + self.closed
+        return self.errors if self.may_close else self.errors + self.closed
 
     def is_late(self):
         return self.longest_s > self.wait_max_s and not self.may_close

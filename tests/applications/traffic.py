@@ -117,11 +117,10 @@ class Traffic:
                 writer.tally.fail("the client makes no progress")
 
     @contextmanager
-    def failing(self, writers, is_cut_off):
+    def failing(self, writers):
         """The node of `writers` fails without warning. They may time out, lose connections and send commands again."""
         for writer in writers:
             writer.tally.may_close = writer.tally.may_time_out = writer.is_failing = True
-            writer.tally.may_lack_quorum = is_cut_off
         yield
         self.await_progress()
         for writer in writers:

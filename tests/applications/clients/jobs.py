@@ -6,8 +6,9 @@ from collections import Counter
 
 import job_apps
 import redis
-import rq
 from failover.deployments import eventually
+from failover.wire import HOST
+from namespaces import local_ports
 from programs import require
 from servers import BY_SENTINEL, PLAIN
 
@@ -66,10 +67,13 @@ class Rq(PythonQueue):
         self.app.enqueue(str(self.ledger), token)
 
     def is_idle(self):
-        try:
-            return all(worker.get_state() == "idle" for worker in rq.Worker.all(queue=self.app.queue))
-        except redis.ConnectionError:
-            return False
+        """rq calls itself idle some commands before it blocks."""
+        own = {f"{HOST}:{port}" for port in local_ports(self.process.pid)}
+        for node in self.nodes:
+            with redis.Redis(HOST, self.servers.port_of(node)) as server:
+                if any(client["addr"] in own and "b" in client["flags"] for client in server.client_list()):
+                    return True
+        return False
 
 
 class Sidekiq(JobQueue, Program):

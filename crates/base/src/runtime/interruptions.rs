@@ -6,6 +6,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
+use tokio::sync::Notify;
+
 use super::clock::{Instant, now};
 
 /// A client may give up on a request that is held up for this long.
@@ -19,7 +21,10 @@ const CATCH_UP_MS: u64 = 500;
 const RETRANSMIT_MS: u64 = 10_000;
 /// A shorter stall costs a node neither its quorum nor its connections.
 const LONG_STALL_MS: u64 = 750;
+/// Covers a dial that is under way, and the pause before the next.
 const RECONNECT_MS: u64 = 2_000;
+/// So long after it fell silent, a node that is cut off has closed its Redis connections. No error must come before that close.
+const CLOSE_MS: u64 = 3_000;
 const NEVER: u64 = u64::MAX;
 
 /// Identifies an interruption. A later one is greater.
@@ -33,10 +38,14 @@ pub struct Interruptions {
     /// When the node was last seen running. `NEVER` while stalls are not watched.
     alive_ms: AtomicU64,
     stall_ended_ms: AtomicU64,
+    recovers_until_ms: AtomicU64,
     reconnects_until_ms: AtomicU64,
     /// How much longer all peers may stay silent. It counts beats, so that a stall of this node is no silence.
     silence_left_ms: AtomicU64,
     fell_silent_ms: AtomicU64,
+    /// The `fell_silent_ms` of the last silence in which a client connected.
+    reached_silence_ms: AtomicU64,
+    silence_ended: Notify,
 }
 
 impl Default for Interruptions {
@@ -45,9 +54,12 @@ impl Default for Interruptions {
             epoch: now(),
             alive_ms: AtomicU64::new(NEVER),
             stall_ended_ms: AtomicU64::new(0),
+            recovers_until_ms: AtomicU64::new(0),
             reconnects_until_ms: AtomicU64::new(0),
             silence_left_ms: AtomicU64::new(0),
             fell_silent_ms: AtomicU64::new(0),
+            reached_silence_ms: AtomicU64::new(0),
+            silence_ended: Notify::new(),
         }
     }
 }
@@ -65,6 +77,7 @@ impl Interruptions {
             let left = self.silence_left_ms.fetch_update(Relaxed, Relaxed, count_down);
             if left.is_ok_and(|left| left <= BEAT_MS) && nodes() > 2 {
                 self.fell_silent_ms.store(at_ms, Relaxed);
+                self.reconnects_until_ms.fetch_max(at_ms + CLOSE_MS, SeqCst);
             }
             tokio::time::sleep(Duration::from_millis(BEAT_MS)).await;
         }
@@ -73,7 +86,45 @@ impl Interruptions {
     /// A peer was heard, and will be again within `silence_ms` unless a link fails.
     #[inline]
     pub fn on_peer_heard(&self, silence_ms: u64) {
+        let was_silent = self.is_silent();
         self.silence_left_ms.store(silence_ms, Relaxed);
+        if was_silent {
+            self.begin_reconnect();
+            self.silence_ended.notify_waiters();
+        }
+    }
+
+    /// Whether the node has stopped hearing its peers.
+    #[inline]
+    pub fn is_silent(&self) -> bool {
+        self.silent_since_ms().is_some()
+    }
+
+    pub async fn wait_for_peer(&self) {
+        let ended = self.silence_ended.notified();
+        if self.is_silent() {
+            ended.await;
+        }
+    }
+
+    /// The first client that connects during a silence may have noticed before the peers that the node's link is back.
+    pub fn on_client_connected(&self) {
+        if let Some(since_ms) = self.silent_since_ms()
+            && self.reached_silence_ms.swap(since_ms, Relaxed) != since_ms
+        {
+            self.begin_reconnect();
+        }
+    }
+
+    #[inline]
+    fn silent_since_ms(&self) -> Option<u64> {
+        let is_silent = self.silence_left_ms.load(Relaxed) == 0;
+        is_silent.then(|| self.fell_silent_ms.load(Relaxed)).filter(|since_ms| *since_ms > 0)
+    }
+
+    #[cold]
+    fn begin_reconnect(&self) {
+        self.reconnects_until_ms.fetch_max(self.ms(now()) + RECONNECT_MS, SeqCst);
     }
 
     /// Whether a stall has ended after `since`. `at` is the present time.
@@ -83,10 +134,15 @@ impl Interruptions {
     }
 
     /// Whether a long stall has ended so recently that the silence of the peers proves nothing.
-    pub fn is_reconnecting(&self) -> bool {
+    pub fn is_recovering_from_stall(&self) -> bool {
         let at_ms = self.ms(now());
         self.observe(at_ms);
-        at_ms < self.reconnects_until_ms.load(SeqCst)
+        at_ms < self.recovers_until_ms.load(SeqCst)
+    }
+
+    /// Whether the node may be about to reach its peers again, after a stall or a loss of its link.
+    pub fn is_reconnecting(&self) -> bool {
+        self.is_recovering_from_stall() || self.ms(now()) < self.reconnects_until_ms.load(SeqCst)
     }
 
     /// The last interruption that may have delayed a request, which `began` on a connection that was `opened` before. `at` is
@@ -110,7 +166,7 @@ impl Interruptions {
         if unseen_ms >= STALL_MS {
             self.stall_ended_ms.fetch_max(at_ms, SeqCst);
             if unseen_ms >= LONG_STALL_MS {
-                self.reconnects_until_ms.fetch_max(at_ms + RECONNECT_MS, SeqCst);
+                self.recovers_until_ms.fetch_max(at_ms + RECONNECT_MS, SeqCst);
             }
         }
         // A busy node that runs `watch` late has not stalled.
@@ -169,6 +225,29 @@ mod tests {
             })
             .await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silence_its_first_client_and_its_end_each_begin_a_reconnect() {
+        watched(3, async |node| {
+            node.on_client_connected();
+            node.on_peer_heard(750);
+            assert!(!node.is_reconnecting(), "a start is no silence");
+            for _ in 0..2 {
+                sleep(ms(3_000)).await;
+                assert!(node.is_reconnecting());
+                sleep(ms(1_000)).await;
+                assert!(!node.is_reconnecting());
+                node.on_client_connected();
+                assert!(node.is_reconnecting() && !node.is_recovering_from_stall());
+                sleep(ms(RECONNECT_MS)).await;
+                node.on_client_connected();
+                assert!(!node.is_reconnecting(), "only the peers are gone");
+                node.on_peer_heard(750);
+                assert!(node.is_reconnecting());
+            }
+        })
+        .await;
     }
 
     #[tokio::test(start_paused = true)]

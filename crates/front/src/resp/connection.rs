@@ -101,7 +101,14 @@ impl RespConnection {
     pub(super) async fn serve(mut self) {
         let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         self.session.registration.client.invalidations.wake_on_push(&task);
-        let end = self.work().await;
+        let at_once = self.service_permit.as_mut().and_then(|permit| permit.close_at_once.take());
+        let end = {
+            let work = pin!(self.work());
+            match &at_once {
+                Some(token) => Closing::new(token).run(work).await,
+                None => Some(work.await),
+            }
+        };
         self.service_permit = None;
         self.session.tracking = None;
         self.session.subscriptions = None;
@@ -109,10 +116,14 @@ impl RespConnection {
         self.session.batch_permit = None;
         self.session.overdraft = None;
         match end {
-            Ok(exit) => self.close(exit).await,
-            Err(error) => self.report_failure(&error),
+            Some(Ok(exit)) => self.close(exit).await,
+            Some(Err(error)) => self.report_failure(&error),
+            None => {}
         }
         self.set_busy(false);
+        if self.resp.metrics.interruptions.is_silent() {
+            self.reset_when_link_returns().await;
+        }
     }
 
     async fn work(&mut self) -> io::Result<Exit> {

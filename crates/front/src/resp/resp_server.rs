@@ -169,6 +169,7 @@ async fn accept(resp: Arc<Resp>, mut listener: Listener, connections: &TaskTrack
             RespPortKind::Sentinel => sentinel_port::serve(connected).boxed(),
             RespPortKind::Plain | RespPortKind::Cluster | RespPortKind::SentinelData => {
                 let Some(permit) = departure.admit(resp.kind) else { continue };
+                resp.metrics.interruptions.on_client_connected();
                 connected.serve_with(permit)
             }
         };

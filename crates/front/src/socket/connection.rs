@@ -84,6 +84,13 @@ impl Connection {
         self.socket.as_ref().tcp().map_or(-1, AsRawFd::as_raw_fd)
     }
 
+    /// Ends the connection with a TCP reset, which leaves at once.
+    pub(crate) fn reset(self) {
+        if let Some(Err(error)) = self.socket.as_ref().tcp().map(|tcp| tcp.set_zero_linger()) {
+            tracing::debug!(%error, "cannot reset a connection: it is closed instead");
+        }
+    }
+
     /// The client is still sending, so it has not stalled although it reads no replies.
     pub(crate) fn restart_stall_timeout(&mut self) {
         self.blocked_us = self.blocked_us.map(|_| self.activity.now_us());

@@ -22,7 +22,7 @@ use raftcache_core::types::{
     ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
-use self::client_check::Outage;
+use self::client_check::ClientCheck;
 use self::waiting::{ExtensionCause, RefusedRequest};
 use crate::cross_shard::Coordinator;
 use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop};
@@ -120,7 +120,7 @@ struct RetryState<'a, G: LocalGroup> {
     /// The shard request's caller, once its deadline has moved.
     extended: Option<Box<Caller>>,
     extension: Option<ExtensionCause>,
-    outage: Outage,
+    check: ClientCheck,
     /// Set once the request has waited for room.
     refused: Option<Box<RefusedRequest<'a>>>,
     /// The node's own id, from the first attempt that needs it.
@@ -154,15 +154,14 @@ impl<G: LocalGroup> Dispatcher<G> {
     pub(crate) async fn run_noting_target(
         &self,
         request: &ShardRequest,
-        last: Option<&mut Target>,
+        mut last: Option<&mut Target>,
     ) -> StepResult {
-        let pop = match request.caller.budget.recipient() {
-            Some(_) => Box::pin(self.open_pop(request)).await?,
-            None => None,
+        let pop = match OpenPop::of(self, request) {
+            Ok(pop) => pop,
+            Err(error) => Box::pin(self.reopen_pop(request, error)).await?,
         };
         let mut retry = RetryState::new(request, pop);
-        let (mut first_time, mut unread) = (Some(retry.began), Target::Nowhere);
-        let last = last.unwrap_or(&mut unread);
+        let mut first_time = Some(retry.began);
         loop {
             let time = first_time.take().unwrap_or_else(now);
             if self.doubts_client(&retry, time) {
@@ -170,37 +169,31 @@ impl<G: LocalGroup> Dispatcher<G> {
             }
             let at = self.router.locate(request.route);
             if retry.must_end(time, self, at.as_ref().ok()) {
-                let error = retry.attempts.expired(at.ok().map(|at| at.shard));
+                let error = retry.final_error(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }
             let at = match at {
                 Ok(at) => at,
-                // The shard was removed: the caller finds the new owners of its slots.
-                Err(_) if matches!(request.route, Route::Shard(_)) && self.router.epoch().0 > 0 => {
-                    let epoch = self.router.epoch();
-                    match retry.attempts.give_up(Reason::NotOwner { epoch }.into()) {
-                        RetryDecision::Fail(error) => return Err(error),
-                        RetryDecision::Follow(_) | RetryDecision::Pause => continue,
-                    }
-                }
                 Err(seen) => {
-                    self.router.changed(None, None, seen, retry.caller().deadline).await;
-                    trace::report_stage(retry.began, Stage::Route);
+                    Box::pin(self.wait_for_route(&mut retry, seen)).await?;
                     continue;
                 }
             };
             let believed = at.local.as_ref().and_then(LocalGroup::leader);
             let target = self.target(&mut retry, &at);
-            *last = target;
+            if let Some(last) = &mut last {
+                **last = target;
+            }
             retry.before_attempt();
             let error = match self.attempt(&mut retry, &at, target).await {
                 Some(Ok(answer)) => {
                     retry.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
                     return Ok(answer);
                 }
-                Some(Err(error)) => self.discount_stall(&request.caller, error),
-                None => self.discount_stall(&request.caller, self.no_target_error(&at)),
+                Some(Err(error)) => error,
+                None => self.no_target_error(&at),
             };
+            let error = self.excuse_reconnect(&request.caller, error);
             retry.on_failure(&error);
             if self.leaves_shard(request, &error) {
                 break;
@@ -479,7 +472,7 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
             request,
             extended: None,
             extension: None,
-            outage: Outage::None,
+            check: ClientCheck::Needless,
             refused: None,
             issued: None,
             began: now(),

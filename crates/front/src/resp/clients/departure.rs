@@ -119,7 +119,7 @@ pub(in crate::resp) async fn close_when_cut_off(resp: Arc<Resp>) {
             failed_checks = (!table.slots.is_empty()).then_some(0);
             continue;
         }
-        if resp.metrics.interruptions.is_reconnecting() {
+        if resp.metrics.interruptions.is_recovering_from_stall() {
             continue;
         }
         failed_checks = failed_checks.map(|count| count + 1);

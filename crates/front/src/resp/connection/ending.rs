@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raftcache_core::types::RespValue;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::RespConnection;
 use crate::resp::clients::departure::ServicePermit;
@@ -28,17 +29,30 @@ pub(super) enum Exit {
 
 impl RespConnection {
     /// Serves the client until `permit` ends the connection, at the latest.
-    pub(in crate::resp) fn serve_with(
-        mut self,
-        mut permit: ServicePermit,
-    ) -> BoxFuture<'static, ()> {
-        let close_at_once = permit.close_at_once.take();
+    pub(in crate::resp) fn serve_with(mut self, permit: ServicePermit) -> BoxFuture<'static, ()> {
         self.service_permit = Some(permit);
-        let serve = self.serve().boxed();
-        match close_at_once {
-            Some(token) => token.run_until_cancelled_owned(serve).map(drop).boxed(),
-            None => serve,
-        }
+        self.serve().boxed()
+    }
+
+    /// A close without a link reaches the client only with the kernel's next retransmission, or never. Until then a pool would
+    /// hand out the dead connection, and a blocked worker would wait on it.
+    #[cold]
+    pub(super) fn reset_when_link_returns(self) -> BoxFuture<'static, ()> {
+        let (resp, _, wire, _) = self.into_parts();
+        let mut socket = wire.into_socket();
+        Box::pin(async move {
+            let client_heard = async {
+                socket.shutdown().await?;
+                socket.read_u8().await
+            };
+            tokio::select! {
+                biased;
+                // With a byte, the end or an error, nothing is left to repeat.
+                _ = client_heard => {}
+                () = resp.cancel.cancelled() => {}
+                () = resp.metrics.interruptions.wait_for_peer() => socket.reset(),
+            }
+        })
     }
 
     /// Why the server closes the connection.

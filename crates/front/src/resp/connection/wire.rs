@@ -54,8 +54,7 @@ pub(in crate::resp) struct Wire {
     failed: Option<io::Error>,
     /// Holds the output back while it has popped elements for a client that may be gone.
     probe: Option<Box<ResetProbe>>,
-    /// Pops that are confirmed once their replies are written, the oldest first.
-    unwritten_pops: Vec<Delivery>,
+    unwritten_pops: UnwrittenPops,
     /// How many of them have had their replies put.
     put_pops: usize,
     /// Something was written since the last flush.
@@ -92,7 +91,7 @@ impl Wire {
             pushed_bytes: 0,
             failed: None,
             probe: None,
-            unwritten_pops: Vec::new(),
+            unwritten_pops: UnwrittenPops(Vec::new()),
             put_pops: 0,
             dirty: false,
         }
@@ -240,6 +239,10 @@ impl Wire {
         poll_fn(|cx| Pin::new(&mut self.socket).poll_shutdown(cx)).await
     }
 
+    pub(super) fn into_socket(self) -> Connection {
+        self.socket
+    }
+
     /// After `close`, discards input until the client closes too, or for `timeout`. A socket that is closed with
     /// unread bytes resets the connection, and the client loses the replies that it has not read.
     pub(super) async fn linger(&mut self, timeout: Duration) {
@@ -357,6 +360,7 @@ impl Wire {
     fn confirm_written_pops(&mut self) {
         if self.put_pops > 0 && self.output.is_empty() && !self.dirty {
             self.unwritten_pops
+                .0
                 .drain(..std::mem::take(&mut self.put_pops))
                 .for_each(Delivery::confirm);
         }
@@ -378,10 +382,13 @@ impl Wire {
     }
 }
 
-impl Drop for Wire {
+/// Pops that are confirmed once their replies are written, the oldest first.
+struct UnwrittenPops(Vec<Delivery>);
+
+impl Drop for UnwrittenPops {
     /// The last pop is put back first, so that a list regains its order.
     fn drop(&mut self) {
-        self.unwritten_pops.reverse();
+        self.0.reverse();
     }
 }
 
@@ -459,12 +466,12 @@ impl ReplySink for Wire {
     }
 
     fn confirm_when_written(&mut self, delivery: Delivery) {
-        self.unwritten_pops.push(delivery);
+        self.unwritten_pops.0.push(delivery);
     }
 
     #[inline]
     fn on_replies_put(&mut self) {
-        self.put_pops = self.unwritten_pops.len();
+        self.put_pops = self.unwritten_pops.0.len();
         self.confirm_written_pops();
     }
 

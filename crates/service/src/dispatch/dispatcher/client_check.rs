@@ -9,7 +9,7 @@ use raftcache_base::reply_budget::presence::ClientPresence;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::interruptions::{CLIENT_PATIENCE, Interruption};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::{Reason, ShardOp};
+use raftcache_core::types::{Error, Reason, ShardId, ShardOp};
 
 use super::{Dispatcher, RetryState};
 use crate::routing::local_group::LocalGroup;
@@ -22,12 +22,12 @@ const CHECKS_MAX: usize = 3;
 
 /// How far a request is with the check of its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Outage {
-    None,
+pub(super) enum ClientCheck {
+    Needless,
     /// An attempt has found the shard without a reachable leader.
-    Met,
+    Due,
     /// The Redis connection has watched its socket since.
-    Checked,
+    Done,
     /// The write goes back to its caller, who retries it if it still waits.
     Returned,
 }
@@ -36,7 +36,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     /// Whether `check_client` must run before an attempt at `time`.
     #[inline]
     pub(super) fn doubts_client(&self, retry: &RetryState<'_, G>, time: Instant) -> bool {
-        retry.outage == Outage::Met && time >= retry.began + CLIENT_PATIENCE
+        retry.check == ClientCheck::Due && time >= retry.began + CLIENT_PATIENCE
             || retry.is_write() && self.unchecked_interruption(retry, time).is_some()
     }
 
@@ -52,7 +52,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// A read only starts the check, for the writes behind it.
     pub(super) async fn check_client(&self, retry: &mut RetryState<'_, G>) {
-        retry.outage = Outage::Checked;
+        retry.check = ClientCheck::Done;
         let Some(client) = retry.request.caller.budget.client() else { return };
         client.set_in_doubt(true);
         if !retry.is_write() {
@@ -72,9 +72,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         // An operation on a stream cannot be cancelled, so no check shows that its caller has left.
         if retry.request.caller.request_id.is_some()
-            && self.measures.interruptions.is_reconnecting()
+            && self.measures.interruptions.is_recovering_from_stall()
         {
-            retry.outage = Outage::Returned;
+            retry.check = ClientCheck::Returned;
         }
     }
 
@@ -86,7 +86,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         if is_abandoned {
             self.measures.abandoned_writes.inc();
         }
-        is_abandoned || retry.outage == Outage::Returned
+        is_abandoned || retry.check == ClientCheck::Returned
     }
 }
 
@@ -94,6 +94,11 @@ impl<G: LocalGroup> RetryState<'_, G> {
     #[inline]
     fn is_write(&self) -> bool {
         matches!(self.request.operation, ShardOp::Write(_))
+    }
+
+    /// The error of a request that `must_end`. A returned write has time left, so it gets the retryable `NotReady`.
+    pub(super) fn final_error(&self, shard: Option<ShardId>) -> Error {
+        self.attempts.expired(shard.filter(|_| self.check != ClientCheck::Returned))
     }
 
     /// Notes a Redis client's failed attempt if its cause is an outage. One that has lasted to its deadline was only slow.
@@ -111,11 +116,11 @@ impl<G: LocalGroup> RetryState<'_, G> {
             _ => false,
         };
         if is_outage
-            && self.outage == Outage::None
+            && self.check == ClientCheck::Needless
             && self.request.caller.budget.is_waiting()
             && !is_disabled(Safeguard::ClientCheckAfterOutage)
         {
-            self.outage = Outage::Met;
+            self.check = ClientCheck::Due;
         }
     }
 }

@@ -17,6 +17,7 @@ use raftcache_core::types::{
 use tokio::time::sleep_until;
 
 use super::{Dispatcher, RetryState, ShardRequest};
+use crate::dispatch::abandoned_pops::OpenPop;
 use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
@@ -34,9 +35,11 @@ const MISSES_PER_SHARD: u32 = 4;
 impl<G: LocalGroup> Dispatcher<G> {
     /// Whether the caller's requests may go to the coordinator.
     pub(crate) fn may_span(&self, caller: &Caller) -> bool {
-        caller.span != ShardSpan::Never
-            && self.coordinator.is_started()
-            && self.router.reads_and_level().1.has_cross_shard_commits()
+        caller.span != ShardSpan::Never && self.can_coordinate()
+    }
+
+    pub(crate) fn can_coordinate(&self) -> bool {
+        self.coordinator.is_started() && self.router.reads_and_level().1.has_cross_shard_commits()
     }
 
     /// Runs a shard request whose keys may belong to several shards, to its end or its deadline.
@@ -69,7 +72,11 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     async fn run_at_coordinator(&self, request: &ShardRequest) -> StepResult {
-        let mut retry = RetryState::new(request, self.open_pop(request).await?);
+        let pop = match OpenPop::of(self, request) {
+            Ok(pop) => pop,
+            Err(error) => self.reopen_pop(request, error).await?,
+        };
+        let mut retry = RetryState::new(request, pop);
         self.coordinate(&mut retry).await
     }
 
@@ -102,12 +109,12 @@ impl<G: LocalGroup> Dispatcher<G> {
                 Box::pin(self.check_client(retry)).await;
             }
             if retry.must_end(time, self, None) {
-                break Err(retry.attempts.expired(Some(awaited)));
+                break Err(retry.final_error(Some(awaited)));
             }
             retry.before_attempt();
             let error = match self.submit(retry, misses, first_epoch).await {
                 Ok(answer) => break Ok(answer),
-                Err(error) => self.discount_stall(&retry.request.caller, error),
+                Err(error) => self.excuse_reconnect(&retry.request.caller, error),
             };
             retry.on_failure(&error);
             if let Some(what) = retry.request.caller.awaited_resource(&error)

@@ -11,15 +11,15 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, GroupId, Reason, Resource, RetryRule, ShardId};
 use tokio::time::{sleep, sleep_until};
 
-use super::client_check::Outage;
+use super::client_check::ClientCheck;
 use super::{Dispatcher, RetryState, ShardRequest};
 use crate::api::all_have_quorum;
 use crate::dispatch::abandoned_pops::{OpenPop, is_unwanted};
 use crate::request::Caller;
-use crate::retries::attempts::lacks_space;
+use crate::retries::attempts::{RetryDecision, lacks_space};
 use crate::retries::room_wait::{RoomWait, SpaceShortage};
 use crate::routing::local_group::LocalGroup;
-use crate::routing::router::Located;
+use crate::routing::router::{Located, Route, RoutingVersion};
 
 /// How often an attempt that has outlasted its deadline checks that the deadline may still grow.
 const OVERTIME_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -83,7 +83,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         // The deadline stands still only for a client that is still there.
         if now() >= caller.deadline
-            && retry.outage != Outage::Checked
+            && retry.check != ClientCheck::Done
             && !is_disabled(Safeguard::ClientCheckWhileWaiting)
         {
             self.check_client(retry).await;
@@ -109,20 +109,42 @@ impl<G: LocalGroup> Dispatcher<G> {
         Reason::DeadlineAfterPropose.into()
     }
 
-    /// `OpenPop::of`, for which a Redis client waits until a request id is free.
-    pub(super) async fn open_pop<'a>(
+    /// Waits for a routing table after `seen`, which lacks the request's shard.
+    ///
+    /// # Errors
+    /// The shard was removed. The caller finds the new owners of its slots.
+    pub(super) async fn wait_for_route(
+        &self,
+        retry: &mut RetryState<'_, G>,
+        seen: RoutingVersion,
+    ) -> Result<(), Error> {
+        let epoch = self.router.epoch();
+        if matches!(retry.request.route, Route::Shard(_)) && epoch.0 > 0 {
+            return match retry.attempts.give_up(Reason::NotOwner { epoch }.into()) {
+                RetryDecision::Fail(error) => Err(error),
+                RetryDecision::Follow(_) | RetryDecision::Pause => Ok(()),
+            };
+        }
+        self.router.changed(None, None, seen, retry.caller().deadline).await;
+        trace::report_stage(retry.began, Stage::Route);
+        Ok(())
+    }
+
+    /// Repeats `OpenPop::of` after `error`. A Redis client waits until a request id is free.
+    pub(super) async fn reopen_pop<'a>(
         &self,
         request: &'a ShardRequest,
+        mut error: Error,
     ) -> Result<Option<(Box<OpenPop<G>>, &'a Recipient)>, Error> {
         let mut wait = None;
         loop {
-            let error = match OpenPop::of(self, request) {
-                Ok(pop) => return Ok(pop),
-                Err(error) => error,
-            };
             let awaited = request.caller.awaited_resource(&error).filter(|_| !is_unwanted(request));
             let Some(what) = awaited else { return Err(self.measures.refused(error)) };
             wait.get_or_insert_with(|| RoomWait::new(&self.measures.waits, what)).pause().await;
+            error = match OpenPop::of(self, request) {
+                Ok(pop) => return Ok(pop),
+                Err(error) => error,
+            };
         }
     }
 
@@ -153,13 +175,13 @@ impl<G: LocalGroup> Dispatcher<G> {
             || self.measures.interruptions.is_reconnecting()
     }
 
-    /// Whether the caller waits although this node has no quorum, because its own stall may be the cause.
+    /// Whether the caller waits although this node has no quorum, because it is about to reach its peers again.
     pub(super) fn awaits_reconnect(&self, caller: &Caller) -> bool {
         caller.budget.is_waiting() && self.measures.interruptions.is_reconnecting()
     }
 
     /// Turns a lost quorum into a missing leader while the caller `awaits_reconnect`.
-    pub(super) fn discount_stall(&self, caller: &Caller, error: Error) -> Error {
+    pub(super) fn excuse_reconnect(&self, caller: &Caller, error: Error) -> Error {
         match error.reason {
             Reason::NoQuorum { group, .. } if self.awaits_reconnect(caller) => {
                 Reason::NoLeader { group }.into()
