@@ -28,7 +28,7 @@ use crate::scripts::{numbers, redis_step, reply};
 const SEEDS: u64 = 4;
 /// The even ones are lists, the odd ones sorted sets.
 const QUEUES: i64 = 6;
-/// Of each queue.
+/// Jobs in each queue.
 const JOBS: i64 = 100;
 const LOST: &str = "jobs are lost or doubled";
 

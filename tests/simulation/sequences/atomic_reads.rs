@@ -2,38 +2,98 @@
 
 use std::cell::Cell;
 
-use raftcache_core::types::NodeId;
+use raftcache_core::testing::mutant::Safeguard;
+use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
+use raftcache_core::types::{NodeId, ShardId};
 use tokio::time::sleep;
 
-use super::redis_client::RedisClient;
+use super::redis_client::{RedisClient, RedisPort};
+use super::waiting::{Verdict, needs};
 use super::{FOLLOWER, LEADER, ROUND, fixed_delay, gather_leaders};
-use crate::run::simulate;
+use crate::cluster::Cluster;
+use crate::cross_shard::stage::keys_of;
+
+/// A pipeline that ends with an `MGET`, whose first and last keys another client keeps setting together.
+#[derive(Default)]
+struct Reader {
+    port: RedisPort,
+    before: Vec<String>,
+    keys: Vec<String>,
+    padding_bytes: usize,
+    /// The nodes lose their connection during each read.
+    loses_link: bool,
+}
+
+impl Reader {
+    async fn run(&self, cluster: &Cluster) -> Verdict {
+        gather_leaders(cluster).await;
+        let (first, last) = (&self.keys[0], &self.keys[self.keys.len() - 1]);
+        let is_over = Cell::new(false);
+        let writes = async {
+            let mut client = RedisClient::to(cluster, LEADER);
+            for number in (0_u32..).take_while(|_| !is_over.get()) {
+                let value = format!("{number}{}", "_".repeat(self.padding_bytes));
+                client.must(&[format!("MSET {first} {value} {last} {value}")]).await;
+            }
+        };
+        let reads = async {
+            let mut client = RedisClient::connect_at(cluster, FOLLOWER, &self.port).unwrap();
+            let lines =
+                [self.before.clone(), vec![format!("MGET {}", self.keys.join(" "))]].concat();
+            let mut verdict = Ok(());
+            for _ in 0..10 {
+                sleep(ROUND * 10).await;
+                let fault = async {
+                    sleep(ROUND / 4).await;
+                    if self.loses_link {
+                        cluster.network.reset(NodeId(FOLLOWER), NodeId(LEADER));
+                    }
+                };
+                let (values, ()) = tokio::join!(biased; client.must(&lines), fault);
+                let [a, b] = [0, 1].map(|at| values[at].trim_end_matches('_'));
+                if a != b {
+                    verdict = Err(format!("half an MSET: {a} and {b}"));
+                }
+            }
+            is_over.set(true);
+            verdict
+        };
+        tokio::join!(biased; writes, reads).1
+    }
+}
 
 #[test]
-fn an_mget_whose_first_round_fails_sees_no_half_of_an_mset() {
-    simulate(fixed_delay(1), async |cluster| {
-        gather_leaders(&cluster).await;
-        for (a, b) in [("a", "b"), ("{tag}a", "{tag}b")] {
-            let is_over = Cell::new(false);
-            let writes = async {
-                let mut client = RedisClient::to(&cluster, LEADER);
-                for value in (0_u32..).take_while(|_| !is_over.get()) {
-                    client.must(&[format!("MSET {a} {value} {b} {value}")]).await;
-                }
-            };
-            let reads = async {
-                let mut client = RedisClient::to(&cluster, FOLLOWER);
-                for _ in 0..10 {
-                    sleep(ROUND * 10).await;
-                    client.send(&[format!("MGET {a} {b}")]).await.unwrap();
-                    sleep(ROUND / 4).await;
-                    cluster.network.reset(NodeId(FOLLOWER), NodeId(LEADER));
-                    let values = client.reply().await.unwrap();
-                    assert!(values.len() == 2 && values[0] == values[1], "{a}, {b}: {values:?}");
-                }
-                is_over.set(true);
-            };
-            tokio::join!(biased; writes, reads);
-        }
+fn without_starting_over_an_mget_whose_first_round_fails_sees_half_of_an_mset() {
+    for keys in [["a", "b"], ["{tag}a", "{tag}b"]] {
+        needs(Safeguard::CommandReadsAtOnce, "half", &fixed_delay(1), async |cluster| {
+            let keys = keys.map(str::to_owned).to_vec();
+            Reader { keys, loses_link: true, ..Reader::default() }.run(cluster).await
+        });
+    }
+}
+
+#[test]
+fn without_baselines_a_long_mget_with_one_hash_tag_sees_half_of_an_mset() {
+    let keys = Vec::from_iter((0..2 * ORDINARY_ENTRY_STEPS_MAX).map(|at| format!("{{tag}}{at}")));
+    needs(Safeguard::CommandReadsAtOnce, "half", &fixed_delay(1), async |cluster| {
+        Reader { keys: keys.clone(), ..Reader::default() }.run(cluster).await
     });
+}
+
+#[test]
+fn without_a_whole_retry_an_mget_above_the_reply_budget_sees_half_of_an_mset() {
+    for written in [0, 1] {
+        needs(Safeguard::CommandReadsAtOnce, "half", &fixed_delay(2), async |cluster| {
+            let [tag, written] =
+                [0, written].map(|shard| keys_of(cluster, ShardId(shard)).next().unwrap());
+            let mut reader = Reader {
+                before: vec![format!("SET {written} v"), format!("GET {{{tag}}}a")],
+                keys: vec![format!("{{{tag}}}a"), format!("{{{tag}}}b")],
+                padding_bytes: 100_000,
+                ..Reader::default()
+            };
+            reader.port.limits.resp.output_size_max = 250_000;
+            reader.run(cluster).await
+        });
+    }
 }

@@ -24,7 +24,7 @@ use crate::run::equal;
 
 const BYSTANDER: u64 = 3;
 const QUEUES: usize = 8;
-/// Of each queue.
+/// Jobs in each queue.
 const JOBS: usize = 200;
 const WORKERS: usize = 16;
 const AT_LEAST_ONCE: &str = "at-least-once";

@@ -134,6 +134,8 @@ pub enum Safeguard {
     RoundCloses,
     /// Reads that one frame leaves unanswered continue in their order.
     ReadsInOrder,
+    /// The reads of one command start over if they take several rounds.
+    CommandReadsAtOnce,
     /// A follower returns its copy of a hot key only if the leader has the same version.
     CopyVersion,
     /// A shard with a prepared batch grants no hold before that batch is overdue.

@@ -25,7 +25,7 @@ use raftcache_core::types::{
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::dispatch::indexed::Indexed;
 use crate::dispatch::multi::{refuse_behind_first, result_of_step};
-use crate::request::{Caller, StepResult};
+use crate::request::{Caller, ShardSpan, StepResult};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
 
@@ -118,13 +118,23 @@ pub(super) fn discard(results: &mut Vec<StepResult>, caller: &Caller) {
 }
 
 impl<G: LocalGroup> Dispatcher<G> {
-    /// Whether `reads_at_once` can serve several queries, wherever their slots move meanwhile.
-    pub(super) fn may_read_at_once(&self, queries: &[Query], caller: &Caller) -> bool {
-        let mut slots = queries.iter().flat_map(Query::keys).map(|key| slot_of(key));
-        let first = slots.next();
+    /// Whether `read_commands_at_once` can serve reads that take several rounds.
+    pub(super) fn may_read_at_once(&self, queries: &[Query], consistency: Consistency) -> bool {
         queries.len() > 1
-            && self.router.table().level.has_cross_shard_commits()
-            && (self.may_span(caller) || slots.all(|slot| Some(slot) == first))
+            && !consistency.any_replica()
+            && self.can_coordinate()
+            && !is_disabled(Safeguard::CommandReadsAtOnce)
+    }
+
+    /// `reads_at_once` for whole commands on one shard.
+    pub(super) async fn read_commands_at_once(
+        &self,
+        queries: Vec<Query>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let steps = queries.into_iter().map(TransactionStep::Read).collect();
+        self.read_steps_at_once(steps, consistency, caller).await
     }
 
     /// `reads_at_once` for steps that are not split yet.
@@ -248,7 +258,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         let request = ShardRequest {
             operation,
             route,
-            caller: Caller { request_id: None, ..caller.clone() },
+            // A migration may part the slots of a cluster client's commands, which is no reason to refuse them.
+            caller: Caller { request_id: None, span: ShardSpan::Whole, ..caller.clone() },
         };
         match self.run_spanning(&request).await? {
             ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {

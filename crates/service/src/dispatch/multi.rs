@@ -10,6 +10,7 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::TransactionMode;
 use raftcache_core::types::limits::{FIELD_WORK, ORDINARY_ENTRY_STEPS_MAX};
 use raftcache_core::types::slot::slot_of;
@@ -109,17 +110,19 @@ impl<G: LocalGroup> Dispatcher<G> {
         // Shared reads may show several states, which the steps of one command must not (INV-9).
         let hot = hot.filter(|_| commands.is_empty());
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
+        let is_atomic = caller.span == ShardSpan::Whole || !commands.is_empty();
+        let is_long = queries.len() > ORDINARY_ENTRY_STEPS_MAX;
         let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
-            _ if queries.len() > ORDINARY_ENTRY_STEPS_MAX => {
-                Box::pin(self.many_reads(shard, queries, consistency, caller)).await
+            _ if is_long && is_atomic && self.may_read_at_once(&queries, consistency) => {
+                Box::pin(self.read_commands_at_once(queries, consistency, caller)).await
             }
+            _ if is_long => Box::pin(self.many_reads(shard, queries, consistency, caller)).await,
             Some(read) => Box::pin(self.hot_reads(read, queries)).await,
-            None => {
-                let is_atomic = caller.span == ShardSpan::Whole || !commands.is_empty();
-                self.read_part(shard, queries, consistency, is_atomic, caller).await
-            }
+            None => self.read_part(shard, queries, consistency, is_atomic, caller).await,
         };
-        refuse_behind_first(&mut items, caller);
+        if caller.budget.is_waiting() {
+            refuse_from_command(&mut items, &part.indices, commands);
+        }
         Indexed { indices: part.indices, items }
     }
 
@@ -174,9 +177,9 @@ impl<G: LocalGroup> Dispatcher<G> {
                 let error = result.as_ref().err().cloned();
                 results.push(at, result);
                 error
-            } else if span == ShardSpan::Whole
+            } else if (span == ShardSpan::Whole || !has_caller_id && !commands.is_empty())
                 && items.iter().all(reads_one_key)
-                && self.may_span(&caller)
+                && self.can_coordinate()
             {
                 let reads = Indexed { indices, items };
                 Box::pin(self.separate_reads(reads, commands, &caller, &mut results)).await
@@ -226,8 +229,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         results
     }
 
-    /// Runs reads outside the transaction of their pipeline. Returns the error of the first that is over
-    /// budget. Its whole command gets that error, so that the retry sees one point in time too.
+    /// Runs reads outside the transaction of their pipeline. Returns the error of the first that is over budget.
     async fn separate_reads(
         &self,
         reads: Indexed<TransactionStep>,
@@ -237,12 +239,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     ) -> Option<Error> {
         let mut found =
             self.read_steps_at_once(reads.items, Consistency::Linearizable, caller).await;
-        let first = found.iter().position(|one| one.as_ref().is_err_and(is_over_budget));
-        let error = first.and_then(|at| {
-            let refusal = found[at].clone();
-            found[command_start(&reads.indices, commands, at)..].fill(refusal.clone());
-            refusal.err()
-        });
+        let error = refuse_from_command(&mut found, &reads.indices, commands);
         results.extend(&reads.indices, found.into_iter());
         error
     }
@@ -335,7 +332,8 @@ impl<G: LocalGroup> Dispatcher<G> {
                 }
                 if request.caller.budget.is_waiting() {
                     let end = first_read_to_repeat(&steps, &all);
-                    let stops_at_read = spans && steps.get(end).is_some_and(reads_one_key);
+                    let stops_at_read =
+                        steps.get(end).is_some_and(reads_one_key) && self.can_coordinate();
                     all.truncate(if stops_at_read { command_start(end) } else { end });
                 }
                 Ok((all, steps))
@@ -486,6 +484,21 @@ fn refuse_steps(
         }
     }
     (!others.indices.is_empty()).then_some(others)
+}
+
+/// `refuse_behind_first`, from the start of that read's command, so that its retry sees one point in time too (INV-9).
+/// Returns the refusal.
+fn refuse_from_command(
+    items: &mut [StepResult],
+    indices: &[usize],
+    commands: &[Range<usize>],
+) -> Option<Error> {
+    let at = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))?;
+    let refusal = items[at].clone();
+    let is_whole = !is_disabled(Safeguard::CommandReadsAtOnce);
+    let start = if is_whole { command_start(indices, commands, at) } else { at };
+    items[start..].fill(refusal.clone());
+    refusal.err()
 }
 
 /// A retried read would show a newer state than the reads behind it, so those are retried too.

@@ -141,10 +141,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             _ => Vec::new(),
         };
         if results.len() < queries.len() {
-            if is_atomic && !consistency.any_replica() && self.may_read_at_once(&queries, caller) {
+            if is_atomic && self.may_read_at_once(&queries, consistency) {
                 discard(&mut results, caller);
-                let steps = queries.into_iter().map(TransactionStep::Read).collect();
-                return Box::pin(self.read_steps_at_once(steps, consistency, caller)).await;
+                return Box::pin(self.read_commands_at_once(queries, consistency, caller)).await;
             }
             if results.is_empty() && !source.unanswered.has_sizes() {
                 source.target = Target::Nowhere;
