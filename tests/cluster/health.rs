@@ -173,6 +173,12 @@ async fn refused_at_once(cluster: &ProcessCluster) {
         code == 503 && problem.contains("no_quorum") && problem.contains("rejected"),
         "{problem}"
     );
+    // The first Redis client waits, because it may be the first sign that the node's link is back.
+    let began = now();
+    let first = resp(&member.resp, &["SET", "k", "v"]).await;
+    let waited = now() - began;
+    assert!(first.starts_with("-CLUSTERDOWN "), "{first}");
+    assert!(waited < Duration::from_secs(2) + SLACK, "{waited:?}");
     let began = now();
     let answer = resp(&member.resp, &["SET", "k", "v"]).await;
     let redis = now() - began;

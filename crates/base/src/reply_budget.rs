@@ -7,7 +7,7 @@
 
 pub mod delivery;
 pub mod presence;
-mod queue;
+pub(crate) mod queue;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
@@ -35,8 +35,8 @@ pub struct NodeReplyBudget {
     connection_bytes_max: usize,
     /// Invariant: it counts the sum of `held` over all shares of the node.
     all: ByteBudget,
-    /// Each protocol has its own, and only Redis clients use it.
-    queue: ReplyQueue,
+    /// Only Redis clients wait in it.
+    queue: Arc<ReplyQueue>,
     refused: IntCounter,
     refused_connection: IntCounter,
     refused_request: IntCounter,
@@ -84,13 +84,13 @@ enum WhenFull {
 }
 
 impl NodeReplyBudget {
-    /// All front ends of a node share one counter, which `metrics` holds.
+    /// All front ends of a node share one counter and one queue, which `metrics` holds.
     pub fn new(bytes_max: usize, connection_bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         Arc::new(NodeReplyBudget {
             connection_bytes_max,
             all: metrics.budgets.named("replies", bytes_max),
-            queue: ReplyQueue::default(),
+            queue: Arc::clone(&metrics.budgets.reply_queue),
             refused: refused("reply_bytes"),
             refused_connection: refused("connection_reply_bytes"),
             refused_request: refused("reads_reply"),

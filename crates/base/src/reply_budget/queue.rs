@@ -20,7 +20,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_m
 const LARGE_HOLDER_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct ReplyQueue {
+pub(crate) struct ReplyQueue {
     /// tokio: fair, and held by the first reply while it waits.
     first: Mutex<()>,
     /// What the connections in the queue hold. They may not release it before their turn. Above 0 while any waits.

@@ -169,6 +169,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     ) -> Indexed<StepResult> {
         let mut results = Indexed::with_capacity(part.indices.len());
         let mut whole = Some(part);
+        let keeps_commands = !commands.is_empty() && !is_disabled(Safeguard::CommandReadsAtOnce);
         while let Some(Indexed { indices, mut items }) = whole.take().or_else(|| left.pop()) {
             let caller = Caller { part: ordinal(indices[0], &items[0]), ..caller.clone() };
             let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
@@ -177,7 +178,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 let error = result.as_ref().err().cloned();
                 results.push(at, result);
                 error
-            } else if (span == ShardSpan::Whole || !has_caller_id && !commands.is_empty())
+            } else if (span == ShardSpan::Whole || !has_caller_id && keeps_commands)
                 && items.iter().all(reads_one_key)
                 && self.can_coordinate()
             {
