@@ -75,7 +75,9 @@ impl Interruptions {
             self.alive_ms.store(if nodes() > 1 { at_ms } else { NEVER }, SeqCst);
             let count_down = |left: u64| (left > 0).then(|| left.saturating_sub(BEAT_MS));
             let left = self.silence_left_ms.fetch_update(Relaxed, Relaxed, count_down);
-            if left.is_ok_and(|left| left <= BEAT_MS) && nodes() > 2 {
+            if nodes() <= 2 {
+                self.fell_silent_ms.store(0, Relaxed);
+            } else if left.is_ok_and(|left| left <= BEAT_MS) {
                 self.fell_silent_ms.store(at_ms, Relaxed);
                 self.reconnects_until_ms.fetch_max(at_ms + CLOSE_MS, SeqCst);
             }

@@ -110,7 +110,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         // Shared reads may show several states, which the steps of one command must not (INV-9).
         let hot = hot.filter(|_| commands.is_empty());
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
-        let is_atomic = caller.span == ShardSpan::Whole || !commands.is_empty();
+        let is_atomic = caller.span == ShardSpan::Whole || has_command(&part.indices, commands);
         let is_long = queries.len() > ORDINARY_ENTRY_STEPS_MAX;
         let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
             _ if is_long && is_atomic && self.may_read_at_once(&queries, consistency) => {
@@ -169,7 +169,6 @@ impl<G: LocalGroup> Dispatcher<G> {
     ) -> Indexed<StepResult> {
         let mut results = Indexed::with_capacity(part.indices.len());
         let mut whole = Some(part);
-        let keeps_commands = !commands.is_empty() && !is_disabled(Safeguard::CommandReadsAtOnce);
         while let Some(Indexed { indices, mut items }) = whole.take().or_else(|| left.pop()) {
             let caller = Caller { part: ordinal(indices[0], &items[0]), ..caller.clone() };
             let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
@@ -178,7 +177,8 @@ impl<G: LocalGroup> Dispatcher<G> {
                 let error = result.as_ref().err().cloned();
                 results.push(at, result);
                 error
-            } else if (span == ShardSpan::Whole || !has_caller_id && keeps_commands)
+            } else if (span == ShardSpan::Whole
+                || !has_caller_id && has_command(&indices, commands))
                 && items.iter().all(reads_one_key)
                 && self.can_coordinate()
             {
@@ -190,7 +190,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 match self.together(items, start_of, caller).await {
                     Ok((replies, items)) => {
                         let steps = Indexed { indices, items };
-                        record_replies(steps, replies, &mut results, &mut left);
+                        record_replies(steps, commands, replies, &mut results, &mut left);
                         None
                     }
                     Err((error, items))
@@ -377,6 +377,13 @@ fn may_pass_in_halves(error: &Error, is_divisible: bool) -> bool {
             && matches!(error.reason, Reason::TooLarge { .. } | Reason::InvalidArgument { .. })
 }
 
+/// Whether `indices` has several steps of one command.
+fn has_command(indices: &[usize], commands: &[Range<usize>]) -> bool {
+    let second = |start: usize| indices.get(indices.partition_point(|index| *index < start) + 1);
+    commands.iter().any(|steps| second(steps.start).is_some_and(|index| *index < steps.end))
+        && !is_disabled(Safeguard::CommandReadsAtOnce)
+}
+
 /// The position in `indices` of the first step of the same command as the step at index `at`.
 fn command_start(indices: &[usize], commands: &[Range<usize>], at: usize) -> usize {
     let command = commands.get(commands.partition_point(|range| range.end <= indices[at]));
@@ -440,18 +447,22 @@ fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
 /// Records the replies of the first steps, and pushes the steps that the shard did not run onto `left`.
 fn record_replies(
     mut steps: Indexed<TransactionStep>,
+    commands: &[Range<usize>],
     replies: Vec<Reply>,
     results: &mut Indexed<StepResult>,
     left: &mut Vec<Indexed<TransactionStep>>,
 ) {
-    if replies.len() < steps.indices.len() {
-        left.push(steps.split_off(replies.len().max(1)));
+    let count = steps.indices.len();
+    if replies.is_empty() {
+        // Alone, the first command or else its first step either waits for its turn or gets its own error.
+        let second = (1..count).find(|at| command_start(&steps.indices, commands, *at) == *at);
+        left.push(steps.split_off(second.unwrap_or(1)));
+        return left.push(steps);
     }
-    match replies.is_empty() {
-        // Alone, the first step either waits for its turn or gets its own error.
-        true => left.push(steps),
-        false => results.extend(&steps.indices, replies.into_iter().map(result_of_step)),
+    if replies.len() < count {
+        left.push(steps.split_off(replies.len()));
     }
+    results.extend(&steps.indices, replies.into_iter().map(result_of_step));
 }
 
 /// The first read behind the last write whose value did not fit the entry; without one, the number of replies.

@@ -14,6 +14,8 @@ use crate::resp::shared::RespPortKind;
 
 /// How long a refused connection is still read: its client may never stop sending.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
+/// How long a closed connection keeps its permit while the node hears no peer.
+const LINK_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Why a connection ends.
 pub(super) enum Exit {
@@ -38,7 +40,8 @@ impl RespConnection {
     /// hand out the dead connection, and a blocked worker would wait on it.
     #[cold]
     pub(super) fn reset_when_link_returns(self) -> BoxFuture<'static, ()> {
-        let (resp, _, wire, _) = self.into_parts();
+        let (resp, _, wire, activity) = self.into_parts();
+        activity.set_protected(false);
         let mut socket = wire.into_socket();
         Box::pin(async move {
             let client_heard = async {
@@ -48,7 +51,7 @@ impl RespConnection {
             tokio::select! {
                 biased;
                 // With a byte, the end or an error, nothing is left to repeat.
-                _ = client_heard => {}
+                _ = tokio::time::timeout(LINK_WAIT_MAX, client_heard) => {}
                 () = resp.cancel.cancelled() => {}
                 () = resp.metrics.interruptions.wait_for_peer() => socket.reset(),
             }
