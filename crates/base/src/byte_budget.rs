@@ -53,6 +53,15 @@ impl Default for ByteBudget {
     }
 }
 
+/// Those who wait for room in a budget, in order of arrival.
+#[derive(Debug, Default)]
+pub(crate) struct BudgetQueue {
+    /// tokio: fair, and held by the first while it waits.
+    pub(crate) first: tokio::sync::Mutex<()>,
+    /// What the waiters hold of the budget. They may not release it before their turn. Above 0 while any waits.
+    pub(crate) held: ByteBudget,
+}
+
 impl ByteBudget {
     /// Creates a budget outside any pool.
     pub fn new(bytes_max: usize) -> Self {

@@ -7,7 +7,7 @@
 
 pub mod delivery;
 pub mod presence;
-pub(crate) mod queue;
+mod queue;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::delivery::Recipient;
 use self::presence::ClientPresence;
-use self::queue::{ReplyGrant, ReplyQueue};
-use super::byte_budget::ByteBudget;
+use self::queue::ReplyGrant;
+use super::byte_budget::{BudgetQueue, ByteBudget};
 use super::metrics::Metrics;
 
 /// Estimated size of a reply without its values: names, numbers and containers.
@@ -36,7 +36,7 @@ pub struct NodeReplyBudget {
     /// Invariant: it counts the sum of `held` over all shares of the node.
     all: ByteBudget,
     /// Only Redis clients wait in it.
-    queue: Arc<ReplyQueue>,
+    queue: Arc<BudgetQueue>,
     refused: IntCounter,
     refused_connection: IntCounter,
     refused_request: IntCounter,

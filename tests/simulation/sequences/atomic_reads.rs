@@ -17,6 +17,7 @@ use crate::cross_shard::stage::keys_of;
 #[derive(Default)]
 struct Reader {
     port: RedisPort,
+    is_at_leader: bool,
     before: Vec<String>,
     keys: Vec<String>,
     padding_bytes: usize,
@@ -37,7 +38,8 @@ impl Reader {
             }
         };
         let reads = async {
-            let mut client = RedisClient::connect_at(cluster, FOLLOWER, &self.port).unwrap();
+            let node = if self.is_at_leader { LEADER } else { FOLLOWER };
+            let mut client = RedisClient::connect_at(cluster, node, &self.port).unwrap();
             let lines =
                 [self.before.clone(), vec![format!("MGET {}", self.keys.join(" "))]].concat();
             let mut verdict = Ok(());
@@ -90,6 +92,7 @@ fn without_a_whole_retry_an_mget_above_the_reply_budget_sees_half_of_an_mset() {
                 before: vec![format!("SET {written} v"), format!("GET {{{tag}}}a")],
                 keys: vec![format!("{{{tag}}}a"), format!("{{{tag}}}b")],
                 padding_bytes: 100_000,
+                is_at_leader: true,
                 ..Reader::default()
             };
             reader.port.limits.resp.output_size_max = 250_000;

@@ -6,9 +6,8 @@ use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
 
 use super::Section;
-use crate::byte_budget::{BudgetPool, ByteBudget};
+use crate::byte_budget::{BudgetPool, BudgetQueue, ByteBudget};
 use crate::metric_set;
-use crate::reply_budget::queue::ReplyQueue;
 use crate::script_memory::ScriptMemory;
 use crate::spare_memory::LargeRequestMemory;
 
@@ -18,7 +17,7 @@ metric_set! {
         /// parking_lot: locked when a node starts and when metrics are read.
         budgets: Arc<Mutex<Vec<BudgetGauge>>> = Arc::default();
         pub pool: Arc<BudgetPool> = Arc::clone(pool);
-        pub(crate) reply_queue: Arc<ReplyQueue> = Arc::default();
+        pub(crate) reply_queue: Arc<BudgetQueue> = Arc::default();
         pub spare: LargeRequestMemory = LargeRequestMemory::new(pool.add());
         pub scripts: Arc<ScriptMemory> = Arc::new(ScriptMemory::new(pool.add()));
         /// Memory in use: `process` (all memory that the kernel cannot reclaim), `replies`, `requests`, `http_bodies`,

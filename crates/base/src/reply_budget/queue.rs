@@ -8,24 +8,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use raftcache_core::types::{Error, Resource};
-use tokio::sync::Mutex;
 
 use super::{ConnectionReplyBudget, HeldReplyBytes, ReplyBudget};
-use crate::byte_budget::{ByteBudget, ReservedBytes};
+use crate::byte_budget::ReservedBytes;
 use crate::runtime::backoff::Backoff;
 
 /// The first in the queue polls, so that releasing a reply wakes nobody.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 /// A few dozen connections with this much unread fill the default budget.
 const LARGE_HOLDER_BYTES: usize = 8 << 20;
-
-#[derive(Debug, Default)]
-pub(crate) struct ReplyQueue {
-    /// tokio: fair, and held by the first reply while it waits.
-    first: Mutex<()>,
-    /// What the connections in the queue hold. They may not release it before their turn. Above 0 while any waits.
-    held: ByteBudget,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct ReplyGrant {
