@@ -11,7 +11,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const RECENT_SAMPLES: usize = 20;
 const KEPT_SAMPLES: usize = 100;
 /// A late sample also stands for the missed ones, but not for all: a single pause is over when the node notices it.
-const REPEATS_MAX: u128 = 3;
+const REPEATS_MAX: u128 = 4;
 /// A shorter lag is not worth a transfer.
 const LAG_MIN: Duration = Duration::from_millis(75);
 /// Longer lags count as this one, so that a peer with a quarter of a second is never fast.
@@ -85,8 +85,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_one_pause_nor_the_own_load_is_a_lasting_lag() {
-        for (pauses, cpus, lasts) in [(1, 0.0, false), (4, 0.0, true), (40, 0.9, false)] {
+    fn neither_two_pauses_nor_the_own_load_are_a_lasting_lag() {
+        for (pauses, cpus, lasts) in [(2, 0.0, false), (3, 0.0, true), (40, 0.9, false)] {
             let pause = Duration::from_secs(60);
             let mut history = LagHistory::default();
             (0..pauses).for_each(|_| history.record(LagSample { disk: pause, timer: pause, cpus }));
