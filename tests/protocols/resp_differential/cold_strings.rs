@@ -39,7 +39,7 @@ async fn compare(codec: &str) {
         pair.reset().await;
         pair.run(&commands[0]).await.unwrap();
         let demotions = counts.demotions + commands[0].len() as u64 / 2;
-        until("all values are spilled", FORMS, async || {
+        until(&format!("all values of RAFTCACHE_SEED={seed} are spilled"), FORMS, async || {
             counts.observe(&node.page(0, "/metrics").await.1);
             (counts.demotions >= demotions).then_some(())
         })
