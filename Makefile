@@ -68,6 +68,8 @@ FUZZ_S ?= 600
 FUZZ_TARGETS ?=
 # Seconds of load in make test-soak. A shorter run does not judge memory, files, threads and disk.
 SOAK_S ?= 3600
+# The phases of make test-soak. `drift` alone takes a few minutes.
+SOAK_PHASES ?= drift load
 # Seconds that make profile looks at a node.
 PROFILE_S ?= 10
 # make test-partition: how long clients work, on `containers` or `processes` (empty: containers where a
@@ -198,7 +200,7 @@ test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, an
 test-soak: ## An hour of mixed load and kills on a full cache; memory, files, threads and disk must level off: docs/internals/testing.md
 	@python3 -B -m unittest --quiet tests.soak.test_checkers
 	$(SERVER)
-	exec python3 -B -m tests.soak --binary "$$binary" --seconds "$(SOAK_S)" --run-dir "$(RUN_DIR)"
+	exec python3 -B -m tests.soak --binary "$$binary" --phases $(SOAK_PHASES) --seconds "$(SOAK_S)" --run-dir "$(RUN_DIR)"
 
 test-upgrade: PROFILE = dev
 test-upgrade: ## Upgrade a cluster of each release while clients work and nodes fail: docs/internals/testing.md

@@ -1,4 +1,4 @@
-"""Runs mixed load on a full cache while clients leave and nodes are killed, and checks that the nodes' resources level off."""
+"""Drifts the values of a cache that is not full. Then runs mixed load on a full one while clients leave and nodes are killed."""
 
 import argparse
 import os
@@ -17,10 +17,12 @@ from tests.soak import levels, shapes
 from tests.soak.client import Client
 from tests.soak.cluster import RECOVERY_S, SoakCluster
 from tests.soak.departures import departures
+from tests.soak.drift import drift
 from tests.soak.levels import JUDGED_S, Check
 from tests.soak.samples import Samples
 from tests.soak.tally import Tally
 
+PHASES = ("drift", "load")
 SAMPLE_EVERY_S = 5
 KILL_EVERY_S = 200
 # By shape, the node of each client. Every shape has one at node 1, where a leak shows.
@@ -52,9 +54,11 @@ def positive(text: str) -> int:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("python3 -m tests.soak", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--binary", required=True, help="the server")
+    parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES, help="each has a cluster of its own")
+    parser.add_argument("--drift-mib", type=positive, default=192, help="the nodes' maxmemory in the drift")
     parser.add_argument("--seconds", type=positive, default=JUDGED_S, help="length of the load; resources are not judged below the default")
     parser.add_argument("--run-dir", type=Path, default=Path("run"), help="gets a new directory for the results")
-    parser.add_argument("--size-mib", type=positive, default=32, help="the nodes' maxmemory")
+    parser.add_argument("--size-mib", type=positive, default=32, help="the nodes' maxmemory under the load")
     parser.add_argument("--fill-kib", type=positive, default=400, help="new values a second")
     parser.add_argument("--step-ms", type=positive, default=1000, help="time between two steps of each other client")
     arguments = parser.parse_args()
@@ -122,6 +126,20 @@ def soak(cluster: SoakCluster, directory: Path, arguments: argparse.Namespace) -
     mostly_present = tally.counts["reads of a value"] > tally.counts["reads of a newly absent key"]
     yield Check(mostly_present, ", ".join(f"{count} {name}" for name, count in sorted(tally.counts.items())))
     yield from cluster.final_checks()
+    yield Check(cluster.kills > 0, f"{cluster.kills} kills, and no node ended by itself")
+
+
+def run_phase(phase: str, binary: Path, directory: Path, arguments: argparse.Namespace) -> Iterator[Check]:
+    nodes = directory / "nodes" / phase
+    nodes.mkdir(parents=True)
+    size_mib = arguments.drift_mib if phase == "drift" else arguments.size_mib
+    cluster = SoakCluster(binary, nodes, size_mib, min(KILL_EVERY_S, arguments.seconds / 2))
+    try:
+        yield from drift(cluster, size_mib) if phase == "drift" else soak(cluster, directory, arguments)
+    except AssertionError as error:
+        yield Check(False, f"{phase}: {error}")
+    finally:
+        cluster.stop()
 
 
 def main() -> int:
@@ -131,7 +149,9 @@ def main() -> int:
             signal.signal(number, lambda received, _: sys.exit(128 + received))
     arguments.run_dir.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="soak-", dir=arguments.run_dir)).resolve()
-    title = f"soak of {output(arguments.binary, '--version').strip()} for {arguments.seconds} s"
+    phases = [phase for phase in PHASES if phase in arguments.phases]
+    parts = (f"load for {arguments.seconds} s" if phase == "load" else phase for phase in phases)
+    title = f"soak of {output(arguments.binary, '--version').strip()}: {', '.join(parts)}"
     print(f"{title}, in {directory}", flush=True)
     started = time.monotonic()
     checks: list[Check] = []
@@ -140,15 +160,11 @@ def main() -> int:
         binary = directory / "raftcache"
         shutil.copy(str(shutil.which(arguments.binary)), binary)
         cleanup.callback(binary.unlink)
-        (directory / "nodes").mkdir()
-        cluster = SoakCluster(binary, directory / "nodes", arguments.size_mib, min(KILL_EVERY_S, arguments.seconds / 2))
-        cleanup.callback(cluster.stop)
-        try:
-            checks.extend(soak(cluster, directory, arguments))
-        except AssertionError as error:
-            checks.append(Check(False, str(error)))
+        for phase in phases:
+            checks.extend(run_phase(phase, binary, directory, arguments))
     passed = all(check.passed for check in checks)
-    success = "valid" if arguments.seconds >= JUDGED_S else f"no failure, but resources and evictions are judged only from {JUDGED_S} s"
+    is_judged = "load" not in phases or arguments.seconds >= JUDGED_S
+    success = "valid" if is_judged else f"no failure, but resources and evictions are judged only from {JUDGED_S} s"
     lines = [title, *(f"{'ok' if check.passed else 'FAILED':7}{check.text}" for check in checks)]
     lines.append(f"clients and nodes used {sum(os.times()[:4]) / (time.monotonic() - started):.2f} cores")
     lines.append(f"verdict: {success if passed else 'invalid'}")

@@ -123,4 +123,4 @@ class SoakCluster(LocalCluster):
         fatal = [line for line in lines if is_fatal(line)]
         checks.append(Check(not fatal, "\n".join([f"{len(fatal)} panics or differing replicas in the logs", *fatal[:3]])))
         self.assert_alive()
-        return [*checks, Check(self.kills > 0, f"{self.kills} kills, and no node ended by itself")]
+        return checks

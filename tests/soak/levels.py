@@ -81,3 +81,9 @@ def keeps_rising(name: str, counter: Series, seconds: float) -> Check:
     """The counter may restart from 0."""
     rises = [sum(max(after - before, 0) for before, after in pairwise(third)) for third in judged_thirds(counter, seconds)]
     return Check(min(rises) > 0, f"{name}: {rises[0]:.0f}, then {rises[1]:.0f}")
+
+
+def follows_data(memory_mib: float, data_mib: float) -> Check:
+    """`memory_mib` is the memory above that of an empty node."""
+    limit = 1.5 * data_mib + 64
+    return Check(memory_mib <= limit, f"{data_mib:.0f} MiB of data hold {memory_mib:.0f} MiB (limit {limit:.0f})")

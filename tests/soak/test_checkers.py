@@ -12,6 +12,7 @@ from tests.soak.cluster import is_fatal
 from tests.soak.levels import (
     JUDGED_S,
     Series,
+    follows_data,
     is_purged,
     keeps_rising,
     levels_off,
@@ -113,6 +114,13 @@ class Clients(unittest.TestCase):
         self.tally.started -= STALL_MAX_S + 1
         self.tally.completed_step("test")
         self.assertFalse(self.tally.progress("test", 0).passed)
+
+
+class Drift(unittest.TestCase):
+    def test_memory_must_follow_the_data(self) -> None:
+        self.assertFalse(follows_data(341, 15).passed)
+        self.assertFalse(follows_data(215, 100).passed)
+        self.assertTrue(follows_data(214, 100).passed)
 
 
 class Logs(unittest.TestCase):
