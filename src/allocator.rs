@@ -2,16 +2,20 @@
 
 #![expect(unsafe_code, reason = "docs/adr/0017-allocator.md")]
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
 use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
+use mimalloc::MiMalloc;
+use raftcache_base::metrics::heap;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// `mi_option_purge_delay` in `mimalloc.h` of mimalloc 3; the crate has no name for it.
 const PURGE_DELAY: mi_option_t = 15;
@@ -21,6 +25,88 @@ const PURGE_DELAY_MS: i64 = 10;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Least time between two purges of one blocking thread.
 const THREAD_PURGE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// `mi_option_page_max_reclaim`, likewise.
+const PAGE_MAX_RECLAIM: mi_option_t = 41;
+/// A thread that frees a block takes its page back only while it has at most this many of that size. Without a limit it
+/// owns all sparse pages, which no other thread can fill or release (docs/adr/0069-defragmentation.md).
+const RECLAIMED_PAGES_MAX: i64 = 2;
+/// mimalloc rounds up to a size class up to here.
+const CLASS_BYTES_MAX: usize = 512 * 1024;
+/// A thread adds its allocations to the process's count in portions of this size.
+const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
+
+/// mimalloc, which counts its live blocks only in debug builds, with a count in `heap::ALLOCATED_BYTES`.
+struct CountingAllocator;
+
+// SAFETY: each call goes to mimalloc unchanged, and `count` neither allocates nor panics.
+unsafe impl GlobalAlloc for CountingAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's promises are those that this call needs, here and below.
+        counted(unsafe { MiMalloc.alloc(layout) }, block_bytes(layout.size()))
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        counted(unsafe { MiMalloc.alloc_zeroed(layout) }, block_bytes(layout.size()))
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        let growth = block_bytes(size) - block_bytes(layout.size());
+        counted(unsafe { MiMalloc.realloc(block, layout, size) }, growth)
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        count(-block_bytes(layout.size()));
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
+
+/// Rounded as mimalloc does, with four classes for each power of two: no move frees the rounding.
+#[inline(always)]
+fn block_bytes(size: usize) -> isize {
+    let last = size.saturating_sub(1);
+    let spare =
+        if size <= CLASS_BYTES_MAX { usize::MAX >> ((last | 64).leading_zeros() + 3) } else { 0 };
+    ((last | spare) + 1).cast_signed()
+}
+
+/// What a thread has not added to the process's count yet.
+struct Uncounted(Cell<isize>);
+
+impl Drop for Uncounted {
+    fn drop(&mut self) {
+        heap::ALLOCATED_BYTES.fetch_add(self.0.get(), Ordering::Relaxed);
+    }
+}
+
+#[inline(always)]
+fn counted(block: *mut u8, bytes: isize) -> *mut u8 {
+    if !block.is_null() {
+        count(bytes);
+    }
+    block
+}
+
+#[inline(always)]
+fn count(bytes: isize) {
+    // `GlobalAlloc` promises that thread-local storage never calls the global allocator.
+    thread_local!(static UNCOUNTED: Uncounted = const { Uncounted(Cell::new(0)) });
+    let due = UNCOUNTED.try_with(|uncounted| {
+        let sum = uncounted.0.get().wrapping_add(bytes);
+        let kept = if sum.unsigned_abs() < UNCOUNTED_BYTES_MAX { sum } else { 0 };
+        uncounted.0.set(kept);
+        sum.wrapping_sub(kept)
+    });
+    // A thread that is ending has no storage.
+    let due = due.unwrap_or(bytes);
+    if due != 0 {
+        heap::ALLOCATED_BYTES.fetch_add(due, Ordering::Relaxed);
+    }
+}
 
 /// Runs before `main`, because Rust's runtime already allocates.
 // SAFETY: the section holds pointers to C functions, and this one needs nothing of Rust's runtime.
@@ -47,9 +133,13 @@ extern "C" fn disable_huge_pages() {
 /// # Errors
 /// No thread can be started.
 pub fn start() -> io::Result<()> {
-    // SAFETY: the call sets one entry of mimalloc's option table, and no other thread runs yet. mimalloc ignores
+    // SAFETY: each call sets one entry of mimalloc's option table, and no other thread runs yet. mimalloc ignores
     // unknown options.
-    unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
+    unsafe {
+        mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
+        mi_option_set_default(PAGE_MAX_RECLAIM, RECLAIMED_PAGES_MAX);
+    }
+    heap::PURGE.get_or_init(|| purge);
     task::AFTER_BLOCKING.get_or_init(|| purge_if_due);
     thread::Builder::new().name("allocator".to_owned()).spawn(purge_for_ever).map(drop)
 }
@@ -93,13 +183,22 @@ mod tests {
     const THREADS: usize = 16;
 
     fn resident_mib() -> usize {
-        (raftcache_node::guards::memory_guard::resident_bytes().unwrap() >> 20) as usize
+        (heap::resident_bytes().unwrap() >> 20) as usize
     }
 
     async fn on_all_threads<T: Send + 'static>(work: fn() -> T) -> Vec<T> {
         let barriers = std::iter::repeat_n(Arc::new(Barrier::new(THREADS)), THREADS);
         let jobs = barriers.map(|all| task::spawn_blocking(move || (all.wait(), work()).1));
         try_join_all(jobs).await.unwrap()
+    }
+
+    #[test]
+    fn blocks_count_as_mimalloc_rounds_them() {
+        for size in (9..=CLASS_BYTES_MAX).step_by(7).chain([64, 65, 16_384, CLASS_BYTES_MAX]) {
+            // SAFETY: the call only computes.
+            let rounded = unsafe { libmimalloc_sys::mi_good_size(size) };
+            assert_eq!(block_bytes(size), rounded.cast_signed(), "{size}");
+        }
     }
 
     /// INV-8.

@@ -6,6 +6,7 @@ pub mod client_waits;
 pub mod counter_history;
 pub mod denials;
 pub mod event_log;
+pub mod heap;
 pub mod legacy;
 pub mod node_counters;
 pub mod oversized;
@@ -25,6 +26,7 @@ use self::client_waits::ClientWaits;
 use self::counter_history::CounterHistory;
 use self::denials::DenialLog;
 use self::event_log::EventLog;
+use self::heap::Defrag;
 use self::oversized::OversizedRequests;
 use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
@@ -83,6 +85,7 @@ metric_set! {
                 r.counters("oversized_requests_total", "Requests above a size limit", &["limit"]),
             ));
         pub budgets: Budgets = Budgets::register(r, &Arc::default());
+        pub defrag: Defrag = Defrag::register(r);
         /// Requests that reached `slowlog.threshold`.
         #[metric(Section::Requests, "requests")]
         pub slow_requests: IntCounter = r.counter("slow_requests_total", "Requests that reached slowlog.threshold");

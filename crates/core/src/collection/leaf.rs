@@ -77,6 +77,12 @@ impl Leaf {
         Some(Element::new(locator.order, key, value))
     }
 
+    /// `None` if the element is inline.
+    pub fn blob_mut(&mut self, index: usize) -> Option<&mut Blob> {
+        let locator = self.locators[index];
+        self.blobs.get_mut(usize::from(locator.at)).filter(|_| locator.key_len == IN_BLOB)
+    }
+
     /// False if damaged memory would make `get` panic.
     pub fn is_readable(&self) -> bool {
         self.locators.iter().all(|locator| self.resolve(*locator).is_some())

@@ -5,6 +5,8 @@
 //!
 //! Invariant: all leaves have one depth, and only the root may be empty.
 
+pub mod relocate;
+
 use std::hint::black_box;
 use std::iter::successors;
 use std::ops::Range;

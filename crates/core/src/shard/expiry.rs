@@ -7,6 +7,7 @@
 use super::expiring_hashes::ExpiringHashes;
 use super::keyspace::bucket_set::BucketSet;
 use super::keyspace::{EntryId, EntryRef, NEVER};
+use crate::collection::Relocator;
 use crate::types::slot::{SLOTS, Slot, slot_of};
 
 /// The low bits of a sort key hold the slot, the high bits the deadline.
@@ -83,6 +84,13 @@ impl Deadlines {
     #[inline]
     pub(super) fn hashes(&self) -> &ExpiringHashes {
         &self.hashes
+    }
+
+    /// Moves the deadlines of values to new allocations. The cursor is (0, 0) at first, and `None` at the end.
+    pub fn relocate(&mut self, from: (u64, u64), step: &mut Relocator) -> Option<(u64, u64)> {
+        let next =
+            self.values.relocate(Expiring { place: from.0, version: from.1, id: 0 }, step)?;
+        Some((next.place, next.version))
     }
 
     pub fn values_len(&self) -> usize {

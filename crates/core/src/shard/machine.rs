@@ -19,6 +19,7 @@ mod outgoing;
 mod overlay;
 mod prefetch;
 mod read;
+mod relocate;
 mod replies;
 mod scripts;
 mod slot_locks;
@@ -48,6 +49,7 @@ pub use overlay::ShardSource;
 pub use read::late_answer::LateAnswer;
 pub use read::refill::{Refillable, Refilled};
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
+pub use relocate::RelocateCursor;
 pub use scripts::batch::{ScriptBatch, ScriptMessages, ScriptsRun};
 pub use scripts::host::{NoServerReply, ScriptEnvironment, ScriptOutcome, ServerCall};
 

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::collection::PagedString;
+use crate::collection::{PagedString, Relocator};
 use crate::types::{ValueKind, compression};
 
 /// Stored bytes of the shortest string that may spill.
@@ -163,6 +163,14 @@ impl TieredValue {
     /// The stored bytes, if they are in memory.
     pub fn resident(&self) -> Option<Bytes> {
         self.presence().bytes.as_deref().cloned()
+    }
+
+    /// Moves the stored bytes to a new allocation, if they are in memory.
+    pub(super) fn relocate(&self, step: &mut Relocator) {
+        match self.presence().bytes.as_deref_mut() {
+            Some(stored) => step.move_bytes(stored),
+            None => step.charge(0),
+        }
     }
 
     pub fn has_record(&self) -> bool {

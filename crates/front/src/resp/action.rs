@@ -42,6 +42,8 @@ pub(super) enum Action {
     PubSub(PubSubAction),
     /// `WAIT` or `WAITAOF`.
     Wait(&'static Row, Vec<Bytes>),
+    /// `MEMORY PURGE`.
+    Purge,
     /// `DEBUG SLEEP`.
     Sleep(Duration),
 }

@@ -254,15 +254,21 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             Action::Wait(row, args) => {
                 PendingReply::Ready(Box::pin(self.wait_for_replicas(row, &args)).await)
             }
+            Action::Purge => self.stand_by(Box::pin(server::purge(self.resp))).await,
             Action::Sleep(time) => {
-                self.flush().await;
-                self.session.batch_permit = None;
-                self.sink.write_during(tokio::time::sleep(time)).await;
-                self.waited = Duration::ZERO;
-                PendingReply::Ready(RespValue::OK)
+                self.stand_by(Box::pin(async move { tokio::time::sleep(time).await })).await
             }
         };
         self.enqueue(reply);
+    }
+
+    /// Holds up this connection alone, after the earlier commands.
+    async fn stand_by(&mut self, wait: impl Future<Output = ()> + Send) -> PendingReply {
+        self.flush().await;
+        self.session.batch_permit = None;
+        self.sink.write_during(wait).await;
+        self.waited = Duration::ZERO;
+        PendingReply::Ready(RespValue::OK)
     }
 
     #[inline]

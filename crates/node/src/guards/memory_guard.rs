@@ -2,10 +2,10 @@
 //!
 //! The guard evicts nothing itself: a shard's contents are replicated, and its limit changes only through the log.
 
-use std::fs::read_to_string;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use raftcache_base::metrics::heap::resident_bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_controller::Controller;
 use raftcache_core::text::units::size;
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::guards::defragmenter::Defragmenter;
 use crate::guards::memory_pressure::MemoryPressure;
 use crate::host::Host;
 use crate::memory::feed_rings;
@@ -84,19 +85,6 @@ pub(crate) fn fitted(config: &Config) -> Config {
     config
 }
 
-/// Resident bytes that the kernel cannot reclaim, so without mapped files.
-pub fn resident_bytes() -> Option<u64> {
-    parse_resident_bytes(&read_to_string("/proc/self/status").ok()?)
-}
-
-fn parse_resident_bytes(status: &str) -> Option<u64> {
-    let field = |name: &str| {
-        let value = status.lines().find_map(|line| line.strip_prefix(name))?;
-        value.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    Some((field("RssAnon:")? + field("RssShmem:")?) * 1024)
-}
-
 pub(crate) struct MemoryGuard {
     host: Arc<Host>,
     service: SharedService,
@@ -125,20 +113,26 @@ impl MemoryGuard {
         let budgets = &self.host.metrics.budgets;
         let mut used = budgets.process(saturated(self.limit)).reservation();
         let mut pressure = MemoryPressure::new(self.limit, now());
-        while let Some(bytes) = taken().filter(|_| self.limit > 0) {
+        let mut defragmenter = Defragmenter::new(&self.host, self.limit, &cancel);
+        loop {
+            // Before the measurement, which must show what the pass has freed.
+            defragmenter.join_if_ended().await;
+            let Some(bytes) = taken().filter(|_| self.limit > 0) else { break };
             used.resize(saturated(bytes));
             let free_bytes = self.limit.saturating_sub(bytes);
             budgets.set_memory(saturated(self.shares.buffers), saturated(free_bytes));
             let transient_bytes =
                 if bytes > self.limit / 2 { self.transient_bytes(free_bytes) } else { 0 };
             let before = pressure;
-            pressure.observe(bytes, transient_bytes, now());
+            let movable_bytes = defragmenter.observe(bytes, pressure.shrinks_logs);
+            pressure.observe(bytes, transient_bytes + movable_bytes, now());
             self.act(&before, &pressure, bytes);
             if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-                return;
+                break;
             }
         }
         cancel.cancelled().await;
+        defragmenter.join().await;
     }
 
     /// The memory of large requests and scripts. Followers hold requests without a reservation, and a long entry may use
@@ -212,14 +206,5 @@ mod tests {
         let tiered = super::fitted(&config);
         assert_eq!(tiered.clients.replies_size_max, 50 << 20);
         assert_eq!(tiered.raft.feed_ring_size, 2560 << 10);
-    }
-
-    #[test]
-    fn what_is_taken_is_read_from_the_kernel() {
-        let status =
-            "VmRSS:\t 900 kB\nRssAnon:\t     500 kB\nRssFile:\t 300 kB\nRssShmem:\t 100 kB\n";
-        assert_eq!(parse_resident_bytes(status), Some(600 * 1024));
-        assert_eq!(parse_resident_bytes("VmRSS: 1 kB"), None);
-        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
     }
 }

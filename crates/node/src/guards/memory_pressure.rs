@@ -48,7 +48,7 @@ impl MemoryPressure {
         }
     }
 
-    /// Large requests hold `transient_bytes` of `bytes`. They end soon, so nothing is evicted for them.
+    /// Large requests and fragmentation hold `transient_bytes` of `bytes`. They end soon, so nothing is evicted for them.
     pub(crate) fn observe(&mut self, bytes: u64, transient_bytes: u64, at: Instant) {
         let (limit, lasting) = (self.limit, bytes.saturating_sub(transient_bytes));
         let percent = |percent| limit / 100 * percent;

@@ -1,7 +1,8 @@
 //! The background tasks that watch a node's resources, and act when one fails or runs out.
 //!
 //! - **Memory.** As its use grows, the node shrinks its logs, then has its shards evict, and refuses writes last.
-//!   `memory_pressure.rs` decides, and `memory_guard.rs` acts. `memory_check.rs` looks for corrupt replicas.
+//!   `memory_pressure.rs` decides, and `memory_guard.rs` acts. Before any eviction, `defragmenter.rs` moves the data out of
+//!   sparse pages, when `fragmentation.rs` finds that worthwhile. `memory_check.rs` looks for corrupt replicas.
 //! - **CPU.** `cpu_meter.rs` measures the use, and `cpu_guard.rs` sets the share of requests that the node sheds.
 //! - **Disk.** `storage_guard.rs` tells the replicas while space is low, and stops the durable replicas while the
 //!   disk fails. `low_disk.rs` frees space, and `peer_space.rs` tells the leaders on other nodes that it is low.
@@ -13,6 +14,8 @@
 pub(crate) mod clock_guard;
 pub(crate) mod cpu_guard;
 pub(crate) mod cpu_meter;
+mod defragmenter;
+mod fragmentation;
 mod lag;
 pub(crate) mod leader_guard;
 mod leader_log;

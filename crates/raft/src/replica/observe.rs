@@ -157,7 +157,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Changes the machine's unreplicated state. Keep it short: applies wait.
-    pub(crate) fn with_machine_mut<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
+    pub fn with_machine_mut<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
         let _guard = OnPanic(|| self.suspect());
         change(&mut self.inner.machine.write().machine)
     }

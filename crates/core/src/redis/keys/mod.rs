@@ -78,7 +78,8 @@ const MEMORY: &[Row] = &[
         .about("server", "Show helpful text about the different subcommands"),
     Row::server("memory|malloc-stats", 2, Memory).about("server", "Return the allocator's statistics")
         .note("The JSON of mimalloc."),
-    Row::server("memory|purge", 2, Memory).about("server", "Return free memory to the system"),
+    Row::server("memory|purge", 2, Memory).about("server", "Return free memory to the system")
+        .note("Also [defragments](../operate/deploy.md#fragmentation) the node, and waits up to 30 s for that."),
     Row::server("memory|stats", 2, Memory).about("server", "Return figures on this node's memory")
         .note("Has the totals of the process and of all replicas on this node."),
     Row::typed("memory|usage", -3, memory).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])

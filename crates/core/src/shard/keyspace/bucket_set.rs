@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use crate::collection::Relocator;
+
 const BUCKET_MAX: usize = if cfg!(test) { 16 } else { 128 };
 /// A smaller bucket joins the next one.
 const BUCKET_MIN: usize = BUCKET_MAX / 4;
@@ -71,6 +73,18 @@ impl<T: Ord + Copy> BucketSet<T> {
         }
         self.len -= 1;
         true
+    }
+
+    /// Moves the buckets from that of `first` on to new allocations. Returns the item to continue with.
+    pub fn relocate(&mut self, first: T, step: &mut Relocator) -> Option<T> {
+        for (key, bucket) in self.buckets.range_mut(first..) {
+            if step.is_spent() {
+                return Some(*key);
+            }
+            step.move_vec(bucket);
+        }
+        step.move_vec(&mut self.last);
+        None
     }
 
     fn bucket_of(&mut self, item: T) -> (Option<T>, &mut Vec<T>) {

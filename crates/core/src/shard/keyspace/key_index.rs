@@ -9,6 +9,7 @@
 use hashbrown::HashTable;
 
 use super::slab::EntryId;
+use crate::collection::Relocator;
 
 const BUCKETS_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 /// What `hashbrown` fills of these buckets.
@@ -113,6 +114,19 @@ impl KeyIndex {
         if ids.num_buckets() > SPARSE_TABLE * (ids.len() + 1) {
             ids.shrink_to(ids.len() + ids.len() / 2, |id| spread(hash_of(*id)));
         }
+    }
+
+    /// Moves the tables from `first` on to new allocations. Returns the one to continue with.
+    pub fn relocate(&mut self, first: usize, step: &mut Relocator) -> Option<usize> {
+        for (number, table) in self.tables.iter_mut().enumerate().skip(first) {
+            if step.is_spent() {
+                return Some(number);
+            }
+            if step.admits(table.ids.allocation_size(), true) {
+                table.ids = table.ids.clone();
+            }
+        }
+        None
     }
 
     pub fn replace(&mut self, hash: u32, from: EntryId, to: EntryId) {

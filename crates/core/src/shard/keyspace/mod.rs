@@ -17,6 +17,7 @@ mod entry_sizes;
 mod idle_clock;
 mod key_index;
 pub(super) mod packed;
+pub(super) mod relocate;
 pub mod shape;
 pub(super) mod slab;
 

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU16;
 
 use super::entry_data::EntryData;
 use super::idle_clock::{IdleClock, SWEEP_TICKS};
+use crate::collection::Relocator;
 
 /// Page and cell of a cache entry. It is local to a replica, and changes when the entry moves.
 pub type EntryId = u32;
@@ -232,6 +233,27 @@ impl Slab {
         let from = self.moved.clamp(first, end);
         self.moved = (from..end).chain(first..from).find(|id| self.peek(*id).is_some())?;
         Some(self.moved)
+    }
+
+    /// The first id of the page after that of `id`.
+    pub fn next_page(id: EntryId) -> EntryId {
+        ((id >> CELL_BITS) + 1) << CELL_BITS
+    }
+
+    /// The handle of a cell, used or free. `None` behind the last handle of its page.
+    pub fn handle_mut(&mut self, id: EntryId) -> Option<&mut EntryData> {
+        let (page, cell) = split(id);
+        self.pages[page].handles.get_mut(cell)
+    }
+
+    /// Moves a page to new allocations, if `id` is its first.
+    pub fn relocate_page_from(&mut self, id: EntryId, step: &mut Relocator) {
+        if let (number, 0) = split(id) {
+            let page = &mut self.pages[number];
+            step.move_vec(&mut page.cells);
+            step.move_vec(&mut page.handles);
+            step.move_boxed(&mut page.stamps);
+        }
     }
 
     /// Moves the contents of a cell to another of its class.

@@ -75,7 +75,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     let read_only = if takes_writes { "no" } else { "yes" };
     let script_ms = limits.commands.script_time_max.as_millis();
     vec![
-        ("activedefrag", "no".to_owned()),
+        ("activedefrag", "yes".to_owned()),
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
         ("bf-error-rate", FilterSettings::DEFAULT.error_rate.to_string()),

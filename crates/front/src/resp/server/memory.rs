@@ -1,29 +1,47 @@
 //! The `MEMORY` subcommands about this node.
 
-use raftcache_base::metrics::process;
-use raftcache_base::runtime::task;
+use std::time::Duration;
+
+use raftcache_base::metrics::{heap, process};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
 use super::info::human;
 use crate::publishing::count_reply;
+use crate::resp::action::Action;
+use crate::resp::session::{Nested, Session};
 use crate::resp::shared::Resp;
 
-pub(super) fn run(resp: &Resp, command: &Row) -> RespValue {
-    match command.name {
-        "memory|purge" => match task::AFTER_BLOCKING.get() {
-            // The program's allocator sets this hook, and limits how often a thread purges.
-            Some(purge) => {
+/// `MEMORY PURGE` replies after this time, and leaves the rest of the pass to the background.
+const PURGE_WAIT_MAX: Duration = Duration::from_secs(30);
+
+pub(super) fn run(resp: &Resp, session: &Session, command: &Row) -> Action {
+    Action::Reply(match command.name {
+        "memory|purge" => match heap::PURGE.get() {
+            None => RespValue::error("ERR the allocator of this program cannot be purged"),
+            // No memory guard runs on such a system.
+            Some(purge) if heap::resident_bytes().is_none() => {
                 purge();
                 RespValue::OK
             }
-            None => RespValue::error("ERR the allocator of this program cannot be purged"),
+            Some(_) if session.nested == Nested::No => return Action::Purge,
+            Some(_) => {
+                drop(resp.metrics.defrag.request());
+                RespValue::OK
+            }
         },
         "memory|malloc-stats" => match mimalloc::MiMalloc::stats_json() {
             Ok(json) => RespValue::verbatim(String::from_utf8_lossy(json.to_bytes()).into_owned()),
             Err(error) => RespValue::error(format!("ERR {error}")),
         },
         _ => report(resp, command),
+    })
+}
+
+/// Waits for a pass over the node's data, which returns the free pages at its end.
+pub(in crate::resp) async fn purge(resp: &Resp) {
+    if tokio::time::timeout(PURGE_WAIT_MAX, resp.metrics.defrag.request()).await.is_err() {
+        tracing::debug!("MEMORY PURGE goes on in the background");
     }
 }
 

@@ -19,6 +19,7 @@ use bytes::Bytes;
 pub(super) use client_tracking::enable_tracking;
 pub(super) use config::{ConfigChange, configure_node};
 pub(super) use info::{info, reset_statistics};
+pub(super) use memory::purge;
 use raftcache_core::redis::modules::module_list;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
@@ -92,7 +93,7 @@ pub(super) fn run(
             cluster::scan(resp, session, &args).unwrap_or_else(Action::Reply)
         }
         ServerCommand::Lolwut => Action::Reply(info::version(resp)),
-        ServerCommand::Memory => Action::Reply(memory::run(resp, command)),
+        ServerCommand::Memory => memory::run(resp, session, command),
         ServerCommand::Module => Action::Reply(module_list(resp.front.service.level())),
         ServerCommand::Monitor => monitor(session),
         ServerCommand::Time => Action::Reply(time::time(resp)),

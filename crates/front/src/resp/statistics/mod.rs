@@ -26,6 +26,9 @@ pub(super) struct InfoTotals {
     pub(super) traffic: TrafficTotals,
     /// Received and sent.
     pub(super) peer_bytes: [u64; 2],
+    /// As `DefragTotals::counts`.
+    pub(super) defrag: [u64; 4],
+    pub(super) defrag_ms: u64,
     pub(super) cluster_events: KeyEvents,
     pub(super) node_events: KeyEvents,
 }

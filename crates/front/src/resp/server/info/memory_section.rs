@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
-use raftcache_base::metrics::process;
+use raftcache_base::metrics::{heap, process};
 use raftcache_service::NodeStatus;
 use raftcache_service::metrics::ServiceMetrics;
 
@@ -31,6 +31,10 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
     let lua = resp.metrics.budgets.scripts.idle_bytes() as u64;
     let scripts = service.scripts_cached_bytes.get().cast_unsigned();
     let functions = table.libraries.bytes() as u64;
+    let heap_bytes = heap::resident_bytes().unwrap_or(0);
+    let allocated = heap::allocated_bytes().unwrap_or(heap_bytes);
+    // Blocks that were never written are not resident.
+    let active = heap_bytes.max(allocated);
     fields! {
         used_memory: used,
         used_memory_human: human(used),
@@ -43,6 +47,9 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
         used_memory_startup: process::startup_bytes(),
         used_memory_dataset: used,
         used_memory_dataset_perc: format!("{:.2}%", 100.0 * ratio(used, resident.max(used))),
+        allocator_allocated: allocated,
+        allocator_active: active,
+        allocator_resident: active,
         total_system_memory: *SYSTEM_BYTES,
         total_system_memory_human: human(*SYSTEM_BYTES),
         used_memory_lua: lua,
@@ -59,8 +66,10 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
         maxmemory: max,
         maxmemory_human: human(max),
         maxmemory_policy: table.eviction.policy.redis_name(),
-        mem_fragmentation_ratio: format!("{:.2}", ratio(resident, used)),
-        mem_fragmentation_bytes: resident.cast_signed() - used.cast_signed(),
+        allocator_frag_ratio: format!("{:.2}", ratio(active, allocated)),
+        allocator_frag_bytes: active - allocated,
+        mem_fragmentation_ratio: format!("{:.2}", ratio(resident, allocated)),
+        mem_fragmentation_bytes: resident.cast_signed() - allocated.cast_signed(),
         mem_not_counted_for_evict: 0,
         mem_replication_backlog: 0,
         mem_total_replication_buffers: status.replicas.iter().map(|of| of.log_bytes).sum::<u64>(),
@@ -68,7 +77,7 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
         mem_clients_normal: resp.clients.survey().memory_bytes,
         mem_aof_buffer: 0,
         mem_allocator: "mimalloc",
-        active_defrag_running: 0,
+        active_defrag_running: u8::from(resp.metrics.defrag.totals.lock().began.is_some()),
         lazyfree_pending_objects: process::PENDING_FREES.load(Ordering::Relaxed),
         raftcache_entries_max: table.eviction.entries_max,
     }

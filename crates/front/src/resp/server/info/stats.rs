@@ -18,7 +18,10 @@ fn totals(resp: &Resp) -> InfoTotals {
     let (clients, metrics) = (&resp.clients, &resp.metrics);
     let refused = |limit: &str| metrics.refused.with_label_values(&[limit]).get();
     let closed = &metrics.of::<FrontMetrics>().connections_closed;
+    let defrag = *metrics.defrag.totals.lock();
     InfoTotals {
+        defrag: defrag.counts,
+        defrag_ms: defrag.finished_ms + defrag.current_ms(),
         clients: [
             clients.total(),
             clients.commands.load(Ordering::Relaxed),
@@ -62,6 +65,8 @@ pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
     let [connections, commands, rejected, reclaimed] = since(totals.clients, reset.clients);
     let [input, output, reads, writes] = since(totals.traffic, reset.traffic);
     let [peer_input, peer_output] = since(totals.peer_bytes, reset.peer_bytes);
+    let [moved, shared, moved_keys, unmoved_keys] = since(totals.defrag, reset.defrag);
+    let defrag_ms = totals.defrag_ms.saturating_sub(reset.defrag_ms);
     let before = if shows_whole_cluster(resp) { reset.cluster_events } else { reset.node_events };
     let [expired, expired_fields, evicted, hits, misses] = since(events, before);
     fields! {
@@ -94,12 +99,12 @@ pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
         total_forks: 0,
         migrate_cached_sockets: 0,
         slave_expires_tracked_keys: 0,
-        active_defrag_hits: 0,
-        active_defrag_misses: 0,
-        active_defrag_key_hits: 0,
-        active_defrag_key_misses: 0,
-        total_active_defrag_time: 0,
-        current_active_defrag_time: 0,
+        active_defrag_hits: moved,
+        active_defrag_misses: shared,
+        active_defrag_key_hits: moved_keys,
+        active_defrag_key_misses: unmoved_keys,
+        total_active_defrag_time: defrag_ms,
+        current_active_defrag_time: resp.metrics.defrag.totals.lock().current_ms(),
         tracking_total_keys: tracked_keys,
         tracking_total_prefixes: tracked_prefixes,
         unexpected_error_replies: 0,
