@@ -79,7 +79,7 @@ PARTITION_ON ?=
 PARTITION_PORT ?= 18080
 # More flags for `cargo package`, such as `--allow-dirty`.
 PACKAGE_FLAGS ?=
-# More flags for bench-valkey, bench-shapes, bench-commands, bench-modules, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
+# More flags for bench-valkey, bench-shapes, bench-commands, bench-costs, bench-modules, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -281,7 +281,7 @@ $(DEMOS):
 	exec python3 -B benches/demos.py $(@:-demo=) "$$binary"
 
 ##@ Measure
-.PHONY: bench bench-load bench-manual bench-table bench-valkey bench-shapes bench-commands bench-modules bench-scaling bench-compare bench-long bench-instructions profile
+.PHONY: bench bench-load bench-manual bench-table bench-valkey bench-shapes bench-commands bench-costs bench-modules bench-scaling bench-compare bench-long bench-instructions profile
 
 bench: ## Put load on a running cluster (make run) and measure it
 	@$(if $(BINARY),"$(BINARY)",$(CARGO) run --release --locked --) bench
@@ -307,6 +307,10 @@ bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey
 bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows commands --shards 6 --seconds 1 $(BENCH_FLAGS)
+
+bench-costs: ## Find the commands whose cost grows with their value or the keyspace, beside Valkey: benches/README.md
+	@$(SERVER)
+	exec python3 -B -m benches.compare.costs --binary "$$binary" $(BENCH_FLAGS)
 
 bench-modules: ## Measure JSON documents and Bloom filters beside SET and GET
 	@$(SERVER)

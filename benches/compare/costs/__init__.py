@@ -1,0 +1,1 @@
+"""The cost of every command beside Valkey, as values and keyspaces grow."""
