@@ -41,6 +41,22 @@ impl ListMut<'_> {
         self.0.remove_range(ranks)
     }
 
+    /// Removes the elements with these ranks, which ascend and lie below the length.
+    pub fn remove_ranks(&mut self, ranks: &[usize]) {
+        let runs = ranks.chunk_by(|rank, next| rank + 1 == *next);
+        if let Form::Large(large) = &mut self.0.form
+            && runs.clone().nth(1).is_some()
+        {
+            large.edit().elements.remove_ranks(ranks, CollectionType::List);
+            self.0.is_changed = true;
+            return;
+        }
+        // From the highest rank down, so that the other ranks stay valid.
+        for run in runs.rev() {
+            self.0.remove_range(run[0]..run[0] + run.len());
+        }
+    }
+
     fn put(&mut self, rank: usize, element: &[u8], replaces: bool) {
         self.0.is_changed = true;
         if let Form::Small(bytes) = &mut self.0.form {

@@ -385,6 +385,44 @@ impl Tree {
         } else if !ranks.is_empty() {
             self.remove_below(ranks, of);
         }
+        self.lower_root();
+    }
+
+    /// Removes some elements but not all, by their ascending ranks. Each changed page is summarized once. With `remove`, a
+    /// list would hash a whole leaf for each of them.
+    pub fn remove_ranks(&mut self, ranks: &[usize], of: CollectionType) {
+        self.remove_ranks_below(ranks, 0, of);
+        self.lower_root();
+    }
+
+    /// `start` is the rank of this subtree's first element.
+    fn remove_ranks_below(&mut self, mut ranks: &[usize], mut start: usize, of: CollectionType) {
+        match Arc::make_mut(&mut self.page) {
+            TreePage::Leaf(leaf) => {
+                for run in ranks.chunk_by(|rank, next| rank + 1 == *next).rev() {
+                    leaf.remove(run[0] - start..run[0] - start + run.len());
+                }
+            }
+            TreePage::Branch(children) => {
+                children.retain_mut(|child| {
+                    let len = child.len();
+                    let (own, later) = ranks.split_at(ranks.partition_point(|at| *at < start + len));
+                    if (1..len).contains(&own.len()) {
+                        child.remove_ranks_below(own, start, of);
+                    }
+                    ranks = later;
+                    start += len;
+                    own.len() < len
+                });
+                (0..children.len()).rev().for_each(|index| merge_if_underfull(children, index));
+            }
+        }
+        self.summary = self.page.summarize(of);
+        self.first_order = self.page.first_order();
+    }
+
+    /// Replaces a root that has one child by that child.
+    fn lower_root(&mut self) {
         while let TreePage::Branch(children) = &*self.page {
             let [only] = &children[..] else { break };
             *self = only.clone();

@@ -423,17 +423,11 @@ fn lrem(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     let count = parse_i64(&args[0])?;
     let (list, end) = (read(db, &keys[0])?, ListEnd::new(count < 0));
     let mut ranks = find(db, &mut end.walk(list), &args[1], or_all(magnitude(count)))?;
-    // Runs of neighbours are removed from the highest rank down, so that the other ranks stay valid.
     if end == Right {
         ranks.reverse();
     }
-    let runs = || ranks.chunk_by(|rank, next| rank + 1 == *next).rev();
-    db.charge_lookups(runs().count(), 0)?;
-    update(db, &keys[0], &mut |list| {
-        for run in runs() {
-            list.remove_range(run[0]..run[0] + run.len());
-        }
-    })?;
+    db.charge_lookups(ranks.chunk_by(|rank, next| rank + 1 == *next).count(), 0)?;
+    update(db, &keys[0], &mut |list| list.remove_ranks(&ranks))?;
     Ok(number(ranks.len()))
 }
 
