@@ -38,6 +38,8 @@ impl<'a> Element<'a> {
     }
 
     pub fn summary(&self, collection_type: CollectionType) -> RunSummary {
+        #[cfg(test)]
+        super::tests::count_visit();
         let hash = self.blob.map_or_else(|| hash(self.key, self.value), Blob::hash);
         RunSummary::of_element(collection_type, self.payload_bytes(), hash)
     }

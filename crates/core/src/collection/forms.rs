@@ -13,6 +13,10 @@ use crate::types::CollectionType;
 const LISTPACK_ELEMENT_BYTES_MAX: usize = 64;
 /// Spare capacity of a copy of small bytes, so that a typical write does not allocate again.
 const WRITE_SPARE_BYTES: usize = 128;
+/// So many searches of small bytes cost more than an index of them.
+const INDEXED_READS_MIN: usize = 4;
+/// Every number with at most so many characters fits an `i64`.
+const SHORT_INTEGER_BYTES_MAX: usize = 18;
 
 #[derive(Clone, Copy, Debug)]
 pub enum CollectionRef<'a> {
@@ -142,6 +146,16 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
+    /// Prepares for about so many reads.
+    pub(super) fn indexed(self, reads: usize) -> IndexedRef<'a> {
+        match self {
+            Self::Small(bytes) if reads >= INDEXED_READS_MIN => {
+                IndexedRef::Small(bytes, small::offsets(bytes))
+            }
+            _ => IndexedRef::Plain(self),
+        }
+    }
+
     pub(super) fn range(self, ranks: Range<usize>) -> RankRange<'a> {
         let ranks = clamp(ranks, self.len());
         let source = match self {
@@ -166,6 +180,24 @@ impl<'a> CollectionRef<'a> {
         let Self::Large(large) = self else { return (0, self.range(0..self.len())) };
         let (next, ranks) = large.0.scan(cursor, count);
         (next, RankRange::of_tree(&large.0.elements, ranks))
+    }
+}
+
+/// A value that one command reads many times. Without an index, each read of small bytes starts at their front.
+pub(super) enum IndexedRef<'a> {
+    /// With the offset of each element: 1 KiB at most.
+    Small(&'a [u8], Vec<u16>),
+    Plain(CollectionRef<'a>),
+}
+
+impl<'a> IndexedRef<'a> {
+    pub(super) fn at(&self, rank: usize) -> Option<Element<'a>> {
+        match *self {
+            Self::Small(bytes, ref offsets) => {
+                Unpacker::at_offset(bytes, usize::from(*offsets.get(rank)?)).next()
+            }
+            Self::Plain(value) => value.at(rank),
+        }
     }
 }
 
@@ -194,8 +226,13 @@ fn is_short(element: Element<'_>) -> bool {
 }
 
 fn is_integer(element: Element<'_>) -> bool {
-    matches!(element.key, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..])
-        && std::str::from_utf8(element.key).is_ok_and(|text| text.parse::<i64>().is_ok())
+    let key = element.key;
+    matches!(key, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..])
+        && match key.len() {
+            // `EXISTS` and `TTL` come here for each member.
+            ..=SHORT_INTEGER_BYTES_MAX => key[1..].iter().all(u8::is_ascii_digit),
+            _ => std::str::from_utf8(key).is_ok_and(|text| text.parse::<i64>().is_ok()),
+        }
 }
 
 /// Elements in ascending order. To skip some, narrow the range of ranks: that does not read them.
@@ -430,6 +467,12 @@ macro_rules! typed_access {
 
             pub fn at(self, rank: usize) -> Option<$item> {
                 self.0.at(rank).map($read)
+            }
+
+            /// Returns `at`, for a caller that reads about so many ranks.
+            pub fn by_rank(self, reads: usize) -> impl Fn(usize) -> Option<$item> {
+                let indexed = self.0.indexed(reads);
+                move |rank| indexed.at(rank).map($read)
             }
 
             pub fn range(self, ranks: std::ops::Range<usize>) -> impl ElementIter<$item> {

@@ -118,10 +118,11 @@ impl<'a> LiveHash<'a> {
         })
     }
 
-    /// Returns a function that finds a field by its rank among the live ones.
-    pub fn by_rank(self) -> impl Fn(usize) -> Option<(&'a [u8], &'a [u8])> {
+    /// Returns a function that finds a field by its rank among the live ones, for about so many reads.
+    pub fn by_rank(self, reads: usize) -> impl Fn(usize) -> Option<(&'a [u8], &'a [u8])> {
         let gaps = self.gaps();
-        move |rank| self.stored.at(rank + gaps.partition_point(|gap| *gap <= rank))
+        let stored_at = self.stored.by_rank(reads);
+        move |rank| stored_at(rank + gaps.partition_point(|gap| *gap <= rank))
     }
 }
 

@@ -51,7 +51,7 @@ pub use patch::{
     PageInfo, Pages, change_page_clock, joins_fragments, page_has_side, page_level, validate_page,
 };
 pub use records::{RecordsMut, RecordsRef};
-pub use set::{SetMut, SetRef};
+pub use set::{SetIndex, SetMut, SetRef};
 pub use side_tree::{SIDE_TREE_BYTES, SideMut, SideRef};
 pub use small::{SMALL_BYTES_MAX, small_level, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};

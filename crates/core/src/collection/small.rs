@@ -18,7 +18,10 @@ use crate::types::{CollectionType, Level, wire};
 /// Most bytes of a small value of any type.
 pub const SMALL_BYTES_MAX: usize = 8 * 1024;
 
-const HEADER: usize = 3;
+/// The offset of the first element.
+pub const HEADER: usize = 3;
+
+const _: () = assert!(SMALL_BYTES_MAX <= u16::MAX as usize);
 
 /// Whether a value may have the small form. Each write copies and hashes all of it, so lists and Bloom filters leave
 /// it early. Hashes and sets stay longer, because clients of Redis see their order.
@@ -83,6 +86,12 @@ impl<'a> Unpacker<'a> {
         elements.by_ref().take(rank).for_each(drop);
         elements
     }
+
+    /// An element starts at `offset`, or the bytes end there.
+    #[inline]
+    pub fn at_offset(bytes: &'a [u8], offset: usize) -> Self {
+        Unpacker { rest: &bytes[offset..], has_values: has_values(type_of(bytes)) }
+    }
 }
 
 impl<'a> Iterator for Unpacker<'a> {
@@ -90,6 +99,8 @@ impl<'a> Iterator for Unpacker<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Element<'a>> {
+        #[cfg(test)]
+        super::tests::count_visit();
         let key = take_bytes(&mut self.rest)?;
         let value = if self.has_values { take_bytes(&mut self.rest)? } else { &[] };
         Some(Element::new(0, key, value))
@@ -101,12 +112,24 @@ pub fn offset(bytes: &[u8], rank: usize) -> usize {
     bytes.len() - Unpacker::starting_at(bytes, rank).rest.len()
 }
 
-/// The first element that matches, and its bytes. Without one, the empty span at the end.
+/// Where each element starts.
+pub fn offsets(bytes: &[u8]) -> Vec<u16> {
+    let mut elements = Unpacker::at_offset(bytes, HEADER);
+    let next = |_| {
+        let offset = bytes.len() - elements.rest.len();
+        elements.next();
+        offset as u16
+    };
+    (0..len(bytes)).map(next).collect()
+}
+
+/// The first element from the offset `start` on that matches, and its bytes. Without one, the empty span at the end.
 pub fn find(
     bytes: &[u8],
+    mut start: usize,
     matches: impl Fn(&Element<'_>) -> bool,
 ) -> (Range<usize>, Option<Element<'_>>) {
-    let (mut elements, mut start) = (Unpacker::starting_at(bytes, 0), HEADER);
+    let mut elements = Unpacker::at_offset(bytes, start);
     while let Some(element) = elements.next() {
         let end = bytes.len() - elements.rest.len();
         if matches(&element) {
@@ -119,7 +142,7 @@ pub fn find(
 
 pub fn find_key<'a>(bytes: &'a [u8], key: &[u8]) -> (Range<usize>, Option<Element<'a>>) {
     // Keys of one collection often differ only at their end.
-    find(bytes, |element| element.key.last() == key.last() && element.key == key)
+    find(bytes, HEADER, |element| element.key.last() == key.last() && element.key == key)
 }
 
 /// The size of a key or a value with its length. A length of three bytes never fits.

@@ -76,7 +76,8 @@ impl SortedSetMut<'_> {
                 small::remove(bytes, span, 1);
             }
             let new = Element::new(0, member, &value);
-            let at = small::find(bytes, |other| small::compare_scored(other, &new).is_gt()).0.start;
+            let follows = |other: &Element<'_>| small::compare_scored(other, &new).is_gt();
+            let at = small::find(bytes, small::HEADER, follows).0.start;
             if small::put(bytes, at..at, member, &value) {
                 return old;
             }

@@ -406,7 +406,8 @@ impl Tree {
             TreePage::Branch(children) => {
                 children.retain_mut(|child| {
                     let len = child.len();
-                    let (own, later) = ranks.split_at(ranks.partition_point(|at| *at < start + len));
+                    let (own, later) =
+                        ranks.split_at(ranks.partition_point(|at| *at < start + len));
                     if (1..len).contains(&own.len()) {
                         child.remove_ranks_below(own, start, of);
                     }

@@ -16,7 +16,7 @@ use super::picks;
 use super::pops::IfAbandoned::PutBack;
 use super::row::access::{DELETE, INSERT, LENGTH, OVERWRITE, POP, READ, UPDATE};
 use super::row::{ChangeProof, Row};
-use crate::collection::{Collection, CollectionRef, SetMut, SetRef};
+use crate::collection::{Collection, CollectionRef, SetIndex, SetMut, SetRef};
 use crate::types::CallEffect::{Adds, Moves, Pops, Removes, Stores};
 use crate::types::commands::PopSource;
 use crate::types::{Call, CollectionType, FlatShape, Level, RespValue};
@@ -104,21 +104,15 @@ fn update(
 /// `SADD key member [member ...]`.
 fn sadd(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     db.check_growth(&keys[0], args.len(), total_bytes(args))?;
-    let (before, after) = update(db, &keys[0], &mut |set| {
-        for member in args {
-            set.insert(member);
-        }
-    })?;
+    let (before, after) =
+        update(db, &keys[0], &mut |set| set.insert_all(args.iter().map(|arg| &arg[..])))?;
     Ok(number(after - before))
 }
 
 /// `SREM key member [member ...]`.
 fn srem(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let (before, after) = update(db, &keys[0], &mut |set| {
-        for member in args {
-            set.remove(member);
-        }
-    })?;
+    let (before, after) =
+        update(db, &keys[0], &mut |set| set.remove_all(args.iter().map(|arg| &arg[..])))?;
     Ok(number(before - after))
 }
 
@@ -162,7 +156,7 @@ fn spop(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     };
     let (set, mut members) = (read(db, &keys[0])?, Vec::new());
     for member in
-        picks::ranks(picks::seed(db), set.len(), count as i64).map_while(|rank| set.at(rank))
+        picks::ranks(picks::seed(db), set.len(), count as i64).map_while(set.by_rank(count))
     {
         db.charge_lookups(1, 0)?;
         db.charge_reply(1, member.len())?;
@@ -190,7 +184,7 @@ fn sismember(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
 
 /// `SMISMEMBER key member [member ...]`.
 fn smismember(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let set = read(db, &keys[0])?;
+    let set = read(db, &keys[0])?.indexed(args.len());
     db.charge_reply(args.len(), args.len())?;
     Ok(RespValue::Array(args.iter().map(|member| flag(set.contains(member))).collect()))
 }
@@ -210,7 +204,8 @@ fn srandmember(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
     let set = read(db, &keys[0])?;
     picks::charge(db, set.len(), count.unwrap_or(1))?;
     let ranks = picks::ranks(picks::seed(db), set.len(), count.unwrap_or(1));
-    let mut members = ranks.map_while(|rank| set.at(rank));
+    let member_at = set.by_rank(ranks.len());
+    let mut members = ranks.map_while(member_at);
     if count.is_some() {
         aggregate(db, FlatShape::Array, &mut members)
     } else {
@@ -241,30 +236,13 @@ const MEMBER_BYTES: usize = 16;
 /// Scratch memory of a popped member besides its bytes: its rank, its copy, and its value in the reply.
 const POPPED_BYTES: usize = 128;
 
-/// A set that is searched many times. A small set only has a linear search, so its members are sorted first.
-enum MemberIndex<'a> {
-    Sorted(Vec<&'a [u8]>),
-    Large(SetRef<'a>),
-}
-
-impl<'a> MemberIndex<'a> {
-    fn new(db: &dyn View, set: SetRef<'a>) -> Result<Self, RespValue> {
-        if matches!(set.collection(), CollectionRef::Large(_)) {
-            return Ok(MemberIndex::Large(set));
-        }
+/// Charges for a set that is searched about so many times. The charges are a rule of apply.
+fn index<'a>(db: &dyn View, set: SetRef<'a>, searches: usize) -> Result<SetIndex<'a>, RespValue> {
+    if matches!(set.collection(), CollectionRef::Small(_)) {
         db.charge_lookups(set.len(), 0)?;
         db.charge_scratch(set.len() * MEMBER_BYTES)?;
-        let mut members: Vec<&[u8]> = set.iter().collect();
-        members.sort_unstable();
-        Ok(MemberIndex::Sorted(members))
     }
-
-    fn contains(&self, member: &[u8]) -> bool {
-        match self {
-            MemberIndex::Sorted(members) => members.binary_search(&member).is_ok(),
-            MemberIndex::Large(set) => set.contains(member),
-        }
-    }
+    Ok(set.indexed(searches))
 }
 
 /// Computes the distinct members of a result from the sets at some keys.
@@ -287,7 +265,7 @@ fn filter_first<'a>(
         return Ok(members);
     };
     let others: Vec<_> =
-        others.iter().map(|set| MemberIndex::new(db, *set)).collect::<Result<_, _>>()?;
+        others.iter().map(|set| index(db, *set, first.len())).collect::<Result<_, _>>()?;
     'members: for member in first.iter() {
         db.charge_scan(1, 0)?;
         for other in &others {
@@ -347,9 +325,7 @@ fn store(db: &mut dyn Db, keys: &[Bytes], operation: SetOperation) -> Result<Res
     members.iter().try_for_each(|member| charge_element(db, CollectionType::Set, member.len()))?;
     let mut result = Collection::new(CollectionType::Set, db.seed());
     if let Some(mut set) = result.set_mut() {
-        for member in members {
-            set.insert(member);
-        }
+        set.insert_all(members.into_iter());
     }
     db.store(&keys[0], result)?;
     Ok(number(count))

@@ -1,4 +1,4 @@
-//! Work and memory, counted in pages and bytes.
+//! Work and memory, counted in elements, pages and bytes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,6 +6,9 @@ use std::sync::Arc;
 use super::*;
 use crate::collection::element::Blob;
 use crate::collection::leaf::Locator;
+use crate::shard::machine::Machine;
+use crate::shard::machine::tests::call_rows::{redis, timed_machine};
+use crate::types::RespValue;
 
 /// Each allocation of a page or a blob, as address and requested bytes.
 fn allocations(value: &Large) -> BTreeSet<(usize, usize)> {
@@ -107,4 +110,53 @@ fn a_write_to_a_side_tree_or_its_clock_copies_one_path_and_gives_a_short_patch()
     let patch: Vec<Bytes> = Large::diff(&old, &new, 4096).collect();
     assert!(patch.len() == 1 && patch[0].len() < 100, "{patch:?}");
     assert_eq!(absorb_all(old, patch.into_iter()), new);
+}
+
+/// The elements that a command unpacks or hashes.
+fn visits(machine: &mut Machine, line: &str) -> usize {
+    let before = VISITS.get();
+    let reply = redis(machine, line);
+    assert!(!matches!(reply, RespValue::Error(_)), "{line}: {reply:?}");
+    VISITS.get() - before
+}
+
+/// One word for each number, separated by spaces.
+fn words(count: usize, word: impl Fn(usize) -> String) -> String {
+    Vec::from_iter((0..count).map(word)).join(" ")
+}
+
+#[test]
+fn a_command_on_many_elements_of_a_small_value_does_not_read_it_for_each() {
+    const LEN: usize = 500;
+    let mut machine = timed_machine(64 << 20);
+    let members = words(LEN, |n| (n * 7 % LEN).to_string());
+    redis(&mut machine, &format!("hset h {}", words(LEN, |n| format!("{n} v"))));
+    redis(&mut machine, &format!("zadd z {}", words(128, |n| format!("{n} {n}"))));
+    let lines: [&str; 11] = [
+        &format!("sadd s {members}"),
+        &format!("smismember s {members}"),
+        "srandmember s -500",
+        "hrandfield h -500",
+        "zrandmember z -500",
+        "sunionstore t s",
+        "sinterstore t t s",
+        "zintercard 2 s t",
+        "zdiff 2 s t",
+        "spop t 499",
+        &format!("srem s {members}"),
+    ];
+    for line in lines {
+        let visits = visits(&mut machine, line);
+        assert!((LEN..32 * LEN).contains(&visits), "{line:.20}: {visits}");
+    }
+}
+
+#[test]
+fn lrem_hashes_a_list_once_however_scattered_its_matches_are() {
+    const LEN: usize = 1_000;
+    let mut machine = timed_machine(64 << 20);
+    redis(&mut machine, &format!("rpush l {}", words(LEN, |n| (n % 2).to_string())));
+    let visits = visits(&mut machine, "lrem l 0 1");
+    assert!((1..=LEN).contains(&visits), "{visits}");
+    assert_eq!(redis(&mut machine, "llen l"), RespValue::Integer(500));
 }

@@ -19,6 +19,12 @@ const SEED: u64 = 7;
 thread_local! {
     /// Replaces `CHILDREN_MAX`, so that tests get deep trees from few elements.
     pub static FAN_OUT: std::cell::Cell<usize> = const { std::cell::Cell::new(8) };
+    static VISITS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Counts an element that is unpacked or hashed.
+pub fn count_visit() {
+    VISITS.set(VISITS.get() + 1);
 }
 
 fn large(value: &Collection) -> Large {

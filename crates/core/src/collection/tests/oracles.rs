@@ -254,6 +254,57 @@ proptest! {
     #[test]
     fn a_stream_matches_a_vector(seed: u64) { stream_history(Draws(seed)); }
 
+    /// INV-3: replicas of older builds edit member by member.
+    #[test]
+    fn a_batch_of_members_equals_single_edits(seed: u64) {
+        let mut draws = Draws(seed);
+        let [mut batched, mut single] = [(); 2].map(|()| Collection::new(CollectionType::Set, SEED));
+        for step in 1..40 {
+            let count = draws.below(10 * step);
+            let members = Vec::from_iter((0..count).map(|_| draws.text(step * step)));
+            let members = || members.iter().map(Vec::as_slice);
+            [batched, single] = [batched, single].map(|value| Collection::from_form(value.into_form(), SEED));
+            let (set, len) = (single.view().set().unwrap(), single.view().len());
+            let (index, at) = (set.indexed(count), set.by_rank(count));
+            assert!(members().all(|member| index.contains(member) == set.contains(member)));
+            assert!((0..=len).all(|rank| at(rank) == set.at(rank)));
+            drop((index, at));
+            let mut set = single.set_mut().unwrap();
+            if step % 3 == 0 {
+                batched.set_mut().unwrap().remove_all(members());
+                members().for_each(|member| _ = set.remove(member));
+            } else {
+                batched.set_mut().unwrap().insert_all(members());
+                members().for_each(|member| _ = set.insert(member));
+            }
+            assert_eq!(batched.is_changed(), single.is_changed());
+            match (batched.view(), single.view()) {
+                (CollectionRef::Small(own), CollectionRef::Small(other)) => assert_eq!(own, other),
+                _ => assert_eq!(large(&batched), large(&single)),
+            }
+        }
+        verify_all(&large(&batched)).unwrap();
+    }
+
+    #[test]
+    fn a_list_loses_the_named_ranks(seed: u64) {
+        let (mut draws, mut mirror) = (Draws(seed), Mirror::default());
+        let mut value = Collection::new(CollectionType::List, SEED);
+        let mut model = Vec::from_iter((0..STEPS).map(|step| draws.text(step)));
+        model.iter().for_each(|text| value.list_mut().unwrap().push_back(text));
+        while !model.is_empty() {
+            // Scattered ranks, and a run that can hold whole subtrees.
+            let (start, sparseness) = (draws.rank(model.len()), 1 << draws.below(10));
+            let run = start..start + draws.below(model.len() / 3 + 2);
+            let is_removed = |rank: &usize| draws.below(1 + sparseness) == 0 || run.contains(rank);
+            let ranks = Vec::from_iter((0..model.len()).filter(is_removed));
+            value.list_mut().unwrap().remove_ranks(&ranks);
+            ranks.iter().rev().for_each(|rank| drop(model.remove(*rank)));
+            draws.assert_same(value.view().list().unwrap().iter(), model.iter().map(Vec::as_slice));
+            mirror.check(&value);
+        }
+    }
+
     #[test]
     fn lexical_ranges_match_a_filter(seed: u64) {
         let (mut draws, mut value) = (Draws(seed), Collection::new(CollectionType::SortedSet, SEED));
@@ -306,4 +357,16 @@ fn small_values_have_the_order_of_redis() {
     set.set_mut().unwrap().insert(b"01");
     add(&mut hash, 1, 65);
     assert_eq!((set.view().encoding(), hash.view().encoding()), ("hashtable", "hashtable"));
+}
+
+#[test]
+fn only_the_text_of_an_i64_makes_an_intset() {
+    let edges = [i64::MIN, i64::MAX, 10_i64.pow(18)].map(i128::from);
+    let numbers = edges.into_iter().flat_map(|edge| edge - 1..=edge + 1).map(|n| n.to_string());
+    for text in numbers.chain(["", "-", "-0", "+1", "1x", "1-", "-1 ", "-1"].map(str::to_owned)) {
+        let mut set = Collection::new(CollectionType::Set, SEED);
+        set.set_mut().unwrap().insert(text.as_bytes());
+        let is_integer = text.parse::<i64>().is_ok_and(|number| number.to_string() == text);
+        assert_eq!(set.view().encoding() == "intset", is_integer, "{text}");
+    }
 }

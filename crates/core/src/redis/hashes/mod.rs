@@ -287,12 +287,14 @@ fn hvals(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespVa
 fn hrandfield(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     if args.is_empty() {
         let hash = read_ranked(db, &keys[0])?;
-        return optional(db, hash.by_rank()(db.random_below(hash.len())).map(|(field, _)| field));
+        return optional(db, hash.by_rank(1)(db.random_below(hash.len())).map(|(field, _)| field));
     }
     let (count, with_values) = picks::parse(args, "withvalues")?;
     let hash = read_ranked(db, &keys[0])?;
     picks::charge(db, hash.len(), count)?;
-    let pairs = picks::ranks(picks::seed(db), hash.len(), count).map_while(hash.by_rank());
+    let ranks = picks::ranks(picks::seed(db), hash.len(), count);
+    let pair_at = hash.by_rank(ranks.len());
+    let pairs = ranks.map_while(pair_at);
     if with_values {
         aggregate(db, FlatShape::Pairs, &mut pairs.flat_map(|(field, value)| [field, value]))
     } else {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::scored_members::{Scored, build, members_reply, store_result, stored_score};
-use crate::collection::{SetRef, SortedSetRef};
+use crate::collection::{SetIndex, SetRef, SortedSetRef};
 use crate::redis::arguments::at_least;
 use crate::redis::call::{Db, View, wrong_type};
 use crate::redis::elements::{merged, number};
@@ -15,6 +15,8 @@ use crate::types::double::parse_double;
 
 /// Scratch memory of a member and its score.
 const SCORED_BYTES: usize = 24;
+/// Operands that may get an index. No call is charged for their scratch memory.
+const INDEXED_OPERANDS_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Combination {
@@ -62,6 +64,8 @@ struct WeightedOperand<'a> {
     members: OperandMembers<'a>,
     len: usize,
     weight: f64,
+    /// Of a plain set that is searched.
+    index: Option<Box<SetIndex<'a>>>,
 }
 
 impl<'a> WeightedOperand<'a> {
@@ -73,7 +77,12 @@ impl<'a> WeightedOperand<'a> {
             Some((_, Some(set))) => OperandMembers::Plain(set),
             Some((None, None)) => return Err(wrong_type()),
         };
-        Ok(WeightedOperand { members, len: found.map_or(0, |found| found.len()), weight: 1.0 })
+        Ok(WeightedOperand {
+            members,
+            len: found.map_or(0, |found| found.len()),
+            weight: 1.0,
+            index: None,
+        })
     }
 
     /// The members with their weighted scores.
@@ -90,15 +99,28 @@ impl<'a> WeightedOperand<'a> {
     /// The weighted score. It is NaN for 0 times infinity: Redis leaves that to the aggregate.
     fn look_up(&self, view: &dyn View, member: &[u8]) -> Result<Option<f64>, RespValue> {
         view.charge_lookups(1, member.len())?;
-        Ok(match self.members {
-            OperandMembers::Sorted(set) => set.score(member).map(|score| score * self.weight),
-            OperandMembers::Plain(set) => set.contains(member).then_some(self.weight),
+        Ok(match (self.members, &self.index) {
+            (OperandMembers::Sorted(set), _) => set.score(member).map(|score| score * self.weight),
+            (OperandMembers::Plain(_), Some(index)) => {
+                index.contains(member).then_some(self.weight)
+            }
+            (OperandMembers::Plain(set), None) => set.contains(member).then_some(self.weight),
         })
     }
 }
 
 fn operands<'a>(view: &'a dyn View, keys: &[Bytes]) -> Result<Vec<WeightedOperand<'a>>, RespValue> {
     keys.iter().map(|key| WeightedOperand::read(view, key)).collect()
+}
+
+/// Prepares the other operands to be searched for each member of the first.
+fn index_others(operands: &mut [WeightedOperand<'_>]) {
+    let Some((first, others)) = operands.split_first_mut() else { return };
+    for other in others.iter_mut().take(INDEXED_OPERANDS_MAX) {
+        if let OperandMembers::Plain(set) = other.members {
+            other.index = Some(Box::new(set.indexed(first.len)));
+        }
+    }
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`.
@@ -171,7 +193,7 @@ fn combine<'a>(
     let mut members = match combination {
         Combination::Union => union(view, operands, aggregate),
         Combination::Intersection => intersection(view, operands, aggregate, 0),
-        Combination::Difference => difference(view, &operands),
+        Combination::Difference => difference(view, operands),
     }?;
     members.sort_unstable_by(|(a, a_score), (b, b_score)| {
         stored_score(*a_score).total_cmp(&stored_score(*b_score)).then_with(|| a.cmp(b))
@@ -213,6 +235,7 @@ fn intersection<'a>(
     limit: usize,
 ) -> Result<Vec<Scored<'a>>, RespValue> {
     smallest_first(&mut operands);
+    index_others(&mut operands);
     let (smallest, others) = operands.split_first().ok_or_else(syntax_error)?;
     let mut members = Vec::new();
     'members: for (member, mut total) in smallest.iter() {
@@ -232,8 +255,9 @@ fn intersection<'a>(
 
 fn difference<'a>(
     view: &dyn View,
-    operands: &[WeightedOperand<'a>],
+    mut operands: Vec<WeightedOperand<'a>>,
 ) -> Result<Vec<Scored<'a>>, RespValue> {
+    index_others(&mut operands);
     let (first, others) = operands.split_first().ok_or_else(syntax_error)?;
     let mut members = Vec::new();
     'members: for (member, score) in first.iter() {

@@ -394,7 +394,8 @@ fn random_members(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<Res
     picks::charge(view, set.len(), count)?;
     let ranks = picks::ranks(picks::seed(view), set.len(), count);
     view.charge_lookups(ranks.len(), 0)?;
-    members_reply(view, &mut ranks.filter_map(|rank| set.at(rank)), with_scores)
+    let member_at = set.by_rank(ranks.len());
+    members_reply(view, &mut ranks.filter_map(member_at), with_scores)
 }
 
 fn scan(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
