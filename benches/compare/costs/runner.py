@@ -104,6 +104,9 @@ class Trial:
             side.keys = 0
         if self.is_large:
             side.meter.settle()
+            # The first write after a long log entry pays for some of that entry.
+            side.run([[b"DEL", NEW_KEY.encode()]])
+            side.meter.settle()
 
     def _word(self, side: Side, name: str) -> Command:
         if name not in side.words:
