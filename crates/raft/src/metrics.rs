@@ -56,6 +56,14 @@ metric_set! {
         pub scripts: IntCounterVec =
             r.counters("scripts_total", "Runs of scripts, counted at the leader", &["outcome"])
                 .with_zeros(["replied", "error"]);
+        /// Scripts and requests over shards that had no effect and run again, counted at the leader or coordinator. They wait
+        /// for `next_entry`, `quota`, `script_memory`, `overlay_memory`, a `cold_value`, a `level`, a `function`, a
+        /// `server_command`, the `coordinator` or a `transfer`. Others met a `known_id`, a `silent_shard` or a
+        /// `broken_overlay`. The cause on another node is `unspecified`.
+        #[metric(Section::Requests, "requests")]
+        pub postponed: IntCounterVec =
+            r.counters("requests_postponed_total", "Scripts and cross-shard requests that must run again", &["cause"])
+                .with_zeros(["next_entry"]);
         /// Time that a script ran on the leader. The other writes of its shard wait meanwhile.
         #[metric(Section::Requests, "seconds")]
         pub script_seconds: Histogram = r.latency("script_duration_seconds", "Time that a script ran at the leader");

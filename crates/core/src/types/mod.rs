@@ -58,6 +58,7 @@ pub use operation::{
 pub use raftcache_common::slot;
 pub use reply::flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
 pub use reply::packed_resp::PackedResp;
+pub use reply::postponed::Postponed;
 pub use reply::resp_value::{ProtocolForms, RespValue};
 pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
 pub use slot_set::SlotSet;

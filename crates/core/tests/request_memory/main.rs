@@ -15,7 +15,7 @@ use node::{Line, MIB, Node, REQUEST_BYTES, TAGS, has_succeeded, line, script, tr
 use peak_alloc::PeakAlloc;
 use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::TransactionMode::{Atomic, Pipeline};
-use raftcache_core::types::{Command, Level, Refusal, Reply, RequestLimits, SetLimit};
+use raftcache_core::types::{Postponed, Command, Level, Refusal, Reply, RequestLimits, SetLimit};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -200,7 +200,7 @@ fn a_large_script_waits_for_that_of_another_shard() {
     let _alone = alone();
     let mut node = full_node(Level::MAX);
     (node.script, node.is_overlay_taken) = (bitmaps(2, 1), true);
-    assert_eq!(node.write(script()), Reply::Refused(Refusal::RunAgain { growth: 0 }));
+    assert_eq!(node.write(script()), Reply::Refused(Refusal::Postponed(Postponed::OverlayMemory)));
     node.script = bitmaps(1, 1);
     assert!(has_succeeded(&node.write(script())), "an ordinary one does not");
 }

@@ -10,7 +10,7 @@ use raftcache_base::runtime::heavy;
 use raftcache_core::codec::log_record::{encode_batch, write_bytes};
 use raftcache_core::codec::part_record::{ShardEntry, needs_parts};
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, FRAME_BYTES_MAX};
-use raftcache_core::types::{
+use raftcache_core::types::{Postponed, 
     Batch, Command, Error, Level, Outcome, Reason, Refusal, Reply, Resource, Write, positions,
 };
 use tokio::time::timeout_at;
@@ -167,7 +167,7 @@ impl BatchQueue {
                     Ok(mut again) => again.pop().expect("one reply for each write"),
                     // The others were applied, so the unit must not be rejected as a whole (INV-5).
                     Err(error) if has_others && error.outcome() == Outcome::Rejected => {
-                        Reply::Refused(Refusal::RunAgain { growth: 0 })
+                        Reply::Refused(Refusal::Postponed(Postponed::Unspecified))
                     }
                     Err(error) => return Err(error),
                 };

@@ -11,7 +11,7 @@ use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::{
+use raftcache_core::types::{Postponed, 
     Batch, Command, Error, Reason, Refusal, Reply, RequestLimits, Write, positions,
 };
 
@@ -85,7 +85,7 @@ fn postpone_large_result(writes: &mut [Write]) {
         if let Command::ScriptResult(result) = &mut write.command {
             result.writes = Vec::new();
             result.reply = Reply::Refused(refusal);
-            refusal = Refusal::RunAgain { growth: 0 };
+            refusal = Refusal::Postponed(Postponed::NextEntry);
         }
     }
 }

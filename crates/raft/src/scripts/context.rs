@@ -22,7 +22,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
-use raftcache_core::types::{Error, GroupId, RespValue};
+use raftcache_core::types::{Postponed, Error, GroupId, RespValue};
 use raftcache_script::STACK_BYTES;
 
 use crate::metrics::RaftMetrics;
@@ -84,6 +84,7 @@ pub struct ScriptContext<S = ()> {
     replied: IntCounter,
     seconds: Histogram,
     multi_slot: IntCounter,
+    postponed: IntCounterVec,
     denials: Arc<DenialLog>,
     memory: Arc<ScriptMemory>,
     calls: Arc<ScriptCalls>,
@@ -113,6 +114,7 @@ impl<S> ScriptContext<S> {
             replied: own.scripts.with_label_values(&["replied"]),
             seconds: own.script_seconds.clone(),
             multi_slot: own.multi_slot_scripts.clone(),
+            postponed: own.postponed.clone(),
             denials: Arc::clone(&metrics.denials),
             memory: Arc::clone(&metrics.budgets.scripts),
             calls: Arc::clone(&metrics.script_calls),
@@ -205,6 +207,10 @@ impl<S> ScriptEnvironment for ScriptContext<S> {
             ScriptOutcome::Stopped(cause) => cause.name(),
         };
         self.outcomes.with_label_values(&[name]).inc();
+    }
+
+    fn on_postponed(&self, cause: &Postponed) {
+        self.postponed.with_label_values(&[cause.name()]).inc();
     }
 
     fn on_several_slots(&self) {

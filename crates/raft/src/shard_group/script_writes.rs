@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::watch;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
+use raftcache_core::types::{Postponed, Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
 
 use super::ShardGroup;
 use crate::batcher::EntryForm;
@@ -89,7 +89,7 @@ impl ShardGroup {
         // A script may need both, one after the other.
         for _ in 0..2 {
             scripts.retain_mut(|(at, write)| match replies[*at] {
-                Reply::Refused(Refusal::RunAgain { growth: growth @ 1.. }) => {
+                Reply::Refused(Refusal::Postponed(Postponed::Quota(growth))) => {
                     expect_growth(&mut write.command, growth);
                     true
                 }

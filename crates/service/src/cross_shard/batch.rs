@@ -11,7 +11,7 @@ use raftcache_core::shard::machine::{
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::OverdueBatches;
-use raftcache_core::types::{Command, Error, Reason, Reply, ShardId};
+use raftcache_core::types::{Postponed, Command, Error, Reason, Reply, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
@@ -191,33 +191,34 @@ fn keep_replied(
     assert_eq!(requests.len(), outcomes.len(), "each request has one outcome");
     let (mut replied, mut again, mut last_error) = (Vec::new(), Vec::new(), None);
     for (mut queued, outcome) in requests.into_iter().zip(outcomes) {
+        if let CrossOutcome::Postponed(cause) = &outcome {
+            holds.coordinator.scripts.on_postponed(cause);
+        }
         let (shard, error): (_, Error) = match outcome {
             CrossOutcome::Replied(reply) => {
                 replied.push((queued, reply));
                 continue;
             }
-            CrossOutcome::NeedsQuota(growth) if growth > queued.request.growth => {
+            CrossOutcome::Postponed(Postponed::Quota(growth)) if growth > queued.request.growth => {
                 queued.request.growth = growth;
                 again.push(queued);
                 continue;
             }
-            CrossOutcome::NeedsTransfer(needed) => {
+            CrossOutcome::Postponed(Postponed::Transfer(needed)) => {
                 let coordinator = Arc::clone(&holds.coordinator);
-                holds.coordinator.spawn(Box::pin(await_transfer(coordinator, queued, needed)));
+                holds.coordinator.spawn(Box::pin(await_transfer(coordinator, queued, *needed)));
                 continue;
             }
             // Without progress, the sender's pause prevents a busy loop.
-            CrossOutcome::NotRun if !replied.is_empty() => {
+            CrossOutcome::Postponed(Postponed::NextEntry | Postponed::KnownId | Postponed::ScriptMemory) if !replied.is_empty() => {
                 again.push(queued);
                 continue;
             }
-            CrossOutcome::NotRun | CrossOutcome::Locked | CrossOutcome::NeedsQuota(_) => {
-                (None, Reason::ScriptNotRun.into())
-            }
             CrossOutcome::NotOwner => (None, Reason::NotOwner { epoch: holds.table.epoch }.into()),
-            CrossOutcome::Silent(shard) => {
+            CrossOutcome::Postponed(Postponed::Silent(shard)) => {
                 (Some(shard), holds.get(shard).err().unwrap_or_else(|| Reason::ScriptNotRun.into()))
             }
+            CrossOutcome::Postponed(_) | CrossOutcome::Locked => (None, Reason::ScriptNotRun.into()),
         };
         last_error = Some((shard, error.clone()));
         queued.caller.answer(Err(error));

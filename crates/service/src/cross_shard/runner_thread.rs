@@ -16,7 +16,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, NoServerReply, OverlayAnswer,
-    OverlayRequest, ReplyHistory, ScriptEnvironment, ScriptOutcome, ServerCall, TransferRoute,
+    OverlayRequest, ReplyHistory, ScriptEnvironment, ScriptOutcome, ServerCall,
     TransferState,
 };
 use raftcache_core::testing::with_switches;
@@ -35,6 +35,7 @@ use tokio::sync::Notify;
 use super::ShardLeaders;
 use super::holds::{BatchHolds, OverdueByShard};
 use super::transfers::BatchTransfers;
+use raftcache_core::types::commands::TransferRoute;
 
 /// Shards that were asked for a hold, each with its overlay if that is on this node.
 type LocalOverlays = Vec<(ShardId, Option<LocalOverlay>)>;

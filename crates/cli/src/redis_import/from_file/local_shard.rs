@@ -338,6 +338,11 @@ impl ShardSource for LocalShard {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         read(&self.machine)
     }
+
+    /// One command runs at a time, so its own limit is the bound.
+    fn reserve_memory(&self, _: usize, _: usize) -> bool {
+        true
+    }
 }
 
 /// A command has no time limit here, and reports a fault in its reply.

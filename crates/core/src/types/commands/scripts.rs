@@ -256,7 +256,7 @@ pub struct ScriptResult {
     pub slots: Vec<Slot>,
     /// Invariant: at most `limits.script_writes_max`, and each has a key.
     pub writes: Vec<Command>,
-    /// `Refusal::RunAgain` if the script did not run. A retry then gets its remembered reply.
+    /// `Refusal::Postponed` if the script did not run. A retry then gets its remembered reply.
     pub reply: Reply,
     /// The last time that `TIME` gave it, microseconds since the Unix epoch. Level 4.
     pub time_us: Option<u64>,

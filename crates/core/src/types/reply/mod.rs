@@ -6,6 +6,7 @@
 
 pub mod flat_reply;
 pub mod packed_resp;
+pub mod postponed;
 pub mod reply_record;
 pub mod resp_value;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::packed_resp::PackedResp;
+use self::postponed::Postponed;
 use super::LimitSetting;
 use super::batch_commit::{CommitVote, ShardMask};
 use super::commands::StopCause;
@@ -243,11 +245,8 @@ pub enum Refusal {
         bytes: u64,
         bytes_max: u64,
     },
-    /// The script did not run on the state that its entry met, and must be run again.
-    RunAgain {
-        /// Logical bytes that it adds, if that was more than expected; else 0.
-        growth: u64,
-    },
+    /// The script or cross-shard request has had no effect, and must run again.
+    Postponed(#[serde(skip)] Postponed),
     /// The script used a key of another shard.
     ForeignKey { slot: u16 },
     /// The script met a limit, or was killed.
@@ -289,7 +288,7 @@ impl Refusal {
             | Refusal::PopRepliesFull
             | Refusal::LargeRepliesFull { .. }
             | Refusal::ReadOnly { .. }
-            | Refusal::RunAgain { .. }
+            | Refusal::Postponed(_)
             | Refusal::ForeignKey { .. }
             | Refusal::LevelTooLow { .. } => true,
             Refusal::TooLarge { .. }
@@ -329,7 +328,8 @@ impl From<Refusal> for Error {
             Refusal::LargeRepliesFull { bytes_max } => return Error::exhausted(Resource::LargeReplies, bytes_max as usize),
             Refusal::ReadOnly { source_addrs } => Reason::ReadOnly { source_addrs: source_addrs.into() },
             Refusal::OutOfMemory => Reason::OutOfMemory,
-            Refusal::RunAgain { .. } | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,
+            Refusal::Postponed(Postponed::Coordinator) => Reason::ForeignKey { slot: Slot(0) },
+            Refusal::Postponed(_) | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,
             Refusal::SlotLocked => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
             Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { cause, detail: cause.describe(limit) },

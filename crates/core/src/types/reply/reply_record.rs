@@ -8,7 +8,7 @@ use crate::types::batch_commit::{CommitVote, ShardMask};
 use crate::types::commands::StopCause;
 use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
-use crate::types::{
+use crate::types::{Postponed, 
     Answer, Deadline, Found, Keys, Meta, PackedResp, Refusal, Reply, RequestLimits, RoutingEpoch,
     SLOTS, Slot, Value, ValueKind, Version,
 };
@@ -119,8 +119,8 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Set { created: true, .. } => 34,
         Reply::Refused(Refusal::LevelTooLow { .. }) => 35,
         Reply::Resp(_) => 36,
-        Reply::Refused(Refusal::RunAgain { .. }) => 37,
-        Reply::Refused(Refusal::ForeignKey { .. }) => 38,
+        Reply::Refused(Refusal::ForeignKey { .. } | Refusal::Postponed(Postponed::Coordinator)) => 38,
+        Reply::Refused(Refusal::Postponed(_)) => 37,
         Reply::Refused(Refusal::ScriptStopped { .. }) => 39,
         Reply::Refused(Refusal::OutOfMemory) => 40,
         Reply::Refused(Refusal::EntryFull) => 42,
@@ -167,7 +167,8 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
         Refusal::LargeRepliesFull { bytes_max } => wire::put_varint(out, *bytes_max),
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
-        Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
+        Refusal::Postponed(Postponed::Quota(growth)) => wire::put_varint(out, *growth),
+        Refusal::Postponed(_) => wire::put_varint(out, 0),
         Refusal::ValuesTooLarge { bytes_max } => wire::put_varint(out, *bytes_max),
         Refusal::ForeignKey { slot } => wire::put_varint(out, (*slot).into()),
         Refusal::ScriptStopped { cause, limit } => {
@@ -282,7 +283,10 @@ fn get_refusal(tag: u8, input: &mut Bytes) -> Result<Refusal, Error> {
             needed: Level::decode(number(input)?)?,
             level: Level::decode(number(input)?)?,
         },
-        37 => Refusal::RunAgain { growth: number(input)? },
+        37 => Refusal::Postponed(match number(input)? {
+ 0 => Postponed::Unspecified,
+ growth => Postponed::Quota(growth),
+}),
         38 => Refusal::ForeignKey { slot: get_slot(input)?.0 },
         39 => Refusal::ScriptStopped { cause: StopCause::decode(input)?, limit: number(input)? },
         40 => Refusal::OutOfMemory,

@@ -15,7 +15,7 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::overlay::ShardSource;
 use crate::shard::replies::session::Slots;
 use crate::types::limits::{FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX};
-use crate::types::{CallEffect, Command, Refusal, RequestLimits, TransactionStep, Write};
+use crate::types::{Postponed, CallEffect, Command, Refusal, RequestLimits, TransactionStep, Write};
 
 /// On a node with much memory, a request may allocate one part in this many of the node's data.
 const NODE_DATA_SHARE: u64 = 4;
@@ -270,7 +270,7 @@ impl OverlayMemory {
     /// After a refusal, asks the node for at least twice the memory, if that may help. Returns whether it has.
     ///
     /// # Errors
-    /// `RunAgain`: other requests have that memory.
+    /// `Postponed`: other requests have that memory.
     pub(in crate::shard::machine) fn reserve_for(
         &mut self,
         refusal: &Refusal,
@@ -287,7 +287,7 @@ impl OverlayMemory {
         self.reserved = needed.max(2 * self.reserved).min(self.bytes_max);
         match source.reserve_memory(self.reserved, self.bytes_max) {
             true => Ok(true),
-            false => Err(Refusal::RunAgain { growth: 0 }),
+            false => Err(Refusal::Postponed(Postponed::OverlayMemory)),
         }
     }
 }

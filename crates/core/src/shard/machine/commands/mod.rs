@@ -28,7 +28,7 @@ pub use group::Garbage;
 use super::budgets::work::ApplyWork;
 use super::{Machine, REAP_TICK};
 use crate::types::limits::BATCH_WORK_BYTES_MAX;
-use crate::types::{Command, Refusal, Reply};
+use crate::types::{Postponed, Command, Refusal, Reply};
 
 impl Machine {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
@@ -66,7 +66,7 @@ impl Machine {
             Command::Call(call) => self.call(call, version),
             // A result counts only at the start of its entry (`apply_scripts`), and a replica never runs a script.
             Command::Script(_) | Command::ScriptResult(_) => {
-                Reply::Refused(Refusal::RunAgain { growth: 0 })
+                Reply::Refused(Refusal::Postponed(Postponed::Unspecified))
             }
             Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
             Command::PutBack(put_back) => self.put_back(put_back),
@@ -79,7 +79,7 @@ impl Machine {
             Command::CrossShard(record) => self.apply_record(record, None),
             Command::KillScript => Reply::NotFound,
             // Only the locks of a prepared batch make its steps atomic.
-            Command::SwapDatabases(_) => Reply::Refused(Refusal::RunAgain { growth: 0 }),
+            Command::SwapDatabases(_) => Reply::Refused(Refusal::Postponed(Postponed::Unspecified)),
         }
     }
 

@@ -12,7 +12,6 @@ use super::held_keys::HeldKeys;
 use super::overlay_links::{OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
 use super::room_balance::credits;
-use super::transfer_state::NeededTransfer;
 use crate::redis::pops::{is_revocable, put_backs};
 use crate::redis::pubsub::without_messages;
 use crate::shard::batch_ledger::retry_waits;
@@ -31,7 +30,7 @@ use crate::types::commands::{AnchoredReply, RoomCredit, TransactionMode};
 use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
-use crate::types::{
+use crate::types::{Postponed, 
     CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Refusal, Reply, Script,
     ShardId, Slot, Transaction, TransactionStep, Write,
 };
@@ -53,7 +52,7 @@ pub fn needs_all_shards(command: &Command) -> bool {
 #[derive(Clone, Debug)]
 pub struct CrossRequest {
     pub write: Write,
-    /// From `CrossOutcome::NeedsQuota`; else 0.
+    /// From `Postponed::Quota`; else 0.
     pub growth: u64,
     /// Its first attempt may be older than a loss of its anchor, so it must not run.
     pub may_predate_loss: bool,
@@ -88,17 +87,11 @@ impl CrossRequest {
 pub enum CrossOutcome {
     /// Valid once all participants have committed. It carries the messages of scripts.
     Replied(Reply),
-    /// The batch was full, or has the same request id already.
-    NotRun,
     /// A slot is fenced, or the routing is outdated.
     NotOwner,
     /// It must wait for an overdue batch.
     Locked,
-    Silent(ShardId),
-    /// It adds this many logical bytes to a shard that would have to evict.
-    NeedsQuota(u64),
-    /// It takes a large value to a shard that must receive it first.
-    NeedsTransfer(NeededTransfer),
+    Postponed(Postponed),
 }
 
 #[derive(Clone, Debug)]
@@ -132,7 +125,8 @@ impl CrossBatch {
         for (at, request) in self.requests.iter().enumerate() {
             let id = request.write.request_id;
             if links.is_full || id.is_some_and(|key| !ids.insert((key.origin, key.id, key.part))) {
-                run.outcomes.push(CrossOutcome::NotRun);
+                let cause = if links.is_full { Postponed::NextEntry } else { Postponed::KnownId };
+                run.outcomes.push(CrossOutcome::Postponed(cause));
                 continue;
             }
             let earlier = match earlier.and_then(|earlier| earlier.outcomes.get(at)) {
@@ -152,7 +146,7 @@ impl CrossBatch {
             reply_bytes += result.as_ref().map_or(0, Reply::payload_bytes);
             run.outcomes.push(match result {
                 Ok(reply) => CrossOutcome::Replied(reply),
-                Err(refusal) => postponed(links, &refusal).unwrap_or(CrossOutcome::NotOwner),
+                Err(refusal) => postponed(&refusal).unwrap_or(CrossOutcome::NotOwner),
             });
             let ran_us = env.now_us().saturating_sub(began_us + links.waited_us);
             links.is_full |=
@@ -163,18 +157,11 @@ impl CrossBatch {
 }
 
 /// `None` if the refusal is the request's reply.
-fn postponed(links: &OverlayLinks<'_>, refusal: &Refusal) -> Option<CrossOutcome> {
-    if let Some(needed) = &links.current.needed_transfer {
-        return Some(CrossOutcome::NeedsTransfer(needed.clone()));
-    }
-    match (links.current.silent, refusal) {
-        (Some(shard), _) => Some(CrossOutcome::Silent(shard)),
-        _ if links.current.must_wait => Some(CrossOutcome::NotRun),
-        (_, Refusal::SlotLocked) => Some(CrossOutcome::Locked),
-        (_, Refusal::RunAgain { growth: growth @ 1.. }) => Some(CrossOutcome::NeedsQuota(*growth)),
-        (_, Refusal::NotOwner { .. } | Refusal::ForeignKey { .. } | Refusal::RunAgain { .. }) => {
-            Some(CrossOutcome::NotOwner)
-        }
+fn postponed(refusal: &Refusal) -> Option<CrossOutcome> {
+    match refusal {
+        Refusal::Postponed(cause) => Some(CrossOutcome::Postponed(cause.clone())),
+        Refusal::SlotLocked => Some(CrossOutcome::Locked),
+        Refusal::NotOwner { .. } | Refusal::ForeignKey { .. } => Some(CrossOutcome::NotOwner),
         _ => None,
     }
 }
@@ -238,7 +225,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
                 .and_then(|reply| self.admit(Some(&reply)).map(|()| reply)),
         };
         let refusal = match result {
-            Err(refusal) if postponed(self.links, &refusal).is_none() => refusal,
+            Err(refusal) if postponed(&refusal).is_none() => refusal,
             result => return result,
         };
         self.links.end_request(false);
@@ -394,8 +381,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         if self.links.is_exact()
             && waits_for_memory(&result, &self.request.write.command, interpreter)
         {
-            self.links.current.must_wait = true;
-            result = Err(Refusal::RunAgain { growth: 0 });
+            result = Err(Refusal::Postponed(Postponed::ScriptMemory));
         }
         let result = result.and_then(|reply| {
             let logged = has_attached.then(|| without_messages(&reply));

@@ -34,4 +34,4 @@ pub use held_overlay::HeldOverlay;
 pub use overlay_links::HeldShards;
 pub use overlay_message::{OverlayAnswer, OverlayRequest, ShardEffects};
 pub use reply_history::ReplyHistory;
-pub use transfer_state::{NeededTransfer, TransferRoute, TransferState};
+pub use transfer_state::TransferState;

@@ -10,12 +10,12 @@ use super::overlay_message::{
 };
 use super::reply_history::ReplyHistory;
 use super::speculation::Speculation;
-use super::transfer_state::{NeededTransfer, TransferRoute, TransferState};
+use super::transfer_state::TransferState;
 use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::host::ScriptEnvironment;
 use crate::types::batch_commit::{OverdueBatches, ShardMask};
-use crate::types::commands::ScriptSettings;
-use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
+use crate::types::commands::{TransferRoute, ScriptSettings};
+use crate::types::{Postponed, Refusal, Reply, ShardId, Slot, SlotSet};
 
 /// Each shard slews to within half of this of the wall clock. It bounds how early a moved key expires.
 const WALL_ERROR_MS_MAX: u64 = 100;
@@ -76,8 +76,8 @@ struct OverlayLink {
     written_bytes: u64,
     /// Bytes that the current request has allocated there.
     allocated: usize,
-    /// The overlay's state is unknown. Its admitted requests can still be prepared.
-    is_broken: bool,
+    /// Why the overlay's state is unknown. Its admitted requests can still be prepared.
+    failure: Option<Postponed>,
     /// When its first answer came, by the environment's clock.
     held_us: u64,
     /// It has answered an `Open`.
@@ -123,12 +123,8 @@ pub(super) struct RequestUse {
     /// The shards of its first run, if it is a retry with a remembered reply.
     pub(super) first_run: Option<ShardMask>,
     pub(super) has_popped: bool,
-    /// Other scripts hold the memory that its scripts need, or its anchor has no room for its reply.
-    pub(super) must_wait: bool,
-    pub(super) needed_transfer: Option<NeededTransfer>,
     /// Bytes of the operands that were copied for the request's spanning steps.
     pub(super) copied_bytes: usize,
-    pub(super) silent: Option<ShardId>,
     pub(super) sharing: Sharing,
     /// See `ScriptKeys::excused_us`.
     pub(super) excused_us: u64,
@@ -232,8 +228,7 @@ impl<'a> OverlayLinks<'a> {
         let Some(speculation) = &mut self.speculation else { return Ok(()) };
         if speculation.prefers_next_batch() {
             self.is_full = true;
-            self.current.must_wait = true;
-            return Err(BROKEN);
+            return Err(Refusal::Postponed(Postponed::NextEntry));
         }
         speculation.poll()
     }
@@ -244,11 +239,7 @@ impl<'a> OverlayLinks<'a> {
         tasks: Vec<(ShardId, OverlayTask)>,
     ) -> Result<Vec<(ShardId, TaskResult)>, Refusal> {
         let shards: Vec<ShardId> = tasks.iter().map(|(shard, _)| *shard).collect();
-        let is_broken = |shard: &ShardId| self.links.get(shard).is_some_and(|link| link.is_broken);
-        if let Some(shard) = shards.iter().copied().find(is_broken) {
-            self.current.silent = Some(shard);
-            return Err(BROKEN);
-        }
+        self.check_overlays(&shards)?;
         if tasks.is_empty() {
             return Ok(Vec::new());
         }
@@ -264,14 +255,15 @@ impl<'a> OverlayLinks<'a> {
         let total_us = if holds { &mut self.waited_us } else { &mut self.current.excused_us };
         *total_us += answered_us.saturating_sub(asked_us);
         let (mut results, mut refused) = (Vec::with_capacity(shards.len()), None);
-        for shard in shards {
+        for shard in shards.iter().copied() {
             let link = self.links.entry(shard).or_default();
             if link.sequence == 1 {
                 let first_us = self.speculation.as_ref().and_then(|own| own.held_us(shard));
                 link.held_us = first_us.unwrap_or(answered_us);
             }
             let answer = answers.next().flatten().inspect(|of| link.allocated = of.allocated);
-            match answer.map_or(Err(BROKEN), |answer| answer.result) {
+            let silent = || Err(Refusal::Postponed(Postponed::Silent(shard)));
+            match answer.map_or_else(silent, |answer| answer.result) {
                 Ok(result) => {
                     if let TaskResult::Opened { rules, .. } = &result {
                         link.is_opened = true;
@@ -279,10 +271,10 @@ impl<'a> OverlayLinks<'a> {
                     }
                     results.push((shard, result));
                 }
-                Err(Refusal::RunAgain { growth: 0 }) => {
-                    (link.is_broken, self.current.silent, refused) =
-                        (true, Some(shard), Some(BROKEN));
-                }
+                // The wire does not say whether a remote overlay is still usable.
+                Err(Refusal::Postponed(
+                    cause @ (Postponed::Silent(_) | Postponed::Broken | Postponed::Unspecified),
+                )) => link.failure = Some(cause),
                 // The request cannot lock that slot, so no other refusal can be its reply.
                 Err(
                     unusable @ (Refusal::NotOwner { .. }
@@ -292,7 +284,14 @@ impl<'a> OverlayLinks<'a> {
                 Err(refusal) => refused = refused.or(Some(refusal)),
             }
         }
+        self.check_overlays(&shards)?;
         refused.map_or(Ok(results), Err)
+    }
+
+    /// Refuses a request that needs an overlay whose state is unknown.
+    fn check_overlays(&self, shards: &[ShardId]) -> Result<(), Refusal> {
+        let failure = shards.iter().find_map(|shard| self.links.get(shard)?.failure.clone());
+        failure.map_or(Ok(()), |cause| Err(Refusal::Postponed(cause)))
     }
 
     /// Gives distinct shards a task each, in one round trip, and returns their replies. Each task must give a reply.

@@ -12,7 +12,7 @@ use crate::types::commands::{
     AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, ValueOrigin,
 };
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
-use crate::types::{Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
+use crate::types::{Postponed, Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
 
 /// One message to an overlay. A repeated or overtaken one is refused.
 #[derive(Clone, Debug)]
@@ -162,7 +162,7 @@ impl ShardEffects {
 }
 
 /// The refusal of an overlay that cannot go on in this batch.
-pub(super) const BROKEN: Refusal = Refusal::RunAgain { growth: 0 };
+pub(super) const BROKEN: Refusal = Refusal::Postponed(Postponed::Broken);
 
 impl OverlayTask {
     /// The size of its steps, or of its reply.
@@ -197,7 +197,7 @@ impl OverlayAnswer {
     pub(super) fn is_failure(&self) -> bool {
         !matches!(
             self.result,
-            Ok(_) | Err(Refusal::OutOfMemory | Refusal::RunAgain { growth: 1.. })
+            Ok(_) | Err(Refusal::OutOfMemory | Refusal::Postponed(Postponed::Quota(_)))
         )
     }
 

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use super::held_keys::HeldKeys;
 use super::operand::KeyOperand;
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
-use super::transfer_state::{NeededTransfer, TransferRoute, TransferState};
+use super::transfer_state::TransferState;
 use crate::redis::call::key_calls::{KeyBatchesFn, KeyCallsFn, key_batches_of, key_calls_of};
 use crate::redis::command_table::row_of;
 use crate::shard::machine::scripts::keys::ScriptKeys;
-use crate::types::commands::ValueOrigin;
+use crate::types::commands::{TransferRoute, NeededTransfer, ValueOrigin};
 use crate::types::slot::slot_of;
-use crate::types::{
+use crate::types::{Postponed, 
     Answer, Call, CallEffect, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId,
     TransactionStep,
 };
@@ -144,9 +144,8 @@ impl HeldKeys<'_, '_> {
             (Ok(Ok(reply)), _) => Ok(reply),
             (Ok(Err(origin)), _) => {
                 let copy_to = matches!(command, Command::Copy(_)).then(|| copy.to.clone());
-                self.links.current.needed_transfer =
-                    Some(NeededTransfer { route, origin, copy_to });
-                Err(BROKEN)
+                let needed = Box::new(NeededTransfer { route, origin, copy_to });
+                Err(Refusal::Postponed(Postponed::Transfer(needed)))
             }
             (Err(Refusal::ValuesTooLarge { .. }), TransferState::Unavailable(Some(refusal)))
             | (Err(refusal), _) => Err(refusal),

@@ -6,7 +6,7 @@ use crate::shard::tiered::PinnedValue;
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::CommitRecord;
 use crate::types::shard_entry::{ShardEntry, with_commands};
-use crate::types::{Batch, Refusal, Reply, wire};
+use crate::types::{Postponed, Batch, Refusal, Reply, wire};
 
 impl Machine {
     /// Applies the log entry at `index`. Pushes one reply for each write.
@@ -60,7 +60,7 @@ impl Machine {
                 prepared.keep_encoded(encoded);
             }
         } else {
-            let refused = Reply::Refused(Refusal::RunAgain { growth: 0 });
+            let refused = Reply::Refused(Refusal::Postponed(Postponed::Unspecified));
             replies.extend(head.writes.drain(..).map(|_| refused.clone()));
             // The leader takes the entry's clock for applied.
             self.apply_at(index, &head, replies);

@@ -9,7 +9,7 @@ use crate::types::limits::{
     BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, ENTRY_OVERHEAD_BYTES,
     ORDINARY_MEMORY_BYTES_MAX,
 };
-use crate::types::{Refusal, RequestLimits};
+use crate::types::{Postponed, Refusal, RequestLimits};
 
 #[derive(Clone)]
 pub(in crate::shard::machine) struct OverlayBudget {
@@ -71,7 +71,7 @@ impl OverlayBudget {
     /// another shard.
     ///
     /// # Errors
-    /// `OutOfMemory` or `RunAgain`. Before a request runs, its leader makes room for the `expected` growth: it reaps
+    /// `OutOfMemory` or `Postponed`. Before a request runs, its leader makes room for the `expected` growth: it reaps
     /// expired keys, and asks for quota. So a request is queued once more if it would evict by growing more than that, or
     /// be refused beside expired keys. It then expects `u64::MAX`.
     pub(in crate::shard::machine) fn charge_growth(
@@ -85,7 +85,7 @@ impl OverlayBudget {
         let limit = self.limit.zip(credit, u64::saturating_add);
         let growth = held.saturating_sub(self.held).saturating_sub(credit);
         if held.bytes > limit.bytes && growth.bytes > expected {
-            return Err(Refusal::RunAgain { growth: growth.bytes });
+            return Err(Refusal::Postponed(Postponed::Quota(growth.bytes)));
         }
         if let Err(refusal) = self.protected.charge(overlay.changes(), drains, credit) {
             let now_ms = overlay.machine.log_time_ms;
@@ -94,7 +94,7 @@ impl OverlayBudget {
             let growth =
                 growth.bytes.max(growth.unspillable).max(growth.keys * ENTRY_OVERHEAD_BYTES);
             return Err(if may_reap && growth > 0 {
-                Refusal::RunAgain { growth }
+                Refusal::Postponed(Postponed::Quota(growth))
             } else {
                 refusal
             });

@@ -27,7 +27,7 @@ use crate::types::commands::{StopCause, SwapDatabases};
 use crate::types::database::client_key;
 use crate::types::limits::{TOUCHES_PENDING_MAX, VERSION_IMPORTED_MAX};
 use crate::types::slot::slot_of;
-use crate::types::{
+use crate::types::{Postponed, 
     Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, RoutingEpoch, Scan,
     SetEviction, SlotSet,
 };
@@ -49,10 +49,8 @@ pub trait ShardSource {
     fn on_idle_time(&self) {}
 
     /// Sets `bytes` in all aside for an overlay whose request may allocate `bytes_max`, until the overlay is dropped. With
-    /// false, the script is run again later.
-    fn reserve_memory(&self, _bytes: usize, _bytes_max: usize) -> bool {
-        true
-    }
+    /// false, the request runs again later.
+    fn reserve_memory(&self, bytes: usize, bytes_max: usize) -> bool;
 }
 
 pub(super) struct Overlay {
@@ -404,7 +402,7 @@ impl Overlay {
 
 fn fill_pins(source: &impl ShardSource, pins: &[PinnedValue]) -> Result<(), Refusal> {
     for pin in pins.iter().filter(|pin| !pin.is_loaded()) {
-        pin.fill(source.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
+        pin.fill(source.load_value(pin.value()).ok_or(Refusal::Postponed(Postponed::ColdValue))?);
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::shard::machine::budgets::work::ApplyWork;
 use crate::shard::machine::step_runner::AtLimit;
 use crate::types::commands::fields::GivenLimits;
 use crate::types::commands::{PreparedWrite, ScriptSettings, StopCause};
-use crate::types::{
+use crate::types::{Postponed, 
     CallOrigin, Command, Level, Refusal, Reply, RequestLimits, Transaction, TransactionStep,
     Version,
 };
@@ -124,7 +124,7 @@ impl RequestSteps {
         if let Some(call) = step.call_mut() {
             // The cluster has the level, and this shard is about to get it. Apply does not check a prepared call.
             if call.level.has_record_maps() && !overlay.machine.level.has_record_maps() {
-                return Err(Refusal::RunAgain { growth: 0 });
+                return Err(Refusal::Postponed(Postponed::Level));
             }
             let seed = fold(&[self.seed, overlay.machine.extra_version()]) as u32;
             call.origin = CallOrigin::Script { seed };

@@ -11,7 +11,7 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::replies::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::script::Interpreter;
-use crate::types::{Batch, Command, Refusal, Reply, Script, ScriptResult, Write};
+use crate::types::{Postponed, Batch, Command, Refusal, Reply, Script, ScriptResult, Write};
 
 /// The scripts of one entry.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ pub(in crate::shard::machine) fn expected_growth(script: &Script) -> u64 {
 
 /// The result of a script that was not run.
 fn not_run(after_index: u64, slots: &Slots) -> ScriptResult {
-    let reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
+    let reply = Reply::Refused(Refusal::Postponed(Postponed::NextEntry));
     let slots = slots.as_slice().to_vec();
     ScriptResult { after_index, slots, writes: Vec::new(), reply, time_us: None }
 }
@@ -95,7 +95,7 @@ fn unwritten_touches(mut overlay: Overlay, results: &[Write]) -> Vec<u32> {
 
 impl ScriptBatch {
     /// Runs the scripts until the entry is full or has taken `SCRIPT_BUSY_MS`. The others, and those that may have been
-    /// applied before, get `RunAgain`.
+    /// applied before, are postponed.
     pub fn run(
         &self,
         env: &(impl ShardSource + ScriptEnvironment),
@@ -126,7 +126,9 @@ impl ScriptBatch {
             let earlier = earlier.get(writes.len()).and_then(reply_of);
             if let Some(refusal) = earlier.and_then(interruption) {
                 result.reply = Reply::Refused(refusal.clone());
-            } else if is_new && run.takes_more() {
+            } else if !is_new {
+                result.reply = Reply::Refused(Refusal::Postponed(Postponed::KnownId));
+            } else if run.takes_more() {
                 let origin = request_id.map(|key| key.origin);
                 let (reply, effects) = run.request(command, origin, &slots, earlier);
                 result.writes = effects.writes;
@@ -137,6 +139,9 @@ impl ScriptBatch {
                 } else {
                     result.reply = reply;
                 }
+            }
+            if let Reply::Refused(Refusal::Postponed(cause)) = &result.reply {
+                env.on_postponed(cause);
             }
             let request_id = request_id.filter(|_| {
                 !(is_disabled(Safeguard::PrefixRemembered) && is_incomplete(command, &result.reply))

@@ -14,7 +14,7 @@ use crate::shard::replies::session::Slots;
 use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
-use crate::types::{Batch, Command, Origin, Refusal, Reply, RequestLimits, Transaction};
+use crate::types::{Postponed, Batch, Command, Origin, Refusal, Reply, RequestLimits, Transaction};
 
 /// What one request leaves for the log, besides its reply.
 #[derive(Default)]
@@ -125,7 +125,7 @@ impl<'a, E: ShardSource + ScriptEnvironment> EntryRun<'a, E> {
     fn scripts(&mut self, command: &Command, reply_bytes_max: usize) -> Result<Reply, Refusal> {
         let mut result = self.try_scripts(command, reply_bytes_max);
         if waits_for_memory(&result, command, self.interpreter) {
-            result = Err(Refusal::RunAgain { growth: 0 });
+            result = Err(Refusal::Postponed(Postponed::ScriptMemory));
         }
         let has_failed = matches!(result, Ok((_, true)));
         let result = result.map(|(reply, _)| reply).inspect_err(|_| self.overlay.roll_back());

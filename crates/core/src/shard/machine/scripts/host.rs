@@ -34,7 +34,7 @@ use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{
     Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, ScriptSource,
 };
-use crate::types::{
+use crate::types::{Postponed, 
     Command, Consistency, Database, Error, Level, PackedResp, Refusal, Reply, RequestLimits,
     RespValue, RoutingEpoch, Script, ShardAnswer, ShardOp, Transaction, TransactionStep,
 };
@@ -78,6 +78,9 @@ pub trait ScriptEnvironment {
 
     /// A script has ended.
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64);
+
+    /// A request must run again.
+    fn on_postponed(&self, _cause: &Postponed) {}
 
     /// A script has used keys of several slots within one shard.
     fn on_several_slots(&self) {}

@@ -7,7 +7,7 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;
-use crate::types::{
+use crate::types::{Postponed, 
     Database, Keys, Level, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan, Slot, SlotSet,
     Transaction, TransactionStep,
 };
@@ -124,7 +124,7 @@ impl SlotUse {
     }
 }
 
-/// The keys of the leader's shard. `ForeignKey` sends the request to the coordinator.
+/// The keys of the leader's shard. `ForeignKey` or `Postponed::Coordinator` sends the request to the coordinator.
 pub(in crate::shard::machine) struct OwnKeys<'a, S> {
     pub(in crate::shard::machine) overlay: &'a mut Overlay,
     pub(in crate::shard::machine) source: &'a S,
@@ -199,10 +199,10 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
 
     /// Only a prepared batch can log a flush among other writes.
     fn flush(&mut self, _: Option<Database>) -> Result<bool, Refusal> {
-        if self.may_span { Err(Refusal::ForeignKey { slot: 0 }) } else { Ok(false) }
+        if self.may_span { Err(Refusal::Postponed(Postponed::Coordinator)) } else { Ok(false) }
     }
 
     fn swap(&mut self, _: SwapDatabases) -> Result<bool, Refusal> {
-        if self.may_span { Err(Refusal::ForeignKey { slot: 0 }) } else { Ok(false) }
+        if self.may_span { Err(Refusal::Postponed(Postponed::Coordinator)) } else { Ok(false) }
     }
 }

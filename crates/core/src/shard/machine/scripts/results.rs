@@ -8,9 +8,9 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::replies::anchored::reply_of_one_shard;
 use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Command, Refusal, Reply, ScriptResult, Write};
+use crate::types::{Postponed, Command, Refusal, Reply, ScriptResult, Write};
 
-const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
+const RUN_AGAIN: Reply = Reply::Refused(Refusal::Postponed(Postponed::Unspecified));
 
 fn result_of(write: &Write) -> Option<(&Write, &ScriptResult)> {
     match &write.command {

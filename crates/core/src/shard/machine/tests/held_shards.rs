@@ -31,16 +31,17 @@ use crate::redis::scripts::as_step;
 use crate::shard::machine::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, Machine,
     MachineConfig, OverlayAnswer, OverlayRequest, ScriptEnvironment, ScriptOutcome, ShardSource,
-    TransferRoute, TransferState,
+    TransferState,
 };
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::batch_commit::{
     CommitDecision, CommitId, CommitVote, OverdueBatches, Participant,
 };
 use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::commands::{CommitRecord, Prepare, PrepareBody, ScriptUser};
+use crate::types::commands::{TransferRoute, CommitRecord, Prepare, PrepareBody, ScriptUser};
 use crate::types::slot::slot_of;
 use crate::types::*;
+use crate::types::Postponed;
 
 /// The last one is remote: its messages are encoded.
 const SHARDS: [ShardId; 3] = [ShardId(0), ShardId(1), ShardId(2)];
@@ -62,6 +63,10 @@ fn machine_with(owned: SlotSet) -> Machine {
 impl ShardSource for Machine {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         read(self)
+    }
+
+    fn reserve_memory(&self, _: usize, _: usize) -> bool {
+        true
     }
 }
 

@@ -17,6 +17,7 @@ use crate::types::commands::{ScriptUser, StopCause};
 use crate::types::script::{Abort, Interpreter, Invocation, ScriptHost};
 use crate::types::slot::slot_of;
 use crate::types::*;
+use crate::types::Postponed;
 
 /// A script is commands with `;` between them, and replies with all their replies. `LOOP` never ends.
 pub(super) struct Commands;
@@ -46,6 +47,10 @@ impl ShardSource for TestEnvironment<'_> {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         read(self.0)
     }
+
+    fn reserve_memory(&self, _: usize, _: usize) -> bool {
+        true
+    }
 }
 
 impl ScriptEnvironment for TestEnvironment<'_> {
@@ -65,7 +70,7 @@ impl ScriptEnvironment for TestEnvironment<'_> {
 }
 
 pub(super) const INDEX: u64 = 7;
-const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
+const RUN_AGAIN: Reply = Reply::Refused(Refusal::Postponed(Postponed::Unspecified));
 
 fn shard() -> Machine {
     let mut machine = machine();
@@ -93,8 +98,14 @@ fn entry_at(machine: &Machine, stamp_ms: u64, writes: Vec<Write>) -> Batch {
     let run = ScriptBatch { after_index: INDEX, batch }
         .run(&TestEnvironment(machine, Cell::new(0)), &mut Commands);
     let batch = Batch { stamp_ms, writes: run.writes, ..Batch::default() };
-    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
-    batch
+    let decoded = decode_batch(encode_batch(&batch)).unwrap();
+    for (proposed, read) in batch.writes.iter().zip(&decoded.writes) {
+        let is_postponed = matches!(&proposed.command, Command::ScriptResult(result)
+            if matches!(result.reply, Reply::Refused(Refusal::Postponed(_))));
+        assert!(proposed == read || is_postponed, "only a cause is left out: {read:?}");
+    }
+    assert_eq!(encode_batch(&decoded), encode_batch(&batch));
+    decoded
 }
 
 pub(super) fn entry(machine: &Machine, writes: Vec<Write>) -> Batch {
@@ -319,7 +330,7 @@ fn a_script_that_would_evict_unexpectedly_tells_its_growth_first() {
     let writes: Vec<String> = (0..110).map(|n| format!("SETRANGE k{n} 10000 x")).collect();
     let replies = eval(&mut machine, vec![script(1, &writes.join("; "))]);
     assert!(
-        matches!(replies[..], [Reply::Refused(Refusal::RunAgain { growth: 1_100_000.. })]),
+        matches!(replies[..], [Reply::Refused(Refusal::Postponed(Postponed::Quota(1_100_000..)))]),
         "{replies:?}"
     );
     assert_eq!(machine.bytes(), 0);

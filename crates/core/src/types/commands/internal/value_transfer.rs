@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::types::ShardId;
 use crate::types::commands::body::CommandBody;
 use crate::types::commands::fields::{get_bool, get_bounded, get_key, put_bounded, put_key};
 use crate::types::limits::TRANSFER_RECORD_BYTES_MAX;
@@ -31,6 +32,22 @@ pub enum ValueOrigin {
     Key(Bytes),
     /// An earlier transfer of the request has brought it.
     Received(u64),
+}
+
+/// A key whose value another shard needs. It names no destination key, because a script may choose another in each run.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TransferRoute {
+    pub key: Bytes,
+    pub target: ShardId,
+}
+
+/// The transfer that a request waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NeededTransfer {
+    pub route: TransferRoute,
+    pub origin: ValueOrigin,
+    /// See `TransferValue::Receive`.
+    pub copy_to: Option<Bytes>,
 }
 
 impl ValueOrigin {

@@ -8,7 +8,7 @@ use crate::shard::machine::cross_shard::overlay_links::OverlayLinks;
 use crate::shard::machine::cross_shard::overlay_message::ShardEffects;
 use crate::shard::machine::scripts::prefix::{ItemRunner, run_prefix};
 use crate::types::script::Interpreter;
-use crate::types::{Command, Refusal, Reply, ShardId, Transaction};
+use crate::types::{Postponed, Command, Refusal, Reply, ShardId, Transaction};
 
 impl RequestTurn<'_, '_> {
     /// `earlier` is the reply in a run that this one replaces. The batch has run since `began_us`.
@@ -42,8 +42,10 @@ impl RequestTurn<'_, '_> {
         if let Err(refusal) = last.admit(Some(&without_messages(&reply))) {
             // INV-6: no item takes effect without the reply. The overlays have kept them, so nothing more may run there.
             self.links.is_full = true;
-            self.links.current.must_wait = true;
-            return Err(refusal);
+            return Err(match refusal {
+                Refusal::Postponed(Postponed::Silent(_)) => refusal,
+                _ => Refusal::Postponed(Postponed::NextEntry),
+            });
         }
         for (shard, own) in effects {
             self.shards.entry(shard).or_default().append(own);

@@ -8,7 +8,7 @@ use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::{
     Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, WRITE_FLAG_IN_READ_ONLY,
 };
-use crate::types::{Refusal, RespValue};
+use crate::types::{Postponed, Refusal, RespValue};
 
 /// The arguments that `FUNCTION STATS` shows, and the bytes of each.
 const SHOWN_ARGUMENTS_MAX: usize = 32;
@@ -27,7 +27,7 @@ impl ScriptRun<'_> {
             Some(FunctionLookup::Found(found)) => found,
             Some(FunctionLookup::Absent) => return Ok(RespValue::error("ERR Function not found")),
             Some(FunctionLookup::Undecided) | None => {
-                self.halt = Some(Refusal::RunAgain { growth: 0 });
+                self.halt = Some(Refusal::Postponed(Postponed::Function));
                 return Err(Abort::Halted);
             }
         };

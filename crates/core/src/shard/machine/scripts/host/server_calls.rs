@@ -9,7 +9,7 @@ use crate::redis::parse;
 use crate::redis::row::Row;
 use crate::redis::server::ServerCommand;
 use crate::types::commands::ScriptUser;
-use crate::types::{Database, Reason, Refusal, RespValue};
+use crate::types::{Postponed, Database, Reason, Refusal, RespValue};
 
 /// A server command that has passed the check of its user's rights.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl ScriptRun<'_> {
             Ok(reply) => Ok(reply),
             Err(NoServerReply::NoServer) => Ok(not_of_one_shard(row)),
             // No script expects such an error, and half of its writes would stay.
-            Err(NoServerReply::Unavailable) => Err(Refusal::RunAgain { growth: 0 }),
+            Err(NoServerReply::Unavailable) => Err(Refusal::Postponed(Postponed::ServerCommand)),
         }
     }
 }

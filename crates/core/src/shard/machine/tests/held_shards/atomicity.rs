@@ -26,7 +26,7 @@ fn a_request_that_meets_a_silent_shard_is_rolled_back_and_the_others_commit() {
     let mut three = ThreeShards { silent: Some(SHARDS[2]), ..ThreeShards::new() };
     let run = three
         .run(["incr b; incr c", "incr b; incr a", "incr b; copy b c replace"].map(write_of).into());
-    assert_eq!((&run.outcomes[1], run.shards.len()), (&CrossOutcome::Silent(SHARDS[2]), 2));
+    assert_eq!((&run.outcomes[1], run.shards.len()), (&CrossOutcome::Postponed(Postponed::Silent(SHARDS[2])), 2));
     three.silent = None;
     assert_eq!(three.exec("incr a; incr b; incr c"), numbers([1, 3, 3]));
 }
@@ -53,7 +53,7 @@ fn a_full_shard_refuses_the_whole_request_unless_it_drains_a_queue() {
 fn a_retry_gets_the_first_reply_through_the_same_shards() {
     let (mut three, request) = (ThreeShards::new(), script(1, "incr b; incr c"));
     let first = three.run(vec![request.clone(), request.clone()]);
-    assert_eq!(first.outcomes[1], CrossOutcome::NotRun);
+    assert_eq!(first.outcomes[1], CrossOutcome::Postponed(Postponed::KnownId));
     let retry = three.run(vec![request]);
     assert_eq!((&retry.outcomes[0], retry.shards.len()), (&first.outcomes[0], 3));
     assert_eq!(three.exec("incr b; incr c"), numbers([2, 2]));

@@ -86,7 +86,8 @@ proptest! {
             apply(&mut one, &at(three.now_ms, Vec::new()));
             let run = three.run(requests.iter().map(|request| request_of(request).0).collect());
             // A batch may be full.
-            for (request, outcome) in requests.iter().zip(&run.outcomes).take_while(|(_, of)| **of != CrossOutcome::NotRun) {
+            let has_run = |of: &CrossOutcome| !matches!(of, CrossOutcome::Postponed(Postponed::NextEntry | Postponed::KnownId));
+            for (request, outcome) in requests.iter().zip(&run.outcomes).take_while(|(_, of)| has_run(of)) {
                 let (write, pending) = request_of(request);
                 let mut expected = match write.command.has_script() {
                     true => eval(&mut one, vec![write]),

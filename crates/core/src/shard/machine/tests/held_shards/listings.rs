@@ -19,7 +19,7 @@ fn listings_and_flushes_see_the_steps_before_them() {
     assert!(matches!(reply_of(&stopped.outcomes[0]), Reply::Refused(_)), "{stopped:?}");
     assert_eq!(three.machines.each_ref().map(Machine::keys), [1, 1, 0]);
     let run = three.run(vec![script(3, "flushall"), write_of("incr a")]);
-    assert_eq!(run.outcomes[1], CrossOutcome::NotRun);
+    assert_eq!(run.outcomes[1], CrossOutcome::Postponed(Postponed::NextEntry));
     assert_eq!(three.machines.each_ref().map(Machine::keys), [0; 3]);
 }
 

@@ -9,12 +9,12 @@ use crate::shard::machine::tests::script_rules::{INDEX, entry, script};
 use crate::shard::machine::tests::{at, config, put, value_of};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
-use crate::types::{
+use crate::types::{Postponed, 
     Batch, Command, EvictionPolicy, Refusal, Reply, RequestId, SlotSet, Transaction,
     TransactionStep, Watch, Write, wire,
 };
 
-const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
+const RUN_AGAIN: Reply = Reply::Refused(Refusal::Postponed(Postponed::Unspecified));
 
 struct LoggedMachine {
     machine: Machine,

@@ -149,7 +149,7 @@ fn a_long_script_behind_a_serial_request_waits_for_the_next_batch() {
     let batch = with_ids(&[eval_of("dbsize"), long.clone()]);
     let run = batch.run(None, &shards, &mut ChainedCommands);
     assert!(shards.three.commit(&run));
-    assert_eq!(run.outcomes[1], CrossOutcome::NotRun);
+    assert_eq!(run.outcomes[1], CrossOutcome::Postponed(Postponed::NextEntry));
     shards.rounds.set(0);
     let run = batch_of(vec![long.into()]).run(None, &shards, &mut ChainedCommands);
     assert!(shards.three.commit(&run));
