@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use node::{Line, MIB, Node, REQUEST_BYTES, TAGS, has_succeeded, line, script, transaction};
 use peak_alloc::PeakAlloc;
+use raftcache_core::shard::machine::CrossOutcome;
 use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::TransactionMode::{Atomic, Pipeline};
 use raftcache_core::types::{Postponed, Command, Level, Refusal, Reply, RequestLimits, SetLimit};
@@ -203,6 +204,19 @@ fn a_large_script_waits_for_that_of_another_shard() {
     assert_eq!(node.write(script()), Reply::Refused(Refusal::Postponed(Postponed::OverlayMemory)));
     node.script = bitmaps(1, 1);
     assert!(has_succeeded(&node.write(script())), "an ordinary one does not");
+}
+
+#[test]
+fn a_large_request_over_shards_waits_alone() {
+    let _alone = alone();
+    let mut node = full_node(Level::MAX);
+    node.is_overlay_taken = true;
+    let small = transaction(&[line("incr {b}n"), line("incr {c}n")], Atomic);
+    let outcomes = node.span_all(vec![transaction(&bitmaps(3, 2), Atomic), small]);
+    assert_eq!(outcomes[0], CrossOutcome::Postponed(Postponed::OverlayMemory));
+    assert!(matches!(&outcomes[1], CrossOutcome::Replied(reply) if has_succeeded(reply)));
+    node.is_overlay_taken = false;
+    assert!(has_succeeded(&node.span(transaction(&bitmaps(3, 2), Atomic))));
 }
 
 /// A replica replays entries of level 3 as they were applied. Its leader refuses before the log.

@@ -176,7 +176,7 @@ impl HeldShards for Node {
         let mut overlays = self.overlays.borrow_mut();
         let ask = |(shard, request): (ShardId, OverlayRequest)| {
             let overlay = overlays.entry(shard).or_insert_with(|| HeldOverlay::new(0, CLOCK));
-            let source = Shard(&self.machines[usize::from(shard.0)], true);
+            let source = Shard(&self.machines[usize::from(shard.0)], !self.is_overlay_taken);
             if self.is_local(shard) {
                 return Some(overlay.answer(&source, request));
             }
@@ -319,9 +319,17 @@ impl Node {
 
     /// Runs and commits a request as the coordinator does.
     pub fn span(&mut self, command: Command) -> Reply {
-        let request = CrossRequest { write: command.into(), growth: 1, may_predate_loss: false };
-        let batch = CrossBatch { requests: vec![request], closed_us: 0 };
-        let mut run = batch.run(None, self, &mut Calls(&self.script));
+        match self.span_all(vec![command]).remove(0) {
+            CrossOutcome::Replied(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Runs and commits one batch.
+    pub fn span_all(&mut self, commands: Vec<Command>) -> Vec<CrossOutcome> {
+        let request = |command: Command| CrossRequest { write: command.into(), growth: 1, may_predate_loss: false };
+        let batch = CrossBatch { requests: commands.into_iter().map(request).collect(), closed_us: 0 };
+        let run = batch.run(None, self, &mut Calls(&self.script));
         self.overlays.take();
         self.batches += 1;
         let batch = CommitId { seed: 1, counter: self.batches };
@@ -345,10 +353,7 @@ impl Node {
             }
             assert_eq!(vote, Reply::Vote(Box::new(CommitVote::Committed)));
         }
-        match run.outcomes.remove(0) {
-            CrossOutcome::Replied(reply) => reply,
-            other => panic!("{other:?}"),
-        }
+        run.outcomes
     }
 }
 

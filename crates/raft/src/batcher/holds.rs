@@ -81,7 +81,7 @@ impl Batcher {
     }
 
     async fn serve_hold(&mut self, hold: CurrentHold) {
-        let mut overlay = LocalOverlay::new(self.replica.clone(), &hold.held);
+        let mut overlay = LocalOverlay::new(self.replica.clone(), hold.batch, &hold.held);
         while let Some(delivery) = self.next_message(&hold).await {
             match delivery.message {
                 Message::Hold(_) => delivery.responder.respond(Ok(hold.granted.clone())),

@@ -4,20 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::machine::{
     HeldOverlay, Machine, OverlayAnswer, OverlayRequest, ShardSource,
 };
 use raftcache_core::shard::tiered::TieredValue;
+use raftcache_core::types::batch_commit::CommitId;
 
 use super::Held;
 use super::link::BatchLink;
 use crate::replica::Replica;
+use crate::scripts::overlay_memory::BatchShare;
 
 /// If the hold lapses, the replica may change under the overlay. The shard then accepts no `Prepare`.
 pub struct LocalOverlay {
-    source: ReplicaSource,
+    /// Dropped before the source, which has reserved its memory.
     overlay: Box<HeldOverlay>,
+    source: ReplicaSource,
     /// Set at a follower.
     pub(crate) follower_link: Option<Arc<BatchLink>>,
 }
@@ -25,6 +29,8 @@ pub struct LocalOverlay {
 struct ReplicaSource {
     replica: Replica<Machine>,
     has_read_idle_time: AtomicBool,
+    /// parking_lot: only the overlay's current thread takes it.
+    memory: Mutex<BatchShare>,
 }
 
 impl ShardSource for ReplicaSource {
@@ -39,13 +45,18 @@ impl ShardSource for ReplicaSource {
     fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
         self.replica.tier().load_blocking(value)
     }
+
+    fn reserve_memory(&self, bytes: usize, bytes_max: usize) -> bool {
+        self.memory.lock().grow(self.replica.long_work().overlays(), bytes, bytes_max)
+    }
 }
 
 impl LocalOverlay {
-    pub(crate) fn new(replica: Replica<Machine>, held: &Held) -> Self {
+    pub(crate) fn new(replica: Replica<Machine>, batch: CommitId, held: &Held) -> Self {
         let overlay = Box::new(HeldOverlay::new(held.stamp_ms, held.clock));
-        let source = ReplicaSource { replica, has_read_idle_time: AtomicBool::new(false) };
-        LocalOverlay { source, overlay, follower_link: None }
+        let memory = Mutex::new(BatchShare::new(batch));
+        let source = ReplicaSource { replica, has_read_idle_time: AtomicBool::new(false), memory };
+        LocalOverlay { overlay, source, follower_link: None }
     }
 
     /// May block on the disk tier. After `None` the replica no longer shows the held state, and the overlay is useless.

@@ -17,6 +17,7 @@ use crate::cross_shard::{
     Held, LocalOverlay, LockedCommit, Message, Participants, Response, recovery,
 };
 use crate::replica::Chunks;
+use raftcache_core::types::batch_commit::CommitId;
 
 /// How long batches use the leader's overlay after one has asked a follower for an idle time.
 const LEADER_OVERLAY_TIME: Duration = Duration::from_secs(10);
@@ -103,6 +104,7 @@ impl ShardGroup {
     /// The replica is of another generation, is still behind at `deadline`, or lacks the idle times that batches need.
     pub fn local_overlay(
         &self,
+        batch: CommitId,
         held: &Held,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<LocalOverlay, Error>> {
@@ -124,7 +126,7 @@ impl ShardGroup {
                 timeout_at(deadline, applied).await.map_err(|_| late())?;
             }
             replica.check_running()?;
-            let mut overlay = LocalOverlay::new(replica.clone(), &held);
+            let mut overlay = LocalOverlay::new(replica.clone(), batch, &held);
             overlay.follower_link = link;
             Ok(overlay)
         })

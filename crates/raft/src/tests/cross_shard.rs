@@ -279,7 +279,7 @@ async fn the_coordinators_replica_gets_the_held_index_without_the_delay_of_a_spa
         put(&shard.leader, "a", "v").await.unwrap();
         let (held, began) = (shard.hold(counter, node).await, now());
         let follower = &shard.cluster.groups[&node];
-        assert!(follower.local_overlay(&held, soon()).await.is_ok());
+        assert!(follower.local_overlay(CommitId::default(), &held, soon()).await.is_ok());
         assert_eq!(follower.replica().applied_index(), held.index);
         assert!(
             counter == 0 || began.elapsed() < Duration::from_millis(12),

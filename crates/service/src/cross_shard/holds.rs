@@ -147,7 +147,7 @@ impl BatchHolds {
         self.coordinator.losses.lock().on_log_time((shard, held.generation), held.stamp_ms, now());
         let Some(replica) = self.coordinator.leaders.replica(shard) else { return Ok(None) };
         // A replica that lags more leaves the overlay to its leader.
-        let overlay = replica.local_overlay(&held, now() + self.lapse / 8).await;
+        let overlay = replica.local_overlay(self.batch, &held, now() + self.lapse / 8).await;
         if let Err(error) = &overlay {
             tracing::debug!(batch = %self.batch, shard = shard.0, %error, "using the leader's overlay");
         }
