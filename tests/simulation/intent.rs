@@ -134,7 +134,7 @@ fn owner(client: u32) -> Bytes {
 
 /// One transaction.
 pub fn atomic(steps: Vec<TransactionStep>, watches: Vec<Watch>) -> Operation {
-    Operation::Multi(Multi { steps, atomic: true, watches, ..Multi::default() })
+    Operation::Multi(Multi::transaction(watches, steps))
 }
 
 /// What a client asks a node for.

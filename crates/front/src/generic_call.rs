@@ -25,7 +25,7 @@ use raftcache_core::types::{
     Reason, Reply, RespValue, ShardAnswer, ShardOp, TransactionStep,
 };
 use raftcache_service::blocking::{WaitOptions, WaitStep};
-use raftcache_service::{Multi, Operation, Response, admit_waiter};
+use raftcache_service::{Multi, MultiKind, Operation, Response, admit_waiter};
 
 use crate::access::Authorization;
 use crate::cross_shard::has_several_slots;
@@ -310,7 +310,7 @@ fn operation_of(
         Err(error) => error_reply(&error),
     };
     let command_ranges = Vec::from_iter(Some(0..steps.len()));
-    let multi = Multi { steps, consistency, command_ranges, ..Multi::default() };
+    let multi = Multi { steps, kind: MultiKind::Pipeline { command_ranges }, consistency };
     (Operation::Multi(multi), Box::new(render))
 }
 

@@ -69,7 +69,7 @@ pub use control::survivor_cache::{Survivor, SurvivorCache, SurvivorPermit, Survi
 pub use cross_shard::Coordinator;
 pub use execute::{Service, ServiceParts};
 pub use node_service::{NodeService, SharedService};
-pub use request::{Multi, Operation, Request, Response, ScanRequest, ShardSpan};
+pub use request::{Multi, MultiKind, Operation, Request, Response, ScanRequest, ShardSpan};
 pub use routing::feed_replica::FeedReplica;
 pub use routing::local_group::LocalGroup;
 pub use routing::registry::Registry;

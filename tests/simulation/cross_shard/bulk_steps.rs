@@ -133,7 +133,7 @@ async fn rounds_of_shapes(cluster: &Cluster) -> [f64; 3] {
         async |at| assert_eq!(values(&execute(cluster, transaction(&writes(at))).await)[0], [1]);
     let sequence = async |at| {
         let steps = [vec![TransactionStep::Write(job(0)); 3], steps(&writes(at))].concat();
-        let all = Multi { steps, atomic: true, item_lengths: vec![1, 1, 1, 4], ..Multi::default() };
+        let all = Multi::sequence(steps, vec![1, 1, 1, 4]);
         let Response::Multi(results) = execute(cluster, Operation::Multi(all)).await else {
             panic!("a prefix")
         };

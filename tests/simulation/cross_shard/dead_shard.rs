@@ -100,7 +100,7 @@ async fn kill_during_commit(cluster: &Cluster, victims: [u64; 2], through: u64, 
 /// A sequence runs its first item, although its second must wait.
 async fn runs_prefix(cluster: &Cluster, node: u64, free: &str, waiting: &str) {
     let steps = steps(&format!("incr {free}; incr {waiting}"));
-    let sequence = Multi { steps, atomic: true, item_lengths: vec![1, 1], ..Multi::default() };
+    let sequence = Multi::sequence(steps, vec![1, 1]);
     let response = ask(cluster, node, Operation::Multi(sequence)).await;
     assert!(
         matches!(&response, Ok(Response::Multi(results)) if results.len() == 2),

@@ -25,7 +25,7 @@ impl Rights {
             }
             Operation::Multi(multi) => {
                 // A watch can compare values.
-                let mut watched = multi.watches.iter().map(|watch| client_key(&watch.key));
+                let mut watched = multi.watches().iter().map(|watch| client_key(&watch.key));
                 if let Some(key) = watched.find(|key| !self.has_key(key, Access::READ)) {
                     return Err(Denial::Key(printable(key)));
                 }

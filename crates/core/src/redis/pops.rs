@@ -98,7 +98,7 @@ pub fn delivers_elements(operation: &Operation) -> bool {
         Operation::Shard(ShardOp::Write(write)) => {
             as_pop(&write.command).is_some() || is_writing_script(&write.command)
         }
-        Operation::Multi(multi) => steps_deliver(&multi.steps, multi.atomic),
+        Operation::Multi(multi) => steps_deliver(&multi.steps, !multi.is_pipeline()),
         _ => false,
     }
 }

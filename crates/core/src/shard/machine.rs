@@ -37,9 +37,8 @@ pub use capacity::key_limits::entry_bytes_max;
 pub use capacity::protected_keys::declared_keys;
 pub use commands::{Garbage, decimal_sum};
 pub use cross_shard::{
-    CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards,
-    OverlayAnswer, OverlayRequest, ReplyHistory, ShardEffects, TransferState,
-    anchor, needs_all_shards,
+    CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
+    OverlayRequest, ReplyHistory, ShardEffects, TransferState, anchor, needs_all_shards,
 };
 pub use expired::room::RoomDemand;
 pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};

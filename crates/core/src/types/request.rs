@@ -9,7 +9,7 @@ use super::database::key_level;
 use super::limits::SHORT_KEY_BYTES_MAX;
 use super::{
     Command, Consistency, Database, Error, KeyScope, Level, OperationKind, Query, Reply,
-    ShardAnswer, ShardOp, SlotSet, TransactionStep, Watch,
+    ShardAnswer, ShardOp, SlotSet, Transaction, TransactionStep, Watch,
 };
 
 /// A client's operation: on one shard, or split by the service into several.
@@ -43,38 +43,85 @@ pub enum ShardSpan {
     /// If it cannot be split by shard.
     #[default]
     Needed,
-    /// Also a flush, and a `Multi` that is not atomic, as far as it fits the limits of a transaction.
+    /// Also a flush, and a pipeline, as far as it fits the limits of a transaction.
     Whole,
 }
 
 /// Several operations as one request.
-///
-/// Not atomic: the operations are split by shard, and the shards run concurrently. A shard's operations run in order.
-/// They are one log entry if they include a write and stay within `TRANSACTION_WORK_BYTES_MAX`. Each operation has
-/// its own result.
-///
-/// Atomic: see `types::Transaction`. For keys of several shards, see [`ShardSpan`].
 #[derive(Clone, Debug, Default)]
 pub struct Multi {
     pub steps: Vec<TransactionStep>,
-    /// Run all steps as one transaction.
-    pub atomic: bool,
-    /// Keys that must be unchanged; only with `atomic`.
-    pub watches: Vec<Watch>,
-    /// Consistency of reads on shards that the request does not write to; the other reads are linearizable.
+    pub kind: MultiKind,
+    /// Consistency of a pipeline's reads on shards that it does not write to; all other reads are linearizable.
     pub consistency: Consistency,
-    /// The steps of each command that has several, such as `MSET`, ascending. A request that exceeds a limit is halved
-    /// between commands.
-    pub command_ranges: Vec<Range<usize>>,
-    /// Makes an atomic request a sequence: see `Transaction::item_lengths`. Its results are those of a prefix of the
-    /// steps, and then a `PrefixEnd`.
-    pub item_lengths: Vec<usize>,
+}
+
+/// How the steps of a [`Multi`] belong together.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MultiKind {
+    /// The steps are split by shard, and the shards run concurrently. A shard's steps run in order. They are one log entry
+    /// if they include a write and stay within `TRANSACTION_WORK_BYTES_MAX`. Each step has its own result.
+    Pipeline {
+        /// The steps of each command that has several, such as `MSET`, ascending. A request that exceeds a limit is halved
+        /// between commands.
+        command_ranges: Vec<Range<usize>>,
+    },
+    /// The steps are atomic: see `types::Transaction`. For keys of several shards, see [`ShardSpan`].
+    Transaction {
+        /// Keys that must be unchanged.
+        watches: Vec<Watch>,
+    },
+    /// Atomic items that run in order: see `Transaction::item_lengths`. The results are those of a prefix of the steps, and
+    /// then a `PrefixEnd`.
+    Sequence {
+        /// Invariant: not empty.
+        item_lengths: Vec<usize>,
+    },
+}
+
+impl Default for MultiKind {
+    fn default() -> Self {
+        MultiKind::Pipeline { command_ranges: Vec::new() }
+    }
 }
 
 impl Multi {
+    pub fn transaction(watches: Vec<Watch>, steps: Vec<TransactionStep>) -> Self {
+        Multi { steps, kind: MultiKind::Transaction { watches }, ..Multi::default() }
+    }
+
+    pub fn sequence(steps: Vec<TransactionStep>, item_lengths: Vec<usize>) -> Self {
+        Multi { steps, kind: MultiKind::Sequence { item_lengths }, ..Multi::default() }
+    }
+
+    /// Whether the service may split the request. Otherwise it is one write.
+    #[inline]
+    pub fn is_pipeline(&self) -> bool {
+        matches!(self.kind, MultiKind::Pipeline { .. })
+    }
+
+    #[inline]
+    pub fn watches(&self) -> &[Watch] {
+        match &self.kind {
+            MultiKind::Transaction { watches } => watches,
+            MultiKind::Pipeline { .. } | MultiKind::Sequence { .. } => &[],
+        }
+    }
+
+    /// All steps as one write.
+    pub fn into_transaction(self) -> Transaction {
+        match self.kind {
+            MultiKind::Pipeline { .. } => Transaction::new(Vec::new(), self.steps),
+            MultiKind::Transaction { watches } => Transaction::new(watches, self.steps),
+            MultiKind::Sequence { item_lengths } => {
+                Transaction { item_lengths, ..Transaction::new(Vec::new(), self.steps) }
+            }
+        }
+    }
+
     fn is_sequence_of_scripts(&self) -> bool {
         let mut writes = self.steps.iter().filter_map(TransactionStep::write);
-        !self.item_lengths.is_empty() && writes.any(Command::has_script)
+        matches!(self.kind, MultiKind::Sequence { .. }) && writes.any(Command::has_script)
     }
 }
 
@@ -120,8 +167,8 @@ impl Operation {
         match self {
             Operation::Shard(operation) => operation.kind(),
             Operation::Multi(multi) if multi.is_sequence_of_scripts() => OperationKind::Script,
-            Operation::Multi(multi) if multi.atomic => OperationKind::Transaction,
-            Operation::Multi(_) => OperationKind::Multi,
+            Operation::Multi(multi) if multi.is_pipeline() => OperationKind::Multi,
+            Operation::Multi(_) => OperationKind::Transaction,
             Operation::Scan(_) => OperationKind::Scan,
             Operation::Size { .. } => OperationKind::Size,
             Operation::Flush { .. } => OperationKind::Flush,
@@ -161,8 +208,8 @@ impl Operation {
         match self {
             Operation::Shard(ShardOp::Write(write)) => write.command.level(),
             Operation::Shard(ShardOp::Read { query, .. }) => query.level(),
-            Operation::Multi(multi) if !multi.item_lengths.is_empty() => Level::SEQUENCES,
-            Operation::Multi(multi) => level_of(&multi.watches, &multi.steps),
+            Operation::Multi(Multi { kind: MultiKind::Sequence { .. }, .. }) => Level::SEQUENCES,
+            Operation::Multi(multi) => level_of(multi.watches(), &multi.steps),
             Operation::Shard(ShardOp::GetOrFill(ask)) => key_level(&ask.key),
             Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. } => {
                 scope.database.level()
@@ -216,7 +263,7 @@ impl Operation {
         match self {
             Operation::Shard(operation) => operation.payload_bytes(),
             Operation::Multi(multi) => {
-                let watched = multi.watches.iter().map(Watch::payload_bytes);
+                let watched = multi.watches().iter().map(Watch::payload_bytes);
                 watched.chain(multi.steps.iter().map(TransactionStep::payload_bytes)).sum()
             }
             Operation::Scan(scan) => scan.pattern.as_ref().map_or(0, Bytes::len),

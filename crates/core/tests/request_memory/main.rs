@@ -16,7 +16,7 @@ use peak_alloc::PeakAlloc;
 use raftcache_core::shard::machine::CrossOutcome;
 use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::TransactionMode::{Atomic, Pipeline};
-use raftcache_core::types::{Postponed, Command, Level, Refusal, Reply, RequestLimits, SetLimit};
+use raftcache_core::types::{Command, Level, Postponed, Refusal, Reply, RequestLimits, SetLimit};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;

@@ -327,8 +327,13 @@ impl Node {
 
     /// Runs and commits one batch.
     pub fn span_all(&mut self, commands: Vec<Command>) -> Vec<CrossOutcome> {
-        let request = |command: Command| CrossRequest { write: command.into(), growth: 1, may_predate_loss: false };
-        let batch = CrossBatch { requests: commands.into_iter().map(request).collect(), closed_us: 0 };
+        let request = |command: Command| CrossRequest {
+            write: command.into(),
+            growth: 1,
+            may_predate_loss: false,
+        };
+        let batch =
+            CrossBatch { requests: commands.into_iter().map(request).collect(), closed_us: 0 };
         let run = batch.run(None, self, &mut Calls(&self.script));
         self.overlays.take();
         self.batches += 1;

@@ -141,7 +141,7 @@ fn guarded(command: Command, key: Bytes, condition: Condition) -> Operation {
     }
     let (steps, watches) =
         (vec![TransactionStep::Write(command)], vec![Watch::new(key, condition)]);
-    Operation::Multi(Multi { steps, watches, atomic: true, ..Multi::default() })
+    Operation::Multi(Multi::transaction(watches, steps))
 }
 
 /// The key, conditions and representation that a GET asks for.

@@ -60,7 +60,7 @@ impl Http {
         let reads = Multi { steps: steps.clone(), consistency, ..Multi::default() };
         let mut results = self.run_reads(head, reads, call).await?;
         if !is_one_state(&results) {
-            let transaction = Multi { steps, atomic: true, ..Multi::default() };
+            let transaction = Multi::transaction(Vec::new(), steps);
             results = self.run_reads(head, transaction, call).await?;
         }
         let [string, meta, text] = results;

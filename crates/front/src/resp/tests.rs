@@ -20,7 +20,7 @@ use raftcache_core::types::{
     ShardAnswer, ShardId, ShardOp, TransactionStep,
 };
 use raftcache_service::testing::FakeService;
-use raftcache_service::{NodeStatus, Operation, Request, Response};
+use raftcache_service::{MultiKind, NodeStatus, Operation, Request, Response};
 use tokio_util::sync::CancellationToken;
 
 use super::change_relay::ChangeRelay;
@@ -67,7 +67,8 @@ impl FakeService for Noting {
         Ok(match operation {
             Operation::Shard(ShardOp::Read { query, .. }) => Response::Shard(read(&query)),
             Operation::Multi(multi) => {
-                let end = multi.item_lengths.first().map(|_| ShardAnswer::Written(Reply::Done));
+                let is_sequence = matches!(multi.kind, MultiKind::Sequence { .. });
+                let end = is_sequence.then_some(ShardAnswer::Written(Reply::Done));
                 Response::Multi(multi.steps.iter().map(step).chain(end).map(Ok).collect())
             }
             Operation::Scan(_) => {

@@ -282,8 +282,7 @@ fn atomic_request(
     if !watches.is_empty() && resp.front.table().level.has_early_aborts() {
         watches.iter_mut().for_each(|watch| watch.is_observed = true);
     }
-    let consistency = Consistency::Linearizable;
-    Some(Operation::Multi(Multi { steps, atomic: true, watches, consistency, ..Multi::default() }))
+    Some(Operation::Multi(Multi::transaction(watches, steps)))
 }
 
 fn is_time(row: &Row) -> bool {
@@ -401,8 +400,8 @@ mod tests {
 
     #[tokio::test]
     async fn watches_are_marked_from_level_4() {
-        assert!(!exec_at(Level::THREE, &[]).await.watches[0].is_observed);
-        assert!(exec_at(Level::FOUR, &[]).await.watches[0].is_observed);
+        assert!(!exec_at(Level::THREE, &[]).await.watches()[0].is_observed);
+        assert!(exec_at(Level::FOUR, &[]).await.watches()[0].is_observed);
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use raftcache_core::types::{
 };
 use tonic::Code;
 
-use crate::grpc::commands::KeyRequest as _;
+use crate::grpc::commands::{KeyRequest as _, transaction};
 use crate::testing::fake::FrontEnds;
 use crate::{FrontLimits, validate};
 
@@ -123,6 +123,12 @@ fn every_bad_field_is_named_with_its_limit() {
         ..pb::DeleteRequest::default()
     };
     assert_invalid(delete.check(&limits()), "condition.if_absent", "for Delete");
+    let watch = pb::Watch {
+        key_form: Some(pb::watch::KeyForm::Key("k".to_owned())),
+        ..pb::Watch::default()
+    };
+    let pipeline = pb::BatchRequest { watches: vec![watch], ..pb::BatchRequest::default() };
+    assert_invalid(transaction::batch(&limits(), pipeline).map(drop), "watches", "atomic");
 }
 
 #[test]

@@ -10,8 +10,9 @@ use raftcache_base::runtime::heavy;
 use raftcache_core::codec::log_record::{encode_batch, write_bytes};
 use raftcache_core::codec::part_record::{ShardEntry, needs_parts};
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, FRAME_BYTES_MAX};
-use raftcache_core::types::{Postponed, 
-    Batch, Command, Error, Level, Outcome, Reason, Refusal, Reply, Resource, Write, positions,
+use raftcache_core::types::{
+    Batch, Command, Error, Level, Outcome, Postponed, Reason, Refusal, Reply, Resource, Write,
+    positions,
 };
 use tokio::time::timeout_at;
 

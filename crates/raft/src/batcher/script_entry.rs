@@ -11,8 +11,8 @@ use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::{Postponed, 
-    Batch, Command, Error, Reason, Refusal, Reply, RequestLimits, Write, positions,
+use raftcache_core::types::{
+    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, Write, positions,
 };
 
 use super::limit::Decision;

@@ -22,7 +22,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
-use raftcache_core::types::{Postponed, Error, GroupId, RespValue};
+use raftcache_core::types::{Error, GroupId, Postponed, RespValue};
 use raftcache_script::STACK_BYTES;
 
 use crate::metrics::RaftMetrics;

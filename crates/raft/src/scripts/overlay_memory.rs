@@ -94,7 +94,12 @@ impl BatchShare {
     }
 
     /// Grows to `bytes`. The overlays of a request share its limit of `bytes_max`. False if other requests have that memory.
-    pub(crate) fn grow(&mut self, node: &NodeOverlayMemory, bytes: usize, bytes_max: usize) -> bool {
+    pub(crate) fn grow(
+        &mut self,
+        node: &NodeOverlayMemory,
+        bytes: usize,
+        bytes_max: usize,
+    ) -> bool {
         let mut total = self.total.get_or_insert_with(|| node.of_batch(self.batch)).lock();
         let more = bytes.saturating_sub(self.bytes);
         let needed = bytes_max.min(total.bytes + more);

@@ -8,6 +8,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::{heavy, task};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::{Command, Error, Generation, Level, Reason};
 use tokio::time::timeout_at;
 
@@ -17,7 +18,6 @@ use crate::cross_shard::{
     Held, LocalOverlay, LockedCommit, Message, Participants, Response, recovery,
 };
 use crate::replica::Chunks;
-use raftcache_core::types::batch_commit::CommitId;
 
 /// How long batches use the leader's overlay after one has asked a follower for an idle time.
 const LEADER_OVERLAY_TIME: Duration = Duration::from_secs(10);

@@ -7,7 +7,9 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::watch;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Postponed, Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
+use raftcache_core::types::{
+    Command, Error, Outcome, Postponed, Refusal, Reply, TransactionStep, Write,
+};
 
 use super::ShardGroup;
 use crate::batcher::EntryForm;

@@ -11,9 +11,9 @@ use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Postponed, 
-    Command, Consistency, Database, Expiry, NodeId, PackedResp, Reason, Refusal, Reply, RespValue,
-    Write,
+use raftcache_core::types::{
+    Command, Consistency, Database, Expiry, NodeId, PackedResp, Postponed, Reason, Refusal, Reply,
+    RespValue, Write,
 };
 
 use crate::metrics::RaftMetrics;
@@ -57,7 +57,11 @@ async fn a_large_script_is_postponed_while_another_holds_the_memory() {
         "redis.call('INCR', KEYS[1]) local s = ('x'):rep(1e5) return {s, s, s, s, s, s, s, s}",
     ];
     for text in large.into_iter().chain(large) {
-        assert_eq!(run(text).await, Reply::Refused(Refusal::Postponed(Postponed::Unspecified)), "{text}");
+        assert_eq!(
+            run(text).await,
+            Reply::Refused(Refusal::Postponed(Postponed::Unspecified)),
+            "{text}"
+        );
     }
     assert_eq!(run("return redis.call('INCR', KEYS[1])").await, resp(RespValue::Integer(1)));
     drop((other, small_scripts));

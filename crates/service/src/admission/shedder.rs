@@ -13,7 +13,7 @@ use prometheus::{IntCounter, IntGauge};
 use raftcache_base::auth::{DEFAULT_USER, User};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::request::Operation;
+use raftcache_core::types::request::{Multi, MultiKind, Operation};
 use raftcache_core::types::{Error, Reason, Resource, ShardOp};
 
 use crate::admission::AdmissionLimits;
@@ -137,7 +137,9 @@ impl Shedder {
         };
         // The other items of a sequence may not run, so `charge_later_items` counts them.
         let weight = match operation {
-            Operation::Multi(multi) if !multi.item_lengths.is_empty() => multi.item_lengths[0],
+            Operation::Multi(Multi { kind: MultiKind::Sequence { item_lengths }, .. }) => {
+                item_lengths[0]
+            }
             _ => operation.weight(),
         };
         self.admit_weighed(WeighedDemand { weight, user, address, continues }, is_holder, at)
@@ -226,7 +228,6 @@ impl Shedder {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::request::Multi;
     use raftcache_core::types::{Command, Outcome, TransactionStep, Unlock, Version};
 
     use super::*;

@@ -11,7 +11,7 @@ use raftcache_core::shard::machine::{
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::OverdueBatches;
-use raftcache_core::types::{Postponed, Command, Error, Reason, Reply, ShardId};
+use raftcache_core::types::{Command, Error, Postponed, Reason, Reply, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
@@ -210,7 +210,9 @@ fn keep_replied(
                 continue;
             }
             // Without progress, the sender's pause prevents a busy loop.
-            CrossOutcome::Postponed(Postponed::NextEntry | Postponed::KnownId | Postponed::ScriptMemory) if !replied.is_empty() => {
+            CrossOutcome::Postponed(
+                Postponed::NextEntry | Postponed::KnownId | Postponed::ScriptMemory,
+            ) if !replied.is_empty() => {
                 again.push(queued);
                 continue;
             }
@@ -218,7 +220,9 @@ fn keep_replied(
             CrossOutcome::Postponed(Postponed::Silent(shard)) => {
                 (Some(shard), holds.get(shard).err().unwrap_or_else(|| Reason::ScriptNotRun.into()))
             }
-            CrossOutcome::Postponed(_) | CrossOutcome::Locked => (None, Reason::ScriptNotRun.into()),
+            CrossOutcome::Postponed(_) | CrossOutcome::Locked => {
+                (None, Reason::ScriptNotRun.into())
+            }
         };
         last_error = Some((shard, error.clone()));
         queued.caller.answer(Err(error));

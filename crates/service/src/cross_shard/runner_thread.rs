@@ -16,11 +16,11 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, NoServerReply, OverlayAnswer,
-    OverlayRequest, ReplyHistory, ScriptEnvironment, ScriptOutcome, ServerCall,
-    TransferState,
+    OverlayRequest, ReplyHistory, ScriptEnvironment, ScriptOutcome, ServerCall, TransferState,
 };
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::batch_commit::OverdueBatches;
+use raftcache_core::types::commands::TransferRoute;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::script::BusyFunction;
@@ -35,7 +35,6 @@ use tokio::sync::Notify;
 use super::ShardLeaders;
 use super::holds::{BatchHolds, OverdueByShard};
 use super::transfers::BatchTransfers;
-use raftcache_core::types::commands::TransferRoute;
 
 /// Shards that were asked for a hold, each with its overlay if that is on this node.
 type LocalOverlays = Vec<(ShardId, Option<LocalOverlay>)>;

@@ -13,7 +13,7 @@ use raftcache_base::runtime::watch;
 use raftcache_core::shard::digest::fold;
 use raftcache_core::shard::machine::TransferState;
 use raftcache_core::types::batch_commit::CommitId;
-use raftcache_core::types::commands::{TransferRoute, NeededTransfer, TransferValue, ValuePage};
+use raftcache_core::types::commands::{NeededTransfer, TransferRoute, TransferValue, ValuePage};
 use raftcache_core::types::limits::{VALUE_TRANSFER_IDLE_MS_MAX, VALUE_TRANSFERS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, Reason, Refusal, Reply, ShardId};

@@ -24,7 +24,7 @@ use crate::dispatch::hot_reads::HotRead;
 use crate::dispatch::indexed::Indexed;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::mitigator::is_shared;
-use crate::request::{Caller, Multi, Response, ShardSpan, StepResult};
+use crate::request::{Caller, Multi, MultiKind, Response, ShardSpan, StepResult};
 use crate::retries::attempts::lacks_space;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
@@ -36,14 +36,13 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller: Caller,
         hot: Option<&HotSet>,
     ) -> Result<Response, Error> {
-        let Multi { steps, atomic, watches, consistency, command_ranges, item_lengths } = multi;
         let table = self.placed(caller.deadline).await?;
-        if atomic {
-            self.limit_steps(hot, &steps)?;
-            let transaction = Transaction { item_lengths, ..Transaction::new(watches, steps) };
+        let Multi { steps, kind: MultiKind::Pipeline { command_ranges }, consistency } = multi
+        else {
+            self.limit_steps(hot, &multi.steps)?;
             // Boxed: every pipeline would carry its size.
-            return Box::pin(self.atomic(transaction, caller)).await;
-        }
+            return Box::pin(self.atomic(multi.into_transaction(), caller)).await;
+        };
         let reads_bytes_max =
             self.options.limits.within(table.request_limits()).reads_reply_size_max;
         let budget = caller.budget.capped_at(reads_bytes_max);

@@ -23,7 +23,7 @@ pub(crate) fn prepare_scripts(
 ) {
     match operation {
         Operation::Multi(multi)
-            if multi.atomic
+            if !multi.is_pipeline()
                 || matches!(multi.steps[..], [TransactionStep::Write(Command::Script(_))]) =>
         {
             prepare_steps(level(), span, &mut multi.steps)

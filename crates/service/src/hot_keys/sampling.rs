@@ -166,8 +166,8 @@ fn is_atomic_over_slots(operation: &Operation, span: ShardSpan) -> bool {
     let keys = multi.steps.iter().filter_map(|step| step.key()).chain(others);
     // One such command takes its whole pipeline to the coordinator.
     let spans = |step: &TransactionStep| !step.other_keys().is_empty() && spans_slots(step.keys());
-    (multi.atomic || span == ShardSpan::Whole || multi.steps.iter().any(spans))
-        && spans_slots(keys.chain(multi.watches.iter().map(|watch| &watch.key)))
+    (!multi.is_pipeline() || span == ShardSpan::Whole || multi.steps.iter().any(spans))
+        && spans_slots(keys.chain(multi.watches().iter().map(|watch| &watch.key)))
 }
 
 fn spans_slots<'a>(keys: impl Iterator<Item = &'a Bytes>) -> bool {

@@ -173,7 +173,10 @@ fn only_atomic_requests_over_several_slots_count_as_spanning() {
     ] {
         let sampler = KeySampler::new(1);
         let steps = (0..200).map(|at| read(format!("{tag}{at}"))).collect();
-        let operation = Operation::Multi(Multi { steps, atomic, ..Multi::default() });
+        let operation = Operation::Multi(match atomic {
+            true => Multi::transaction(Vec::new(), steps),
+            false => Multi { steps, ..Multi::default() },
+        });
         sampler.sample(&operation).unwrap().classify(&operation, span);
         assert_eq!(sampler.take_mix().spanning > 0, spans);
     }

@@ -128,17 +128,14 @@ fn check_query(limits: &Limits, query: &Query) -> Result<(), Error> {
 
 fn check_multi(limits: &Limits, multi: &Multi) -> Result<(), Error> {
     let operations =
-        multi.steps.iter().map(TransactionStep::weight).sum::<usize>().max(multi.watches.len());
+        multi.steps.iter().map(TransactionStep::weight).sum::<usize>().max(multi.watches().len());
     let operations_max = limits.transaction_operations_max;
     if operations > operations_max {
         let problem = format!("are {operations}, at most {operations_max}");
         return Err(over_limit("operations", &problem, limits.operations_setting()));
     }
-    if !multi.atomic && !multi.watches.is_empty() {
-        return invalid("watches", "are only allowed in an atomic request".to_owned());
-    }
     let mut bytes = 0;
-    for watch in &multi.watches {
+    for watch in multi.watches() {
         watch.check(limits)?;
         bytes += watch.payload_bytes();
     }
@@ -265,7 +262,7 @@ mod tests {
     /// The command alone, and as a step of several.
     fn stamped(command: &Command, cache: &CacheSettings) -> [Command; 2] {
         let steps = vec![TransactionStep::Write(command.clone())];
-        let several = Operation::Multi(Multi { steps, atomic: true, ..Multi::default() });
+        let several = Operation::Multi(Multi::transaction(Vec::new(), steps));
         [command.clone().into(), several].map(|mut operation| {
             stamp(&Limits::default(), cache, &mut operation);
             match operation {

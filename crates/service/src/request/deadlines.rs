@@ -42,8 +42,8 @@ fn allowance_s(operation: &Operation, bytes: usize, limits: &Limits) -> u64 {
         Operation::Shard(ShardOp::Write(write)) => (0, matches!(write.command, Command::Script(_))),
         // A script in a pipeline relies on the extension, which spares every pipeline this search.
         Operation::Multi(multi) => {
-            let has_script =
-                (multi.atomic || multi.steps.len() == 1) && multi.steps.iter().any(is_script);
+            let has_script = (!multi.is_pipeline() || multi.steps.len() == 1)
+                && multi.steps.iter().any(is_script);
             (multi.steps.len(), has_script)
         }
         _ => (0, false),

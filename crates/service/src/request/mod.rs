@@ -10,7 +10,9 @@ pub(crate) mod reply_sizes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};
+pub use raftcache_core::types::request::{
+    Multi, MultiKind, Operation, Response, ScanRequest, ShardSpan,
+};
 use raftcache_core::types::{CallerRequestId, Error, Reason, Resource, RetryRule, ShardAnswer};
 
 pub(crate) type StepResult = Result<ShardAnswer, Error>;

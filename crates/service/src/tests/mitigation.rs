@@ -119,7 +119,10 @@ async fn a_limit_refuses_neither_other_keys_nor_the_nodes_own_retry() {
     assert_eq!(refusal.reason.name(), "resource_exhausted");
     for atomic in [false, true] {
         let steps = [COLD, HOT].map(|key| TransactionStep::Write(write(key, "v"))).into();
-        let operation = Operation::Multi(Multi { steps, atomic, ..Multi::default() });
+        let operation = Operation::Multi(match atomic {
+            true => Multi::transaction(Vec::new(), steps),
+            false => Multi { steps, ..Multi::default() },
+        });
         let whole = Response::Multi(vec![Err(refusal.clone()); 2]);
         let refused = if atomic { Err(refusal.clone()) } else { Ok(whole) };
         assert_eq!(node.execute(Request { operation, ..set("", 500) }).await, refused);
@@ -164,7 +167,7 @@ async fn a_limit_meets_every_key_of_a_command_but_no_restore() {
     pair.ask(0, write(HOT, "v").into()).await.unwrap();
     assert_eq!(read(&pair, &[HOT]).await, ["v"]);
     let steps = vec![TransactionStep::Write(Command::Copy(onto_hot()))];
-    let atomic = Operation::Multi(Multi { steps, atomic: true, ..Multi::default() });
+    let atomic = Operation::Multi(Multi::transaction(Vec::new(), steps));
     for operation in [Command::Copy(onto_hot()).into(), atomic] {
         assert_eq!(pair.ask(0, operation).await.unwrap_err().reason.name(), "resource_exhausted");
     }

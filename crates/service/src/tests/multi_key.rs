@@ -42,7 +42,7 @@ fn multi(steps: Vec<TransactionStep>) -> Operation {
 }
 
 fn atomic(steps: Vec<TransactionStep>, watches: Vec<Watch>) -> Operation {
-    Operation::Multi(Multi { steps, watches, atomic: true, ..Multi::default() })
+    Operation::Multi(Multi::transaction(watches, steps))
 }
 
 fn results(response: Response) -> Vec<Result<ShardAnswer, Error>> {
@@ -464,8 +464,6 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
             consistency: Consistency::Stale,
         })
     };
-    let watch = vec![Watch::of(Bytes::from_static(b"k"), None)];
-    let unwatched = Operation::Multi(Multi { watches: watch, ..Multi::default() });
     let range = |first, last| {
         Operation::Shard(ShardOp::Read {
             query: Query::Scan(Scan {
@@ -498,7 +496,6 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
         (multi(vec![write(nested.clone())]), "command"),
         (multi(vec![TransactionStep::Read(Query::Size(Size::of(SlotSet::all())))]), "operations"),
         (multi(vec![increment(&"k".repeat(20_000))]), "key"),
-        (unwatched, "watches"),
         (scan(0, 1), "count"),
         (scan(4_097, 1), "count"),
         (scan(1, 1_025), "pattern"),

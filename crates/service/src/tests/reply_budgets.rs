@@ -107,7 +107,7 @@ async fn long_answers_among_writes_come_in_several_entries() {
         };
         assert_eq!(results.iter().map(shown).sum::<usize>(), 6 * MIB, "node {node}");
         let writes = pair.writes();
-        let atomic = Multi { steps: steps(), atomic: true, ..Multi::default() };
+        let atomic = Multi::transaction(Vec::new(), steps());
         let error = pair.ask(node, Operation::Multi(atomic)).await.unwrap_err();
         assert!(matches!(error.reason, Reason::ReplyTooLarge { .. }), "{error}");
         assert_eq!(pair.writes(), writes, "nothing was proposed");

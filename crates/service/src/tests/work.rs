@@ -53,7 +53,7 @@ async fn what_is_not_atomic_is_done_in_parts_and_in_order() {
 #[tokio::test(start_paused = true)]
 async fn what_is_atomic_is_refused_as_a_whole_by_name() {
     let pair = with_large_value().await;
-    let atomic = |steps| Operation::Multi(Multi { steps, atomic: true, ..Multi::default() });
+    let atomic = |steps| Operation::Multi(Multi::transaction(Vec::new(), steps));
     let refused = pair.ask(1, atomic(appends(70))).await.unwrap_err();
     let Reason::InvalidArgument { field: FIELD_WORK, problem } = &refused.reason else {
         panic!("{refused}")
@@ -139,7 +139,11 @@ async fn a_pipeline_with_long_replies_returns_every_element_in_order() {
 async fn adjacent_commands_past_the_work_limit_stay_whole() {
     let pair = with_large_value().await;
     let command_ranges = vec![0..40, 40..80, 80..120];
-    let multi = Multi { steps: appends(120), command_ranges, ..Multi::default() };
+    let multi = Multi {
+        steps: appends(120),
+        kind: MultiKind::Pipeline { command_ranges },
+        ..Multi::default()
+    };
     let response = pair.ask(0, Operation::Multi(multi)).await.unwrap();
     assert!(matches!(response, Response::Multi(done) if done.iter().all(Result::is_ok)));
     let writes = pair.groups.iter().flat_map(|group| group.state.lock().writes.clone());

@@ -412,8 +412,7 @@ fn mset_ex(
 fn all_or_none(steps: Vec<TransactionStep>, condition: &Condition, context: &Context<'_>) -> Plan {
     let keys = steps.iter().filter_map(TransactionStep::key);
     let watches = keys.map(|key| Watch::new(key.clone(), condition.clone())).collect();
-    let consistency = context.consistency;
-    let multi = Multi { steps, atomic: true, watches, consistency, ..Multi::default() };
+    let multi = Multi { consistency: context.consistency, ..Multi::transaction(watches, steps) };
     Plan::operation(Operation::Multi(multi), set_all)
 }
 

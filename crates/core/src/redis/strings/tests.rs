@@ -194,9 +194,9 @@ fn mset_needs_pairs() {
 fn msetnx_watches_all_keys_to_be_absent() {
     let words = &["msetnx", "a", "1", "b", "2"];
     let Operation::Multi(multi) = operation(words) else { panic!("several") };
-    assert!(multi.atomic);
-    assert!(multi.watches.iter().all(|watch| watch.condition == Condition::IfAbsent));
-    assert_eq!((multi.watches.len(), multi.steps.len()), (2, 2));
+    assert!(!multi.is_pipeline());
+    assert!(multi.watches().iter().all(|watch| watch.condition == Condition::IfAbsent));
+    assert_eq!((multi.watches().len(), multi.steps.len()), (2, 2));
     let aborted = Reply::Aborted { watch: 0, current: Some(Version(1)) };
     assert_eq!(render_operation(words, Ok(aborted.into())), RespValue::Integer(0));
     let set = || Ok(ShardAnswer::Written(Reply::Set { version: Version(1), created: true }));
@@ -211,12 +211,12 @@ fn msetnx_watches_all_keys_to_be_absent() {
 fn msetex_gives_all_keys_one_condition_and_one_end() {
     let asked = |words: &[&str]| {
         let Operation::Multi(multi) = operation(words) else { panic!("several") };
-        assert!(multi.atomic);
+        assert!(!multi.is_pipeline());
         let end = |step: &TransactionStep| match step {
             TransactionStep::Write(Command::Set(set)) => set.expiry,
             other => panic!("{other:?}"),
         };
-        let watched = multi.watches.into_iter().map(|watch| (watch.key, watch.condition));
+        let watched = multi.watches().iter().cloned().map(|watch| (watch.key, watch.condition));
         (watched.collect::<Vec<_>>(), multi.steps.iter().map(end).collect::<Vec<_>>())
     };
     let both = |condition: Condition, expiry| {

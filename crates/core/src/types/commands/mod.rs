@@ -46,7 +46,9 @@ pub use internal::migration::{Manifest, Migrate, MigrationStep, Part};
 pub use internal::put_back::{PopSource, PopStep, PutBack};
 pub use internal::put_value::{PutValue, WholeValue};
 pub use internal::swap_databases::SwapDatabases;
-pub use internal::value_transfer::{NeededTransfer, TransferRoute, TransferValue, ValueOrigin, ValuePage};
+pub use internal::value_transfer::{
+    NeededTransfer, TransferRoute, TransferValue, ValueOrigin, ValuePage,
+};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use operation_kind::OperationKind;

@@ -8,9 +8,9 @@ use crate::types::batch_commit::{CommitVote, ShardMask};
 use crate::types::commands::StopCause;
 use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
-use crate::types::{Postponed, 
-    Answer, Deadline, Found, Keys, Meta, PackedResp, Refusal, Reply, RequestLimits, RoutingEpoch,
-    SLOTS, Slot, Value, ValueKind, Version,
+use crate::types::{
+    Answer, Deadline, Found, Keys, Meta, PackedResp, Postponed, Refusal, Reply, RequestLimits,
+    RoutingEpoch, SLOTS, Slot, Value, ValueKind, Version,
 };
 
 const WHAT: &str = "reply";
@@ -119,7 +119,9 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Set { created: true, .. } => 34,
         Reply::Refused(Refusal::LevelTooLow { .. }) => 35,
         Reply::Resp(_) => 36,
-        Reply::Refused(Refusal::ForeignKey { .. } | Refusal::Postponed(Postponed::Coordinator)) => 38,
+        Reply::Refused(Refusal::ForeignKey { .. } | Refusal::Postponed(Postponed::Coordinator)) => {
+            38
+        }
         Reply::Refused(Refusal::Postponed(_)) => 37,
         Reply::Refused(Refusal::ScriptStopped { .. }) => 39,
         Reply::Refused(Refusal::OutOfMemory) => 40,
@@ -284,9 +286,9 @@ fn get_refusal(tag: u8, input: &mut Bytes) -> Result<Refusal, Error> {
             level: Level::decode(number(input)?)?,
         },
         37 => Refusal::Postponed(match number(input)? {
- 0 => Postponed::Unspecified,
- growth => Postponed::Quota(growth),
-}),
+            0 => Postponed::Unspecified,
+            growth => Postponed::Quota(growth),
+        }),
         38 => Refusal::ForeignKey { slot: get_slot(input)?.0 },
         39 => Refusal::ScriptStopped { cause: StopCause::decode(input)?, limit: number(input)? },
         40 => Refusal::OutOfMemory,

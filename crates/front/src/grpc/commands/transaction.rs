@@ -5,7 +5,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
     Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, Version, Watch,
 };
-use raftcache_service::{Multi, Operation, Response};
+use raftcache_service::{Multi, MultiKind, Operation, Response};
 
 use super::{
     KeyRequest as _, PipelineOperation, PipelineResult, Renderer, of_batch, read, to_batch,
@@ -41,9 +41,16 @@ fn step(
     }
 }
 
+fn kind_of(is_atomic: bool, watches: Vec<Watch>) -> Result<MultiKind, Error> {
+    match is_atomic {
+        true => Ok(MultiKind::Transaction { watches }),
+        false if watches.is_empty() => Ok(MultiKind::default()),
+        false => Err(invalid("watches", "are only allowed in an atomic request")),
+    }
+}
+
 pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedMany, Error> {
     let mut multi = Multi {
-        atomic: request.atomic,
         consistency: consistency(request.consistency, request.max_staleness)?,
         ..Multi::default()
     };
@@ -56,9 +63,10 @@ pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedM
         multi.steps.push(step);
         renderers.push(render);
     }
+    let mut watches = Vec::with_capacity(request.watches.len());
     for watch in request.watches {
         let key = key_of!(limits, watch, watch.key_form);
-        multi.watches.push(match (watch.version, watch.absent_since, watch.condition) {
+        watches.push(match (watch.version, watch.absent_since, watch.condition) {
             (0, 0, None) => Watch::of(key, None),
             (0, 0, given) => Watch::new(key, condition(given)?),
             (_, _, Some(_)) => {
@@ -69,12 +77,13 @@ pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedM
             _ => return Err(invalid("watches.absent_since", "is only allowed with version 0")),
         });
     }
+    multi.kind = kind_of(request.atomic, watches)?;
     Ok(((Operation::Multi(multi), request_id(request.request_id)?), renderers))
 }
 
 /// Checks a set of many keys.
 pub fn multi_set(limits: &FrontLimits, request: pb::MultiSetRequest) -> Result<CheckedMany, Error> {
-    let mut multi = Multi { atomic: request.atomic, ..Multi::default() };
+    let mut multi = Multi { kind: kind_of(request.atomic, Vec::new())?, ..Multi::default() };
     let mut renderers = Vec::with_capacity(request.entries.len());
     for set in request.entries {
         let (step, render) = step(limits, PipelineOperation::Set(set))?;

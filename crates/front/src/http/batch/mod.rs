@@ -151,7 +151,10 @@ fn operation(
     if body.atomic && consistency != Consistency::Linearizable {
         return Err(invalid("consistency", "is always linearizable for an atomic batch"));
     }
-    let multi = Multi { steps, atomic: body.atomic, watches, consistency, ..Multi::default() };
+    let multi = match body.atomic {
+        true => Multi::transaction(watches, steps),
+        false => Multi { steps, consistency, ..Multi::default() },
+    };
     with_id(head, Operation::Multi(multi))
 }
 

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_writes;
 use raftcache_core::types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use raftcache_core::types::{
-    CallerRequestId, Command, Database, Error, Flush, RequestId, Sent, ShardOp, Transaction, Write,
+    CallerRequestId, Command, Database, Error, Flush, RequestId, Sent, ShardOp, Write,
 };
-use raftcache_service::{Multi, Operation};
+use raftcache_service::Operation;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::head::RequestHead;
@@ -109,9 +109,9 @@ fn sent(headers: &HeaderMap) -> Result<Sent, Error> {
 fn written(operation: &Operation) -> Option<(u8, Command)> {
     match operation {
         Operation::Shard(ShardOp::Write(write)) => Some((0, write.command.clone())),
-        Operation::Multi(Multi { steps, atomic, watches, .. }) => {
-            let (steps, watches) = (steps.clone(), watches.clone());
-            Some((1 + u8::from(*atomic), Command::Transaction(Transaction::new(watches, steps))))
+        Operation::Multi(multi) => {
+            let kind = if multi.is_pipeline() { 1 } else { 2 };
+            Some((kind, Command::Transaction(multi.clone().into_transaction())))
         }
         Operation::Flush { .. } => Some((0, Command::Flush(Flush::all()))),
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))

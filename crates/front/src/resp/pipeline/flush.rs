@@ -12,7 +12,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{
     Error, Reason, RespValue, RetryRule, ShardAnswer, ShardOp, TransactionStep,
 };
-use raftcache_service::{Multi, Operation, Response, ShardSpan, Shedder};
+use raftcache_service::{Multi, MultiKind, Operation, Response, ShardSpan, Shedder};
 
 use super::request::OverBudget;
 use super::{Pipeline, QueuedReply};
@@ -82,7 +82,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
             };
             let mut operation = self.join_steps(std::mem::take(&mut part.steps));
             if let Operation::Multi(multi) = &mut operation {
-                multi.command_ranges = work.command_ranges(&part);
+                multi.kind = MultiKind::Pipeline { command_ranges: work.command_ranges(&part) };
             }
             // A command is shed whole or not at all.
             let response = match shed.filter(|_| part.continues) {

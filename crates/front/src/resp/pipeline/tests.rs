@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::ShardPlacement;
 use raftcache_core::types::{Consistency, Generation, Level, SLOTS, ShardId, ShardOp};
-use raftcache_service::{Operation, Request, ShardSpan};
+use raftcache_service::{MultiKind, Operation, Request, ShardSpan};
 
 use crate::FrontLimits;
 use crate::resp::resp_options::CrossShardMode;
@@ -223,6 +223,6 @@ async fn a_request_names_the_steps_of_each_mset() {
             .await;
         let operation = service.seen.lock().pop().expect("a request").operation;
         let Operation::Multi(multi) = operation else { panic!("{operation:?}") };
-        assert_eq!(multi.command_ranges, ranges);
+        assert_eq!(multi.kind, MultiKind::Pipeline { command_ranges: ranges.into() });
     }
 }

@@ -15,7 +15,9 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::overlay::ShardSource;
 use crate::shard::replies::session::Slots;
 use crate::types::limits::{FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX};
-use crate::types::{Postponed, CallEffect, Command, Refusal, RequestLimits, TransactionStep, Write};
+use crate::types::{
+    CallEffect, Command, Postponed, Refusal, RequestLimits, TransactionStep, Write,
+};
 
 /// On a node with much memory, a request may allocate one part in this many of the node's data.
 const NODE_DATA_SHARE: u64 = 4;

@@ -28,7 +28,7 @@ pub use group::Garbage;
 use super::budgets::work::ApplyWork;
 use super::{Machine, REAP_TICK};
 use crate::types::limits::BATCH_WORK_BYTES_MAX;
-use crate::types::{Postponed, Command, Refusal, Reply};
+use crate::types::{Command, Postponed, Refusal, Reply};
 
 impl Machine {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {

@@ -30,9 +30,9 @@ use crate::types::commands::{AnchoredReply, RoomCredit, TransactionMode};
 use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
-use crate::types::{Postponed, 
-    CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Refusal, Reply, Script,
-    ShardId, Slot, Transaction, TransactionStep, Write,
+use crate::types::{
+    CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Postponed, Refusal,
+    Reply, Script, ShardId, Slot, Transaction, TransactionStep, Write,
 };
 
 /// A script runs again at most this often for a later `TIME`. Each run may reach other shards.

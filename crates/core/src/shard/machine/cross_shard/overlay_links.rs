@@ -14,7 +14,7 @@ use super::transfer_state::TransferState;
 use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
 use crate::shard::machine::scripts::host::ScriptEnvironment;
 use crate::types::batch_commit::{OverdueBatches, ShardMask};
-use crate::types::commands::{TransferRoute, ScriptSettings};
+use crate::types::commands::{ScriptSettings, TransferRoute};
 use crate::types::{Postponed, Refusal, Reply, ShardId, Slot, SlotSet};
 
 /// Each shard slews to within half of this of the wall clock. It bounds how early a moved key expires.

@@ -12,7 +12,9 @@ use crate::types::commands::{
     AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, ValueOrigin,
 };
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
-use crate::types::{Postponed, Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
+use crate::types::{
+    Database, Postponed, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep,
+};
 
 /// One message to an overlay. A repeated or overtaken one is refused.
 #[derive(Clone, Debug)]

@@ -13,11 +13,11 @@ use super::transfer_state::TransferState;
 use crate::redis::call::key_calls::{KeyBatchesFn, KeyCallsFn, key_batches_of, key_calls_of};
 use crate::redis::command_table::row_of;
 use crate::shard::machine::scripts::keys::ScriptKeys;
-use crate::types::commands::{TransferRoute, NeededTransfer, ValueOrigin};
+use crate::types::commands::{NeededTransfer, TransferRoute, ValueOrigin};
 use crate::types::slot::slot_of;
-use crate::types::{Postponed, 
-    Answer, Call, CallEffect, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId,
-    TransactionStep,
+use crate::types::{
+    Answer, Call, CallEffect, Command, PackedResp, Postponed, Query, Refusal, Reply, RespValue,
+    ShardId, TransactionStep,
 };
 
 /// The key that gets the result, else the first.

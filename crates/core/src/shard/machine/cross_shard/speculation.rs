@@ -13,7 +13,7 @@ use crate::shard::digest::fold;
 use crate::shard::machine::scripts::host::{EXCUSED_US_MAX, ScriptOutcome};
 use crate::types::commands::StopCause;
 use crate::types::limits::SCRIPT_BUSY_MS;
-use crate::types::{Postponed, Command, Refusal, Reply, ShardId};
+use crate::types::{Command, Postponed, Refusal, Reply, ShardId};
 
 /// After so many passes, only a batch's first request gets more.
 const SHARED_PASSES_MAX: usize = 8;

@@ -6,7 +6,7 @@ use crate::shard::tiered::PinnedValue;
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::CommitRecord;
 use crate::types::shard_entry::{ShardEntry, with_commands};
-use crate::types::{Postponed, Batch, Refusal, Reply, wire};
+use crate::types::{Batch, Postponed, Refusal, Reply, wire};
 
 impl Machine {
     /// Applies the log entry at `index`. Pushes one reply for each write.

@@ -27,9 +27,9 @@ use crate::types::commands::{StopCause, SwapDatabases};
 use crate::types::database::client_key;
 use crate::types::limits::{TOUCHES_PENDING_MAX, VERSION_IMPORTED_MAX};
 use crate::types::slot::slot_of;
-use crate::types::{Postponed, 
-    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, RoutingEpoch, Scan,
-    SetEviction, SlotSet,
+use crate::types::{
+    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Postponed, Refusal,
+    RoutingEpoch, Scan, SetEviction, SlotSet,
 };
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.

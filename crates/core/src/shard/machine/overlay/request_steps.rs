@@ -10,9 +10,9 @@ use crate::shard::machine::budgets::work::ApplyWork;
 use crate::shard::machine::step_runner::AtLimit;
 use crate::types::commands::fields::GivenLimits;
 use crate::types::commands::{PreparedWrite, ScriptSettings, StopCause};
-use crate::types::{Postponed, 
-    CallOrigin, Command, Level, Refusal, Reply, RequestLimits, Transaction, TransactionStep,
-    Version,
+use crate::types::{
+    CallOrigin, Command, Level, Postponed, Refusal, Reply, RequestLimits, Transaction,
+    TransactionStep, Version,
 };
 
 /// A logged write takes at least this much memory, however short its record is.

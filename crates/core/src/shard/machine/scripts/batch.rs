@@ -11,7 +11,7 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::replies::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::script::Interpreter;
-use crate::types::{Postponed, Batch, Command, Refusal, Reply, Script, ScriptResult, Write};
+use crate::types::{Batch, Command, Postponed, Refusal, Reply, Script, ScriptResult, Write};
 
 /// The scripts of one entry.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use crate::shard::replies::session::Slots;
 use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
-use crate::types::{Postponed, Batch, Command, Origin, Refusal, Reply, RequestLimits, Transaction};
+use crate::types::{Batch, Command, Origin, Postponed, Refusal, Reply, RequestLimits, Transaction};
 
 /// What one request leaves for the log, besides its reply.
 #[derive(Default)]

@@ -34,9 +34,10 @@ use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{
     Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, ScriptSource,
 };
-use crate::types::{Postponed, 
-    Command, Consistency, Database, Error, Level, PackedResp, Refusal, Reply, RequestLimits,
-    RespValue, RoutingEpoch, Script, ShardAnswer, ShardOp, Transaction, TransactionStep,
+use crate::types::{
+    Command, Consistency, Database, Error, Level, PackedResp, Postponed, Refusal, Reply,
+    RequestLimits, RespValue, RoutingEpoch, Script, ShardAnswer, ShardOp, Transaction,
+    TransactionStep,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -350,11 +351,8 @@ impl<'a> ScriptRun<'a> {
     }
 
     /// `MSETNX` and `MSETEX`.
-    fn atomic(
-        &mut self,
-        Multi { steps, watches, .. }: Multi,
-    ) -> Result<Result<Response, Error>, Refusal> {
-        let transaction = Transaction::new(watches, steps);
+    fn atomic(&mut self, multi: Multi) -> Result<Result<Response, Error>, Refusal> {
+        let transaction = multi.into_transaction();
         if let Some(reply) = self.keys.check(&transaction)? {
             let reply = unless_too_large(reply, self.level)?;
             return Ok(ShardAnswer::Written(reply).into_result().map(Response::Shard));

@@ -7,9 +7,9 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;
-use crate::types::{Postponed, 
-    Database, Keys, Level, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan, Slot, SlotSet,
-    Transaction, TransactionStep,
+use crate::types::{
+    Database, Keys, Level, Postponed, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan,
+    Slot, SlotSet, Transaction, TransactionStep,
 };
 
 /// The clock is read after a read with more work than this, bytes.

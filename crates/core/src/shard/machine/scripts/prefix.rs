@@ -4,7 +4,7 @@ use super::host::interruption;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::PrefixEnd;
 use crate::types::limits::{SCRIPT_BUSY_MS, SEQUENCE_REPLY_BYTES_MAX};
-use crate::types::{Postponed, Command, Refusal, Reply, Transaction};
+use crate::types::{Command, Postponed, Refusal, Reply, Transaction};
 
 /// The log carries the replies of a sequence. An item without a script returns more than this faster alone.
 const PLAIN_REPLY_BYTES_MAX: usize = 64 * 1024;
@@ -78,9 +78,14 @@ pub(in crate::shard::machine) fn run_prefix(
 fn end_at(refusal: Refusal, is_first: bool) -> Result<PrefixEnd<Refusal>, Refusal> {
     Ok(match refusal {
         Refusal::ScriptStopped { .. } => PrefixEnd::Stopped(refusal),
-        Refusal::ForeignKey { .. } | Refusal::Postponed(Postponed::Coordinator) if is_first => return Err(refusal),
+        Refusal::ForeignKey { .. } | Refusal::Postponed(Postponed::Coordinator) if is_first => {
+            return Err(refusal);
+        }
         // The next sequence goes to the coordinator, or asks for quota anew.
-        Refusal::ForeignKey { .. } | Refusal::Postponed(Postponed::Coordinator | Postponed::Quota(_)) if !is_first => {
+        Refusal::ForeignKey { .. }
+        | Refusal::Postponed(Postponed::Coordinator | Postponed::Quota(_))
+            if !is_first =>
+        {
             PrefixEnd::Continue
         }
         _ => PrefixEnd::RunAlone,

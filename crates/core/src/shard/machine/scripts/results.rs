@@ -8,7 +8,7 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::replies::anchored::reply_of_one_shard;
 use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Postponed, Command, Refusal, Reply, ScriptResult, Write};
+use crate::types::{Command, Postponed, Refusal, Reply, ScriptResult, Write};
 
 const RUN_AGAIN: Reply = Reply::Refused(Refusal::Postponed(Postponed::Unspecified));
 

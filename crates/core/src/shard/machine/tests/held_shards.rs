@@ -38,10 +38,9 @@ use crate::types::batch_commit::{
     CommitDecision, CommitId, CommitVote, OverdueBatches, Participant,
 };
 use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::commands::{TransferRoute, CommitRecord, Prepare, PrepareBody, ScriptUser};
+use crate::types::commands::{CommitRecord, Prepare, PrepareBody, ScriptUser, TransferRoute};
 use crate::types::slot::slot_of;
 use crate::types::*;
-use crate::types::Postponed;
 
 /// The last one is remote: its messages are encoded.
 const SHARDS: [ShardId; 3] = [ShardId(0), ShardId(1), ShardId(2)];

@@ -17,7 +17,6 @@ use crate::types::commands::{ScriptUser, StopCause};
 use crate::types::script::{Abort, Interpreter, Invocation, ScriptHost};
 use crate::types::slot::slot_of;
 use crate::types::*;
-use crate::types::Postponed;
 
 /// A script is commands with `;` between them, and replies with all their replies. `LOOP` never ends.
 pub(super) struct Commands;

@@ -176,7 +176,7 @@ impl Backlog {
     pub(super) fn sequence(&self, count: usize) -> Operation {
         let item_lengths = Vec::from_iter(self.items.range(..count).map(|item| item.steps.len()));
         let steps = self.steps.as_slice()[..item_lengths.iter().sum()].to_vec();
-        Operation::Multi(Multi { steps, atomic: true, item_lengths, ..Multi::default() })
+        Operation::Multi(Multi::sequence(steps, item_lengths))
     }
 
     /// The name of that request in the slow log and in spans: the command of its first script, if it has one.

@@ -8,7 +8,7 @@ use crate::shard::machine::cross_shard::overlay_links::OverlayLinks;
 use crate::shard::machine::cross_shard::overlay_message::ShardEffects;
 use crate::shard::machine::scripts::prefix::{ItemRunner, run_prefix};
 use crate::types::script::Interpreter;
-use crate::types::{Postponed, Command, Refusal, Reply, ShardId, Transaction};
+use crate::types::{Command, Postponed, Refusal, Reply, ShardId, Transaction};
 
 impl RequestTurn<'_, '_> {
     /// `earlier` is the reply in a run that this one replaces. The batch has run since `began_us`.

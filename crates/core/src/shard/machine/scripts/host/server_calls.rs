@@ -9,7 +9,7 @@ use crate::redis::parse;
 use crate::redis::row::Row;
 use crate::redis::server::ServerCommand;
 use crate::types::commands::ScriptUser;
-use crate::types::{Postponed, Database, Reason, Refusal, RespValue};
+use crate::types::{Database, Postponed, Reason, Refusal, RespValue};
 
 /// A server command that has passed the check of its user's rights.
 #[derive(Debug)]

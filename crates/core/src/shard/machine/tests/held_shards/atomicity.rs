@@ -26,7 +26,10 @@ fn a_request_that_meets_a_silent_shard_is_rolled_back_and_the_others_commit() {
     let mut three = ThreeShards { silent: Some(SHARDS[2]), ..ThreeShards::new() };
     let run = three
         .run(["incr b; incr c", "incr b; incr a", "incr b; copy b c replace"].map(write_of).into());
-    assert_eq!((&run.outcomes[1], run.shards.len()), (&CrossOutcome::Postponed(Postponed::Silent(SHARDS[2])), 2));
+    assert_eq!(
+        (&run.outcomes[1], run.shards.len()),
+        (&CrossOutcome::Postponed(Postponed::Silent(SHARDS[2])), 2)
+    );
     three.silent = None;
     assert_eq!(three.exec("incr a; incr b; incr c"), numbers([1, 3, 3]));
 }

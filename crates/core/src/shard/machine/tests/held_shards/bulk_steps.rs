@@ -279,7 +279,10 @@ fn a_silent_shard_stops_only_a_script_that_needs_it() {
             &shards,
             &mut RustScript(body),
         );
-        assert_eq!(run.outcomes[0] == CrossOutcome::Postponed(Postponed::Silent(SHARDS[1])), needs_it);
+        assert_eq!(
+            run.outcomes[0] == CrossOutcome::Postponed(Postponed::Silent(SHARDS[1])),
+            needs_it
+        );
         assert_eq!(matches!(run.outcomes[0], CrossOutcome::Replied(Reply::Resp(_))), !needs_it);
     }
 }

@@ -38,7 +38,9 @@ fn unexpected_growth_asks_for_quota_and_is_then_refused_whole() {
     one(&mut three.machines[0], Command::SetLimit(SetLimit { bytes_max: 600_000 }).into());
     let write = write_of(&format!(r#"bf.add c second; json.set b $[*].n "{}""#, "x".repeat(200)));
     let outcome = three.run(vec![write.clone()]).outcomes.remove(0);
-    let CrossOutcome::Postponed(Postponed::Quota(growth @ 200_000..)) = outcome else { panic!("{outcome:?}") };
+    let CrossOutcome::Postponed(Postponed::Quota(growth @ 200_000..)) = outcome else {
+        panic!("{outcome:?}")
+    };
     let mut batch = batch_of(vec![write]);
     batch.requests[0].growth = growth;
     let run = batch.run(None, &three, &mut Commands);

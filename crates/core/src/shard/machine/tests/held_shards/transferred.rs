@@ -4,7 +4,9 @@ use super::*;
 use crate::collection::Large;
 use crate::shard::machine::tests::call_rows::restored;
 use crate::shard::shared_values::SharedValues;
-use crate::types::commands::{NeededTransfer, PutValue, TransferValue, ValueOrigin, ValuePage, WholeValue};
+use crate::types::commands::{
+    NeededTransfer, PutValue, TransferValue, ValueOrigin, ValuePage, WholeValue,
+};
 use crate::types::limits::{VALUE_TRANSFER_IDLE_MS_MAX, VALUE_TRANSFERS_MAX};
 
 /// The shards of `b` and `c` share a node. `b` has 40 elements, which together exceed the request limit.
@@ -42,7 +44,11 @@ impl ThreeShards {
     /// The transfer that the request waits for. Nothing is committed.
     fn needed(&self, write: &Write) -> Option<NeededTransfer> {
         let outcome = self.trial_run(write).outcomes.remove(0);
-        if let CrossOutcome::Postponed(Postponed::Transfer(needed)) = outcome { Some(*needed) } else { None }
+        if let CrossOutcome::Postponed(Postponed::Transfer(needed)) = outcome {
+            Some(*needed)
+        } else {
+            None
+        }
     }
 
     fn trial_run(&self, write: &Write) -> CrossRun {

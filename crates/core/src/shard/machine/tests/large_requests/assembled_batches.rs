@@ -9,8 +9,8 @@ use crate::shard::machine::tests::script_rules::{INDEX, entry, script};
 use crate::shard::machine::tests::{at, config, put, value_of};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
-use crate::types::{Postponed, 
-    Batch, Command, EvictionPolicy, Refusal, Reply, RequestId, SlotSet, Transaction,
+use crate::types::{
+    Batch, Command, EvictionPolicy, Postponed, Refusal, Reply, RequestId, SlotSet, Transaction,
     TransactionStep, Watch, Write, wire,
 };
 
