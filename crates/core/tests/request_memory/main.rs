@@ -215,6 +215,12 @@ fn a_large_request_over_shards_waits_alone() {
     let outcomes = node.span_all(vec![transaction(&bitmaps(3, 2), Atomic), small]);
     assert_eq!(outcomes[0], CrossOutcome::Postponed(Postponed::OverlayMemory));
     assert!(matches!(&outcomes[1], CrossOutcome::Replied(reply) if has_succeeded(reply)));
+    // The last shard is remote, and the wire carries no cause.
+    let large = [line("setbit {a}x 32000000 1"), line("setbit {a}y 32000000 1")];
+    let small = transaction(&[line("incr {a}n"), line("incr {b}n")], Atomic);
+    let outcomes = node.span_all(vec![transaction(&large, Atomic), small]);
+    assert_eq!(outcomes[0], CrossOutcome::Postponed(Postponed::Unspecified));
+    assert!(matches!(&outcomes[1], CrossOutcome::Replied(reply) if has_succeeded(reply)));
     node.is_overlay_taken = false;
     assert!(has_succeeded(&node.span(transaction(&bitmaps(3, 2), Atomic))));
 }

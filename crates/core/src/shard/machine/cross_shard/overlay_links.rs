@@ -76,8 +76,8 @@ struct OverlayLink {
     written_bytes: u64,
     /// Bytes that the current request has allocated there.
     allocated: usize,
-    /// Why the overlay's state is unknown. Its admitted requests can still be prepared.
-    failure: Option<Postponed>,
+    /// An answer is missing, so the overlay's state is unknown. Its admitted requests can still be prepared.
+    is_silent: bool,
     /// When its first answer came, by the environment's clock.
     held_us: u64,
     /// It has answered an `Open`.
@@ -239,7 +239,7 @@ impl<'a> OverlayLinks<'a> {
         tasks: Vec<(ShardId, OverlayTask)>,
     ) -> Result<Vec<(ShardId, TaskResult)>, Refusal> {
         let shards: Vec<ShardId> = tasks.iter().map(|(shard, _)| *shard).collect();
-        self.check_overlays(&shards)?;
+        self.check_answered(&shards)?;
         if tasks.is_empty() {
             return Ok(Vec::new());
         }
@@ -262,8 +262,11 @@ impl<'a> OverlayLinks<'a> {
                 link.held_us = first_us.unwrap_or(answered_us);
             }
             let answer = answers.next().flatten().inspect(|of| link.allocated = of.allocated);
-            let silent = || Err(Refusal::Postponed(Postponed::Silent(shard)));
-            match answer.map_or_else(silent, |answer| answer.result) {
+            let Some(answer) = answer else {
+                link.is_silent = true;
+                continue;
+            };
+            match answer.result {
                 Ok(result) => {
                     if let TaskResult::Opened { rules, .. } = &result {
                         link.is_opened = true;
@@ -271,10 +274,6 @@ impl<'a> OverlayLinks<'a> {
                     }
                     results.push((shard, result));
                 }
-                // The wire does not say whether a remote overlay is still usable.
-                Err(Refusal::Postponed(
-                    cause @ (Postponed::Silent(_) | Postponed::Broken | Postponed::Unspecified),
-                )) => link.failure = Some(cause),
                 // The request cannot lock that slot, so no other refusal can be its reply.
                 Err(
                     unusable @ (Refusal::NotOwner { .. }
@@ -284,14 +283,15 @@ impl<'a> OverlayLinks<'a> {
                 Err(refusal) => refused = refused.or(Some(refusal)),
             }
         }
-        self.check_overlays(&shards)?;
+        self.check_answered(&shards)?;
         refused.map_or(Ok(results), Err)
     }
 
     /// Refuses a request that needs an overlay whose state is unknown.
-    fn check_overlays(&self, shards: &[ShardId]) -> Result<(), Refusal> {
-        let failure = shards.iter().find_map(|shard| self.links.get(shard)?.failure.clone());
-        failure.map_or(Ok(()), |cause| Err(Refusal::Postponed(cause)))
+    fn check_answered(&self, shards: &[ShardId]) -> Result<(), Refusal> {
+        let is_silent = |shard: &&ShardId| self.links.get(shard).is_some_and(|link| link.is_silent);
+        let silent = shards.iter().find(is_silent);
+        silent.map_or(Ok(()), |shard| Err(Refusal::Postponed(Postponed::Silent(*shard))))
     }
 
     /// Gives distinct shards a task each, in one round trip, and returns their replies. Each task must give a reply.

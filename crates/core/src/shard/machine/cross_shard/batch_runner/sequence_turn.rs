@@ -43,7 +43,7 @@ impl RequestTurn<'_, '_> {
             // INV-6: no item takes effect without the reply. The overlays have kept them, so nothing more may run there.
             self.links.is_full = true;
             return Err(match refusal {
-                Refusal::Postponed(Postponed::Silent(_)) => refusal,
+                Refusal::Postponed(Postponed::Silent(_) | Postponed::Broken) => refusal,
                 _ => Refusal::Postponed(Postponed::NextEntry),
             });
         }
