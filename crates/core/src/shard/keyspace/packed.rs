@@ -17,10 +17,12 @@ use super::entry_data::EntryData;
 use super::shape::Shape;
 use super::slab::{CELL_BYTES_MIN, CELL_STEP, CellClass};
 use crate::shard::eviction::Link;
+use crate::shard::tiered::SPILLED_BYTES_MIN;
 use crate::types::ValueKind;
 
-/// Most bytes of key and value within a cell. A read copies these, and shares larger ones.
-pub const PACKED_BYTES_MAX: usize = 512;
+/// Most bytes of key and value within a cell. A read copies these, and shares larger ones. A value in a cell cannot spill,
+/// so none that may spill fits, even under the empty key.
+pub const PACKED_BYTES_MAX: usize = SPILLED_BYTES_MIN - 1;
 
 const NARROW_HEADER: usize = 28;
 const WIDE_HEADER: usize = 32;

@@ -15,7 +15,8 @@ use crate::redis::tests::plan_of;
 use crate::shard::digest::mix;
 use crate::shard::machine::{LateAnswer, Refillable};
 use crate::shard::tiered::{
-    ColdRecord, MemoryRecord, PinnedValue, TierUsage, TieredValue, WeakValue, catch_unreadable,
+    ColdRecord, MemoryRecord, PinnedValue, SPILLED_BYTES_MIN, TierUsage, TieredValue, WeakValue,
+    catch_unreadable,
 };
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::compression::Codec;
@@ -282,6 +283,13 @@ fn only_commands_that_need_the_bytes_load_them() {
     {
         assert_eq!(rounds(line), 1, "{line}");
     }
+}
+
+#[test]
+fn the_shortest_value_that_may_spill_does_so_under_the_empty_key() {
+    let mut twins = Twins::new(|| timed_machine(1 << 20));
+    twins.apply(&at(0, vec![put("", &"v".repeat(SPILLED_BYTES_MIN))]));
+    assert_eq!(twins.values().count(), 1);
 }
 
 #[test]
