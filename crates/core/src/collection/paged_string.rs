@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::Relocator;
 use super::element::{clamp, take_varint};
 use super::large::{Large, Trees};
 use super::summary::logical_bytes;
@@ -25,7 +26,7 @@ type RefillBytes = [u8; 12];
 /// What makes a list a string. Every page of a transfer repeats it.
 #[derive(Clone, Copy, Debug)]
 pub struct StringMeta {
-    /// `STRING_CHUNK_BYTES`, except in tests.
+    /// In a transfer it is `STRING_CHUNK_BYTES`, except in tests.
     chunk_bytes: u16,
     is_text: bool,
     refill: Option<RefillBytes>,
@@ -169,6 +170,34 @@ impl PagedString {
         self.0.is_empty()
     }
 
+    /// Moves all chunks to new allocations, even beyond the budget of the step. So it suits only an edited string.
+    pub(crate) fn relocate(&mut self, step: &mut Relocator) {
+        let mut cursor = Some(0);
+        while let Some(rank) = cursor {
+            cursor = self.0.relocate(rank, step);
+        }
+    }
+
+    /// Whether all chunks still have their hashes.
+    pub fn is_intact(&self) -> bool {
+        self.0.has_intact_elements()
+    }
+
+    /// The chunks that it does not share with `old`, each with its offset and with the chunk that `old` has there. Both
+    /// strings must have chunks of one size.
+    pub fn unshared_chunks<'a>(
+        &'a self,
+        old: &'a PagedString,
+    ) -> impl Iterator<Item = (usize, &'a [u8], &'a [u8])> {
+        let size = self.meta().chunk_bytes();
+        assert_eq!(size, old.meta().chunk_bytes(), "chunks of one rank have one offset");
+        let [mut olds, mut news] = [old, self].map(|string| TreeCursor::new(&string.0.0.elements));
+        (0..self.0.len()).filter_map(move |rank| {
+            let (old, new) = (olds.get(rank).map_or(&[][..], |old| old.key), news.get(rank)?.key);
+            (!std::ptr::eq(old, new)).then_some((rank * size, old, new))
+        })
+    }
+
     pub fn byte(&self, at: usize) -> Option<u8> {
         let size = self.meta().chunk_bytes();
         self.0.0.chunk(at / size).get(at % size).copied()
@@ -177,8 +206,9 @@ impl PagedString {
     /// The bytes of a range, which is clamped to the length.
     pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let (size, Range { start, end }) = (self.meta().chunk_bytes(), clamp(range, self.len()));
+        let mut chunks = TreeCursor::new(&self.0.0.elements);
         (start / size..end.div_ceil(size)).map(move |rank| {
-            let (chunk, first) = (self.0.0.chunk(rank), rank * size);
+            let (chunk, first) = (chunks.get(rank).map_or(&[][..], |chunk| chunk.key), rank * size);
             &chunk[clamp(start.saturating_sub(first)..end - first, chunk.len())]
         })
     }

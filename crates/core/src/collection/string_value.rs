@@ -40,6 +40,14 @@ impl StringValue {
         }
     }
 
+    /// Joins the chunks of a paged string.
+    pub fn into_bytes(self) -> Bytes {
+        match self {
+            StringValue::Flat(bytes) => bytes,
+            StringValue::Paged(paged) => paged.copy(0..paged.len()),
+        }
+    }
+
     /// The bytes of a range, which is clamped to the length.
     pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let (flat, paged) = match self {

@@ -23,6 +23,8 @@ const SEARCHES_MAX: usize = 32;
 const SKIPPED_BYTES: usize = 8;
 /// Bytes that one `memcmp` compares.
 const BLOCK_BYTES: usize = 256;
+/// Each overwrite copies a chunk, so more of them cost more than a copy of the value.
+const OVERWRITES_MAX: usize = 256;
 
 /// The edits that make a key's value from its previous one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,6 +75,51 @@ impl ValueDelta {
         }
         put_edit(&mut edits, &head[written..], base.len() - suffix, suffix);
         Some(edits.into_boxed_slice().into())
+    }
+
+    /// The edits to a string of `length` in which no byte has moved; `None` as for `edits_between`. `parts` are its only
+    /// parts that may have changed, in their order: the offset, the bytes of the base, and the new bytes.
+    pub fn edits_in_place<'a>(
+        parts: impl Iterator<Item = (usize, &'a [u8], &'a [u8])>,
+        length: usize,
+    ) -> Option<Bytes> {
+        // `pending` are the new bytes before `end`.
+        let (mut edits, mut pending, mut end) = (Vec::new(), Vec::new(), 0);
+        for (offset, base, new) in parts {
+            let mut at = match_at(base, 0, new);
+            while at < new.len() {
+                if offset + at > end {
+                    put_edit(&mut edits, &pending, end, offset + at - end);
+                    pending.clear();
+                }
+                let after = new.len().min(at + SKIPPED_BYTES);
+                pending.extend_from_slice(&new[at..after]);
+                end = offset + after;
+                at = after + match_at(base, after, &new[after..]);
+            }
+            if edits.len() + pending.len() > length / 2 {
+                return None;
+            }
+        }
+        put_edit(&mut edits, &pending, end, length - end);
+        Some(edits.into_boxed_slice().into())
+    }
+
+    /// The new bytes with their offsets, if they are few, and all other bytes keep their places. They lie within
+    /// `value_bytes`.
+    pub fn overwrites(&self) -> Option<Vec<(usize, Bytes)>> {
+        let (mut edits, mut overwrites, mut at) = (self.edits.clone(), Vec::new(), 0_usize);
+        while !edits.is_empty() {
+            let new = get_bytes(&mut edits, WHAT).ok()?;
+            let mut number = || usize::try_from(get_varint(&mut edits, WHAT).ok()?).ok();
+            let (from, count, end) = (number()?, number()?, at.checked_add(new.len())?);
+            if (count > 0 && from != end) || overwrites.len() == OVERWRITES_MAX {
+                return None;
+            }
+            overwrites.push((at, new));
+            at = end.checked_add(count)?;
+        }
+        (at == self.value_bytes as usize).then_some(overwrites)
     }
 
     /// The new value; `None` if the edits are malformed. The caller has bounded `value_bytes`.
@@ -147,6 +194,31 @@ mod tests {
             let edits = ValueDelta::edits_between(&base, &new).unwrap();
             prop_assert!(edits.len() < 300, "{}", edits.len());
             prop_assert_eq!(applied(edits, &base, new.len()), Some(new));
+        }
+
+        #[test]
+        fn edits_in_place_restore_the_value_in_both_ways(
+            base in vec(0..3u8, 2_000..3_000),
+            writes in vec((0..3_500usize, vec(0..3u8, 1..20)), 0..6),
+        ) {
+            let mut new = base.clone();
+            for (at, bytes) in writes {
+                new.resize(new.len().max(at + bytes.len()), 0);
+                new[at..][..bytes.len()].copy_from_slice(&bytes);
+            }
+            let olds = base.chunks(500).chain(std::iter::repeat(&[][..]));
+            let parts = olds.zip(new.chunks(500)).enumerate().map(|(n, (old, new))| (500 * n, old, new));
+            let edits = ValueDelta::edits_in_place(parts, new.len()).unwrap();
+            prop_assert!(edits.len() < 300, "{}", edits.len());
+            let (kind, value_bytes) = (ValueKind::Bytes, new.len() as u32);
+            let delta = ValueDelta { base: None, kind, value_bytes, added_bytes: 0, edits };
+            let mut overwritten = base.clone();
+            overwritten.resize(new.len(), 0);
+            for (at, bytes) in delta.overwrites().unwrap() {
+                overwritten[at..][..bytes.len()].copy_from_slice(&bytes);
+            }
+            prop_assert_eq!(&overwritten, &new);
+            prop_assert_eq!(delta.apply(&base), Some(new));
         }
 
         #[test]

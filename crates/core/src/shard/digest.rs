@@ -25,6 +25,7 @@ pub fn of_entry(entry: &EntryRef<'_>) -> u64 {
         Shape::Filled => 2 << 32,
         Shape::Collection => 3 << 32,
         Shape::Tree => 4 << 32,
+        Shape::Edited => 5 << 32,
     };
     let (database, key) = split_stored_key(entry.key());
     let of_key = u64::from(database.number()) << 40 | (key.len() as u64) << 8;

@@ -362,6 +362,7 @@ impl Machine {
         }
         // After the writes: a retry among them is looked up before its reply can be dropped.
         self.retries.trim();
+        self.budget.decompressed = None;
         self.compact();
         self.feed_applied(index);
     }

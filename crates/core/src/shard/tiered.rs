@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::collection::{PagedString, Relocator};
+use crate::collection::{PagedString, Relocator, StringValue};
 use crate::types::{ValueKind, compression};
 
 /// Stored bytes of the shortest string that may spill.
@@ -87,7 +87,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 struct Presence {
     /// Boxed, because most values are cold. Invariant: present unless demoted.
-    bytes: Option<Box<Bytes>>,
+    bytes: Option<Box<StringValue>>,
     /// Invariant: present if demoted.
     record: Option<Arc<dyn ColdRecord>>,
     pins: u32,
@@ -112,7 +112,7 @@ struct SharedValue {
     stored_len: u32,
     plain_len: u32,
     stamp: AtomicU32,
-    /// The checksum of the stored bytes at creation. More bits would make every value larger.
+    /// The checksum of the stored bytes at creation. More bits would make every value larger. Chunks have their own.
     checksum: u16,
     reads: AtomicU8,
 }
@@ -160,16 +160,35 @@ impl TieredValue {
         locked(&self.0.presence)
     }
 
-    /// The stored bytes, if they are in memory.
+    /// The stored bytes, if they are in memory. Joins the chunks of an edited string.
     pub fn resident(&self) -> Option<Bytes> {
+        self.resident_value().map(StringValue::into_bytes)
+    }
+
+    pub(super) fn resident_value(&self) -> Option<StringValue> {
         self.presence().bytes.as_deref().cloned()
     }
 
     /// Moves the stored bytes to a new allocation, if they are in memory.
     pub(super) fn relocate(&self, step: &mut Relocator) {
         match self.presence().bytes.as_deref_mut() {
-            Some(stored) => step.move_bytes(stored),
+            Some(StringValue::Flat(stored)) => step.move_bytes(stored),
+            Some(StringValue::Paged(string)) => string.relocate(step),
             None => step.charge(0),
+        }
+    }
+
+    /// The chunks of an edited string that has stayed in memory.
+    pub(super) fn paged(&self) -> Option<PagedString> {
+        if let StringValue::Paged(string) = self.resident_value()? { Some(string) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn source(&self) -> ValueSource {
+        match self.resident_value() {
+            Some(StringValue::Flat(stored)) => ValueSource::Memory(stored),
+            Some(StringValue::Paged(string)) => ValueSource::Paged(string),
+            None => ValueSource::Cold(self.clone()),
         }
     }
 
@@ -185,8 +204,10 @@ impl TieredValue {
 
     /// A value keeps its first record, so a second demotion writes nothing.
     pub fn set_record(&self, record: Arc<dyn ColdRecord>) {
-        let is_damaged =
-            self.resident().is_some_and(|stored| checksum_of(&stored) != self.0.checksum);
+        let is_damaged = self.resident_value().is_some_and(|stored| match stored {
+            StringValue::Flat(stored) => checksum_of(&stored) != self.0.checksum,
+            StringValue::Paged(string) => !string.is_intact(),
+        });
         let mut presence = self.presence();
         if presence.record.is_none() {
             (presence.record, presence.is_record_damaged) = (Some(record), is_damaged);
@@ -222,7 +243,7 @@ impl TieredValue {
     fn filled(&self, stored: Bytes) -> MutexGuard<'_, Presence> {
         assert_eq!(stored.len(), self.stored_len(), "a record holds its value");
         let mut presence = self.presence();
-        presence.bytes.get_or_insert_with(|| Box::new(stored));
+        presence.bytes.get_or_insert_with(|| Box::new(StringValue::Flat(stored)));
         presence
     }
 
@@ -431,13 +452,13 @@ impl TierLink {
     }
 
     /// Creates a resident value.
-    pub(super) fn create(&self, head: Box<[u8]>, stored: Bytes, plain_len: usize) -> TieredValue {
+    pub(super) fn create(&self, head: Box<[u8]>, stored: StringValue, plain_len: usize) -> TieredValue {
         let [stored_len, plain_len] =
             [stored.len(), plain_len].map(|len| u32::try_from(len).expect("values are bounded"));
         self.usage.values.fetch_add(1, Relaxed);
         self.usage.stored_bytes.fetch_add(stored_len.into(), Relaxed);
         self.usage.resident_bytes.fetch_add(stored_len.into(), Relaxed);
-        let checksum = checksum_of(&stored);
+        let checksum = if let StringValue::Flat(flat) = &stored { checksum_of(flat) } else { 0 };
         let bytes = Some(Box::new(stored));
         let value = TieredValue(Arc::new(SharedValue {
             head,
@@ -486,7 +507,7 @@ impl TieredValue {
     /// For tests: replaces the bytes in memory, as faulty memory would.
     #[cfg(test)]
     pub(super) fn damage(&self, stored: Bytes) {
-        self.presence().bytes = Some(Box::new(stored));
+        self.presence().bytes = Some(Box::new(StringValue::Flat(stored)));
     }
 
     /// For tests: demotes the value to a `MemoryRecord`.

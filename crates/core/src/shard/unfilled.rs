@@ -77,7 +77,7 @@ impl ValueHoles {
         match entry.stored_value().source {
             ValueSource::Memory(stored) => return Some(stored),
             ValueSource::Cold(value) => self.0.push((place, value)),
-            ValueSource::Paged(_) => unreachable!("a paged string is transferred in pages"),
+            ValueSource::Paged(edited) => return Some(edited.copy(0..edited.len())),
         }
         None
     }

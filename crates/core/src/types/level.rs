@@ -254,6 +254,8 @@ rules! {
 
     /// The master of Sentinel clients stays while it is fit. Older builds move it with the preferred leaders.
     LASTING_MASTER, has_lasting_master;
+    /// An edit leaves a string above 4 KiB in chunks, and a command on one string is charged for the bytes that it uses.
+    EDITED_STRINGS, has_edited_strings;
     /// With `pop-delivery at-least-once`, a shard puts back the pops that their node does not confirm.
     POP_CONFIRMATIONS, has_pop_confirmations;
 }
@@ -361,6 +363,7 @@ mod tests {
         (4, Level::has_idle_times),
         (4, Level::has_record_maps),
         (5, Level::has_lasting_master),
+        (5, Level::has_edited_strings),
         (5, Level::has_pop_confirmations),
     ];
 

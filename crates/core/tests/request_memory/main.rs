@@ -159,6 +159,14 @@ fn edits_of_flat_values_count_once_for_each_key() {
         Vec::from_iter((0..30).map(|n| line(&format!("{command} {{b}}{n} {rest}"))))
     };
     on_all("setrange", "1000000 x").iter().for_each(|line| assert!(node.alone(line)));
+    // Edited strings share their chunks with an overlay or a trial.
+    node.script = on_all("setbit", "1 1");
+    let (peak, reply) = peak_of(|| node.write(script()));
+    assert!(has_succeeded(&reply) && peak <= MIB, "{peak}");
+    let edits = transaction(&on_all("append", "x"), Atomic);
+    let (peak, reply) = peak_of(|| node.write(edits));
+    assert!(has_succeeded(&reply) && peak <= MIB, "{peak}");
+    (0..30).for_each(|n| assert!(node.alone(&line(&format!("bitop or {{b}}{n} {{b}}{n}")))));
     for lines in [on_all("setbit", "0 1"), on_all("append", "x")] {
         assert!(is_over_limit(&node.write(transaction(&lines, Atomic))));
         node.script = lines;

@@ -34,7 +34,7 @@ pub fn wrong_type() -> RespValue {
 
 /// What a call can read. Its keys belong to the shard.
 pub trait View {
-    /// The value of a string; `None` if the key is absent.
+    /// The value of a string; `None` if the key is absent. From level 5 on, replicas can have it in different forms.
     ///
     /// # Errors
     /// `WRONGTYPE`.
@@ -113,6 +113,9 @@ pub trait View {
     /// The level in the call's record. A function knows an option only from the level that added it, so older
     /// records apply as before. See `Row::level_of_options`.
     fn call_level(&self) -> Level;
+
+    /// The level whose rules of apply hold now.
+    fn shard_level(&self) -> Level;
 
     /// The cluster's hash seed.
     fn seed(&self) -> u64;

@@ -10,6 +10,7 @@ mod sparse;
 mod tests;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -21,6 +22,7 @@ use super::row::access::{INSERT, READ};
 use super::row::{ChangeProof, Row};
 use crate::collection::StringValue;
 use crate::types::CallEffect::{Dumps, Strings};
+use crate::types::limits::FLAT_VALUE_BYTES_MAX;
 use crate::types::{Level, RespValue};
 
 const GROUP: &str = "hyperloglog";
@@ -28,6 +30,8 @@ const HEADER_BYTES: usize = 16;
 const DENSE_BYTES: usize = HEADER_BYTES + dense::BYTES;
 /// A longer value becomes dense. It is the default of Redis's `hll-sparse-max-bytes`, and a rule of apply.
 const SPARSE_BYTES_MAX: usize = 3000;
+/// With more elements, one copy of a dense value costs less than a look-up for each. A rule of level 5.
+const EDITED_ELEMENTS_MAX: usize = 16;
 const ENCODING_AT: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
@@ -60,11 +64,11 @@ fn corrupted() -> RespValue {
     RespValue::error("INVALIDOBJ Corrupted HLL object detected")
 }
 
-/// Checks the header, and the length of a dense value.
-fn is_valid(value: &[u8]) -> bool {
-    match value.strip_prefix(b"HYLL") {
-        Some([DENSE, ..]) => value.len() == DENSE_BYTES,
-        Some([SPARSE, ..]) => value.len() >= HEADER_BYTES,
+/// Checks the first bytes of a value, and its length.
+fn is_valid(head: &[u8], length: usize) -> bool {
+    match head.strip_prefix(b"HYLL") {
+        Some([DENSE, ..]) => length == DENSE_BYTES,
+        Some([SPARSE, ..]) => (HEADER_BYTES..=FLAT_VALUE_BYTES_MAX).contains(&length),
         _ => false,
     }
 }
@@ -75,23 +79,23 @@ pub fn is_same_hyperloglog(first: &[u8], second: &[u8]) -> bool {
         let mut registers = [0; REGISTERS];
         merge_into(&mut registers, value).ok().map(|()| registers)
     };
-    is_valid(first)
-        && is_valid(second)
+    is_valid(first, first.len())
+        && is_valid(second, second.len())
         && registers_of(first).is_some_and(|first| registers_of(second) == Some(first))
 }
 
 /// A value that has passed `is_valid`.
-fn stored(view: &dyn View, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
-    let found = view.string(key)?;
-    if let Some(StringValue::Flat(value)) = &found {
+fn stored(view: &dyn View, key: &[u8]) -> Result<Option<StringValue>, RespValue> {
+    let Some(value) = view.string(key)? else { return Ok(None) };
+    if value.len() <= FLAT_VALUE_BYTES_MAX {
         // A longer string is rarely a HyperLogLog, but it may have been decompressed.
         view.charge_scan(0, value.len().saturating_sub(DENSE_BYTES))?;
     }
-    match found {
-        None => Ok(None),
-        Some(StringValue::Flat(value)) if is_valid(&value) => Ok(Some(value)),
-        Some(_) => Err(RespValue::error("WRONGTYPE Key is not a valid HyperLogLog string value.")),
+    let head = value.slices(0..HEADER_BYTES).next().unwrap_or_default();
+    if !is_valid(head, value.len()) {
+        return Err(RespValue::error("WRONGTYPE Key is not a valid HyperLogLog string value."));
     }
+    Ok(Some(value))
 }
 
 fn is_dense(value: &[u8]) -> bool {
@@ -109,7 +113,16 @@ fn with_header(encoding: u8, body: &[u8]) -> Vec<u8> {
 
 /// `PFADD key [element ...]`. Most elements raise no register of a large HyperLogLog; then nothing is copied.
 fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let old = stored(db, &keys[0])?;
+    let old = match stored(db, &keys[0])? {
+        Some(old)
+            if old.byte(ENCODING_AT) == DENSE
+                && args.len() <= EDITED_ELEMENTS_MAX
+                && db.shard_level().has_edited_strings() =>
+        {
+            return add_to_dense(db, &keys[0], old, args);
+        }
+        old => old.map(StringValue::into_bytes),
+    };
     let mut value = match &old {
         Some(old) => Cow::Borrowed(&old[..]),
         None => Cow::Owned(with_header(SPARSE, &sparse::EMPTY)),
@@ -135,6 +148,35 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     value[HEADER_BYTES - 1] |= STALE;
     db.charge_scan(0, value.len())?;
     db.set_string(&keys[0], &value, Ttl::Keep)?;
+    Ok(flag(true))
+}
+
+/// Writes only the bytes of the registers that the elements raise.
+fn add_to_dense(
+    db: &mut dyn Db,
+    key: &[u8],
+    old: StringValue,
+    elements: &[Bytes],
+) -> Result<RespValue, RespValue> {
+    let mut changes = BTreeMap::<usize, u8>::new();
+    for (index, rank) in elements.iter().map(|element| estimator::observe(element)) {
+        let first = HEADER_BYTES + index / 4 * 3;
+        let byte = |at: usize| changes.get(&at).copied().unwrap_or_else(|| old.byte(at));
+        let mut quad = [first, first + 1, first + 2].map(byte);
+        if dense::get(&quad, index % 4) < rank {
+            dense::set(&mut quad, index % 4, rank);
+            changes.extend((first..).zip(quad));
+        }
+    }
+    if changes.is_empty() {
+        db.touch(key);
+        return Ok(flag(false));
+    }
+    let cached = old.byte(HEADER_BYTES - 1);
+    if cached & STALE == 0 {
+        changes.insert(HEADER_BYTES - 1, cached | STALE);
+    }
+    db.edit_string(key, old, DENSE_BYTES, &Vec::from_iter(changes))?;
     Ok(flag(true))
 }
 
@@ -173,7 +215,7 @@ fn merge_into(registers: &mut Registers, value: &[u8]) -> Result<(), RespValue> 
 fn union(view: &dyn View, keys: &[Bytes]) -> Result<(Registers, bool), RespValue> {
     let (mut registers, mut has_dense) = ([0; REGISTERS], false);
     for key in keys {
-        let Some(value) = stored(view, key)? else { continue };
+        let Some(value) = stored(view, key)?.map(StringValue::into_bytes) else { continue };
         view.charge_scan(0, REGISTERS)?;
         has_dense |= is_dense(&value);
         merge_into(&mut registers, &value)?;
@@ -185,7 +227,7 @@ fn union(view: &dyn View, keys: &[Bytes]) -> Result<(Registers, bool), RespValue
 /// `PFCOUNT key [key ...]`.
 fn count(view: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
     let histogram = if let [key] = keys {
-        let Some(value) = stored(view, key)? else { return Ok(RespValue::Integer(0)) };
+        let Some(value) = stored(view, key)?.map(StringValue::into_bytes) else { return Ok(RespValue::Integer(0)) };
         // Only Redis caches a count. The flag `STALE` is its sign bit.
         let cached = value[..HEADER_BYTES].last_chunk().copied().map(i64::from_le_bytes);
         if let Some(count @ 0..) = cached {

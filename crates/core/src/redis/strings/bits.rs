@@ -15,6 +15,7 @@ use crate::redis::parse::{c_string, is, parse_i64, syntax_error};
 use crate::redis::row::access::{READ, READ_UPDATE};
 use crate::redis::row::{KeyAccess, Row};
 use crate::types::CallEffect::Strings;
+use crate::types::limits::FLAT_VALUE_BYTES_MAX;
 use crate::types::{Level, RespValue};
 
 causes! {
@@ -28,7 +29,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .effect(Strings).cause(Cause::SETBIT)
         .note("A write beyond the value size limit returns `ERR string exceeds maximum allowed size \
             (proto-max-bulk-len)`. A node with [enough memory](../guide/collections.md#keep-large-bitmaps) takes every \
-            32-bit offset. A change copies a value of up to \
+            32-bit offset. A change copies 4 KiB of a value of up to \
             1 MiB, and 16 KiB of a longer one. A `SETBIT` that changes nothing does not abort a `WATCH`."),
     Row::read("getbit", 3, 2, Level::TWO, get_bit).flags(&["readonly", "fast"]).key(&[READ])
         .about("bitmap", "Get one bit of a string")
@@ -96,9 +97,11 @@ fn bit_at(value: &StringValue, offset: u64) -> bool {
     value.byte((offset / 8) as usize) & (0x80 >> (offset % 8)) != 0
 }
 
-/// Charges a scan of a paged string. A flat one is counted before the call runs.
+/// Charges a scan. Below level 5, a flat string is counted before the call runs.
 fn charge(view: &dyn View, value: &StringValue, bytes: usize) -> Result<(), RespValue> {
-    if matches!(value, StringValue::Paged(_)) { view.charge_scan(0, bytes) } else { Ok(()) }
+    let is_metered =
+        view.shard_level().has_edited_strings() || matches!(value, StringValue::Paged(_));
+    if is_metered { view.charge_scan(0, bytes) } else { Ok(()) }
 }
 
 /// `BITCOUNT key [start [end [BYTE | BIT]]]`. An absent key gives 0 before the arguments are checked.
@@ -156,8 +159,13 @@ fn find_bit(
 ) -> Result<Option<u64>, RespValue> {
     let (head, bytes, _) = split(range.clone());
     let (other, mut skipped) = (if bit { 0 } else { 0xff_u8 }, 0);
+    // INV-3: from level 5 on, replicas can cut a short string into different slices.
+    let is_charged_once =
+        view.shard_level().has_edited_strings() && value.len() <= FLAT_VALUE_BYTES_MAX;
     for slice in value.slices(bytes) {
-        charge(view, value, slice.len())?;
+        if !is_charged_once {
+            charge(view, value, slice.len())?;
+        }
         let (words, _) = slice.as_chunks::<8>();
         let mut equal = 8 * words.iter().take_while(|word| **word == [other; 8]).count();
         equal += slice[equal..].iter().take_while(|byte| **byte == other).count();
@@ -165,6 +173,9 @@ fn find_bit(
         if equal < slice.len() {
             break;
         }
+    }
+    if is_charged_once {
+        charge(view, value, skipped as usize)?;
     }
     // The bit is in the next byte, or less than a byte is left.
     let rest = head.end + 8 * skipped..range.end;

@@ -184,6 +184,9 @@ impl<'a> EntryRef<'a> {
         if let Some(tree) = self.tree() {
             return Entry::of_tree(seed, key, tree.clone().with_refill(None), deadline_ms, version);
         }
+        if self.is_edited() {
+            return self.edited_as(seed, key, version, self.string_value());
+        }
         let (stored, shape) = (
             self.stored_bytes(),
             if self.shape == Shape::Filled { Shape::Plain } else { self.shape },
@@ -208,7 +211,7 @@ impl<'a> EntryRef<'a> {
 
     #[inline]
     pub fn is_string(&self) -> bool {
-        matches!(self.shape, Shape::Plain | Shape::Filled) || self.is_paged()
+        matches!(self.shape, Shape::Plain | Shape::Filled | Shape::Edited) || self.is_paged()
     }
 
     /// Whether it holds a string as a tree.
@@ -217,9 +220,14 @@ impl<'a> EntryRef<'a> {
         self.tree().is_some_and(Large::is_string)
     }
 
+    /// The chunks of its string. Replicas with a tier differ in whether an edited string has them.
     #[inline]
     pub fn paged(&self) -> Option<PagedString> {
-        self.tree()?.clone().into_string()
+        match self.shared? {
+            EntryData::Split(SplitData::Tree { tree, .. }) => tree.clone().into_string(),
+            EntryData::Split(SplitData::Tiered { value, .. }) if self.is_edited() => value.paged(),
+            _ => None,
+        }
     }
 
     /// The plain value, without joining the chunks of a paged string.
@@ -238,14 +246,15 @@ impl<'a> EntryRef<'a> {
         match self.shape {
             Shape::Collection => Some(CollectionRef::Small(self.inline_value())),
             Shape::Tree => self.tree().filter(|tree| !tree.is_string()).map(CollectionRef::Large),
-            Shape::Plain | Shape::Lock | Shape::Filled => None,
+            Shape::Plain | Shape::Lock | Shape::Filled | Shape::Edited => None,
         }
     }
 
+    /// Its large collection, or its paged string.
     #[inline]
     pub fn tree(&self) -> Option<&'a Large> {
         match self.shared? {
-            EntryData::Split(SplitData::Tree { tree, .. }) => Some(tree),
+            EntryData::Split(SplitData::Tree { tree, .. }) if !self.is_edited() => Some(tree),
             _ => None,
         }
     }
@@ -277,12 +286,13 @@ impl<'a> EntryRef<'a> {
 
     /// The entry with a tiered value, which shares its bytes. `None` if it has one, or cannot spill.
     pub(super) fn to_tiered(self, tier: &TierLink) -> Option<Entry> {
-        if !matches!(self.shared, Some(EntryData::Flat(_))) || !self.is_spillable() {
+        if self.shared.is_none() || self.tiered().is_some() || !self.is_spillable() {
             return None;
         }
         // A slice would keep a second copy of the key, which no budget counts.
-        let (head, stored) = (self.joined(&[], None), Bytes::copy_from_slice(self.inline_value()));
-        let value = tier.create(head.into(), stored, self.value_len());
+        let flat = || StringValue::Flat(Bytes::copy_from_slice(self.inline_value()));
+        let stored = self.paged().map_or_else(flat, StringValue::Paged);
+        let value = tier.create(self.joined(&[], None).into(), stored, self.value_len());
         let soft_ms = self.refill().map_or(NEVER, |refill| refill.soft_ms);
         let data = EntryData::Split(SplitData::Tiered { value, soft_ms });
         Some(Entry { data, ..self.to_entry() })
@@ -348,9 +358,13 @@ impl<'a> EntryRef<'a> {
     /// Whether key and value are still those that were written. The pages of a tree and the records of the tier have
     /// their own checks.
     pub(in crate::shard) fn is_intact(&self, seed: u64) -> bool {
-        let now = match self.tiered().map(TieredValue::resident) {
+        let now = match self.tiered().map(TieredValue::resident_value) {
+            None if self.is_edited() => return self.is_intact_with(seed, self.string_value()),
             None => hash_data(self.data, self.key_len.into(), seed),
-            Some(Some(stored)) => hash_data(&self.joined(&stored, None), self.key_len.into(), seed),
+            Some(Some(stored)) if self.is_edited() => return self.is_intact_with(seed, stored),
+            Some(Some(stored)) => {
+                hash_data(&self.joined(&stored.into_bytes(), None), self.key_len.into(), seed)
+            }
             Some(None) => {
                 return !self.tiered().is_some_and(TieredValue::is_record_damaged)
                     && hash_key(self.key(), seed) == self.hash();
@@ -379,8 +393,8 @@ impl<'a> EntryRef<'a> {
     #[inline]
     fn value_end(&self) -> usize {
         match self.shape {
-            Shape::Plain | Shape::Lock | Shape::Collection | Shape::Tree => self.data.len(),
             Shape::Filled => self.data.len() - Refill::BYTES,
+            _ => self.data.len(),
         }
     }
 
@@ -395,7 +409,7 @@ impl<'a> EntryRef<'a> {
         Database::of(self.key())
     }
 
-    /// The stored bytes within `data`: none of a tree or a tiered value.
+    /// The stored bytes within `data`: none of a tree, an edited string or a tiered value.
     #[inline]
     pub(in crate::shard) fn inline_value(&self) -> &'a [u8] {
         &self.data[usize::from(self.key_len)..self.value_end()]
@@ -408,9 +422,7 @@ impl<'a> EntryRef<'a> {
             Some(EntryData::Flat(data)) => {
                 ValueSource::Memory(data.slice(usize::from(self.key_len)..self.value_end()))
             }
-            Some(EntryData::Split(SplitData::Tiered { value, .. })) => value
-                .resident()
-                .map_or_else(|| ValueSource::Cold(value.clone()), ValueSource::Memory),
+            Some(EntryData::Split(SplitData::Tiered { value, .. })) => value.source(),
             Some(EntryData::Split(SplitData::Tree { .. })) => {
                 self.paged().map_or(ValueSource::Memory(Bytes::new()), ValueSource::Paged)
             }
@@ -432,18 +444,32 @@ impl<'a> EntryRef<'a> {
     pub fn stored_bytes(&self) -> ValueBytes<'a> {
         match self.tiered() {
             Some(value) => ValueBytes::Shared(value.stored()),
+            None if self.is_edited() => ValueBytes::Shared(self.value()),
             None => ValueBytes::Borrowed(self.inline_value()),
         }
     }
 
     #[inline]
     pub fn stored_len(&self) -> usize {
-        self.value_end() - usize::from(self.key_len) + self.tiered_len()
+        self.value_end() - usize::from(self.key_len) + self.split_len()
     }
 
+    /// The stored bytes outside `data`.
     #[inline]
-    fn tiered_len(&self) -> usize {
-        self.tiered().map_or(0, TieredValue::stored_len)
+    fn split_len(&self) -> usize {
+        match self.shared {
+            Some(EntryData::Split(SplitData::Tiered { value, .. })) => value.stored_len(),
+            Some(EntryData::Split(SplitData::Tree { tree, .. })) if self.is_edited() => {
+                tree.logical_bytes() as usize
+            }
+            _ => 0,
+        }
+    }
+
+    /// Bytes of its key and value that are in memory.
+    pub(super) fn resident_bytes(&self) -> usize {
+        let is_cold = self.tiered().is_some_and(|value| value.resident_value().is_none());
+        self.data.len() + self.tree_bytes() + if is_cold { 0 } else { self.split_len() }
     }
 
     /// The plain bytes: a copy of a small or paged value, or a handle on a large one.
@@ -467,6 +493,7 @@ impl<'a> EntryRef<'a> {
         match self.tiered() {
             Some(value) => value.plain_len(),
             None if self.is_paged() => self.tree_bytes(),
+            None if self.is_edited() => self.stored_len(),
             None => compression::plain_len(self.kind, self.inline_value()),
         }
     }
@@ -486,7 +513,7 @@ impl<'a> EntryRef<'a> {
     /// Bytes of key, stored value and `Refill`, without the prefix of the stored key.
     #[inline]
     pub(super) fn client_bytes(&self) -> usize {
-        self.data.len() + self.tiered_len() - usize::from(self.key_len)
+        self.data.len() + self.split_len() - usize::from(self.key_len)
             + client_key(self.key()).len()
     }
 

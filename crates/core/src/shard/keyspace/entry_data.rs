@@ -19,6 +19,7 @@ pub enum EntryData {
 /// A key and a value in separate allocations. An enum of its own, because `Bytes` has a niche for one variant only.
 #[derive(Clone, Debug)]
 pub enum SplitData {
+    /// A large collection, a paged string, or the chunks of an edited string.
     Tree {
         key: Arc<[u8]>,
         tree: Large,

@@ -6,12 +6,13 @@
 //! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
 //! hash. Scans walk it, and slots find their keys (docs/adr/0008).
 //!
-//! A cache entry (`cache_entry.rs`, `shape.rs`) is packed (`packed.rs`) into a cell of the slab (`slab.rs`).
+//! A cache entry (`cache_entry.rs`, `shape.rs`, `edited.rs`) is packed (`packed.rs`) into a cell of the slab (`slab.rs`).
 //! `entry_data.rs` has the data that lies outside the cells. `key_index.rs` is the first index, and `bucket_set.rs` is
 //! a compact ordered set. `entry_sizes.rs` tracks the largest entry, and `idle_clock.rs` the last uses.
 
 pub(super) mod bucket_set;
 mod cache_entry;
+pub(super) mod edited;
 mod entry_data;
 mod entry_sizes;
 mod idle_clock;
@@ -34,7 +35,7 @@ pub use self::slab::EntryId;
 use self::slab::{CellClass, Slab};
 use super::eviction::{Link, Links};
 use super::snapshot::record::EntryRecord;
-use super::tiered::{SPILLED_BYTES_MIN, TierLink, TierUsage, TieredValue, WeakValue};
+use super::tiered::{SPILLED_BYTES_MIN, TierLink, TierUsage, WeakValue};
 use crate::collection::Large;
 use crate::types::database::DATABASES;
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
@@ -396,7 +397,7 @@ impl Keyspace {
     pub fn make_from_record(&self, record: &EntryRecord) -> Entry {
         let refill = record.refill.map(|refill| refill.to_bytes());
         let rest = refill.as_ref().map_or(&[][..], |refill| &refill[..]);
-        let entry = self.make_joined(record.parts(), &[rest]).with_shape(record.shape);
+        let entry = Entry::of_stored(self.seed, record.parts(), rest, record.shape);
         self.tier().and_then(|tier| entry.view().to_tiered(tier)).unwrap_or(entry)
     }
 
@@ -440,9 +441,7 @@ impl Keyspace {
                     return Ok(Some(VerifyCursor { entry: id, within }));
                 }
             }
-            let resident = entry.tiered().and_then(TieredValue::resident);
-            bytes +=
-                entry.data.len() + entry.tree_bytes() + resident.map_or(0, |stored| stored.len());
+            bytes += entry.resident_bytes();
         }
         Ok(None)
     }

@@ -89,6 +89,7 @@ pub fn write((cell, handle): (&mut [u8], Option<&mut EntryData>), entry: &EntryR
         Shape::Filled => 2,
         Shape::Collection => 3,
         Shape::Tree => 4,
+        Shape::Edited => 5,
     };
     let data_hash = entry.data_hash();
     let flags = USED | entry.kind.tag() << KIND_SHIFT | of_shape << SHAPE_SHIFT;
@@ -162,7 +163,8 @@ pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a EntryData>), seed: u64) ->
             1 => Shape::Lock,
             2 => Shape::Filled,
             3 => Shape::Collection,
-            _ => Shape::Tree,
+            4 => Shape::Tree,
+            _ => Shape::Edited,
         },
     }
 }

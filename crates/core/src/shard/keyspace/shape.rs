@@ -1,4 +1,4 @@
-//! The shapes of cache entries: plain values, locks, filled values and collections.
+//! The shapes of cache entries: plain values, locks, filled values, collections and edited strings.
 
 /// Says how the data of an entry is to be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,6 +12,8 @@ pub enum Shape {
     Collection,
     /// A large collection or a paged string. The entry holds it beside the key, and has no value bytes.
     Tree,
+    /// A string that is hashed in chunks, and flat in every format: see `edited.rs`.
+    Edited,
 }
 
 /// When a value that was filled under a token is to be filled again.

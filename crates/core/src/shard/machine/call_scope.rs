@@ -16,7 +16,8 @@ use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::redis::cause::Cause;
 use crate::shard::digest::fold;
-use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
+use crate::shard::keyspace::edited::EDITED_CHUNK_BYTES;
+use crate::shard::keyspace::{Entry, EntryId, EntryParts, LARGE_BYTES, Shape};
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::types::limits::{
     DRAIN_RESERVE_SHARE, ORDINARY_COMPUTATION_BYTES_MAX, WORK_LOOKUP_BYTES, WORK_SCAN_BYTES,
@@ -62,7 +63,7 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
     fn string(&self, key: &[u8]) -> Result<Option<StringValue>, RespValue> {
         match self.machine.live_entry(key) {
             Some(entry) if !entry.is_string() => Err(wrong_type()),
-            found => Ok(found.map(|entry| entry.string_value())),
+            found => Ok(found.map(|entry| self.machine.string_of(&entry))),
         }
     }
 
@@ -137,6 +138,10 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
 
     fn call_level(&self) -> Level {
         self.call.level
+    }
+
+    fn shard_level(&self) -> Level {
+        self.machine.level
     }
 
     fn seed(&self) -> u64 {
@@ -303,6 +308,28 @@ impl CallScope<'_, &mut Machine> {
         Ok(())
     }
 
+    /// Charges an edit of chunks. It goes by the entry's shape, because the form in memory differs between replicas.
+    fn charge_edit(&self, key: &[u8], length: usize, bytes: &[(usize, u8)]) -> Result<(), RespValue> {
+        let old = self.machine.live_entry(key);
+        let old_len = old.map_or(0, |old| old.value_len());
+        let is_paged = self.machine.needs_pages(length);
+        let has_chunks = old.is_some_and(|old| if is_paged { old.is_paged() } else { old.is_edited() });
+        let size = usize::from(EDITED_CHUNK_BYTES);
+        let copied = match has_chunks {
+            true => size * bytes.chunk_by(|a, b| a.0 / size == b.0 / size).count(),
+            false => old_len,
+        };
+        if copied > LARGE_BYTES && self.machine.level.has_edited_strings() {
+            self.charge_scan(0, copied)?;
+        }
+        let kept = match (has_chunks, is_paged) {
+            (true, _) => old_len,
+            (false, true) => 0,
+            (false, false) => freed_at_once(old),
+        };
+        self.meter.charge_memory(length.saturating_sub(kept))
+    }
+
     pub(super) fn mark_used(&self, key: &[u8]) {
         self.machine.mark_used(key);
     }
@@ -399,22 +426,21 @@ impl Db for CallScope<'_, &mut Machine> {
         bytes: &[(usize, u8)],
     ) -> Result<(), RespValue> {
         self.check_length(key, length as u64)?;
-        if !self.machine.needs_pages(length) {
+        if !self.machine.edits_chunks(length) {
             let mut value = Vec::with_capacity(length);
             old.slices(0..length).for_each(|slice| value.extend_from_slice(slice));
             value.resize(length, 0);
             bytes.iter().for_each(|(at, byte)| value[*at] = *byte);
             return self.set_string(key, &value, Ttl::Keep);
         }
-        let kept = if matches!(old, StringValue::Paged(_)) { old.len() } else { 0 };
-        self.meter.charge_memory(length.saturating_sub(kept))?;
+        self.charge_edit(key, length, bytes)?;
         // While a clone exists, a write copies its path through the tree.
         drop(old);
         let found = self.find(key)?;
         let (kind, deadline_ms, version) =
             (ValueKind::Bytes, self.deadline_ms(found), self.take_version());
         let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
-        self.machine.edit_paged(found, parts, |string| {
+        self.machine.edit_paged(found, parts, length, |string| {
             string.grow(length);
             string.set_bytes(bytes);
         });

@@ -113,6 +113,9 @@ impl Machine {
                 bytes_max: bytes_max as u64,
             });
         }
+        if let TransactionStep::Read(Query::GetRange(range)) = step {
+            self.keep_plain(&range.key);
+        }
         let mut reply = match step {
             TransactionStep::Write(command) => match self.charge_step(command) {
                 Ok(()) => self.execute(command, version),

@@ -5,6 +5,7 @@ pub(crate) mod call_rows;
 mod collections;
 mod compressed_values;
 mod databases;
+mod edited_strings;
 mod error_kinds;
 mod feed;
 mod followed_feed;

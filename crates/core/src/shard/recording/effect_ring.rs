@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::collection::Large;
+use crate::collection::{Large, StringValue};
 use crate::feed::{
     Content, Detail, EffectKind, KeyEffect, Point, RecordBody, ValueDelta, ValueType,
 };
@@ -85,13 +85,13 @@ impl EffectHeader {
 #[derive(Debug)]
 pub enum Attachment {
     /// A handle on a long string or a packed collection.
-    Shared(Bytes),
+    Shared(StringValue),
     /// A clone of a short tree. Only a read encodes its pages.
     InlineTree(Large),
     /// A patch, or the digest of a pinned tree.
     Content(Content),
     /// An edited value. `whole` serves the readers that take no deltas, until its segment ages.
-    Edited { delta: ValueDelta, whole: Option<Bytes> },
+    Edited { delta: ValueDelta, whole: Option<StringValue> },
 }
 
 impl Attachment {
@@ -99,12 +99,13 @@ impl Attachment {
     /// keeps it there: a read of the ring never waits for the disk.
     pub fn of<'a>(entry: &EntryRef<'a>) -> (&'a [u8], Option<Self>) {
         let attachment = match entry.tree() {
+            None if entry.is_edited() => Attachment::Shared(entry.string_value()),
             None => match entry.stored_bytes() {
                 ValueBytes::Borrowed(short) if short.len() <= PACKED_BYTES_MAX => {
                     return (short, None);
                 }
-                ValueBytes::Borrowed(_) => Attachment::Shared(entry.stored_value().into_stored()),
-                ValueBytes::Shared(tiered) => Attachment::Shared(tiered),
+                ValueBytes::Borrowed(_) => Attachment::Shared(StringValue::Flat(entry.stored_value().into_stored())),
+                ValueBytes::Shared(tiered) => Attachment::Shared(StringValue::Flat(tiered)),
             },
             Some(tree) if tree.logical_bytes() <= FEED_INLINE_TREE_BYTES_MAX => {
                 Attachment::InlineTree(tree.clone())
@@ -170,14 +171,14 @@ impl EffectRef<'_> {
         let content = match self.attachment {
             _ if !self.header.has_content(detail) => Content::None,
             None => flat(Bytes::copy_from_slice(self.value)),
-            Some(Attachment::Shared(value)) => flat(value.clone()),
+            Some(Attachment::Shared(value)) => flat(value.clone().into_bytes()),
             Some(Attachment::InlineTree(tree)) => match tree.clone().into_string() {
                 Some(string) if detail < Detail::Deltas => flat(string.copy(0..string.len())),
                 _ => Content::Patch(tree.pages(TRANSFER_PAGE_BYTES).collect()),
             },
             Some(Attachment::Content(content)) => content.clone(),
             Some(Attachment::Edited { whole: Some(value), .. }) if detail < Detail::Deltas => {
-                flat(value.clone())
+                flat(value.clone().into_bytes())
             }
             Some(Attachment::Edited { delta, .. }) => Content::Delta(Box::new(delta.clone())),
         };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::effect_ring::Attachment;
-use crate::collection::Large;
+use crate::collection::{Large, StringValue};
 use crate::feed::{Content, ValueDelta};
 use crate::shard::keyspace::{EntryRef, ValueBytes};
 use crate::types::Version;
@@ -46,21 +46,39 @@ pub fn value_edit(old: Option<EntryRef<'_>>, new: &EntryRef<'_>) -> Option<Attac
         Some(pin) if !pin.is_loaded() => return None,
         pin => pin,
     };
-    let stored = new.stored_bytes();
-    let edits = match old {
-        Some(old) if old.kind == new.kind && *old.stored_bytes() == *stored => Bytes::new(),
-        _ if new.is_compressed() => return None,
-        _ => ValueDelta::edits_between(
-            &old.map_or(ValueBytes::EMPTY, |old| old.value_bytes()),
-            &stored,
-        )?,
+    let (edits, whole) = match old.and_then(|old| old.paged()).zip(new.paged()) {
+        Some((base, string)) => {
+            let is_alike = old.is_some_and(|old| old.kind == new.kind) && base.len() == string.len();
+            let is_same = is_alike && string.unshared_chunks(&base).all(|(_, old, new)| old == new);
+            let edits = match is_same {
+                true => Bytes::new(),
+                false => ValueDelta::edits_in_place(string.unshared_chunks(&base), string.len())?,
+            };
+            (edits, StringValue::Paged(string))
+        }
+        None => {
+            let stored = new.stored_value().into_stored();
+            (flat_edits(old, new, &stored)?, StringValue::Flat(stored))
+        }
     };
     let delta = ValueDelta {
         base: old.map(|old| Version(old.version)),
         kind: new.kind,
-        value_bytes: stored.len() as u32,
-        added_bytes: stored.len().saturating_sub(old.map_or(0, |old| old.stored_len())) as u32,
+        value_bytes: whole.len() as u32,
+        added_bytes: whole.len().saturating_sub(old.map_or(0, |old| old.stored_len())) as u32,
         edits,
     };
-    Some(Attachment::Edited { delta, whole: Some(new.stored_value().into_stored()) })
+    Some(Attachment::Edited { delta, whole: Some(whole) })
+}
+
+/// Compares the whole values. `stored` are the bytes of `new`.
+fn flat_edits(old: Option<EntryRef<'_>>, new: &EntryRef<'_>, stored: &[u8]) -> Option<Bytes> {
+    match old {
+        Some(old) if old.kind == new.kind && *old.stored_bytes() == *stored => Some(Bytes::new()),
+        _ if new.is_compressed() => None,
+        _ => {
+            let base = old.map_or(ValueBytes::EMPTY, |old| old.value_bytes());
+            ValueDelta::edits_between(&base, stored)
+        }
+    }
 }

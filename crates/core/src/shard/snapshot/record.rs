@@ -63,6 +63,8 @@ const RECORD_UPLOAD: u8 = 13;
 /// In a snapshot, an item of `CopyState::export`. In a migration, a `MovedCursor`.
 const RECORD_FOLLOWER: u8 = 20;
 const RECORD_REPLY_PIECE: u8 = 35;
+/// From level 5 on: an entry whose string is hashed in chunks.
+const RECORD_EDITED: u8 = 50;
 
 /// The version of the layout at a level.
 pub const fn format_of(level: Level) -> u8 {
@@ -185,6 +187,7 @@ pub(in crate::shard) fn put_entry(
         Shape::Lock => RECORD_LOCK,
         Shape::Filled => RECORD_FILLED,
         Shape::Collection => RECORD_COLLECTION,
+        Shape::Edited => RECORD_EDITED,
         Shape::Tree => unreachable!("a large collection is written in pages"),
     });
     put_entry_head(out, entry, mark);
@@ -335,6 +338,7 @@ impl Record {
     pub fn level(&self) -> Level {
         match self {
             Record::Entry(entry) if entry.shape == Shape::Collection => small_level(&entry.value),
+            Record::Entry(entry) if entry.shape == Shape::Edited => Level::EDITED_STRINGS,
             Record::Entry(entry) => entry.kind.level(),
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
@@ -413,6 +417,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
     match get_u8(input, "snapshot record")? {
         RECORD_ENTRY => get_entry(input, Shape::Plain).map(Record::Entry),
         RECORD_LOCK => get_entry(input, Shape::Lock).map(Record::Entry),
+        RECORD_EDITED => get_entry(input, Shape::Edited).map(Record::Entry),
         RECORD_FILLED => {
             let mut entry = get_entry(input, Shape::Filled)?;
             if input.remaining() < Refill::BYTES {

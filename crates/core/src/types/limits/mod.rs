@@ -35,6 +35,9 @@ pub use raftcache_common::limits::{
 /// string is stored in pages, up to `limits.value_max`.
 pub const FLAT_VALUE_BYTES_MAX: usize = raftcache_common::limits::VALUE_BYTES_MAX;
 
+/// Longest string that an edit copies whole from level 5 on, bytes.
+pub const COPIED_VALUE_BYTES_MAX: usize = 4 * 1024;
+
 /// Longest key, bytes.
 pub const KEY_BYTES_MAX: usize = 16 * 1024;
 /// Longest key below level 4, and longest name of a consumer or its group, bytes.

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use super::request_memory::check_memory;
 use crate::collection::CollectionRef;
 use crate::redis::error_reply::error_reply;
+use crate::shard::machine::read::decompressed::DecompressedString;
 use crate::types::database::client_key;
 use crate::types::limits::{
     BATCH_MEMORY_BYTES_MAX, BATCH_WORK_BYTES_MAX, REPLY_ELEMENT_BYTES, WORK_SCAN_BYTES,
@@ -35,6 +36,8 @@ pub(in crate::shard::machine) struct CallBudget {
     pub(in crate::shard::machine) request_memory: usize,
     /// The versions of the paged strings that calls of the current request have stored whole. Replacing one frees it.
     pub(in crate::shard::machine) stored_strings: Vec<u64>,
+    /// Work depends on it, so only apply and overlays set it (INV-3).
+    pub(in crate::shard::machine) decompressed: Option<DecompressedString>,
     /// Set in a trial: the count that its transaction begins with.
     pub(in crate::shard::machine) trial_memory: usize,
     /// Set in a long entry, and in the overlay of scripts from level 3 on.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::shard::keyspace::EntryRef;
+use crate::shard::keyspace::edited::EDITED_CHUNK_BYTES;
 use crate::shard::machine::Machine;
 use crate::shard::machine::overlay::ShardSource;
 use crate::shard::replies::session::Slots;
@@ -143,11 +144,6 @@ impl Machine {
         total <= self.budget_limits().memory_bytes as u64
     }
 
-    /// The logical bytes of the flat value that a write copies. Under an overlay or a trial, the shard keeps the old one.
-    pub(in crate::shard::machine) fn rewritten_bytes(&self, key: &[u8]) -> usize {
-        freed_at_once(self.live_entry(key))
-    }
-
     /// On the copy of a trial, charges what these steps allocate beyond their real run.
     pub(in crate::shard::machine) fn charge_trial(
         &mut self,
@@ -156,9 +152,16 @@ impl Machine {
         if !self.level.has_request_memory_limit() {
             return Ok(());
         }
-        let writes = steps.iter().filter_map(TransactionStep::write);
-        let keys = BTreeSet::from_iter(writes.filter_map(rewritten_key));
-        self.budget.trial_memory = keys.into_iter().map(|key| self.rewritten_bytes(key)).sum();
+        let (mut keys, mut copies, mut bytes) = (BTreeSet::new(), ValueCopies::default(), 0);
+        let has_tier = self.unspillable_max() < u64::MAX;
+        for command in steps.iter().filter_map(TransactionStep::write) {
+            let Some(key) = rewritten_key(command) else { continue };
+            if keys.insert(key) {
+                bytes += copies.first_write(key, self.live_entry(key), has_tier);
+            }
+            bytes += copies.write(key, command);
+        }
+        self.budget.trial_memory = bytes;
         check_memory(self.budget.trial_memory, self.budget_limits().memory_bytes)
     }
 
@@ -220,6 +223,43 @@ pub(in crate::shard::machine) fn rewritten_key(command: &Command) -> Option<&Byt
         Command::Copy(copy) => Some(&copy.to),
         Command::Call(call) => call.target().or(call.keys.first()),
         other => other.key(),
+    }
+}
+
+/// Counts what the writes of an overlay or a trial copy of stored strings, while the shard keeps the old ones.
+#[derive(Default)]
+pub(in crate::shard::machine) struct ValueCopies {
+    /// The logical bytes of each edited string that no write is charged for yet.
+    uncharged: BTreeMap<Bytes, usize>,
+}
+
+impl ValueCopies {
+    /// The logical bytes that a key's first write copies at once. An edited string can come back flat from a tier.
+    pub(in crate::shard::machine) fn first_write(
+        &mut self,
+        key: &Bytes,
+        entry: Option<EntryRef<'_>>,
+        has_tier: bool,
+    ) -> usize {
+        if has_tier || !entry.is_some_and(|entry| entry.is_edited()) {
+            return freed_at_once(entry);
+        }
+        self.uncharged.insert(key.clone(), freed_at_once(entry));
+        0
+    }
+
+    /// Upper bound of the chunks that a write copies of an edited string, bytes.
+    pub(in crate::shard::machine) fn write(&mut self, key: &Bytes, command: &Command) -> usize {
+        let Some(uncharged) = self.uncharged.get_mut(key) else { return 0 };
+        let chunk = usize::from(EDITED_CHUNK_BYTES);
+        let bytes = (*uncharged).min(match command {
+            Command::Expire(_) => 0,
+            Command::Append(_) | Command::SetRange(_) => command.payload_bytes() + 2 * chunk,
+            Command::Call(call) if call.keys.len() == 1 => (1 + call.args.len()) * chunk,
+            _ => usize::MAX,
+        });
+        *uncharged -= bytes;
+        bytes
     }
 }
 

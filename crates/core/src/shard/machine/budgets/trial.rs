@@ -166,7 +166,13 @@ impl Machine {
             let held: u64 =
                 step.keys().filter_map(|key| self.entry(key)).map(|entry| entry.bytes()).sum();
             let added = step.write().map_or(0, |command| self.growth_of(command, 0));
-            (!stores && !step.returns_data()).then_some(held + added)
+            // From level 5 on, a call is charged for decompression while it runs.
+            let inflated = match step.write() {
+                _ if !self.level.has_edited_strings() => 0,
+                Some(Command::Set(set)) => (set.value.plain_len() - set.value.data.len()) as u64,
+                _ => step.keys().map(|key| self.saved_bytes(key)).sum(),
+            };
+            (!stores && !step.returns_data()).then_some(held + added + inflated)
         };
         let bytes_max =
             self.collection_bytes_max().min(TRANSACTION_WORK_BYTES_MAX as u64 / steps.len() as u64);

@@ -1,12 +1,12 @@
 //! Predicts the cost of applying writes. A log entry is applied without a pause, and blocks the shard meanwhile.
 //!
-//! A few bytes in the log can be much work: an append copies the value it appends to, and a replaced or deleted
-//! value is freed. So the bytes that writes will touch are summed before the writes go into one entry. Small values
+//! A few bytes in the log can be much work: a first append copies the value it appends to, and a replaced or
+//! deleted value is freed. So the bytes that writes will touch are summed before the writes go into one entry. Small values
 //! are not counted: their number is bounded. Calls on collections count their work as they run (`call_budget`).
 //!
 //! How much writes add to the shard is predicted here as well.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::redis::delivery_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::shard::machine::Machine;
 use crate::shard::machine::scripts::batch::expected_growth;
-use crate::types::limits::{FLAT_VALUE_BYTES_MAX, FLOAT_BYTES_MAX};
+use crate::types::limits::{COPIED_VALUE_BYTES_MAX, FLAT_VALUE_BYTES_MAX, FLOAT_BYTES_MAX};
 use crate::types::{
     Call, CallEffect, Command, Condition, Fill, Query, Set, Transaction, TransactionStep, Write,
 };
@@ -43,6 +43,12 @@ pub(in crate::shard::machine) struct ApplyWork<'a> {
     /// The value lengths after the writes so far, where they differ from the machine's. An upper bound where a
     /// write may be refused.
     made: BTreeMap<&'a Bytes, usize>,
+    /// Whether a key holds an edited string after the writes so far, where that may differ from the machine's state.
+    edited: BTreeMap<&'a Bytes, bool>,
+    /// The keys that are counted as loaded from the tier.
+    loaded: BTreeSet<&'a Bytes>,
+    /// The key of the last step that may have decompressed its string, which the next step then finds plain.
+    last_used: Option<&'a Bytes>,
     /// One of the writes so far sets a compressed value.
     pub(in crate::shard::machine) has_compressed: bool,
     /// Counts every value that a transaction reads: a replica may have to load or decompress it. Only for the leader's
@@ -77,6 +83,7 @@ impl<'a> ApplyWork<'a> {
         // A value that was small and stays small need not be tracked; `grow` tracks those that grow.
         if before.max(value_bytes) > LARGE_BYTES || self.made.contains_key(key) {
             self.made.insert(key, value_bytes);
+            self.edited.insert(key, false);
         }
     }
 
@@ -106,12 +113,38 @@ impl Machine {
 
     /// Adds a read of a whole flat value that the size of its reply does not bound. Apply counts it if it decompresses.
     fn add_whole_read(&self, key: &Bytes, work: &mut ApplyWork<'_>) {
-        let has_compressed = work.has_compressed || self.keyspace.saved_bytes() > 0;
-        if work.counts_all_reads
-            || (has_compressed && (work.made.contains_key(key) || self.saved_bytes(key) > 0))
-        {
+        if work.counts_all_reads || self.may_be_compressed(key, work) {
             work.touch_flat(self.length(key, work));
         }
+    }
+
+    /// Adds a step that uses a part of a string, from level 5 on. Only the leader counts that a replica may have to load it.
+    pub(in crate::shard::machine) fn add_use<'a>(&self, key: &'a Bytes, work: &mut ApplyWork<'a>) {
+        work.last_used = Some(key);
+        if work.counts_all_reads && self.keyspace.tier().is_some() && work.loaded.insert(key) {
+            work.touch_flat(self.length(key, work));
+        }
+    }
+
+    fn add_range_read<'a>(&self, key: &'a Bytes, work: &mut ApplyWork<'a>) {
+        if !self.level.has_edited_strings() {
+            return self.add_whole_read(key, work);
+        }
+        if work.last_used != Some(key) && self.may_be_compressed(key, work) {
+            work.touch_flat(self.length(key, work));
+        }
+        self.add_use(key, work);
+    }
+
+    fn may_be_compressed(&self, key: &Bytes, work: &ApplyWork<'_>) -> bool {
+        (work.has_compressed || self.keyspace.saved_bytes() > 0)
+            && (work.made.contains_key(key) || self.saved_bytes(key) > 0)
+    }
+
+    /// Whether a key holds an edited string after the writes in `work`.
+    pub(in crate::shard::machine) fn is_edited(&self, key: &Bytes, work: &ApplyWork<'_>) -> bool {
+        let stored = || self.keyspace.large() > 0 && self.edited_len(key) > 0;
+        self.level.has_edited_strings() && work.edited.get(key).copied().unwrap_or_else(stored)
     }
 
     /// False if a write of this length is surely refused.
@@ -125,7 +158,7 @@ impl Machine {
     }
 
     /// Adds a write of `written` bytes that takes a string from one of the `lengths` to the other. It copies a flat string,
-    /// and of a paged one the written and the added bytes.
+    /// and of a paged or an edited one the written and the added bytes.
     pub(in crate::shard::machine) fn add_edit<'a>(
         &self,
         key: &'a Bytes,
@@ -133,8 +166,14 @@ impl Machine {
         written: usize,
         work: &mut ApplyWork<'a>,
     ) {
-        let is_paged = lengths.start > FLAT_VALUE_BYTES_MAX;
-        work.touch(if is_paged { lengths.len().max(written) } else { lengths.end });
+        let is_edited = lengths.end <= FLAT_VALUE_BYTES_MAX && self.is_edited(key, work);
+        let has_chunks = is_edited || lengths.start > FLAT_VALUE_BYTES_MAX;
+        work.touch(if has_chunks { lengths.len().max(written) } else { lengths.end });
+        if is_edited {
+            self.add_use(key, work);
+        } else if lengths.end > LARGE_BYTES {
+            work.edited.insert(key, true);
+        }
         if self.may_have_length(key, lengths.end) {
             work.grow(key, lengths.end);
         }
@@ -162,13 +201,21 @@ impl Machine {
         self.live_entry(key).filter(|entry| entry.is_paged()).map_or(0, |entry| entry.value_len())
     }
 
-    /// Upper bound of the zeros and other bytes that a write adds to reach `length`. A paged string is subtracted, or each
-    /// edit would ask for its size again.
+    /// 0 unless the key holds an edited string.
+    fn edited_len(&self, key: &[u8]) -> usize {
+        self.live_entry(key).filter(|entry| entry.is_edited()).map_or(0, |entry| entry.value_len())
+    }
+
+    /// Upper bound of the zeros and other bytes that a write adds to reach `length`. A paged or an edited string is
+    /// subtracted, or each edit would ask for its size again.
     fn growth_to(&self, key: Option<&Bytes>, length: u64) -> usize {
         match key {
             Some(key) if length > FLAT_VALUE_BYTES_MAX as u64 => {
                 let length = length.min(self.request_limits().value_bytes as u64) as usize;
                 length.saturating_sub(self.paged_len(key))
+            }
+            Some(key) if length > COPIED_VALUE_BYTES_MAX as u64 => {
+                (length as usize).saturating_sub(self.edited_len(key))
             }
             _ => length as usize,
         }
@@ -229,7 +276,7 @@ impl Machine {
             Command::Copy(copy) | Command::Rename(copy) => {
                 earlier.saved = earlier.saved.max(self.saved_bytes(&copy.key));
                 // An edit may build a renamed string again, which `growth_to` takes for present.
-                earlier.moved += self.paged_len(&copy.key) as u64;
+                earlier.moved += (self.paged_len(&copy.key) + self.edited_len(&copy.key)) as u64;
                 earlier.padded.remove(&copy.key);
             }
             _ if stores_plain(command) => {
@@ -353,7 +400,7 @@ impl Machine {
                 TransactionStep::Write(command) => self.add_work(command, work),
                 TransactionStep::Read(Query::Call(call)) => _ = self.work_of_reading(call, work),
                 TransactionStep::Read(Query::GetRange(range)) => {
-                    self.add_whole_read(&range.key, work)
+                    self.add_range_read(&range.key, work)
                 }
                 TransactionStep::Read(Query::Get(get)) if work.counts_all_reads => {
                     work.touch(self.length(&get.key, work));
@@ -402,9 +449,9 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::machine::tests::{apply, at, config, put, write};
+    use crate::shard::machine::tests::{apply, at, config_at, put, write};
     use crate::types::{
-        Append, CopyKey, Delete, Expire, ExpireCondition, Expiry, SetRange, Value, ValueKind,
+        Append, CopyKey, Delete, Expire, ExpireCondition, Expiry, Level, SetRange, Value, ValueKind,
     };
 
     const MIB: usize = 1 << 20;
@@ -432,7 +479,7 @@ mod tests {
 
     #[test]
     fn what_touches_large_values_is_spread_over_entries() {
-        let mut machine = Machine::new(config(100 << 20));
+        let mut machine = Machine::new(config_at(Level::FOUR, 100 << 20));
         apply(&mut machine, &at(0, vec![put("small", "v")]));
         let small = vec![expire("small"); 1_000];
         assert_eq!(fit(&machine, &small), 1_000);

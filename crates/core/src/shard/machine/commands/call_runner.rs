@@ -60,7 +60,9 @@ impl Machine {
         }
         let meter = CallMeter::new(limits, self.budget.request_work, *reply_bytes)
             .after_memory(self.budget.request_memory);
+        let is_open = self.open_string(call, &meter);
         let packed = match command_table::function_of(call) {
+            _ if is_open.is_err() => pack_within(is_open, &meter, *reply_bytes),
             Ok(CallFn::Write(run)) if may_write => match self.run_write(run, call, &meter, version)
             {
                 // INV-5: whatever happened later, a call that has written is never reported as refused.
@@ -90,6 +92,18 @@ impl Machine {
             }
             Err(refusal) => Reply::Refused(refusal),
         }
+    }
+
+    /// Charges and decompresses the value of a call on one string, unless an earlier step has done that.
+    #[inline]
+    fn open_string(&mut self, call: &Call, meter: &CallMeter) -> FunctionResult {
+        if let (CallEffect::Strings, [key]) = (call.effect, &call.keys[..])
+            && let Some(entry) = self.to_decompress(key)
+        {
+            meter.charge_work(0, 0, entry.value_len())?;
+            self.keep_plain(key);
+        }
+        Ok(RespValue::Null)
     }
 
     /// Also returns whether the call wrote.
@@ -291,10 +305,10 @@ impl Machine {
     }
 
     /// A call on strings may touch the values of all its keys. Returns the greatest length.
-    pub(in crate::shard::machine) fn work_of_reading(
+    pub(in crate::shard::machine) fn work_of_reading<'a>(
         &self,
-        call: &Call,
-        work: &mut ApplyWork<'_>,
+        call: &'a Call,
+        work: &mut ApplyWork<'a>,
     ) -> usize {
         if call.effect != CallEffect::Strings {
             return 0;
@@ -305,9 +319,13 @@ impl Machine {
             let held = self.live_entry(key);
             let before = self.length(key, work).max(held.map_or(0, |entry| entry.value_len()));
             let length = before.max(call.length_max);
-            // A call on one paged string charges what it scans while it runs.
-            let untouched =
-                if before > FLAT_VALUE_BYTES_MAX && call.keys.len() == 1 { before } else { 0 };
+            // A call on one string charges what it scans and copies while it runs. Below level 5, that string must be paged.
+            let is_metered = call.keys.len() == 1
+                && (before > FLAT_VALUE_BYTES_MAX || self.level.has_edited_strings());
+            if is_metered {
+                self.add_use(key, work);
+            }
+            let untouched = if is_metered { before } else { 0 };
             (longest, total) = (longest.max(length), total + length - untouched);
         }
         work.touch(total);

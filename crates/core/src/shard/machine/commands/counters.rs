@@ -37,7 +37,8 @@ impl Machine {
 
 /// The value to parse. A long one is not read: like an empty one, it is no number.
 fn number_text<'a>(entry: &EntryRef<'a>) -> ValueBytes<'a> {
-    if entry.tree_bytes() > FLOAT_BYTES_MAX { ValueBytes::EMPTY } else { entry.value_bytes() }
+    let is_long = (entry.is_paged() || entry.is_edited()) && entry.value_len() > FLOAT_BYTES_MAX;
+    if is_long { ValueBytes::EMPTY } else { entry.value_bytes() }
 }
 
 /// Accepts only the form that Redis's `string2ll` accepts: no space, no `+`, no leading zero, no `-0`.

@@ -332,11 +332,27 @@ impl Machine {
             None => delta.apply(&[])?,
             Some(base) => {
                 let old = self.keyspace.get(found?);
-                if (old.version, old.shape()) != (base.0, shape) {
+                let old_shape = if old.is_edited() { Shape::Plain } else { old.shape() };
+                if (old.version, old_shape) != (base.0, shape) {
                     return None;
                 }
                 if delta.keeps_value() {
                     return Some(self.keyspace.clone_with_deadline(found?, deadline_ms, version));
+                }
+                let length = delta.value_bytes as usize;
+                if shape == Shape::Plain
+                    && !kind.is_compressed()
+                    && length >= old.value_len()
+                    && self.edits_chunks(length)
+                    && !self.needs_pages(length)
+                    && let Some(overwrites) = delta.overwrites()
+                {
+                    let parts =
+                        EntryParts { key: &effect.key, value: &[], kind, deadline_ms, version };
+                    return Some(self.edited_string(found, parts, |string| {
+                        overwrites.iter().for_each(|(at, bytes)| string.write(*at, bytes));
+                        string.grow(length);
+                    }));
                 }
                 delta.apply(&old.value_bytes())?
             }

@@ -106,7 +106,6 @@ impl Machine {
         self.add_put(&set.key, set.value.plain_len(), &set.condition, work);
     }
 
-    /// Copies a flat value: it takes time in proportion to it, which `FLAT_VALUE_BYTES_MAX` bounds.
     pub(super) fn append(&mut self, append: &Append, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&append.key) {
             return Reply::Refused(refusal);
@@ -120,7 +119,7 @@ impl Machine {
         if let Some(refusal) = self.too_large(&append.key, value_len) {
             return Reply::Refused(refusal);
         }
-        if self.needs_pages(value_len) {
+        if self.edits_chunks(value_len) {
             let Append { key, value, new_ttl_ms } = append.clone();
             let range = SetRange { key, offset: old_len as u64, value, new_ttl_ms };
             return self.set_paged_range(found, &range, value_len, version);
@@ -142,8 +141,7 @@ impl Machine {
         self.add_edit(&append.key, before..before + added, added, work);
     }
 
-    /// Copies a flat value, in linear time bounded by `FLAT_VALUE_BYTES_MAX`. Empty data changes nothing and creates no
-    /// key, as in Redis.
+    /// Empty data changes nothing and creates no key, as in Redis.
     pub(super) fn set_range(&mut self, range: &SetRange, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&range.key) {
             return Reply::Refused(refusal);
@@ -166,7 +164,7 @@ impl Machine {
         if let Some(refusal) = self.too_large(&range.key, value_len) {
             return Reply::Refused(refusal);
         }
-        if self.needs_pages(value_len) {
+        if self.edits_chunks(value_len) {
             return self.set_paged_range(found, range, value_len, version);
         }
         let (old, old_kind, deadline_ms) = match entry {

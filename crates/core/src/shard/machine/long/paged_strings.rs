@@ -1,13 +1,14 @@
 //! Stores and edits the strings that are too long for one allocation or one record of a transfer.
 //!
-//! They are trees, so they are neither compressed nor spilled to the disk tier.
+//! They are trees, so they are neither compressed nor spilled to the disk tier. From level 5 on, an edit leaves a shorter
+//! string in chunks too (`core/shard/keyspace/edited.rs`).
 
 use crate::collection::{PagedString, STRING_CHUNK_BYTES, StringValue};
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Refill};
 use crate::shard::machine::Machine;
 use crate::shard::machine::capacity::evict::Footprint;
 use crate::testing::tiny;
-use crate::types::limits::FLAT_VALUE_BYTES_MAX;
+use crate::types::limits::{COPIED_VALUE_BYTES_MAX, FLAT_VALUE_BYTES_MAX};
 use crate::types::{Reply, SetRange, ValueKind, Version};
 
 /// The longest flat string, and the bytes of a longer one's chunks.
@@ -26,6 +27,13 @@ impl Machine {
     #[inline]
     pub(in crate::shard::machine) fn needs_pages(&self, value_len: usize) -> bool {
         value_len > paging().0 && self.level.has_paged_strings()
+    }
+
+    /// Whether an edit leaves a string of this length in chunks, instead of copying it.
+    #[inline]
+    pub(in crate::shard::machine) fn edits_chunks(&self, value_len: usize) -> bool {
+        self.needs_pages(value_len)
+            || (value_len > tiny::or(COPIED_VALUE_BYTES_MAX, 8) && self.level.has_edited_strings())
     }
 
     /// Replaces the entry at `found`, or inserts a new one, for a plain value that `needs_pages`.
@@ -57,14 +65,35 @@ impl Machine {
         self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
     }
 
-    /// Changes the string at `found`, or an empty one, and stores it as a tree. `parts` has no value, and the deadline of
-    /// the key.
+    /// The entry after an edit of the string at `found`, or of an empty one. `parts` has no value.
+    pub(in crate::shard::machine) fn edited_string(
+        &self,
+        found: Option<EntryId>,
+        parts: EntryParts<'_>,
+        edit: impl FnOnce(&mut PagedString),
+    ) -> Entry {
+        let old = found.map(|id| self.keyspace.get(id)).map(|old| match old.is_paged() {
+            true => StringValue::Flat(old.value()),
+            false => self.string_of(&old),
+        });
+        let mut string = old.unwrap_or_default().into_edited(self.keyspace.seed());
+        edit(&mut string);
+        Entry::of_edited(self.keyspace.seed(), parts, string)
+    }
+
+    /// Changes the string at `found`, or an empty one, to a `length` that `edits_chunks`. `parts` has no value, and the
+    /// deadline of the key.
     pub(in crate::shard::machine) fn edit_paged(
         &mut self,
         found: Option<EntryId>,
         parts: EntryParts<'_>,
+        length: usize,
         edit: impl FnOnce(&mut PagedString),
     ) {
+        if !self.needs_pages(length) {
+            let entry = self.edited_string(found, parts, edit);
+            return self.put(found, &entry.view());
+        }
         let EntryParts { key, kind, deadline_ms, version, .. } = parts;
         let edited = |mut string: PagedString| {
             edit(&mut string);
@@ -83,7 +112,7 @@ impl Machine {
         self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
     }
 
-    /// `SETRANGE` or `APPEND`, after its checks, if the resulting `value_len` needs pages.
+    /// `SETRANGE` or `APPEND`, after its checks, if the resulting `value_len` `edits_chunks`.
     pub(in crate::shard::machine) fn set_paged_range(
         &mut self,
         found: Option<EntryId>,
@@ -107,7 +136,7 @@ impl Machine {
             deadline_ms: old.map_or(self.deadline_after(range.new_ttl_ms), |old| old.deadline_ms),
             version,
         };
-        self.edit_paged(found, parts, |string| string.write(offset, data));
+        self.edit_paged(found, parts, value_len, |string| string.write(offset, data));
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
     }
 }

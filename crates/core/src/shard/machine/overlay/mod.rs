@@ -133,6 +133,7 @@ impl Overlay {
         trial.machine.budget.entry_work = shard.budget.entry_work;
         trial.machine.budget.entry_memory = shard.budget.entry_memory;
         trial.machine.budget.long_limits = shard.budget.long_limits;
+        trial.machine.budget.decompressed.clone_from(&shard.budget.decompressed);
         for key in keys {
             if let (Some(entry), None) = (shard.entry(key), trial.machine.entry(key)) {
                 trial.machine.insert(&entry);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Overlay, ShardSource};
 use crate::shard::digest::fold;
 use crate::shard::machine::Machine;
-use crate::shard::machine::budgets::request_memory::{OverlayMemory, rewritten_key};
+use crate::shard::machine::budgets::request_memory::{OverlayMemory, ValueCopies, rewritten_key};
 use crate::shard::machine::budgets::work::ApplyWork;
 use crate::shard::machine::step_runner::AtLimit;
 use crate::types::commands::fields::GivenLimits;
@@ -53,6 +53,7 @@ pub(in crate::shard::machine) struct RequestSteps {
     /// Work that apply does not repeat, bytes. Time bounds a script, so there it is that of the last step.
     pub(in crate::shard::machine) read_work: usize,
     pub(in crate::shard::machine) memory: OverlayMemory,
+    copies: ValueCopies,
 }
 
 impl RequestSteps {
@@ -73,6 +74,7 @@ impl RequestSteps {
             work: 0,
             read_work: 0,
             memory: OverlayMemory::new(budget.memory_bytes),
+            copies: ValueCopies::default(),
         }
     }
 
@@ -185,8 +187,12 @@ impl RequestSteps {
         if is_computed {
             self.memory.allocated += held_bytes;
             self.check_memory(source)?;
-        } else if let Some(key) = rewritten_key(&command).filter(|key| !overlay.has_written(key)) {
-            self.memory.allocated += overlay.machine.rewritten_bytes(key);
+        } else if let Some(key) = rewritten_key(&command) {
+            if !overlay.has_written(key) {
+                let entry = overlay.machine.live_entry(key);
+                self.memory.allocated += self.copies.first_write(key, entry, overlay.has_tiered);
+            }
+            self.memory.allocated += self.copies.write(key, &command);
         }
         command.keys().for_each(|key| overlay.before_write(key));
         let (machine, step) = (&mut overlay.machine, TransactionStep::Write(command));

@@ -2,7 +2,9 @@
 //!
 //! `scan.rs` lists and counts keys, and `refill.rs` answers a caller that may fill a key. `late_answer.rs` lets the
 //! caller finish an answer outside the machine's lock. `idle_times.rs` knows when a key was last used. `stats.rs` has the metrics.
+//! `decompressed.rs` serves repeated reads of a compressed string.
 
+pub(super) mod decompressed;
 mod idle_times;
 pub(super) mod late_answer;
 pub(super) mod refill;
@@ -17,6 +19,7 @@ use self::late_answer::{LateAnswer, LateSink, part_of};
 pub use self::stats::{DatabaseStats, MachineStats};
 use super::Machine;
 use super::prefetch::GROUP;
+use crate::collection::StringValue;
 use crate::shard::digest::{EntrySums, fold};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER, VerifyCursor};
 use crate::shard::migration::ownership::Ownership;
@@ -94,9 +97,9 @@ impl Machine {
             let entry = self.entry_if_alive(id, leader_now_ms)?;
             return Ok(entry.map_or(Answer::Meta(None), |_| Answer::Size(0)));
         }
-        self.answer_query(query, id, leader_now_ms, |entry, range| match (entry.paged(), range) {
-            (Some(string), Some(range)) => string.copy(range),
-            (_, range) => part_of(entry.value(), range),
+        self.answer_query(query, id, leader_now_ms, |entry, range| match (self.string_of(entry), range) {
+            (StringValue::Paged(string), Some(range)) => string.copy(range),
+            (value, range) => part_of(value.into_bytes(), range),
         })
     }
 

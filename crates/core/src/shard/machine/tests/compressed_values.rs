@@ -101,8 +101,10 @@ fn limits_count_plain_bytes() {
     assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
     let mut machine = with_lowest_limits(timed_machine(64 << 20));
     run(&mut machine, set);
-    let range = Query::GetRange(GetRange { key: "k".into(), start: 0, end: 0 });
-    let reply = run(&mut machine, transaction(vec![TransactionStep::Read(range); 1_000]));
+    redis(&mut machine, "copy k c");
+    let range = |key: &'static str| Query::GetRange(GetRange { key: key.into(), start: 0, end: 0 });
+    let reads = ["k", "c"].repeat(500).into_iter().map(|key| TransactionStep::Read(range(key)));
+    let reply = run(&mut machine, transaction(Vec::from_iter(reads)));
     assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })));
 }
 

@@ -384,9 +384,17 @@ fn the_memory_check_covers_resident_values_and_loads_no_other() {
 #[test]
 fn transactions_that_read_large_values_are_spread_over_entries() {
     let mut machine = timed_machine(64 << 20);
-    apply(&mut machine, &at(0, vec![put("k", &"v".repeat(100_000))]));
-    for (line, fitting) in [("get k", 10), ("getrange k 0 0", 10), ("strlen k", 50)] {
-        let writes = vec![write_of(line); 50];
+    machine.set_tier(Arc::default());
+    let value = "v".repeat(100_000);
+    apply(&mut machine, &at(0, (0..50).map(|n| put(&format!("k{n}"), &value)).collect()));
+    for (line, fitting) in [
+        ("get k0", 10),
+        ("getrange kN 0 0", 10),
+        ("setbit kN 0 1", 10),
+        ("getrange k0 0 0", 50),
+        ("strlen kN", 50),
+    ] {
+        let writes = Vec::from_iter((0..50).map(|n| write_of(&line.replace('N', &n.to_string()))));
         assert_eq!(machine.units_within(writes.chunks(1), 1_000_000), fitting, "{line}");
     }
 }
@@ -399,4 +407,27 @@ fn the_memory_check_finds_a_value_that_was_damaged_before_it_spilled() {
     twins.spill_all();
     assert_eq!(twins.tiered.verify(0, usize::MAX), Err(0));
     twins.check();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    /// INV-3: an edited string has chunks, is cold, or has come back flat.
+    #[test]
+    fn the_form_of_an_edited_string_changes_no_result(
+        lines in vec((edited_strings::any_line(), any::<u64>()), 60..100),
+    ) {
+        let mut twins = Twins::new(|| timed_machine(64 << 20));
+        for (line, seed) in &lines {
+            let Plan::Step { step, .. } = plan_of(&Vec::from_iter(line.split(' '))) else { continue };
+            let mut command = Command::Transaction(Transaction::new(Vec::new(), vec![step]));
+            command.stamp(&Limits::default(), &CacheSettings::default());
+            twins.apply(&at(0, vec![write(command)]));
+            prop_assert_eq!(twins.tiered.budget.entry_work, twins.plain.budget.entry_work);
+            twins.shuffle(*seed);
+        }
+        prop_assert_eq!(twins.tiered.verify(0, usize::MAX), Ok(None));
+        let snapshot = chunks_of(&mut twins.tiered, 100);
+        prop_assert_eq!(transfers::restore(snapshot).unwrap().digest(), twins.plain.digest());
+    }
 }

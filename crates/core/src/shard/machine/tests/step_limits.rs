@@ -17,7 +17,7 @@ fn with_large_values(level: Level, policy: EvictionPolicy) -> Machine {
     let mut machine = timed_machine(128 << 20);
     apply(&mut machine, &at(0, vec![change(policy, 4)]));
     for key in ["a", "b", "c"] {
-        redis(&mut machine, &format!("setrange {key} 999999 v"));
+        apply(&mut machine, &at(0, vec![put(key, &"v".repeat(1_000_000))]));
     }
     Machine { level, ..machine }
 }

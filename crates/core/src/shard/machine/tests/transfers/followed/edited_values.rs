@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::shard::machine::tests::collections::record_maps::objects;
+use crate::shard::machine::tests::edited_strings::copied_bytes;
 use crate::shard::machine::tests::large_requests::long_strings::fill_long;
 
 /// Runs the lines, syncs the follower without a listing, and returns the bytes that it logs.
@@ -41,6 +42,21 @@ fn edits_of_a_long_string_are_short() {
         let bytes = logged_bytes(&mut source, &mut follower, &numbered(template, 20));
         assert!(bytes < 20 * 300, "{template}: {bytes}");
     }
+}
+
+#[test]
+fn a_follower_copies_one_chunk_for_an_edit_and_one_of_level_4_keeps_its_strings_flat() {
+    let mut source = SourceShard::with_keys(0);
+    source.must("setrange k 900000 x");
+    let (mut old, mut new) = (follower_at(Level::FOUR, SlotSet::all(), 500), source.synced());
+    source.sync(&mut old);
+    logged_bytes(&mut source, &mut new, &numbered("setbit k N 1", 1));
+    for template in ["setbit k N00000 1", "setrange k N0000 text", "append k N"] {
+        let edit = |new: &mut Machine| _ = logged_bytes(&mut source, new, &numbered(template, 1));
+        assert!((1..=4_096).contains(&copied_bytes(&mut new, "k", edit)), "{template}");
+    }
+    assert!(logged_bytes(&mut source, &mut old, &numbered("append k N", 1)) < 2_000);
+    assert!(old.entries().all(|entry| !entry.is_edited()));
 }
 
 #[test]
