@@ -74,9 +74,14 @@ impl Controller {
                 let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
                 self.propose_here(replica, command, until).await
             }
+            Ok(ClusterCommand::LoadScript(load)) => {
+                match self.confirm_load(replica, &load, until).await {
+                    Some(epoch) => Ok(encode_reply(&ClusterReply::Done { epoch })),
+                    None => self.propose_for_client(replica, command, until).await,
+                }
+            }
             Ok(
-                ClusterCommand::LoadScript(_)
-                | ClusterCommand::FlushScripts
+                ClusterCommand::FlushScripts
                 | ClusterCommand::EditLibraries(_)
                 | ClusterCommand::Reconfigure(_)
                 | ClusterCommand::Follow(_)

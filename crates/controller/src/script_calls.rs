@@ -6,8 +6,11 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ClusterCommand, LoadScript};
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, NodeId, Outcome, Reason, RoutingEpoch};
+use raftcache_raft::apply::cluster_machine::ClusterStateMachine;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_service::{ControllerContents, ScriptLookup};
 use tokio::time::timeout_at;
 
@@ -26,6 +29,24 @@ impl Controller {
         deadline: Instant,
     ) -> Result<RoutingEpoch, Error> {
         self.propose_for_epoch(ClusterCommand::LoadScript(load), deadline).await
+    }
+
+    /// On the leader: the routing epoch at which a majority confirms that `load` needs no log entry. With `None`, the
+    /// caller proposes it, and so learns of any failure.
+    pub(crate) async fn confirm_load(
+        &self,
+        replica: &ControllerGroup,
+        load: &LoadScript,
+        until: Instant,
+    ) -> Option<RoutingEpoch> {
+        let sha = ScriptSha::of(&load.text);
+        let stored_at = |machine: &ClusterStateMachine| {
+            machine.has_loaded(&sha, load).then(|| machine.table().epoch)
+        };
+        replica.with_machine(stored_at)?;
+        // INV-1: another leader may have flushed the script.
+        self.confirm_scripts(replica, until).await.ok()?;
+        replica.with_machine(stored_at)
     }
 
     /// Drops all scripts, and waits until this node's table shows that.
@@ -62,6 +83,25 @@ impl Controller {
             return Err(internal(format!("{} sent another script than {sha}", answered.leader)));
         }
         Ok(ScriptLookup { epoch, source })
+    }
+
+    /// A table with every change that was acknowledged before this call. Unlike `current_table`, it logs nothing: the
+    /// answer to any read of a script has the leader's epoch. So it needs level 2.
+    ///
+    /// # Errors
+    /// Fails as `current_table` does.
+    pub async fn read_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        let read = async {
+            let attempt = |node, until| self.read_script_at(node, ScriptSha([0; 20]), until);
+            let answered = self.call_leader(attempt, deadline).await?;
+            let ScriptAnswer { epoch, .. } = decode(&answered.reply, "script answer")
+                .map_err(|refusal| internal(refusal.to_string()))?;
+            self.wait_for_table(epoch, deadline).await
+        };
+        read.await.map_err(|error| match error.outcome() {
+            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
+            Outcome::Rejected => error,
+        })
     }
 
     /// See `Admin::controller_contents`.
@@ -115,14 +155,23 @@ impl Controller {
         if !replica.is_leader() {
             return Err(not_leader(replica.leader().map(|leader| leader.node)));
         }
-        let permit = timeout_at(until, self.inner.script_reads.acquire()).await;
-        let _permit = permit.ok().and_then(Result::ok).ok_or(Reason::DeadlineBeforePropose)?;
-        Box::pin(replica.confirm(until)).await?;
-        replica.check_running()?;
+        self.confirm_scripts(&replica, until).await?;
         let answer = replica.with_machine(|machine| ScriptAnswer {
             epoch: machine.table().epoch,
             text: machine.script(&sha).map(|source| source.text.clone()),
         });
         Ok(encode(&answer))
+    }
+
+    /// Waits until a majority has confirmed that the local replica leads, and has all acknowledged changes.
+    async fn confirm_scripts(
+        &self,
+        replica: &ControllerGroup,
+        until: Instant,
+    ) -> Result<(), Error> {
+        let permit = timeout_at(until, self.inner.script_reads.acquire()).await;
+        let _permit = permit.ok().and_then(Result::ok).ok_or(Reason::DeadlineBeforePropose)?;
+        Box::pin(replica.confirm(until)).await?;
+        replica.check_running()
     }
 }

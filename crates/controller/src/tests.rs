@@ -411,6 +411,44 @@ async fn every_node_finds_a_loaded_script_across_a_change_of_leader() {
     world.end().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_repeated_load_and_a_read_of_the_table_log_nothing_but_need_a_majority() {
+    let mut world = World { level_max: Level::MAX, ..World::new(3) };
+    (1..=3).for_each(|id| world.start(id));
+    world.formed().await;
+    let soon = || now() + Duration::from_secs(30);
+    let load =
+        |text: &'static str| LoadScript { text: text.into(), scripts_max: 99, bytes_max: 999 };
+    for text in ["a", "b"] {
+        world.controller(1).load_script(load(text), soon()).await.unwrap();
+    }
+    let leads = |id: &u64| world.controller(*id).replica().unwrap().is_leader();
+    let leader = (1..=3).find(leads).unwrap();
+    let replica = world.controller(leader).replica().unwrap();
+    let digest = replica.with_machine(|machine| machine.digest());
+    for id in 1..=3 {
+        world.controller(id).load_script(load("a"), soon()).await.unwrap();
+        world.controller(id).read_table(soon()).await.unwrap();
+    }
+    assert_eq!(replica.with_machine(|machine| machine.digest()), digest);
+
+    world.controller(1).flush_scripts(soon()).await.unwrap();
+    let flushed_at = world.controller(1).table().borrow().script_flush_epoch;
+    assert_eq!(
+        world.controller(2).read_table(soon()).await.unwrap().script_flush_epoch,
+        flushed_at
+    );
+    world.controller(2).load_script(load("a"), soon()).await.unwrap();
+    assert_eq!(replica.with_machine(|machine| machine.script_texts()), ["a"]);
+
+    for id in (1..=3).filter(|id| *id != leader) {
+        world.kill(id).await;
+    }
+    assert!(world.controller(leader).load_script(load("a"), soon()).await.is_err());
+    assert!(world.controller(leader).read_table(soon()).await.is_err());
+    world.end().await;
+}
+
 /// Waits until a node shows alarms of these ids.
 async fn shows(world: &World, id: u64, ids: &[u64]) -> Arc<RoutingTable> {
     let shown = |table: &RoutingTable| -> Vec<u64> {

@@ -121,12 +121,17 @@ async fn inspect(
     deadline: Instant,
 ) -> Result<Result<Vec<Library>, RespValue>, Error> {
     let known = Arc::clone(&service.table().libraries);
+    // Each worker of an application loads the same code at its start. That needs no compiler.
+    if let [code] = &codes[..]
+        && let Some(library) = known.iter().find(|library| library.source.text == *code)
+    {
+        return Ok(Ok(vec![library.clone()]));
+    }
     let work = move || {
         let (mut vm, mut bytes) = (LuaVm::new(), 0);
         let library_of = |code: Bytes| {
             // From the first poll on, so that compiling does not count.
             let until = LazyCell::new(|| deadline.min(now() + LOAD_TIME_MAX));
-            // Each worker of an application loads the same code at its start.
             let library = match known.iter().find(|library| library.source.text == code) {
                 Some(library) => library.clone(),
                 None => vm.inspect(code, &|| now() >= *until)?,

@@ -75,8 +75,9 @@ async fn load(
     deadline: Instant,
 ) -> Result<RespValue, Error> {
     let checked = source.clone();
-    if let Err(error) =
-        compiler_thread::run(deadline, move || raftcache_script::check(&checked)).await?
+    if !service.has_loaded_script(&source.sha)
+        && let Err(error) =
+            compiler_thread::run(deadline, move || raftcache_script::check(&checked)).await?
     {
         return Ok(error);
     }

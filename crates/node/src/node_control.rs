@@ -120,7 +120,7 @@ impl ClusterControl for NodeControl {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
         let controller = self.controller.clone();
-        async move { controller.current_table(deadline).await }.boxed()
+        async move { controller.read_table(deadline).await }.boxed()
     }
 
     fn edit_libraries(

@@ -448,6 +448,10 @@ impl<G: LocalGroup> Scripting for Service<G> {
         self.inner.scripts.cached(sha)
     }
 
+    fn has_loaded_script(&self, sha: &ScriptSha) -> bool {
+        self.inner.scripts.has_loaded(sha)
+    }
+
     fn cache_script(&self, source: &ScriptSource) {
         self.inner.scripts.cache(source);
     }

@@ -452,7 +452,12 @@ impl TierLink {
     }
 
     /// Creates a resident value.
-    pub(super) fn create(&self, head: Box<[u8]>, stored: StringValue, plain_len: usize) -> TieredValue {
+    pub(super) fn create(
+        &self,
+        head: Box<[u8]>,
+        stored: StringValue,
+        plain_len: usize,
+    ) -> TieredValue {
         let [stored_len, plain_len] =
             [stored.len(), plain_len].map(|len| u32::try_from(len).expect("values are bounded"));
         self.usage.values.fetch_add(1, Relaxed);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use raftcache_core::cluster::machine::{ClusterMachine, ScriptWalk, StoredScripts};
+use raftcache_core::cluster::machine::{ClusterMachine, LoadScript, ScriptWalk, StoredScripts};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
 use raftcache_core::shard::unfilled::Unfilled;
@@ -39,6 +39,11 @@ impl ClusterStateMachine {
     /// All loaded scripts, oldest first.
     pub fn script_texts(&self) -> Vec<Bytes> {
         self.machine.scripts().texts()
+    }
+
+    /// See `StoredScripts::has_loaded`.
+    pub fn has_loaded(&self, sha: &ScriptSha, load: &LoadScript) -> bool {
+        self.machine.scripts().has_loaded(sha, load)
     }
 
     /// A loaded script, as applied.

@@ -185,6 +185,9 @@ pub trait Scripting: Send + Sync {
     /// A script from this node's cache. Allocates nothing.
     fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource>;
 
+    /// Whether this node's cache has a script that the controller has stored. Such a script compiles.
+    fn has_loaded_script(&self, sha: &ScriptSha) -> bool;
+
     /// Puts a copy of a script into this node's cache, as `EVAL` does. Other nodes do not learn of it.
     fn cache_script(&self, source: &ScriptSource);
 

@@ -25,7 +25,7 @@ use tokio::time::timeout_at;
 use crate::control::cluster_control::{ClusterControl, ScriptLookup};
 use crate::metrics::ServiceMetrics;
 
-/// Loads, flushes and reads of libraries that a node has in flight to the controller. Each is a log entry there.
+/// Loads, flushes and reads of libraries that a node has in flight to the controller. Each can be a log entry there.
 const WRITES_IN_FLIGHT_MAX: usize = 4;
 /// Cache misses that a node has in flight to the controller.
 const READS_IN_FLIGHT_MAX: usize = 8;
@@ -96,8 +96,12 @@ impl ScriptStore {
     }
 
     pub(crate) fn cached(&self, sha: &ScriptSha) -> Option<ScriptSource> {
-        let text = self.lock().texts.get(sha)?.clone();
+        let text = self.lock().texts.get(sha)?.text.clone();
         Some(ScriptSource { sha: *sha, text })
+    }
+
+    pub(crate) fn has_loaded(&self, sha: &ScriptSha) -> bool {
+        self.lock().texts.peek(sha).is_some_and(|cached| cached.is_loaded)
     }
 
     /// Caches a script that a client sent. One above `limits.script_size_max` never runs, and is left out.
@@ -109,14 +113,15 @@ impl ScriptStore {
 
     /// `stored_at` is the routing epoch at which the controller had the script, if it comes from there.
     fn insert(&self, source: &ScriptSource, stored_at: Option<RoutingEpoch>) {
-        if self.lock().texts.get(&source.sha).is_some() {
+        if let Some(cached) = self.lock().texts.get_mut(&source.sha) {
+            cached.is_loaded |= stored_at.is_some();
             return;
         }
         // Copied outside the lock. The caller's text may be a slice of a large read buffer.
         let text = Bytes::copy_from_slice(&source.text);
         let mut cache = self.lock();
         if stored_at.is_none_or(|epoch| epoch >= cache.flush_epoch) {
-            cache.insert(source.sha, text);
+            cache.insert(source.sha, CachedScript { text, is_loaded: stored_at.is_some() });
         }
     }
 
@@ -177,9 +182,15 @@ impl ScriptStore {
     }
 }
 
+struct CachedScript {
+    text: Bytes,
+    /// The controller has had it. A script of `EVAL` may not compile.
+    is_loaded: bool,
+}
+
 /// The node's scripts, by recency of use.
 struct ScriptCache {
-    texts: LruCache<ScriptSha, Bytes>,
+    texts: LruCache<ScriptSha, CachedScript>,
     /// Invariant: the sum of the texts' lengths.
     bytes: usize,
     scripts_max: usize,
@@ -207,13 +218,13 @@ impl ScriptCache {
     }
 
     /// Evicts the least recently used scripts beyond the bounds. The new script is always kept.
-    fn insert(&mut self, sha: ScriptSha, text: Bytes) {
-        self.bytes += text.len();
-        self.bytes -= self.texts.put(sha, text).map_or(0, |replaced| replaced.len());
+    fn insert(&mut self, sha: ScriptSha, script: CachedScript) {
+        self.bytes += script.text.len();
+        self.bytes -= self.texts.put(sha, script).map_or(0, |replaced| replaced.text.len());
         while self.texts.len() > 1
             && (self.texts.len() > self.scripts_max || self.bytes > self.bytes_max)
         {
-            self.bytes -= self.texts.pop_lru().map_or(0, |(_, evicted)| evicted.len());
+            self.bytes -= self.texts.pop_lru().map_or(0, |(_, evicted)| evicted.text.len());
         }
         self.update_gauges();
     }
@@ -350,6 +361,17 @@ mod tests {
         node.store.insert(&source("before"), Some(RoutingEpoch(2)));
         node.store.insert(&source("after"), Some(RoutingEpoch(3)));
         assert!(!node.has("before") && node.has("after"));
+    }
+
+    #[test]
+    fn only_a_script_from_the_controller_counts_as_loaded() {
+        let node = fixture(Level::TWO);
+        node.cache(&["a", "b"]);
+        node.store.insert(&source("b"), Some(RoutingEpoch(1)));
+        node.store.insert(&source("c"), Some(RoutingEpoch(1)));
+        node.cache(&["c"]);
+        let are_loaded = ["a", "b", "c", "d"].map(|text| node.store.has_loaded(&source(text).sha));
+        assert_eq!(are_loaded, [false, true, true, false]);
     }
 
     #[tokio::test]

@@ -196,6 +196,10 @@ impl<T: FakeService> Scripting for T {
         None
     }
 
+    fn has_loaded_script(&self, _: &ScriptSha) -> bool {
+        false
+    }
+
     fn cache_script(&self, _: &ScriptSource) {}
 
     async fn load_script(&self, _: ScriptSource, _: Instant) -> Result<(), Error> {

@@ -22,6 +22,8 @@ use crate::types::{Level, RoutingEpoch};
 const SCRIPTS_MAX: u64 = 1 << 20;
 /// Most bytes of texts that are kept, whatever a command allows.
 const BYTES_MAX: u64 = 64 << 20;
+/// A script counts as the newest while the newer ones take at most one part in this many of each bound.
+const NEWEST_SHARE: u64 = 8;
 // A load fits in one append, and so does a snapshot chunk that ends with the longest text.
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES + SCRIPT_BYTES_MAX + 1024 < APPEND_BYTES_MAX);
 
@@ -35,6 +37,12 @@ pub struct LoadScript {
     pub scripts_max: u64,
     /// Bytes of all texts.
     pub bytes_max: u64,
+}
+
+impl LoadScript {
+    fn bounds(&self) -> (u64, u64) {
+        (self.scripts_max.min(SCRIPTS_MAX), self.bytes_max.min(BYTES_MAX))
+    }
 }
 
 /// The loaded scripts.
@@ -57,6 +65,20 @@ fn digest_of(index: u64, sha: ScriptSha) -> u64 {
 impl StoredScripts {
     pub fn get(&self, sha: &ScriptSha) -> Option<&ScriptSource> {
         self.by_index.get(self.indexes.get(sha)?)
+    }
+
+    /// Whether `load`, whose text has this digest, needs no log entry: it would drop no script, and its own is among the
+    /// newest.
+    pub fn has_loaded(&self, sha: &ScriptSha, load: &LoadScript) -> bool {
+        let Some(index) = self.indexes.get(sha) else { return false };
+        let (scripts_max, bytes_max) = load.bounds();
+        let (mut count, mut bytes) = (0, 0);
+        self.count() <= scripts_max
+            && self.bytes <= bytes_max
+            && self.by_index.range(index + 1..).all(|(_, newer)| {
+                (count, bytes) = (count + 1, bytes + newer.text.len() as u64);
+                count <= scripts_max / NEWEST_SHARE && bytes <= bytes_max / NEWEST_SHARE
+            })
     }
 
     /// Oldest first. The texts are shared, not copied.
@@ -89,8 +111,7 @@ impl StoredScripts {
         let copy = || ScriptSource { sha, text: Bytes::copy_from_slice(&load.text) };
         let source = self.remove(sha).unwrap_or_else(copy);
         self.push(index, source);
-        let scripts_max = load.scripts_max.min(SCRIPTS_MAX);
-        let bytes_max = load.bytes_max.min(BYTES_MAX);
+        let (scripts_max, bytes_max) = load.bounds();
         while self.count() > 1 && (self.count() > scripts_max || self.bytes > bytes_max) {
             let (_, oldest) = self.by_index.first_key_value().expect("there are two or more");
             self.remove(oldest.sha);

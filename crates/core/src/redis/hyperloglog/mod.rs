@@ -227,7 +227,9 @@ fn union(view: &dyn View, keys: &[Bytes]) -> Result<(Registers, bool), RespValue
 /// `PFCOUNT key [key ...]`.
 fn count(view: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
     let histogram = if let [key] = keys {
-        let Some(value) = stored(view, key)?.map(StringValue::into_bytes) else { return Ok(RespValue::Integer(0)) };
+        let Some(value) = stored(view, key)?.map(StringValue::into_bytes) else {
+            return Ok(RespValue::Integer(0));
+        };
         // Only Redis caches a count. The flag `STALE` is its sign bit.
         let cached = value[..HEADER_BYTES].last_chunk().copied().map(i64::from_le_bytes);
         if let Some(count @ 0..) = cached {

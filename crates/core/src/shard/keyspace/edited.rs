@@ -48,7 +48,13 @@ impl EntryRef<'_> {
     }
 
     /// An edited string under another key and version. It shares the chunks.
-    pub(super) fn edited_as(&self, seed: u64, key: &[u8], version: u64, value: StringValue) -> Entry {
+    pub(super) fn edited_as(
+        &self,
+        seed: u64,
+        key: &[u8],
+        version: u64,
+        value: StringValue,
+    ) -> Entry {
         let EntryRef { kind, deadline_ms, .. } = *self;
         let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
         Entry::of_edited(seed, parts, value.into_edited(seed))

@@ -20,10 +20,7 @@ pub enum EntryData {
 #[derive(Clone, Debug)]
 pub enum SplitData {
     /// A large collection, a paged string, or the chunks of an edited string.
-    Tree {
-        key: Arc<[u8]>,
-        tree: Large,
-    },
+    Tree { key: Arc<[u8]>, tree: Large },
     Tiered {
         value: TieredValue,
         /// `Refill::soft_ms` of a filled entry. A migration changes it, and keeps the value.

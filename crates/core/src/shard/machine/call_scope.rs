@@ -309,11 +309,17 @@ impl CallScope<'_, &mut Machine> {
     }
 
     /// Charges an edit of chunks. It goes by the entry's shape, because the form in memory differs between replicas.
-    fn charge_edit(&self, key: &[u8], length: usize, bytes: &[(usize, u8)]) -> Result<(), RespValue> {
+    fn charge_edit(
+        &self,
+        key: &[u8],
+        length: usize,
+        bytes: &[(usize, u8)],
+    ) -> Result<(), RespValue> {
         let old = self.machine.live_entry(key);
         let old_len = old.map_or(0, |old| old.value_len());
         let is_paged = self.machine.needs_pages(length);
-        let has_chunks = old.is_some_and(|old| if is_paged { old.is_paged() } else { old.is_edited() });
+        let has_chunks =
+            old.is_some_and(|old| if is_paged { old.is_paged() } else { old.is_edited() });
         let size = usize::from(EDITED_CHUNK_BYTES);
         let copied = match has_chunks {
             true => size * bytes.chunk_by(|a, b| a.0 / size == b.0 / size).count(),

@@ -104,7 +104,9 @@ impl Attachment {
                 ValueBytes::Borrowed(short) if short.len() <= PACKED_BYTES_MAX => {
                     return (short, None);
                 }
-                ValueBytes::Borrowed(_) => Attachment::Shared(StringValue::Flat(entry.stored_value().into_stored())),
+                ValueBytes::Borrowed(_) => {
+                    Attachment::Shared(StringValue::Flat(entry.stored_value().into_stored()))
+                }
                 ValueBytes::Shared(tiered) => Attachment::Shared(StringValue::Flat(tiered)),
             },
             Some(tree) if tree.logical_bytes() <= FEED_INLINE_TREE_BYTES_MAX => {

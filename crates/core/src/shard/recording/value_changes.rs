@@ -48,7 +48,8 @@ pub fn value_edit(old: Option<EntryRef<'_>>, new: &EntryRef<'_>) -> Option<Attac
     };
     let (edits, whole) = match old.and_then(|old| old.paged()).zip(new.paged()) {
         Some((base, string)) => {
-            let is_alike = old.is_some_and(|old| old.kind == new.kind) && base.len() == string.len();
+            let is_alike =
+                old.is_some_and(|old| old.kind == new.kind) && base.len() == string.len();
             let is_same = is_alike && string.unshared_chunks(&base).all(|(_, old, new)| old == new);
             let edits = match is_same {
                 true => Bytes::new(),

@@ -169,3 +169,16 @@ fn a_text_above_the_ceiling_is_not_decoded() {
     let decodes = |len| decode_command(encode_command(&load(&"x".repeat(len), 1, 1))).is_ok();
     assert!(decodes(SCRIPT_BYTES_MAX) && !decodes(SCRIPT_BYTES_MAX + 1));
 }
+
+#[test]
+fn only_a_script_among_the_newest_needs_no_second_load() {
+    let cluster = loaded(&["a", "b", "ccc"]);
+    let has_loaded = |text: &'static str, scripts_max, bytes_max| {
+        let load = LoadScript { text: text.into(), scripts_max, bytes_max };
+        cluster.machine.scripts().has_loaded(&ScriptSha::of(&load.text), &load)
+    };
+    assert!(has_loaded("ccc", 3, 5) && has_loaded("a", 16, 32));
+    assert!(!has_loaded("d", 16, 32));
+    assert!(!has_loaded("a", 15, 32) && !has_loaded("a", 16, 31), "it must become the newest");
+    assert!(!has_loaded("ccc", 2, 5) && !has_loaded("ccc", 3, 4), "lower bounds drop scripts");
+}

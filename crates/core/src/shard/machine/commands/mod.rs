@@ -89,7 +89,9 @@ impl Machine {
             Command::Set(set) | Command::GetSet(set) => self.work_of_set(set, work),
             Command::Append(append) => self.work_of_append(append, work),
             Command::SetRange(range) => self.work_of_set_range(range, work),
-            Command::Expire(expire) if self.is_edited(&expire.key, work) => self.add_use(&expire.key, work),
+            Command::Expire(expire) if self.is_edited(&expire.key, work) => {
+                self.add_use(&expire.key, work)
+            }
             Command::Increment(_)
             | Command::IncrementFloat(_)
             | Command::Expire(_)

@@ -21,7 +21,8 @@ impl Machine {
 
     /// The plain value of a string, without joining its chunks.
     pub(in crate::shard::machine) fn string_of(&self, entry: &EntryRef<'_>) -> StringValue {
-        self.kept_plain(entry).map_or_else(|| entry.string_value(), |kept| StringValue::Flat(kept.clone()))
+        self.kept_plain(entry)
+            .map_or_else(|| entry.string_value(), |kept| StringValue::Flat(kept.clone()))
     }
 
     /// The key's entry, if `keep_plain` would decompress it.
@@ -29,7 +30,8 @@ impl Machine {
         if self.keyspace.saved_bytes() == 0 || !self.level.has_edited_strings() {
             return None;
         }
-        self.live_entry(key).filter(|entry| entry.is_compressed() && self.kept_plain(entry).is_none())
+        self.live_entry(key)
+            .filter(|entry| entry.is_compressed() && self.kept_plain(entry).is_none())
     }
 
     /// Decompresses a key's value for `string_of`. A tiered value must be pinned.

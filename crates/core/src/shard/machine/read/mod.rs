@@ -97,9 +97,11 @@ impl Machine {
             let entry = self.entry_if_alive(id, leader_now_ms)?;
             return Ok(entry.map_or(Answer::Meta(None), |_| Answer::Size(0)));
         }
-        self.answer_query(query, id, leader_now_ms, |entry, range| match (self.string_of(entry), range) {
-            (StringValue::Paged(string), Some(range)) => string.copy(range),
-            (value, range) => part_of(value.into_bytes(), range),
+        self.answer_query(query, id, leader_now_ms, |entry, range| {
+            match (self.string_of(entry), range) {
+                (StringValue::Paged(string), Some(range)) => string.copy(range),
+                (value, range) => part_of(value.into_bytes(), range),
+            }
         })
     }
 

@@ -72,7 +72,11 @@ fn chunks(machine: &Machine, key: &str) -> PagedString {
 }
 
 /// The bytes that `edit` copies of a string.
-pub(super) fn copied_bytes(machine: &mut Machine, key: &str, edit: impl FnOnce(&mut Machine)) -> usize {
+pub(super) fn copied_bytes(
+    machine: &mut Machine,
+    key: &str,
+    edit: impl FnOnce(&mut Machine),
+) -> usize {
     let old = chunks(machine, key);
     edit(machine);
     chunks(machine, key).unshared_chunks(&old).map(|(_, _, new)| new.len()).sum()
@@ -89,7 +93,9 @@ fn with_value(level: Level, length: usize, compression: Codec) -> Machine {
 #[test]
 fn an_edit_copies_one_chunk_at_every_size() {
     for length in [4_097, 16_384, 65_536, FILTER_BYTES, (1 << 20) - 9, 9 << 20] {
-        for (has_tier, compression) in [(false, Codec::Off), (true, Codec::Off), (false, Codec::Lz4)] {
+        for (has_tier, compression) in
+            [(false, Codec::Off), (true, Codec::Off), (false, Codec::Lz4)]
+        {
             let mut machine = with_value(Level::MAX, length, compression);
             if has_tier {
                 machine.set_tier(Arc::default());
@@ -98,14 +104,18 @@ fn an_edit_copies_one_chunk_at_every_size() {
             must(&mut machine, "setbit k 0 1");
             machine.snapshot_begin();
             let chunk = if length > 1 << 20 { 16 << 10 } else { 4 << 10 };
-            for line in ["setbit k 30000 1", "setrange k 999 x", "append k x", "bitfield k incrby u8 8 1"] {
+            for line in
+                ["setbit k 30000 1", "setrange k 999 x", "append k x", "bitfield k incrby u8 8 1"]
+            {
                 let alone = copied_bytes(&mut machine, "k", |machine| must(machine, line));
                 assert!((1..=chunk).contains(&alone), "{line} on {length}: {alone}");
             }
             let lines = ["setbit k 30001 1", "pexpire k 99", "setrange k 9 x"];
-            let multi = |machine: &mut Machine| drop(together(machine, &lines, CallOrigin::Request));
+            let multi =
+                |machine: &mut Machine| drop(together(machine, &lines, CallOrigin::Request));
             assert!((1..=chunk).contains(&copied_bytes(&mut machine, "k", multi)));
-            let scripted = |machine: &mut Machine| drop(eval(machine, vec![script(1, "setbit k 7 1")]));
+            let scripted =
+                |machine: &mut Machine| drop(eval(machine, vec![script(1, "setbit k 7 1")]));
             assert!((1..=chunk).contains(&copied_bytes(&mut machine, "k", scripted)));
         }
     }
@@ -117,14 +127,16 @@ fn an_add_to_a_dense_hyperloglog_copies_one_chunk() {
     let elements = Vec::from_iter((0..3_000).map(|n| n.to_string())).join(" ");
     must(&mut machine, &format!("pfadd h {elements}"));
     must(&mut machine, "pfadd h a b c d e f");
-    let add = |n| copied_bytes(&mut machine, "h", |machine| must(machine, &format!("pfadd h x{n}")));
+    let add =
+        |n| copied_bytes(&mut machine, "h", |machine| must(machine, &format!("pfadd h x{n}")));
     let most = (0..20).map(add).max();
     assert!(most.is_some_and(|bytes| (1..2 * 4_096).contains(&bytes)), "{most:?}");
 }
 
 #[test]
 fn a_script_sets_5000_bits_of_a_filter_for_a_million_items() {
-    let set_bits = Vec::from_iter((0..5_000).map(|n| format!("SETBIT k {} 1", 1_459 * n))).join("; ");
+    let set_bits =
+        Vec::from_iter((0..5_000).map(|n| format!("SETBIT k {} 1", 1_459 * n))).join("; ");
     let mut machine = with_value(Level::MAX, FILTER_BYTES, Codec::Off);
     eval(&mut machine, vec![script(1, &set_bits)]);
     assert_eq!(redis(&mut machine, "bitcount k"), Integer(5_000));
@@ -145,13 +157,16 @@ fn the_work_limit_counts_the_bytes_that_a_step_uses() {
             ("bitcount k", false),
             ("bitpos k 1", false),
         ] {
-            let lines = Vec::from_iter((0..80).map(|n| template.replace('N', &(9_000 * n).to_string())));
+            let lines =
+                Vec::from_iter((0..80).map(|n| template.replace('N', &(9_000 * n).to_string())));
             let lines = Vec::from_iter(lines.iter().map(String::as_str));
             let runs = |level| {
                 let mut machine = with_value(level, FILTER_BYTES, compression);
                 let run = |machine: &mut Machine| together(machine, &lines, CallOrigin::Request);
                 match machine.with_limits(RequestLimits::SMALL, run) {
-                    Reply::Transaction(replies) => !matches!(replies.last(), Some(Reply::Refused(_))),
+                    Reply::Transaction(replies) => {
+                        !matches!(replies.last(), Some(Reply::Refused(_)))
+                    }
                     Reply::Refused(Refusal::TooMuchWork { .. }) => false,
                     other => panic!("{template}: {other:?}"),
                 }
@@ -177,7 +192,10 @@ fn edits_share_an_entry_and_ask_for_no_room() {
 #[test]
 fn a_script_decompresses_a_string_for_itself_and_sees_its_own_writes() {
     let machine = with_value(Level::MAX, 9_000, Codec::Lz4);
-    let batch = entry(&machine, vec![script(1, "GETBIT k 1; SETBIT k 1 1; GETBIT k 1; SET k A; GETBIT k 7")]);
+    let batch = entry(
+        &machine,
+        vec![script(1, "GETBIT k 1; SETBIT k 1 1; GETBIT k 1; SET k A; GETBIT k 7")],
+    );
     assert!(machine.budget.decompressed.is_none());
     let (mut machine, mut replies) = (machine, Vec::new());
     machine.apply_at(script_rules::INDEX + 1, &batch, &mut replies);
