@@ -145,17 +145,11 @@ impl<'a> FilterChanges<'a> {
         if let Some(header) = &self.header {
             records.put(HEADER_KEY, header);
         }
-        if let Some(items) = self.last_items
-            && records.edit(COUNT_KEY, &mut |count| set_count(count, items)).is_none()
-        {
-            records.put(COUNT_KEY, &items.to_le_bytes());
+        if let Some(items) = self.last_items {
+            records.edit_or_add::<8>(COUNT_KEY, &mut |count| set_count(count, items));
         }
         self.for_each_block(&mut |key, words| {
-            if records.edit(&key, &mut |block| set_bits(block, words)).is_none() {
-                let mut block = [0; BLOCK_BYTES];
-                set_bits(&mut block, words);
-                records.put(&key, &block);
-            }
+            records.edit_or_add::<BLOCK_BYTES>(&key, &mut |block| set_bits(block, words));
         });
     }
 }

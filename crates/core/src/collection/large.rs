@@ -228,10 +228,10 @@ impl Trees {
         is_new
     }
 
-    /// Adds a member of a set at the rank that `find` gave.
-    pub fn insert_member(&mut self, rank: usize, key: &[u8]) {
-        let blob = self.blob_for(key, &[]);
-        let element = Element { order: self.order_of(key), key, value: &[], blob: blob.as_ref() };
+    /// Adds a member of a set, or a record, at the rank that `find` gave.
+    pub fn insert_found(&mut self, rank: usize, key: &[u8], value: &[u8]) {
+        let blob = self.blob_for(key, value);
+        let element = Element { order: self.order_of(key), key, value, blob: blob.as_ref() };
         self.elements.insert(rank, &element, self.collection_type);
     }
 

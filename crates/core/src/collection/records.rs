@@ -99,28 +99,33 @@ impl RecordsMut<'_> {
         self.0.remove(key);
     }
 
-    /// Changes a record in place, with one search. It allocates only while a clone shares the record's page. `edit` must
-    /// return whether it has changed a byte. Returns that, or `None` if the record is absent.
-    pub fn edit(&mut self, key: &[u8], edit: ValueEdit<'_>) -> Option<bool> {
-        let mut is_changed = None;
+    /// Changes a record in place, or adds an absent one as the edit of `N` zeros, with one search. `edit` must return
+    /// whether it has changed a byte.
+    pub fn edit_or_add<const N: usize>(&mut self, key: &[u8], edit: ValueEdit<'_>) {
+        let mut added = [0; N];
         match &mut self.0.form {
             Form::Small(bytes) => {
                 let (span, record) = small::find_key(bytes, key);
-                let start = span.end - record?.value.len();
-                is_changed = Some(edit(&mut bytes[start..span.end]));
+                match record.map(|record| span.end - record.value.len()) {
+                    Some(start) => self.0.is_changed |= edit(&mut bytes[start..span.end]),
+                    None => {
+                        edit(&mut added);
+                        self.put(key, &added);
+                    }
+                }
             }
             Form::Large(large) => {
                 let trees = large.edit();
                 let (order, of) = (trees.order_of(key), trees.collection_type);
-                trees.elements.edit_value(
-                    order,
-                    key,
-                    &mut |value| *is_changed.insert(edit(value)),
-                    of,
-                );
+                match trees.elements.edit_value(order, key, &mut *edit, of) {
+                    Ok(digests) => self.0.is_changed |= digests.is_some(),
+                    Err(rank) => {
+                        edit(&mut added);
+                        trees.insert_found(rank, key, &added);
+                        self.0.is_changed = true;
+                    }
+                }
             }
         }
-        self.0.is_changed |= is_changed?;
-        is_changed
     }
 }

@@ -114,7 +114,7 @@ impl SetMut<'_> {
             }
             Form::Large(large) => {
                 let (rank, None) = large.0.find(member) else { return false };
-                large.edit().insert_member(rank, member);
+                large.edit().insert_found(rank, member, &[]);
             }
         }
         self.0.is_changed = true;

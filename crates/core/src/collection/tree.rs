@@ -356,26 +356,31 @@ impl Tree {
 
     /// Changes the value of a key in one descent. Not for lists. Returns the element's digests before and after, or `None`
     /// if nothing has changed.
+    ///
+    /// # Errors
+    /// The rank that the absent key would get.
     pub fn edit_value(
         &mut self,
         order: u64,
         key: &[u8],
         edit: ValueEdit<'_>,
         of: CollectionType,
-    ) -> Option<(u64, u64)> {
-        let (old, new) = match Arc::make_mut(&mut self.page) {
+    ) -> Result<Option<(u64, u64)>, usize> {
+        let digests = match Arc::make_mut(&mut self.page) {
             TreePage::Leaf(leaf) => {
-                let index = leaf.search(order, key).ok()?;
+                let index = leaf.search(order, key)?;
                 let old = leaf.get(index).summary(of).digest;
-                leaf.edit_value(index, edit).then(|| (old, leaf.get(index).summary(of).digest))?
+                leaf.edit_value(index, edit).then(|| (old, leaf.get(index).summary(of).digest))
             }
             TreePage::Branch(children) => {
-                let (index, _) = child_for(children, order, key);
-                children[index].edit_value(order, key, edit, of)?
+                let (index, before) = child_for(children, order, key);
+                children[index].edit_value(order, key, edit, of).map_err(|rank| before + rank)?
             }
         };
-        self.summary.replace_digest(old, new);
-        Some((old, new))
+        if let Some((old, new)) = digests {
+            self.summary.replace_digest(old, new);
+        }
+        Ok(digests)
     }
 
     /// `ranks` lie within the tree. Subtrees within them are dropped unread.

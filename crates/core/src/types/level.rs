@@ -256,6 +256,8 @@ rules! {
     LASTING_MASTER, has_lasting_master;
     /// An edit leaves a string above 4 KiB in chunks, and a command on one string is charged for the bytes that it uses.
     EDITED_STRINGS, has_edited_strings;
+    /// An add of thousands of items to a Bloom filter asks for a long entry before it hashes them.
+    LONG_FILTER_ADDS, has_long_filter_adds;
     /// With `pop-delivery at-least-once`, a shard puts back the pops that their node does not confirm.
     POP_CONFIRMATIONS, has_pop_confirmations;
 }
@@ -364,6 +366,7 @@ mod tests {
         (4, Level::has_record_maps),
         (5, Level::has_lasting_master),
         (5, Level::has_edited_strings),
+        (5, Level::has_long_filter_adds),
         (5, Level::has_pop_confirmations),
     ];
 

@@ -47,7 +47,8 @@ proptest! {
             let absent = model.values().filter(|held| held.is_none()).count();
             assert_eq!(records.view().count_absent(&Vec::from_iter(model.keys().copied())), absent);
             for (key, held) in &mut model {
-                assert_eq!(records.edit(key, &mut invert), held.as_deref_mut().map(invert));
+                records.edit_or_add::<3>(key, &mut invert);
+                invert(held.get_or_insert_with(|| vec![0; 3]));
                 assert_eq!(records.view().get(key), held.as_deref());
             }
             mirror.check(&value);
@@ -68,7 +69,7 @@ fn searches_in_a_batch_tell_apart_keys_with_one_order() {
 fn an_edit_without_effect_is_no_change() {
     for len in [1, 600] {
         let mut value = filled(CollectionType::Bloom, len, 0).view().to_collection(SEED);
-        assert_eq!(value.records_mut().unwrap().edit(b"0", &mut |_| false), Some(false));
+        value.records_mut().unwrap().edit_or_add::<1>(b"0", &mut |_| false);
         assert!(!value.is_changed());
     }
 }

@@ -26,6 +26,8 @@ const INFO_CHAIN_BYTES: u64 = 32;
 const INFO_LINK_BYTES: u64 = 64;
 /// Scratch memory for the answer to one item.
 const ANSWER_BYTES: usize = 48;
+/// More items can add more blocks than an ordinary entry may allocate, and would then be hashed twice. A rule of level 5.
+const ORDINARY_ITEMS_MAX: usize = 1280;
 
 causes! {
     BF_RESERVE = 140, [("bf.reserve", b'd')], Del;
@@ -62,9 +64,10 @@ pub(super) const ROWS: &[Row] = &[
         .note("Takes the chunks [in order](bloom.md#copy-a-filter), and clears no bit. The filter is unusable until the last one."),
 ];
 
-/// Each hash of an item may add a block. This covers error rates down to 0.00001, in a command of up to 64 items.
+/// Each hash of an item may add a block. This covers an error rate of 0.00001 in a command of 600 items, and the default
+/// rate in one of `ORDINARY_ITEMS_MAX`. A command that adds more runs a second time, as a long entry.
 fn usual_growth(args: &[Bytes]) -> u64 {
-    6 * 1024 * args.len().min(64) as u64
+    6 * 1024 * args.len().min(600) as u64
 }
 
 #[cold]
@@ -132,6 +135,9 @@ fn add_items(
     items: &[Bytes],
     answer: &mut dyn FnMut(RespValue),
 ) -> Result<(), RespValue> {
+    if items.len() > ORDINARY_ITEMS_MAX && db.shard_level().has_long_filter_adds() {
+        db.require_long()?;
+    }
     let view: &dyn View = db;
     let mut insertion = match records(view, key)? {
         Some(records) => Insertion::of(open(view, records)?, view.seed()),

@@ -147,6 +147,12 @@ pub trait Db: View {
     /// Fails as `charge_scan` does.
     fn charge_trim(&self, work_bytes: usize) -> Result<(), RespValue>;
 
+    /// Ends a call in an ordinary entry before its work. The leader then proposes it as a long one.
+    ///
+    /// # Errors
+    /// The entry is an ordinary one.
+    fn require_long(&self) -> Result<(), RespValue>;
+
     /// Checks that a string of this length can be stored, before it is built.
     ///
     /// # Errors

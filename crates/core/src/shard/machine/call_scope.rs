@@ -381,6 +381,16 @@ impl Db for CallScope<'_, &mut Machine> {
         self.meter.charge_trim(work_bytes, self.machine.is_long())
     }
 
+    fn require_long(&self) -> Result<(), RespValue> {
+        let bytes_max = self.meter.work_max as u64;
+        match self.machine.may_go_long() {
+            true => {
+                Err(self.meter.refuse(Refusal::TooMuchWork { bytes: bytes_max + 1, bytes_max }))
+            }
+            false => Ok(()),
+        }
+    }
+
     fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
         let bytes_max = self.call.value_bytes_max as u64;
         let refusal = match length > bytes_max {

@@ -192,6 +192,9 @@ impl CommandBody for Call {
         let is_edit = self.effect == CallEffect::Strings;
         self.value_bytes_max = if is_edit { limits.string_max() } else { limits.value_max };
         self.new_ttl_ms = cache.new_ttl_ms();
+        if self.effect == CallEffect::Writes {
+            self.length_max = self.length_max.min(self.value_bytes_max);
+        }
         // It was planned under higher limits, and is refused when it runs.
         if self.length_max > self.value_bytes_max && self.effect != CallEffect::Loads {
             self.length_max = 0;

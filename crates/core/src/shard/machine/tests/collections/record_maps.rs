@@ -187,3 +187,19 @@ fn no_key_outgrows_its_share() {
     assert_refused(machine, &wide, "ERR value: the cache entry takes");
     assert_refused(machine, "bf.reserve huge 0.001 100000000", "ERR");
 }
+
+/// Nearly each hash of these items adds a block.
+#[test]
+fn the_first_adds_to_a_large_filter_are_hashed_once() {
+    let add = |machine: &mut Machine, count: usize| {
+        let items = Vec::from_iter((0..count).map(|n| format!("{count}-{n}"))).join(" ");
+        apply(machine, &at(0, vec![command(&format!("bf.madd f {items}"))])).remove(0)
+    };
+    let machine = &mut timed_machine(1 << 30);
+    redis(machine, "bf.reserve f 0.01 100000000");
+    assert!(matches!(add(machine, 1_280), Reply::Resp(_)));
+    assert_eq!(add(machine, 5_000), NEEDS_LONG);
+    assert_eq!(machine.budget.entry_work, 0);
+    assert!(matches!(machine.as_long(|machine| add(machine, 5_000)), Reply::Resp(_)));
+    assert_eq!(redis(machine, "bf.card f"), Integer(6_280));
+}
