@@ -74,8 +74,10 @@ pub fn value_edit(old: Option<EntryRef<'_>>, new: &EntryRef<'_>) -> Option<Attac
 
 /// Compares the whole values. `stored` are the bytes of `new`.
 fn flat_edits(old: Option<EntryRef<'_>>, new: &EntryRef<'_>, stored: &[u8]) -> Option<Bytes> {
+    // A new deadline keeps the allocation, and its work counts no comparison.
+    let is_same = |old: &[u8]| std::ptr::eq(old, stored) || old == stored;
     match old {
-        Some(old) if old.kind == new.kind && *old.stored_bytes() == *stored => Some(Bytes::new()),
+        Some(old) if old.kind == new.kind && is_same(&old.stored_bytes()) => Some(Bytes::new()),
         _ if new.is_compressed() => None,
         _ => {
             let base = old.map_or(ValueBytes::EMPTY, |old| old.value_bytes());

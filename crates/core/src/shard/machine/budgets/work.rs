@@ -281,7 +281,9 @@ impl Machine {
             }
             _ if stores_plain(command) => {
                 bytes += earlier.saved + std::mem::take(&mut earlier.moved);
-                earlier.largest = earlier.largest.max(bytes);
+                // A copy of the result also has the bytes that `growth_to` has subtracted.
+                let held = command.keys().next().map_or(0, |key| self.edited_len(key));
+                earlier.largest = earlier.largest.max(bytes + held as u64);
                 return bytes - self.repeated_padding(command, &mut earlier.padded);
             }
             _ => {}

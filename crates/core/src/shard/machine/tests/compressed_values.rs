@@ -93,6 +93,12 @@ fn level_1_and_short_values_have_no_compression() {
     assert!(matches!(run(&mut old, set(256)), Reply::Refused(Refusal::LevelTooLow { .. })));
 }
 
+/// Each of these reads of `k` and `c` decompresses its value again.
+fn reads_in_turn() -> Vec<TransactionStep> {
+    let range = |key: &'static str| Query::GetRange(GetRange { key: key.into(), start: 0, end: 0 });
+    ["k", "c"].repeat(500).into_iter().map(range).map(TransactionStep::Read).collect()
+}
+
 #[test]
 fn limits_count_plain_bytes() {
     let set = compressed_put("k", &"v".repeat(100_000), Codec::Zstd);
@@ -102,9 +108,7 @@ fn limits_count_plain_bytes() {
     let mut machine = with_lowest_limits(timed_machine(64 << 20));
     run(&mut machine, set);
     redis(&mut machine, "copy k c");
-    let range = |key: &'static str| Query::GetRange(GetRange { key: key.into(), start: 0, end: 0 });
-    let reads = ["k", "c"].repeat(500).into_iter().map(|key| TransactionStep::Read(range(key)));
-    let reply = run(&mut machine, transaction(Vec::from_iter(reads)));
+    let reply = run(&mut machine, transaction(reads_in_turn()));
     assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })));
 }
 
@@ -167,9 +171,10 @@ fn a_compressed_fill_meets_the_limits_of_a_compressed_set() {
     assert_eq!(fill.level(), Level::TWO);
     let reply = run(&mut timed_machine(128 << 10), fill.clone());
     assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
-    let range = Query::GetRange(GetRange { key: "k".into(), start: 0, end: 0 });
-    let mut steps = vec![TransactionStep::Read(range); 1_000];
+    let mut steps = reads_in_turn();
+    let copy = CopyKey { key: "k".into(), to: "c".into(), condition: Condition::Always };
     steps[0] = TransactionStep::Write(fill);
+    steps[1] = TransactionStep::Write(Command::Copy(copy));
     let reply = run(&mut with_lowest_limits(timed_machine(64 << 20)), transaction(steps));
     assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })));
 }

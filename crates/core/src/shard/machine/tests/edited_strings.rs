@@ -103,7 +103,8 @@ fn an_edit_copies_one_chunk_at_every_size() {
             run(&mut machine, Command::RecordFeed(RecordFeed::new(FeedMode::Replication)));
             must(&mut machine, "setbit k 0 1");
             machine.snapshot_begin();
-            let chunk = if length > 1 << 20 { 16 << 10 } else { 4 << 10 };
+            // A short last chunk lies within its leaf, and is copied with that.
+            let chunk = 254 + if length > 1 << 20 { 16 << 10 } else { 4 << 10 };
             for line in
                 ["setbit k 30000 1", "setrange k 999 x", "append k x", "bitfield k incrby u8 8 1"]
             {
@@ -187,6 +188,19 @@ fn edits_share_an_entry_and_ask_for_no_room() {
     must(&mut machine, lines[0]);
     assert_eq!(machine.units_within(writes.chunks(1), 0), 400);
     assert!(machine.growth(&writes) < 100_000);
+}
+
+#[test]
+fn predicted_growth_covers_the_copies_of_an_edited_string_that_grows() {
+    for copy in ["bitop or dN k", "copy k dN"] {
+        let mut machine = with_value(Level::MAX, 500_000, Codec::Off);
+        must(&mut machine, "append k x");
+        let mut writes = vec![command("setbit k 8000000 1")];
+        writes.extend((0..3).map(|n| command(&copy.replace('N', &n.to_string()))));
+        let predicted = machine.bytes() + machine.growth(&writes);
+        apply(&mut machine, &at(0, writes));
+        assert!((4_000_000..=predicted).contains(&machine.bytes()), "{copy}: {predicted}");
+    }
 }
 
 #[test]

@@ -65,7 +65,11 @@ fn untimed(stream: StreamRef<'_>) -> String {
 fn state_of(machine: &Machine, key: &[u8], now_ms: u64) -> Option<(String, Option<u64>)> {
     let entry = machine.entry(key).filter(|entry| entry.is_alive(now_ms))?;
     let stream = entry.tree().and_then(|tree| tree.view().stream());
-    let value = stream.map_or_else(|| entry.data_hash().to_string(), untimed);
+    // An edited string has another hash, and is flat again in another shard.
+    let value = match entry.is_string() {
+        true => format!("{:?} {}", entry.kind, xxhash_rust::xxh3::xxh3_64(&entry.value())),
+        false => stream.map_or_else(|| entry.data_hash().to_string(), untimed),
+    };
     Some((value, (entry.deadline_ms != u64::MAX).then(|| entry.deadline_ms - now_ms)))
 }
 
