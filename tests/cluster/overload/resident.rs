@@ -37,7 +37,8 @@ async fn sizes_that_drift_evict_nothing_and_leave_no_memory_behind() {
     const ROUND_BYTES: usize = 36 << 20;
     const KEPT_EVERY: usize = 16;
     let _turn = half_a_turn().await;
-    let flags = &["--set=runtime.worker_threads=2", "--set=memory.process_max=256MiB"];
+    let flags =
+        &["--set=runtime.worker_threads=2", "--set=memory.process_max=256MiB", "--maxmemory=64MiB"];
     let shape = Shape { nodes: 1, shards: 2, flags, ..Shape::new("memory") };
     let mut cluster = ProcessCluster::start(shape).await;
     let client = redis::Client::open(format!("redis://{}", cluster.members[0].resp)).unwrap();

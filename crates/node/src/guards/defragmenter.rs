@@ -61,11 +61,14 @@ impl Defragmenter {
             self.fragmentation.on_pass_ended(before, usage, now());
             tracing::debug!(?before, after = ?usage, "defragmented");
         }
-        if self.fragmentation.observe(usage, is_short, now()) || defrag.is_requested() {
+        let is_due = self.fragmentation.observe(usage, is_short, now());
+        if is_due || defrag.is_requested() {
+            let copies = is_due || usage.is_worth_a_request();
             self.is_urgent.store(defrag.begin_pass() || is_short, Ordering::Relaxed);
-            let pass = pass(Arc::clone(&self.host), Arc::clone(&self.is_urgent));
+            let pass = pass(Arc::clone(&self.host), copies, Arc::clone(&self.is_urgent));
             let pass = self.cancel.clone().run_until_cancelled_owned(pass);
-            (self.before, self.running) = (Some(usage), Some(task::spawn("defragmenter", pass)));
+            self.before = copies.then_some(usage);
+            self.running = Some(task::spawn("defragmenter", pass));
         }
         self.fragmentation.movable_bytes(usage)
     }
@@ -87,8 +90,9 @@ impl Defragmenter {
 }
 
 /// The replicas take turns, because their data shares pages: one after the other, they would free these only at the end.
-async fn pass(host: Arc<Host>, is_urgent: Arc<AtomicBool>) {
-    let groups = host.registry.all().into_iter();
+/// A pass that `copies` nothing still returns the free pages.
+async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
+    let groups = host.registry.all().into_iter().filter(|_| copies);
     let mut cursors = BTreeMap::from_iter(groups.map(|(id, _)| (id, RelocateCursor::FIRST)));
     while !cursors.is_empty() {
         // Asked in each round, so that the pass keeps no removed replica alive.

@@ -24,6 +24,13 @@ pub(super) struct HeapUsage {
     pub(super) waste_bytes: u64,
 }
 
+impl HeapUsage {
+    /// Whether `MEMORY PURGE` should copy the data.
+    pub(super) fn is_worth_a_request(self) -> bool {
+        self.waste_bytes >= worthwhile_bytes(self) / 2
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Fragmentation {
     limit: u64,
@@ -73,11 +80,13 @@ impl Fragmentation {
     pub(super) fn on_pass_ended(&mut self, before: HeapUsage, after: HeapUsage, at: Instant) {
         // Deletes behind the pass have made waste that it has not tried to free.
         let deleted_bytes = before.allocated_bytes.saturating_sub(after.allocated_bytes);
-        self.left_bytes = after.waste_bytes.saturating_sub(deleted_bytes).min(before.waste_bytes);
-        self.retry_interval = match before.waste_bytes - self.left_bytes {
-            freed if freed >= worthwhile_bytes(after) / 2 => RETRY_INTERVAL_MIN,
-            _ => (4 * self.retry_interval).min(RETRY_INTERVAL_MAX),
-        };
+        let left_bytes = after.waste_bytes.saturating_sub(deleted_bytes);
+        (self.left_bytes, self.retry_interval) =
+            match before.waste_bytes >= left_bytes + worthwhile_bytes(after) / 2 {
+                true => (left_bytes, RETRY_INTERVAL_MIN),
+                // The sample after a purge is the lowest of a waste that swings. Its next swing must not start a pass.
+                false => (before.waste_bytes, (4 * self.retry_interval).min(RETRY_INTERVAL_MAX)),
+            };
         (self.window, self.window_ends) = (None, at + WINDOW);
         self.retry_at = at + self.retry_interval;
     }
@@ -99,7 +108,7 @@ mod tests {
         HeapUsage { allocated_bytes: allocated << 20, waste_bytes: waste << 20 }
     }
 
-    /// Counts the passes of an hour, none of which frees anything.
+    /// Counts the passes of an hour, none of which changes the usage.
     fn futile_passes(is_short: bool, usage_at: impl Fn(u32) -> HeapUsage) -> usize {
         let start = now();
         let mut fragmentation = Fragmentation::new(512 << 20, start);
@@ -107,7 +116,7 @@ mod tests {
             let (usage, at) = (usage_at(*tick), start + *tick * TICK);
             let is_due = fragmentation.observe(usage, is_short, at);
             if is_due {
-                fragmentation.on_pass_ended(usage, usage, at);
+                fragmentation.on_pass_ended(usage, usage_at(tick + 1), at);
             }
             is_due
         });
@@ -127,6 +136,7 @@ mod tests {
             assert_eq!(futile_passes(is_short, |_| mib(400, 60)), 5);
         }
         assert_eq!(futile_passes(true, |_| mib(450, 9)), 1);
+        assert_eq!(futile_passes(true, |tick| mib(430, if tick % 2 == 0 { 20 } else { 10 })), 1);
     }
 
     #[test]

@@ -112,26 +112,30 @@ impl MemoryGuard {
     pub(crate) async fn run(self, taken: fn() -> Option<u64>, cancel: CancellationToken) {
         let budgets = &self.host.metrics.budgets;
         let mut used = budgets.process(saturated(self.limit)).reservation();
+        if self.limit == 0 || taken().is_none() {
+            return cancel.cancelled().await;
+        }
         let mut pressure = MemoryPressure::new(self.limit, now());
         let mut defragmenter = Defragmenter::new(&self.host, self.limit, &cancel);
         loop {
             // Before the measurement, which must show what the pass has freed.
             defragmenter.join_if_ended().await;
-            let Some(bytes) = taken().filter(|_| self.limit > 0) else { break };
-            used.resize(saturated(bytes));
-            let free_bytes = self.limit.saturating_sub(bytes);
-            budgets.set_memory(saturated(self.shares.buffers), saturated(free_bytes));
-            let transient_bytes =
-                if bytes > self.limit / 2 { self.transient_bytes(free_bytes) } else { 0 };
-            let before = pressure;
-            let movable_bytes = defragmenter.observe(bytes, pressure.shrinks_logs);
-            pressure.observe(bytes, transient_bytes + movable_bytes, now());
-            self.act(&before, &pressure, bytes);
+            // It fails while the process is out of file descriptors.
+            if let Some(bytes) = taken() {
+                used.resize(saturated(bytes));
+                let free_bytes = self.limit.saturating_sub(bytes);
+                budgets.set_memory(saturated(self.shares.buffers), saturated(free_bytes));
+                let transient_bytes =
+                    if bytes > self.limit / 2 { self.transient_bytes(free_bytes) } else { 0 };
+                let before = pressure;
+                let movable_bytes = defragmenter.observe(bytes, pressure.shrinks_logs);
+                pressure.observe(bytes, transient_bytes + movable_bytes, now());
+                self.act(&before, &pressure, bytes);
+            }
             if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
                 break;
             }
         }
-        cancel.cancelled().await;
         defragmenter.join().await;
     }
 

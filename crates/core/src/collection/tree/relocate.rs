@@ -81,6 +81,14 @@ impl Relocator {
     }
 }
 
+/// A sorted set has each blob in both of its trees.
+enum BlobTwins<'a> {
+    Absent,
+    In(&'a mut Tree),
+    /// They have moved with those of the other tree.
+    Moved,
+}
+
 impl Large {
     /// One step from `cursor`, which is 0 at first. Returns the next cursor, or `None` at the end. A pass can miss
     /// elements whose rank changes between its steps.
@@ -90,22 +98,24 @@ impl Large {
         }
         let Trees { elements, scores, side, .. } = Arc::get_mut(&mut self.0)?;
         let len = elements.len();
+        let mut twins = scores.as_mut().map_or(BlobTwins::Absent, BlobTwins::In);
         if cursor < len.max(1)
-            && let Some(rank) = elements.relocate(cursor, scores.as_mut(), step)
+            && let Some(rank) = elements.relocate(cursor, &mut twins, step)
         {
             return Some(rank);
         }
+        let mut twins = if scores.is_some() { BlobTwins::Moved } else { BlobTwins::Absent };
         let second = scores.as_mut().or(side.as_mut().map(|side| &mut side.elements))?;
-        Some(len + second.relocate(cursor.saturating_sub(len), None, step)?)
+        Some(len + second.relocate(cursor.saturating_sub(len), &mut twins, step)?)
     }
 }
 
 impl Tree {
-    /// Returns the rank to continue with, which is above `from`. `scores` shares the blobs of a sorted set.
+    /// Returns the rank to continue with, which is above `from`.
     fn relocate(
         &mut self,
         from: usize,
-        mut scores: Option<&mut Tree>,
+        twins: &mut BlobTwins<'_>,
         step: &mut Relocator,
     ) -> Option<usize> {
         if from == 0 && step.admits(size_of::<TreePage>(), Arc::strong_count(&self.page) == 1) {
@@ -121,7 +131,7 @@ impl Tree {
             self.page = Arc::new(page);
         }
         let children = match Arc::get_mut(&mut self.page)? {
-            TreePage::Leaf(leaf) => return relocate_blobs(leaf, from, scores, step),
+            TreePage::Leaf(leaf) => return relocate_blobs(leaf, from, twins, step),
             TreePage::Branch(children) => children,
         };
         let mut start = 0;
@@ -130,8 +140,7 @@ impl Tree {
                 return Some(start);
             }
             if start + child.len() > from
-                && let Some(rank) =
-                    child.relocate(from.saturating_sub(start), scores.as_deref_mut(), step)
+                && let Some(rank) = child.relocate(from.saturating_sub(start), twins, step)
             {
                 return Some(start + rank);
             }
@@ -156,12 +165,15 @@ impl Tree {
 fn relocate_blobs(
     leaf: &mut Leaf,
     from: usize,
-    mut scores: Option<&mut Tree>,
+    twins: &mut BlobTwins<'_>,
     step: &mut Relocator,
 ) -> Option<usize> {
-    if leaf.blobs.is_empty() {
-        return None;
-    }
+    let mut scores = match twins {
+        _ if leaf.blobs.is_empty() => return None,
+        BlobTwins::Moved => return None,
+        BlobTwins::Absent => None,
+        BlobTwins::In(scores) => Some(&mut **scores),
+    };
     for index in from..leaf.len() {
         if index > from && step.is_spent() {
             return Some(index);
@@ -183,4 +195,33 @@ fn relocate_blobs(
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::CollectionType;
+
+    /// Otherwise the set would take twice its memory.
+    #[test]
+    fn both_trees_of_a_sorted_set_go_on_sharing_their_members() {
+        const MEMBERS: usize = 300;
+        let mut set = Large::empty(CollectionType::SortedSet, 7);
+        for n in 0..MEMBERS {
+            set.edit().put(format!("{n:100}").as_bytes(), &(n as f64).to_le_bytes());
+        }
+        let (mut next, mut moved_blocks) = (Some(0), 0);
+        while let Some(cursor) = next {
+            let mut step = Relocator::new(4096);
+            next = set.relocate(cursor, &mut step);
+            moved_blocks += step.moved_blocks as usize;
+            assert_eq!(step.shared_blocks, 0);
+        }
+        assert!(moved_blocks > MEMBERS);
+        for rank in 0..MEMBERS {
+            let (leaf, index) = set.0.ranked().leaf_at(rank);
+            let member = leaf.get(index);
+            assert!(set.0.find(member.key).1.unwrap().shares_blob(&member));
+        }
+    }
 }

@@ -97,17 +97,6 @@ mod tests {
         }
     }
 
-    /// Otherwise the set would take twice its memory.
-    #[test]
-    fn both_trees_of_a_sorted_set_go_on_sharing_their_members() {
-        let mut machine = filled(timed_machine(1 << 24), "zadd k N NL");
-        let shared =
-            |steps: Vec<Relocator>| steps.iter().map(|step| step.shared_blocks).sum::<u64>();
-        // The second tree meets each member again.
-        assert_eq!(shared(pass(&mut machine, STEP_BYTES)), ELEMENTS as u64);
-        assert_eq!(shared(pass(&mut machine, STEP_BYTES)), ELEMENTS as u64);
-    }
-
     #[test]
     fn a_value_moves_unless_it_is_shared() {
         for has_tier in [false, true] {

@@ -57,12 +57,15 @@ fn report(resp: &Resp, command: &Row) -> RespValue {
         ));
     }
     let resident = process::used().map(|used| used.resident_bytes);
+    let allocated = heap::allocated_bytes().or(resident);
+    let fragmented = resident.zip(allocated).map(|(all, live)| all.saturating_sub(live));
     let fields = [
-        ("total.allocated", resident),
-        ("overhead.total", resident.map(|resident| resident.saturating_sub(bytes))),
+        ("total.allocated", allocated),
+        ("overhead.total", allocated.map(|allocated| allocated.saturating_sub(bytes))),
         ("keys.count", Some(keys)),
         ("keys.bytes-per-key", Some(bytes / keys.max(1))),
         ("dataset.bytes", Some(bytes)),
+        ("fragmentation.bytes", fragmented),
     ];
     let known = fields
         .into_iter()

@@ -99,6 +99,8 @@ impl ConfigChange {
             "slowlog-max-len" | "commandlog-slow-execution-max-len" => {
                 self.slow_entries_max = Some(integer(value, 0, SLOW_ENTRIES_MAX as i64)? as usize);
             }
+            // A node always defragments. Scripts that set Redis's default must keep working.
+            "activedefrag" if is(value, "no") => {}
             _ if is_current(name, current, &text)? => {}
             _ => return Err("can't set immutable config".to_owned()),
         }
