@@ -107,6 +107,11 @@ async fn a_waiter_pops_nothing_while_paused_or_without_its_rights() {
     call::<()>(here, "RPUSH q c");
     assert_eq!(receive::<()>(&mut revoked).unwrap_err().code(), Some("NOPERM"));
     assert_eq!(call::<u64>(here, "LLEN q"), 1);
+
+    call::<()>(here, "ACL SETUSER worker ~empty");
+    let mut resting = block(&cluster, 0, &["AUTH worker secret", "BLPOP empty 0"]).await;
+    call::<()>(here, "ACL SETUSER worker resetkeys");
+    assert_eq!(receive::<()>(&mut resting).unwrap_err().code(), Some("NOPERM"));
 }
 
 /// The kill races with the pop. Whichever wins, the element is with the client or in the list.

@@ -73,7 +73,7 @@ impl Handler for PeerHandler {
                 let answer = self.host.cluster_clock.answer();
                 Box::pin(async move { Ok(answer) })
             }
-            FrameKind::WaitCheck | FrameKind::WaitNotices => {
+            FrameKind::WaitCheck | FrameKind::WaitNotices | FrameKind::WaitRenewals => {
                 let waiters = self.service.waiters().expect("a node's service has waiters");
                 waiters.handle(from, group, kind, payload)
             }

@@ -129,9 +129,9 @@ impl<G: LocalGroup> Service<G> {
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
         let broker =
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
-        let wire = Arc::clone(&transport);
+        let (wire, users) = (Arc::clone(&transport), parts.control.users());
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
-        let waiters = Waiters::new(node, router.clone(), &transport, seed, &metrics);
+        let waiters = Waiters::new(node, router.clone(), &transport, &users, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let replica_counter = ReplicaCounter::new(node, router.clone(), &transport);
         let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
@@ -178,7 +178,7 @@ impl<G: LocalGroup> Service<G> {
                 scans: Default::default(),
                 owned_slots: Default::default(),
             }),
-            users: parts.control.users(),
+            users,
             control: parts.control,
             hot_keys: HotKeys::new(node, &transport, seed, &metrics),
             scripts,

@@ -230,7 +230,12 @@ mod tests {
             FollowSecret,
             Feed,
         ];
-        for (tag, kind) in (1..).zip(kinds).chain([(50, Holders), (51, MoveProgress), (57, Lag)]) {
+        for (tag, kind) in (1..).zip(kinds).chain([
+            (50, Holders),
+            (51, MoveProgress),
+            (57, Lag),
+            (62, WaitRenewals),
+        ]) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));
         }

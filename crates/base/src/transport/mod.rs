@@ -78,6 +78,8 @@ pub enum FrameKind {
     WaitCheck = 18,
     /// Wake blocked clients, or take them off their queues. Sent from level 2 on.
     WaitNotices = 19,
+    /// Renew the places of a node's blocked clients at a group's leader. Sent from level 5 on.
+    WaitRenewals = 62,
     /// Published messages. Sent from level 2 on.
     Publish = 20,
     /// Count a node's subscribers. Sent from level 2 on.
@@ -133,6 +135,7 @@ impl FrameKind {
             17 => FrameKind::HotKeys,
             18 => FrameKind::WaitCheck,
             19 => FrameKind::WaitNotices,
+            62 => FrameKind::WaitRenewals,
             20 => FrameKind::Publish,
             21 => FrameKind::Census,
             22 => FrameKind::FollowSecret,

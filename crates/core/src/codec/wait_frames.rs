@@ -1,4 +1,5 @@
-//! The peer frames of blocking commands (level 2; consumer groups from level 3 on, a `CheckMode` from level 4 on).
+//! The peer frames of blocking commands (level 2; consumer groups from level 3 on, a `CheckMode` from level 4 on,
+//! renewals from level 5 on).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,9 +8,10 @@ use crate::types::Error;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, put_bounded, put_key,
 };
-use crate::types::limits::{CALL_KEYS_MAX, SHORT_KEY_BYTES_MAX, WAITERS_MAX};
+use crate::types::limits::{CALL_KEYS_MAX, SHORT_KEY_BYTES_MAX, WAIT_RENEWALS_MAX, WAITERS_MAX};
 use crate::types::waiting::{
-    Awaited, CheckBarrier, CheckMode, GroupReader, KeyReadiness, WaitCheck, WaitNotice, WantedKey,
+    Awaited, CheckBarrier, CheckMode, GroupReader, KeyReadiness, RenewalVerdict, Succession,
+    WaitCheck, WaitNotice, WaitRenewal, WantedKey,
 };
 use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
 
@@ -115,6 +117,47 @@ pub fn decode_notices(input: Bytes) -> Result<Vec<(WaitNotice, u64)>, wire::Erro
     })
 }
 
+/// Encodes 1 to `WAIT_RENEWALS_MAX` renewals.
+pub fn encode_renewals(renewals: &[WaitRenewal]) -> Bytes {
+    let mut out = BytesMut::new();
+    put_varint(&mut out, renewals.len() as u64);
+    for WaitRenewal { waiter, keys, succession } in renewals {
+        put_varint(&mut out, *waiter);
+        put_varint(&mut out, *keys as u64);
+        out.put_u8(succession.is_some().into());
+        if let Some(Succession { predecessor, age_us }) = succession {
+            put_varint(&mut out, *predecessor);
+            put_varint(&mut out, *age_us);
+        }
+    }
+    out.freeze()
+}
+
+pub fn decode_renewals(input: Bytes) -> Result<Vec<WaitRenewal>, wire::Error> {
+    get_rest(input, WAIT_RENEWALS_MAX, |input| {
+        let (waiter, keys) = (get_varint(input, WHAT)?, get_count(input, WHAT, CALL_KEYS_MAX)?);
+        let mut succession = None;
+        if get_bool(input, WHAT)? {
+            let (predecessor, age_us) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
+            succession = Some(Succession { predecessor, age_us });
+        }
+        Ok(WaitRenewal { waiter, keys, succession })
+    })
+}
+
+/// Encodes one verdict for each renewal of a frame.
+pub fn encode_verdicts(verdicts: &[RenewalVerdict]) -> Bytes {
+    let mut out = BytesMut::new();
+    put_varint(&mut out, verdicts.len() as u64);
+    out.extend(verdicts.iter().map(|verdict| *verdict as u8));
+    out.freeze()
+}
+
+pub fn decode_verdicts(input: Bytes) -> Result<Vec<RenewalVerdict>, wire::Error> {
+    let verdicts = [RenewalVerdict::Empty, RenewalVerdict::Queued, RenewalVerdict::Lapsed];
+    get_rest(input, WAIT_RENEWALS_MAX, |input| get_tagged(input, verdicts))
+}
+
 fn put_u128(out: &mut BytesMut, number: u128) {
     put_varint(out, (number >> 64) as u64);
     put_varint(out, number as u64);
@@ -216,6 +259,19 @@ mod tests {
             let golden = [7, 9, 0x80, tags[0], tags[1], 0, 1, 1, b'k', 0, 1];
             pinned((&check, encode_check(&check)), &golden, decode_check);
         }
+    }
+
+    #[test]
+    fn renewals_have_their_golden_bytes() {
+        let succession = Some(Succession { predecessor: 5, age_us: 9 });
+        let renewals = vec![
+            WaitRenewal { waiter: 7, keys: 3, succession: None },
+            WaitRenewal { waiter: 8, keys: 1, succession },
+        ];
+        let golden = [2, 7, 3, 0, 8, 1, 1, 5, 9];
+        pinned((&renewals, encode_renewals(&renewals)), &golden, decode_renewals);
+        let verdicts = vec![RenewalVerdict::Empty, RenewalVerdict::Queued, RenewalVerdict::Lapsed];
+        pinned((&verdicts, encode_verdicts(&verdicts)), &[3, 0, 1, 2], decode_verdicts);
     }
 
     #[test]

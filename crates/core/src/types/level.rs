@@ -258,6 +258,8 @@ rules! {
     EDITED_STRINGS, has_edited_strings;
     /// An add of thousands of items to a Bloom filter asks for a long entry before it hashes them.
     LONG_FILTER_ADDS, has_long_filter_adds;
+    /// A node renews the places of all its blocked clients at a shard with one frame.
+    WAIT_RENEWALS, has_wait_renewals;
     /// With `pop-delivery at-least-once`, a shard puts back the pops that their node does not confirm.
     POP_CONFIRMATIONS, has_pop_confirmations;
 }
@@ -367,6 +369,7 @@ mod tests {
         (5, Level::has_lasting_master),
         (5, Level::has_edited_strings),
         (5, Level::has_long_filter_adds),
+        (5, Level::has_wait_renewals),
         (5, Level::has_pop_confirmations),
     ];
 

@@ -109,3 +109,32 @@ pub enum WaitNotice {
     /// From the leader, from level 3 on: a key expired during the wait, before its elements were popped.
     Missed = 3,
 }
+
+/// Keeps the places that a waiter's last check has taken at one shard. Level 5.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WaitRenewal {
+    pub waiter: u64,
+    /// The number of keys in that check. Invariant: at most `CALL_KEYS_MAX`.
+    pub keys: usize,
+    pub succession: Option<Succession>,
+}
+
+/// A waiter takes over the places of one that has ended, and ranks by its own age.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Succession {
+    pub predecessor: u64,
+    /// See `WaitCheck::age_us`.
+    pub age_us: u64,
+}
+
+/// The leader's answer to a [`WaitRenewal`]. Tags go over the wire, append only.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(u8)]
+pub enum RenewalVerdict {
+    /// A linearizable read has found nothing for the waiter.
+    Empty = 0,
+    /// A key has elements. The waiter gets a notice if they reach it.
+    Queued = 1,
+    /// The waiter must send a check.
+    Lapsed = 2,
+}

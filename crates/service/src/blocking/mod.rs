@@ -10,10 +10,11 @@
 //!
 //! 1. **Parse.** The front end finds the keys and the timeout (`core/redis/blocking_command.rs`), and drives one [`Waiter`]
 //!    (`front/resp/pipeline/block.rs` for Redis clients, `front/generic_call.rs` for the others).
-//! 2. **Check.** The waiter checks its keys at their leaders, at once and then every second (`waiter.rs`). A remote leader
+//! 2. **Check.** The waiter checks its keys at their leaders (`waiter.rs`). A remote leader
 //!    gets a peer frame (`core/types/waiting.rs`, `core/codec/wait_frames.rs`, `node/handler.rs`).
 //! 3. **Queue.** The leader queues the waiter by age (`wait_list.rs`). It reads the keys only after that, so it misses no
-//!    change (`waiters.rs`). A place expires unless a check renews it. The same checks fill the queues of a new leader.
+//!    change (`waiters.rs`). A place expires unless its node renews it (`waiters/renewals.rs`), or below level 5 the waiter
+//!    checks every second. After a failed renewal, the waiters' checks fill the queues of a new leader.
 //! 4. **Wake.** Apply reports a changed key (`raft/key_watches.rs`). A waiter has its turn if the key holds more elements
 //!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`). From level 4 on, it
 //!    does so as soon as a push is queued, if the waiter has all its keys in one shard and no caller's request id. Such a

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::testing::mutant::{Safeguard, disable};
@@ -21,6 +22,7 @@ use tokio::time::sleep;
 use super::WaitOptions;
 use super::waiter::OUTAGE_MAX;
 use super::waiters::permits_of;
+use super::waiters::renewals::POOLED_WAITERS_MIN;
 use crate::Execute as _;
 use crate::metrics::ServiceMetrics;
 use crate::routing::local_group::LocalGroup as _;
@@ -397,4 +399,145 @@ async fn without_late_wakes_a_refused_push_ends_a_wait_under_a_request_id() {
     let _disabled = disable(Safeguard::CallerIdWakesLate);
     assert_eq!(reply_under_an_id_after_a_refused_push().await, "NullArray");
     println!("CallerIdWakesLate is seen with one refused push");
+}
+
+const WORKERS: usize = 200;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Starts workers at node 0 that repeat their command after each nil. Each has its number in the place of `#`.
+async fn start_workers(pair: &Pair, line: &str) -> Vec<Blocked> {
+    let mut workers = Vec::new();
+    for number in 0..WORKERS {
+        let (service, line) = (pair.nodes[0].clone(), line.replace('#', &number.to_string()));
+        let args = Vec::from_iter(line.split(' ').map(|word| Bytes::from(word.to_owned())));
+        workers.push(spawn("worker", async move {
+            loop {
+                match run_blocking(&service, &args, WaitOptions::default()).await {
+                    Ok(RespValue::NullArray) => {}
+                    reply => return reply,
+                }
+            }
+        }));
+        sleep(TICK).await;
+    }
+    workers
+}
+
+/// The frames and barriers of ten seconds with idle workers.
+async fn idle_cost(level: Level, line: &str) -> usize {
+    let pair = Pair::at(level);
+    write(&pair, 1, "XGROUP CREATE {a}stream g $ MKSTREAM");
+    write(&pair, 1, "XADD {a}old 1-1 f v");
+    let workers = start_workers(&pair, line).await;
+    sleep(12 * SECOND).await;
+    let before = pair.frames() + barriers(&pair);
+    sleep(10 * SECOND).await;
+    assert!(workers.iter().all(|worker| !worker.is_finished()), "{line}");
+    workers.iter().for_each(JoinHandle::abort);
+    pair.frames() + barriers(&pair) - before
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_workers_cost_a_few_frames_and_barriers_for_their_node() {
+    for line in [
+        "BRPOP a 0",
+        "BZPOPMIN key# 0",
+        "BLMOVE a {a}taken# LEFT LEFT 5",
+        "BRPOP b a key# 1",
+        "XREAD BLOCK 0 STREAMS {a}old $",
+        "XREAD BLOCK 2000 STREAMS {a}old 1-1",
+        "XREADGROUP GROUP g c# BLOCK 0 STREAMS {a}stream >",
+    ] {
+        let cost = idle_cost(Level::MAX, line).await;
+        // Twelve renewals, each with a barrier for two shards and a frame for one.
+        assert!(cost <= 12 * 3, "{line}: {cost}");
+    }
+    assert!(idle_cost(Level::FOUR, "BRPOP a 0").await >= 10 * WORKERS);
+}
+
+/// Enough waiters that later ones at this node inherit places.
+async fn crowd(pair: &Pair, node: usize) -> Vec<Blocked> {
+    let mut crowd = Vec::new();
+    for _ in 0..POOLED_WAITERS_MIN {
+        crowd.push(block(pair, node, "BLPOP {a}other 0").await);
+    }
+    crowd
+}
+
+/// Starts a waiter that sends no check, because one with the same command has just timed out.
+async fn inherit(pair: &Pair, node: usize, line: &'static str) -> Blocked {
+    assert_eq!(reply(block(pair, node, line).await).await, "NullArray");
+    let before = barriers(pair);
+    let successor = block(pair, node, line).await;
+    assert_eq!(barriers(pair), before);
+    successor
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_that_repeats_its_command_ranks_by_its_new_age() {
+    for node in [0, 1] {
+        let pair = pair();
+        let _crowd = crowd(&pair, node).await;
+        let first = block(&pair, node, "BLPOP a 1").await;
+        let older = block(&pair, 1 - node, "BLPOP a 0").await;
+        assert_eq!(reply(first).await, "NullArray");
+        let before = barriers(&pair);
+        let successor = block(&pair, node, "BLPOP a 1").await;
+        assert_eq!(barriers(&pair), before);
+        let younger = block(&pair, 1 - node, "BLPOP a 0").await;
+        let pushed = now();
+        for waiter in [older, successor, younger] {
+            write(&pair, 1, "RPUSH a x");
+            assert_eq!((reply(waiter).await.as_str(), now()), ("a x", pushed));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn vacant_places_delay_nobody() {
+    let pair = pair();
+    let _crowd = crowd(&pair, 0).await;
+    let ended = block(&pair, 0, "BLPOP a 1").await;
+    let younger = block(&pair, 1, "BLPOP a 0").await;
+    assert_eq!(reply(ended).await, "NullArray");
+    let pushed = now();
+    write(&pair, 1, "RPUSH a x");
+    assert_eq!((reply(younger).await.as_str(), now()), ("a x", pushed));
+}
+
+/// INV-1. The pushes come before the command, and their notices are lost.
+#[tokio::test(start_paused = true)]
+async fn inherited_places_prove_no_nil() {
+    for (line, push, expected) in [
+        ("BLPOP b a 1", "RPUSH a x", "a x"),
+        ("XREAD BLOCK 1000 STREAMS a 0", "XADD a 1-1 f v", "a 1-1 f v"),
+    ] {
+        let pair = pair();
+        let _crowd = crowd(&pair, 0).await;
+        assert_eq!(reply(inherit(&pair, 0, line).await).await, "NullArray");
+        pair.lose(FrameKind::WaitNotices);
+        write(&pair, 1, push);
+        assert_eq!(reply(block(&pair, 0, line).await).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resting_waiters_outlast_lost_frames_and_follow_their_slot() {
+    for lost in [FrameKind::WaitNotices, FrameKind::WaitRenewals] {
+        let pair = pair();
+        let _crowd = crowd(&pair, 0).await;
+        let waiters = [block(&pair, 0, "BLPOP a 0").await, block(&pair, 0, "BLPOP a 0").await];
+        let successor = inherit(&pair, 0, "BLPOP {a}next 30").await;
+        pair.lose(lost);
+        sleep(5 * SECOND).await;
+        let [first, second] = waiters;
+        let pushed = now();
+        write(&pair, 1, "RPUSH a x");
+        assert_eq!(reply(first).await, "a x");
+        pair.give(1, &std::iter::once(slot_of(b"a")).collect());
+        write(&pair, 0, "RPUSH a y");
+        write(&pair, 0, "RPUSH {a}next z");
+        assert_eq!([reply(second).await, reply(successor).await], ["a y", "{a}next z"]);
+        assert!(now() - pushed < 2 * SECOND, "{lost:?}");
+    }
 }

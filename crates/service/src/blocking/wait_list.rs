@@ -8,13 +8,16 @@
 //! pass over it. Pushes to four keys then wake four waiters at once, instead of one after the other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
-use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
+use raftcache_core::types::waiting::{
+    Awaited, RenewalVerdict, Succession, WaitCheck, WaitRenewal, WantedKey,
+};
 use raftcache_core::types::{Error, GroupId, NodeId, Resource};
 
-/// A waiter that has not checked for this long loses its places: its node has probably died.
+/// A waiter loses its places after this long without a check or a renewal: its node has probably died.
 pub(super) const PLACE_TTL_US: i64 = 2_000_000;
 /// Counted for each place besides its key.
 const PLACE_OVERHEAD_BYTES: usize = 512;
@@ -73,11 +76,16 @@ struct QueuePlace {
 struct ListedWaiter {
     since_us: i64,
     checked_us: i64,
-    queues: BTreeSet<QueueName>,
+    /// Each with the group whose last check has named it. A key that has moved to another node has none.
+    queues: BTreeMap<QueueName, Option<GroupId>>,
     claim: Option<Bytes>,
 }
 
 impl ListedWaiter {
+    fn queues_at(&self, group: GroupId) -> impl Iterator<Item = &QueueName> {
+        self.queues.iter().filter(move |(_, of)| **of == Some(group)).map(|(name, _)| name)
+    }
+
     fn claims_other_than(&self, key: &Bytes) -> bool {
         self.claim.as_ref().is_some_and(|claimed| claimed != key)
     }
@@ -145,14 +153,17 @@ impl<W> WaitList<W> {
         now_us: i64,
     ) -> Result<(), Error> {
         let (id, since_us) = ((from, check.waiter), now_us.saturating_sub_unsigned(check.age_us));
+        if let Some(waiter) = self.waiters.get_mut(&id) {
+            waiter.queues.values_mut().filter(|of| **of == Some(group)).for_each(|of| *of = None);
+        }
         for (WantedKey { key, wanted }, watch) in check.keys.iter().zip(watches) {
             let name = QueueName::of(check, key);
-            let has_place = self.waiters.get(&id).is_some_and(|of| of.queues.contains(&name));
+            let has_place = self.waiters.get(&id).is_some_and(|of| of.queues.contains_key(&name));
             if !has_place && !self.reserved.try_grow(place_bytes(&name)) {
                 return Err(Error::exhausted(Resource::WaitList, self.reserved.budget().limit()));
             }
             let new =
-                ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new(), claim: None };
+                ListedWaiter { since_us, checked_us: now_us, queues: BTreeMap::new(), claim: None };
             let waiter = self.waiters.entry(id).or_insert(new);
             waiter.checked_us = now_us;
             let rank = (waiter.since_us, id);
@@ -171,9 +182,83 @@ impl<W> WaitList<W> {
                 let places = BTreeMap::from([(rank, place)]);
                 self.queues.insert(name.clone(), KeyQueue { group, _watch: watch, places });
             }
-            waiter.queues.insert(name);
+            waiter.queues.insert(name, Some(group));
         }
         Ok(())
+    }
+
+    /// Renews the places of a node's waiters. Returns their queues at the group, sorted, and keys as `leave` does.
+    pub(super) fn renew(
+        &mut self,
+        (from, group): (NodeId, GroupId),
+        renewals: &[WaitRenewal],
+        now_us: i64,
+    ) -> (Vec<QueueName>, Vec<Bytes>) {
+        let (mut names, mut freed) = (BTreeSet::new(), Vec::new());
+        for renewal in renewals {
+            let id = (from, renewal.waiter);
+            if let Some(Succession { predecessor, age_us }) = renewal.succession {
+                let since_us = now_us.saturating_sub_unsigned(age_us);
+                freed.extend(self.replace((from, predecessor), id, since_us));
+            }
+            let Some(waiter) = self.waiters.get_mut(&id) else { continue };
+            waiter.checked_us = now_us;
+            for name in waiter.queues_at(group) {
+                if !names.contains(name) {
+                    names.insert(name.clone());
+                }
+            }
+        }
+        (Vec::from_iter(names), freed)
+    }
+
+    /// Gives a waiter's places to a younger one, unless that has its own. Returns keys as `leave` does.
+    fn replace(&mut self, old: WaiterId, new: WaiterId, since_us: i64) -> Vec<Bytes> {
+        if self.waiters.contains_key(&new) {
+            return self.leave(old);
+        }
+        let Some(waiter) = self.waiters.remove(&old) else { return Vec::new() };
+        let mut freed = Vec::new();
+        for name in waiter.queues.keys() {
+            let queue = self.queues.get_mut(name).expect("a queue stays while it has places");
+            let place = queue.places.remove(&(waiter.since_us, old));
+            let place = place.expect("a waiter has a place in each of its queues");
+            if place.is_woken || place.is_passed_over {
+                freed.push(name.key.clone());
+            }
+            let place = QueuePlace { is_woken: false, is_passed_over: false, ..place };
+            queue.places.insert((since_us, new), place);
+        }
+        self.waiters.insert(new, ListedWaiter { since_us, claim: None, ..waiter });
+        freed
+    }
+
+    /// Judges a renewed waiter. `found` gives what a queue has available for a waiter of some age, or `None` if that needs
+    /// a check.
+    pub(super) fn verdict(
+        &self,
+        (from, group): (NodeId, GroupId),
+        renewal: &WaitRenewal,
+        now_us: i64,
+        found: impl Fn(&QueueName, Duration) -> Option<u128>,
+    ) -> RenewalVerdict {
+        let id = (from, renewal.waiter);
+        let Some(waiter) = self.waiters.get(&id) else { return RenewalVerdict::Lapsed };
+        let waited = Duration::from_micros(now_us.abs_diff(waiter.since_us));
+        let (mut worst, mut keys) = (RenewalVerdict::Empty, 0);
+        for name in waiter.queues_at(group) {
+            let place = &self.queues[name].places[&(waiter.since_us, id)];
+            let is_stream = name.awaited == Awaited::Stream;
+            // The notice for a woken place may be lost.
+            worst = worst.max(match found(name, waited).filter(|_| !place.is_woken) {
+                Some(0) => RenewalVerdict::Empty,
+                Some(last) if is_stream && last <= place.wanted => RenewalVerdict::Empty,
+                Some(_) if !is_stream => RenewalVerdict::Queued,
+                _ => RenewalVerdict::Lapsed,
+            });
+            keys += 1;
+        }
+        if keys == renewal.keys { worst } else { RenewalVerdict::Lapsed }
     }
 
     /// Whether a waiter may pop from a key that has `available` elements. If so, it counts as woken.
@@ -209,13 +294,13 @@ impl<W> WaitList<W> {
     /// Returns the waiter's keys.
     fn end_claim(&mut self, id: WaiterId) -> Vec<Bytes> {
         self.set_claim(id, None);
-        self.waiters[&id].queues.iter().map(|name| name.key.clone()).collect()
+        self.waiters[&id].queues.keys().map(|name| name.key.clone()).collect()
     }
 
     fn set_claim(&mut self, id: WaiterId, claim: Option<Bytes>) {
         let waiter = self.waiters.get_mut(&id).expect("a waiter stays while it has places");
         waiter.claim = claim;
-        for name in &waiter.queues {
+        for name in waiter.queues.keys() {
             let queue = self.queues.get_mut(name);
             let place = queue.and_then(|queue| queue.places.get_mut(&(waiter.since_us, id)));
             let place = place.expect("a waiter has a place in each of its queues");
@@ -266,7 +351,7 @@ impl<W> WaitList<W> {
     pub(super) fn leave(&mut self, id: WaiterId) -> Vec<Bytes> {
         let Some(waiter) = self.waiters.remove(&id) else { return Vec::new() };
         let mut keys = Vec::new();
-        for name in waiter.queues {
+        for name in waiter.queues.into_keys() {
             self.reserved.shrink(place_bytes(&name));
             let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
             queue.places.remove(&(waiter.since_us, id));
@@ -279,7 +364,7 @@ impl<W> WaitList<W> {
         keys
     }
 
-    /// Removes the waiters that no longer check. Returns keys as `leave` does.
+    /// Removes the waiters that are no longer checked or renewed. Returns keys as `leave` does.
     ///
     /// Also ends all claims: if a claimed key has moved to another leader, no check here would end its claim.
     pub(super) fn expire(&mut self, now_us: i64) -> Vec<Bytes> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,6 +13,7 @@ use raftcache_core::redis::call::call_errors;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::limits::{WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::waiting::{
     Awaited, CheckBarrier, CheckMode, KeyReadiness, WaitCheck, WaitNotice, WantedKey,
@@ -23,10 +25,11 @@ use raftcache_core::types::{
 use tokio::time::sleep_until;
 
 use super::wait_list::PLACE_TTL_US;
+use super::waiters::renewals::{WantedPlaces, ShardPlaces};
 use super::waiters::{FRAME_TIMEOUT, Waiters, Wakeup};
 use crate::request::{Multi, Operation, Response};
 
-/// The most that a lost notice, a new leader or a move delays a waiter.
+/// For a waiter whose node does not renew its places.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const _: () = assert!(2 * CHECK_INTERVAL.as_micros() <= PLACE_TTL_US as u128);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(256));
@@ -36,6 +39,8 @@ pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(30);
 const REJECTED_POPS_MAX: u32 = 8;
 /// A wait ends a quarter of the caller's time before its deadline, or this much, so that a last pop can be decided.
 const POP_MARGIN_MAX: Duration = Duration::from_secs(1);
+/// A larger command leaves no vacant places, so that those take at most half of the memory of blocked commands.
+const VACATING_BYTES_MAX: usize = WAITING_BYTES_MAX / WAITERS_MAX / 2;
 /// Caps a timeout, so that its end is a valid `Instant`.
 const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
@@ -50,7 +55,7 @@ pub struct WaitOptions {
 /// What the caller of [`Waiter::next`] does next.
 #[derive(Debug)]
 pub enum WaitStep {
-    /// Call again. Comes at least every few seconds, so that the caller can check the client's rights.
+    /// Call again. Also comes soon after a change of the users, so that the caller can check the client's rights.
     Blocked,
     /// If the client is still there, run this to its end, and pass the result to [`Waiter::finish`].
     Run(Box<Operation>, Option<CallerRequestId>),
@@ -82,6 +87,9 @@ pub struct Waiter {
     backoff: Backoff,
     rejected_pops: u32,
     seen_mark: SeenMark,
+    /// Only before the first step.
+    may_inherit: bool,
+    may_vacate: bool,
 }
 
 /// A pop without a check can meet errors that do not concern a blocked client: a key has got another type, or the shard
@@ -111,6 +119,8 @@ struct CheckRound {
     error: Option<Error>,
     /// The check does not prove that the keys were empty.
     is_stale: bool,
+    /// Empty below level 5.
+    places: Vec<ShardPlaces>,
 }
 
 impl Waiter {
@@ -125,13 +135,24 @@ impl Waiter {
         let began = now();
         let time = options.deadline.map_or(TIMEOUT_MAX, |end| end.saturating_duration_since(began));
         let time = time - (time / 4).min(POP_MARGIN_MAX);
+        let timeout = command.timeout_ms.map_or(time, Duration::from_millis).min(time);
+        let pooled_end = match (options.deadline, command.timeout_ms) {
+            (None, Some(_)) => waiters.pooled_end(began, timeout),
+            _ => None,
+        };
+        // A `$` needs its first check at once, and so does a consumer that may have to be created.
+        let shares_places = pooled_end.is_some()
+            && options.request_id.is_none()
+            && command.reader.is_none()
+            && command.wanted.iter().all(Option::is_some)
+            && command.size_bytes() <= VACATING_BYTES_MAX;
         Ok(Waiter {
             waiters,
             number,
             wakeup,
             options,
             began,
-            until: began + command.timeout_ms.map_or(time, Duration::from_millis).min(time),
+            until: pooled_end.unwrap_or(began + timeout).min(began + time),
             last_check: began + time,
             command,
             next_check: None,
@@ -143,6 +164,8 @@ impl Waiter {
             backoff: BACKOFF,
             rejected_pops: 0,
             seen_mark: SeenMark::Undecided,
+            may_inherit: shares_places,
+            may_vacate: shares_places,
         })
     }
 
@@ -164,6 +187,12 @@ impl Waiter {
         {
             return Ok(self.run_all());
         }
+        if std::mem::take(&mut self.may_inherit)
+            && self.waiters.inherit(self.number, &self.wanted_places())
+        {
+            return Ok(self.block_until(self.until));
+        }
+        let next_check = self.next_check.take();
         let round = tokio::select! {
             biased;
             () = self.waiters.stopping.cancelled() => {
@@ -172,11 +201,18 @@ impl Waiter {
             // INV-6: if this is a retry, the keys may be empty because of the first attempt.
             () = self.timed_out() => match sent {
                 Some(Sent::Unspecified) => None,
-                _ => return Ok(WaitStep::TimedOut),
+                _ => {
+                    if self.may_vacate && now() >= self.until {
+                        self.waiters.vacate(self.number, self.wanted_places());
+                    }
+                    return Ok(WaitStep::TimedOut);
+                }
             },
-            round = self.sleep_and_check() => round,
+            round = self.sleep_and_check(next_check) => round,
         };
-        self.next_check = None;
+        if self.wakeup.was_empty.swap(false, Ordering::Relaxed) {
+            (self.was_empty, self.is_queued) = (true, true);
+        }
         if let Some(round) = round {
             return self.decide(round);
         }
@@ -188,12 +224,20 @@ impl Waiter {
 
     /// Returns once nil is the reply: at the timeout, or when the awaited elements have expired.
     pub async fn timed_out(&self) {
-        if !self.was_empty {
-            std::future::pending::<()>().await;
-        }
-        if now() < self.until {
+        if (self.was_empty || self.is_blocked) && now() < self.until {
             self.wakeup.missed.run_until_cancelled(sleep_until(self.until)).await;
         }
+        if !self.was_empty && !self.wakeup.was_empty.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    fn wanted_places(&self) -> WantedPlaces {
+        let keys = self.command.awaited_keys().iter().cloned();
+        let mut keys = Vec::from_iter(keys.zip(self.command.wanted.iter().copied()));
+        // Sidekiq shuffles its queues for each command.
+        keys.sort_unstable();
+        WantedPlaces { awaited: self.command.awaited, wakes_early: self.pops_unchecked(), keys }
     }
 
     /// Lets younger waiters pass, instead of running a step. The next check restores the places.
@@ -277,8 +321,8 @@ impl Waiter {
     }
 
     /// `None` if the waiter has a turn that needs no check.
-    async fn sleep_and_check(&self) -> Option<CheckRound> {
-        let has_turn = match self.next_check {
+    async fn sleep_and_check(&self, next_check: Option<Instant>) -> Option<CheckRound> {
+        let has_turn = match next_check {
             Some(at) => {
                 tokio::time::timeout_at(at, self.wakeup.next()).await == Ok(WaitNotice::Turn)
             }
@@ -312,7 +356,8 @@ impl Waiter {
     async fn check(&self, mode: CheckMode) -> CheckRound {
         let (table, keys) = (self.waiters.shards.routing_table(), self.command.awaited_keys());
         let is_stale = mode.barrier == CheckBarrier::Never;
-        let mut round = CheckRound { keys: vec![None; keys.len()], error: None, is_stale };
+        let mut round =
+            CheckRound { keys: vec![None; keys.len()], error: None, is_stale, places: Vec::new() };
         let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
         for (at, key) in keys.iter().enumerate() {
             match table.owner(slot_of(key)).filter(|_| table.level >= self.command.level()) {
@@ -328,9 +373,11 @@ impl Waiter {
             checks.push(self.waiters.check(*shard, check, self.backoff.taken(), deadline));
         }
         let answers = join_all(checks).await;
-        for (indices, answer) in by_shard.into_values().zip(answers) {
+        for ((shard, indices), answer) in by_shard.into_iter().zip(answers) {
             match answer {
-                Ok(keys) => {
+                Ok((leader, keys)) => {
+                    let places = ShardPlaces { shard, leader, keys: keys.len(), were_empty: true };
+                    round.places.extend(table.level.has_wait_renewals().then_some(places));
                     indices.into_iter().zip(keys).for_each(|(at, key)| round.keys[at] = Some(key))
                 }
                 Err(error) => round.error = Some(error),
@@ -356,7 +403,7 @@ impl Waiter {
 
     fn decide(
         &mut self,
-        CheckRound { keys, error, is_stale }: CheckRound,
+        CheckRound { keys, error, is_stale, places }: CheckRound,
     ) -> Result<WaitStep, Error> {
         for (wanted, key) in self.command.wanted.iter_mut().zip(&keys) {
             // `$` is resolved once: an entry that arrives between two checks is not skipped.
@@ -397,16 +444,25 @@ impl Waiter {
             }
             self.seen_mark = SeenMark::Done;
         }
-        self.next_check = Some(match error {
+        let next_check = match error {
             Some(error) => self.after_failure(error, at)?,
             // Only a check with a barrier makes nil a true reply.
             None if ready.is_empty() && !self.was_empty => at,
+            None if self.was_empty && !places.is_empty() => {
+                self.waiters.rest(self.number, places);
+                self.until
+            }
             None => (at + CHECK_INTERVAL).min(self.until),
-        });
+        };
+        Ok(self.block_until(next_check))
+    }
+
+    fn block_until(&mut self, next_check: Instant) -> WaitStep {
+        self.next_check = Some(next_check);
         if !std::mem::replace(&mut self.is_blocked, true) {
             self.waiters.blocked.inc();
         }
-        Ok(WaitStep::Blocked)
+        WaitStep::Blocked
     }
 
     /// Whether the non-blocking form would reply anything but nil for this key.

@@ -1,8 +1,11 @@
 //! A node's waiters, its wait list, and the task that carries notices between them and other nodes. The task runs only
 //! while there are waiters.
 
+pub(super) mod renewals;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
+use raftcache_base::auth::KnownUsers;
 use raftcache_base::byte_budget::ReservedBytes;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -27,6 +31,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use self::renewals::{RENEWAL_INTERVAL, ShardPlaces, Vacancies};
 use super::wait_list::{QueueName, WAKE_ALL, WaitList};
 use crate::metrics::ServiceMetrics;
 use crate::routing::router::Target;
@@ -34,7 +39,9 @@ use crate::routing::shard_access::ShardAccess;
 
 /// The deadline of one check, and of one frame of notices.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(300);
+// One timer serves both.
+const _: () = assert!(RENEWAL_INTERVAL.as_millis().is_multiple_of(EXPIRY_INTERVAL.as_millis()));
 /// Log time may lag by so much. A key that expired this early in a wait may have expired before it.
 const MISSED_MARGIN: Duration = Duration::from_millis(250);
 /// Longer than any outage that a wait outlasts. Beyond it, the drift of two clocks would use up the margin.
@@ -47,6 +54,7 @@ pub struct Waiters {
     node: NodeId,
     pub(super) shards: Arc<dyn ShardAccess>,
     transport: SharedTransport,
+    users: Arc<KnownUsers>,
     changed: Arc<ChangedKeys>,
     // parking_lot: never held across an await, or while the machine's lock is taken.
     state: Mutex<WaitersState>,
@@ -63,7 +71,10 @@ pub struct Waiters {
 struct WaitersState {
     last_number: u64,
     own: BTreeMap<u64, OwnWaiter>,
-    /// Invariant: the sum over `own`.
+    vacancies: Vacancies,
+    /// The `Authenticator::version` at the last renewal.
+    users_version: u64,
+    /// Invariant: the sum over `own` and `vacancies`.
     own_bytes: ReservedBytes,
     list: WaitList<KeyWatch>,
     /// Not yet sent; at most `WAITERS_MAX` for each node.
@@ -78,6 +89,18 @@ struct OwnWaiter {
     bytes: usize,
     /// The nodes at which it may have places.
     listed_at: BTreeSet<NodeId>,
+    began: Instant,
+    /// The places that the node renews. Empty while the waiter checks for itself.
+    rests_at: Vec<ShardPlaces>,
+    /// The waiter whose places it has inherited, until renewals have found all its keys empty.
+    predecessor: Option<u64>,
+}
+
+impl WaitersState {
+    fn permits_at(&mut self, node: NodeId) -> Arc<Semaphore> {
+        let new = || Arc::new(Semaphore::new(WAIT_CHECKS_IN_FLIGHT_MAX));
+        Arc::clone(self.check_permits.entry(node).or_insert_with(new))
+    }
 }
 
 /// The last notice for a waiter.
@@ -88,6 +111,8 @@ pub(super) struct Wakeup {
     arrived: Notify,
     /// Cancelled by `WaitNotice::Missed`, which no later notice replaces.
     pub(super) missed: CancellationToken,
+    /// Renewals have found the keys of inherited places empty. Setting it wakes nobody.
+    pub(super) was_empty: AtomicBool,
 }
 
 impl Wakeup {
@@ -112,6 +137,7 @@ impl Waiters {
         node: NodeId,
         shards: Arc<dyn ShardAccess>,
         transport: &SharedTransport,
+        users: &Arc<KnownUsers>,
         seed: u128,
         metrics: &Metrics,
     ) -> Arc<Self> {
@@ -119,10 +145,13 @@ impl Waiters {
             node,
             shards,
             transport: Arc::clone(transport),
+            users: Arc::clone(users),
             changed: Arc::default(),
             state: Mutex::new(WaitersState {
                 last_number: (seed ^ seed >> 64) as u64 >> 1,
                 own: BTreeMap::new(),
+                vacancies: Vacancies::default(),
+                users_version: users.auth().version(),
                 own_bytes: metrics.budgets.named("blocked", WAITING_BYTES_MAX).reservation(),
                 list: WaitList::new(&metrics.budgets.named("wait_list", WAITING_BYTES_MAX)),
                 notices: BTreeMap::new(),
@@ -163,7 +192,14 @@ impl Waiters {
         }
         let wakeup = Arc::<Wakeup>::default();
         state.last_number += 1;
-        let waiter = OwnWaiter { wakeup: Arc::clone(&wakeup), bytes, listed_at: BTreeSet::new() };
+        let waiter = OwnWaiter {
+            wakeup: Arc::clone(&wakeup),
+            bytes,
+            listed_at: BTreeSet::new(),
+            began: now(),
+            rests_at: Vec::new(),
+            predecessor: None,
+        };
         state.own.insert(state.last_number, waiter);
         self.start_task(state);
         Ok((state.last_number, wakeup))
@@ -172,6 +208,7 @@ impl Waiters {
     /// Gives up a waiter's places. Its next check takes them again.
     pub(super) fn leave(&self, number: u64) {
         let state = &mut *self.state.lock();
+        self.end_rest(state, number);
         let nodes = state.own.get_mut(&number).map(|own| std::mem::take(&mut own.listed_at));
         for node in nodes.unwrap_or_default() {
             self.send(state, node, WaitNotice::Leave, number);
@@ -184,14 +221,14 @@ impl Waiters {
         state.own_bytes.shrink(state.own.remove(&number).map_or(0, |own| own.bytes));
     }
 
-    /// Checks keys at their shard's leader. Follows one hint; the waiter retries all else.
+    /// Checks keys at their shard's leader, and returns that node too. Follows one hint; the waiter retries all else.
     pub(super) async fn check(
         self: &Arc<Self>,
         shard: ShardId,
         check: WaitCheck,
         failures: u32,
         deadline: Instant,
-    ) -> CheckAnswer {
+    ) -> Result<(NodeId, Vec<KeyReadiness>), Error> {
         let group = GroupId::of_shard(shard);
         let mut node = match self.shards.seek_leader(shard, failures) {
             Target::Local => self.node,
@@ -206,7 +243,7 @@ impl Waiters {
                 Err(Error { reason: Reason::NotLeader { leader: Some(hint), .. }, .. }) => {
                     node = hint
                 }
-                answer => return answer,
+                answer => return answer.map(|keys| (node, keys)),
             }
         }
         Err(Reason::NoLeader { group }.into())
@@ -221,6 +258,7 @@ impl Waiters {
     ) -> CheckAnswer {
         let permits = {
             let state = &mut *self.state.lock();
+            self.end_rest(state, check.waiter);
             if let Some(own) = state.own.get_mut(&check.waiter) {
                 own.listed_at.insert(node);
             }
@@ -228,8 +266,7 @@ impl Waiters {
             if let Some(queued) = state.notices.get_mut(&node) {
                 queued.retain(|notice| *notice != (WaitNotice::Leave, check.waiter));
             }
-            let new = || Arc::new(Semaphore::new(WAIT_CHECKS_IN_FLIGHT_MAX));
-            Arc::clone(state.check_permits.entry(node).or_insert_with(new))
+            state.permits_at(node)
         };
         let _permit = permits.acquire_many(permits_of(check)).await.expect("it is never closed");
         if node == self.node {
@@ -256,9 +293,14 @@ pub(super) fn permits_of(check: &WaitCheck) -> u32 {
     (1 + (bytes + names) / PERMIT_BYTES).min(WAIT_CHECKS_IN_FLIGHT_MAX) as u32
 }
 
+/// A waiter has missed the elements of a key that expired less than this time ago.
+fn missed_window(waited: Duration) -> Duration {
+    waited.saturating_sub(MISSED_MARGIN).min(MISSED_HORIZON)
+}
+
 /// The side of the leader, and the notices in both directions.
 impl Waiters {
-    /// Serves a peer's `WaitCheck` or `WaitNotices`.
+    /// Serves a peer's `WaitCheck`, `WaitRenewals` or `WaitNotices`.
     ///
     /// # Errors
     /// Only if the frame cannot be decoded.
@@ -276,6 +318,11 @@ impl Waiters {
                 let check = wait_frames::decode_check(payload).map_err(refusal)?;
                 let answer = self.serve(from, group, check, now() + FRAME_TIMEOUT).await;
                 return Ok(wait_frames::encode_answer(&answer));
+            }
+            if kind == FrameKind::WaitRenewals {
+                let renewals = wait_frames::decode_renewals(payload).map_err(refusal)?;
+                let verdicts = self.serve_renewals((from, group), &renewals, now() + FRAME_TIMEOUT);
+                return Ok(wait_frames::encode_verdicts(&verdicts.await));
             }
             let notices = wait_frames::decode_notices(payload).map_err(refusal)?;
             let state = &mut *self.state.lock();
@@ -345,8 +392,7 @@ impl Waiters {
     /// Whether one of the waiter's keys has expired with elements since its wait began.
     fn has_missed(&self, group: GroupId, check: &WaitCheck, arrived: Instant) -> bool {
         let Some(local) = self.shards.shard_group(group) else { return false };
-        let waited = Duration::from_micros(check.age_us) + (now() - arrived);
-        let window = waited.saturating_sub(MISSED_MARGIN).min(MISSED_HORIZON);
+        let window = missed_window(Duration::from_micros(check.age_us) + (now() - arrived));
         let mut expiries =
             check.keys.iter().filter_map(|wanted| local.since_expiry(&wanted.key, check.awaited));
         expiries.any(|since| since < window)
@@ -371,12 +417,16 @@ impl Waiters {
     fn receive(&self, state: &mut WaitersState, from: NodeId, notice: WaitNotice, waiter: u64) {
         if notice == WaitNotice::Leave {
             state.list.leave((from, waiter)).iter().for_each(|key| self.changed.add(key));
-        } else if let Some(OwnWaiter { wakeup, .. }) = state.own.get(&waiter) {
+        } else if let Some(OwnWaiter { wakeup, rests_at, .. }) = state.own.get_mut(&waiter) {
             if notice == WaitNotice::Missed {
                 return wakeup.missed.cancel();
             }
+            rests_at.clear();
             *wakeup.notice.lock() = Some(notice);
             wakeup.arrived.notify_one();
+        } else if !state.vacancies.is_empty() {
+            state.vacancies.is_urgent = true;
+            self.has_notices.notify_one();
         }
     }
 
@@ -389,7 +439,8 @@ impl Waiters {
     /// One frame of notices is in flight to each node, and the next one takes all that were queued meanwhile.
     async fn run(self: Arc<Self>) {
         let (mut frames, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
-        let mut expiry = now() + EXPIRY_INTERVAL;
+        let (mut renewals, mut renewed) = (FuturesUnordered::new(), now());
+        let mut expiry = renewed + EXPIRY_INTERVAL;
         loop {
             let reports = self.changed.take();
             // First, or a push that is already applied would wake a second waiter.
@@ -402,6 +453,9 @@ impl Waiters {
             for key in reports.changed {
                 self.wake(&key).await;
                 tokio::task::coop::consume_budget().await;
+            }
+            for batch in self.urgent_renewals() {
+                renewals.push(self.renew(batch));
             }
             for (to, frame) in self.take_frames(&mut busy) {
                 let (kind, deadline) = (FrameKind::WaitNotices, now() + FRAME_TIMEOUT);
@@ -417,8 +471,16 @@ impl Waiters {
                         tracing::debug!(%error, "notices for waiters were lost");
                     }
                 }
+                Some(()) = renewals.next() => {}
                 () = sleep_until(expiry) => {
-                    expiry = now() + EXPIRY_INTERVAL;
+                    let at = now();
+                    expiry = at + EXPIRY_INTERVAL;
+                    if at >= renewed + RENEWAL_INTERVAL {
+                        renewed = at;
+                        for batch in self.due_renewals() {
+                            renewals.push(self.renew(batch));
+                        }
+                    }
                     if self.expire(busy.is_empty()) {
                         return;
                     }
@@ -445,8 +507,8 @@ impl Waiters {
     fn expire(&self, may_end: bool) -> bool {
         let state = &mut *self.state.lock();
         state.list.expire(self.now_us()).iter().for_each(|key| self.changed.add(key));
-        let ends =
-            may_end && state.own.is_empty() && state.list.is_empty() && state.notices.is_empty();
+        let has_own = !state.own.is_empty() || !state.vacancies.is_empty();
+        let ends = may_end && !has_own && state.list.is_empty() && state.notices.is_empty();
         if ends {
             state.task = None;
             state.check_permits.clear();

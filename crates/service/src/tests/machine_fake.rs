@@ -31,6 +31,8 @@ struct Net {
     services: Mutex<BTreeMap<NodeId, Service<MachineGroup>>>,
     /// Largest answer that passed.
     answer_bytes: Mutex<usize>,
+    frames: Mutex<usize>,
+    lost_kind: Mutex<Option<FrameKind>>,
 }
 
 struct Wire {
@@ -56,6 +58,10 @@ impl Transport for Wire {
         let (net, from) = (Arc::clone(&self.net), self.node);
         Box::pin(async move {
             let service = net.services.lock()[&to].clone();
+            *net.frames.lock() += 1;
+            if *net.lost_kind.lock() == Some(kind) {
+                return Err(transport::Error::Refused { peer: to, detail: "lost".to_owned() });
+            }
             let answer = match kind {
                 FrameKind::Forward => service.handle_forward(from, group, payload).await,
                 FrameKind::Feed => service.feed_hub().handle(group, payload).await,
@@ -269,6 +275,16 @@ impl Pair {
         for sender in &self.tables {
             sender.send_modify(|table| change(Arc::make_mut(table)));
         }
+    }
+
+    /// The frames that both nodes have sent.
+    pub(crate) fn frames(&self) -> usize {
+        *self.net.frames.lock()
+    }
+
+    /// From now on, frames of this kind do not arrive.
+    pub(crate) fn lose(&self, kind: FrameKind) {
+        *self.net.lost_kind.lock() = Some(kind);
     }
 
     pub(crate) fn largest_answer(&self) -> usize {

@@ -235,7 +235,8 @@ pub fn pubsub_frames() -> Target {
 }
 
 pub fn wait_frames() -> Target {
-    let valid: [&[u8]; 3] = [&[7, 9, 2, 1, 1, b'k', 3, 4], &[0, 1, 1, 1, 0, 5], &[2, 0, 4, 1, 5]];
+    let valid: [&[u8]; 4] =
+        [&[7, 9, 2, 1, 1, b'k', 3, 4], &[0, 1, 1, 1, 0, 5], &[2, 0, 4, 1, 5], &[1, 8, 1, 1, 5, 9]];
     Target::new(valid, |input| {
         let input = Bytes::copy_from_slice(input);
         let check = waits::decode_check(input.clone()).map(|check| {
@@ -244,7 +245,11 @@ pub fn wait_frames() -> Target {
         let notices = waits::decode_notices(input.clone()).map(|notices| {
             assert_eq!(waits::decode_notices(waits::encode_notices(&notices)).ok(), Some(notices));
         });
-        waits::decode_answer(input).is_ok() || check.or(notices).is_ok()
+        let renewals = waits::decode_renewals(input.clone()).map(|all| {
+            assert_eq!(waits::decode_renewals(waits::encode_renewals(&all)).ok(), Some(all));
+        });
+        let verdicts = waits::decode_verdicts(input.clone()).map(drop);
+        waits::decode_answer(input).is_ok() || check.or(notices).or(renewals).or(verdicts).is_ok()
     })
 }
 

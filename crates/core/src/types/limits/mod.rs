@@ -295,6 +295,8 @@ pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const AWAITED_KEYS_BYTES_MAX: usize = CALL_KEYS_MAX * SHORT_KEY_BYTES_MAX;
 /// Checks of waiters in flight to one node.
 pub const WAIT_CHECKS_IN_FLIGHT_MAX: usize = PEER_QUEUE_MAX / 16;
+/// Waiters whose places one frame renews.
+pub const WAIT_RENEWALS_MAX: usize = 1024;
 
 /// Addresses of a follower cluster's source.
 pub const SOURCE_ADDRS_MAX: usize = 16;
