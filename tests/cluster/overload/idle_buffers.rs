@@ -86,6 +86,29 @@ async fn waiting_connections_of_every_protocol_are_small() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_redis_connection_holds_less_than_6_kib() {
+    const IDLE_CONNECTIONS: u64 = 800;
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "runtime.worker_threads=1"];
+    let mut cluster =
+        ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") }).await;
+    let address = cluster.members[0].resp.clone();
+    let echo = redis::cmd("ECHO").arg("v".repeat(10_000)).get_packed_command();
+    let request = [&echo[..], b"GET k\r\nLLEN k\r\nTIME\r\nPING\r\n"].concat();
+    let mut open = vec![exchange(&address, &request, "+PONG\r\n").await];
+    let before = memory(&mut cluster, 0, "RssAnon");
+    for _ in 0..IDLE_CONNECTIONS {
+        open.push(exchange(&address, &request, "+PONG\r\n").await);
+    }
+    let each = until("idle connections free their memory", FORMS, async || {
+        let growth = memory(&mut cluster, 0, "RssAnon").saturating_sub(before);
+        Some(growth / IDLE_CONNECTIONS).filter(|bytes| *bytes < 6 << 10)
+    })
+    .await;
+    println!("{} idle connections: {each} bytes each", open.len());
+}
+
 /// The node replaces the decoder of a stream after a large or compressed message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_goes_on_after_its_buffer_was_freed() {

@@ -3,6 +3,7 @@
 //! The loop reads the commands that have arrived, at most `resp.pipeline_commands_max`. On a busy node it first waits its
 //! turn (`admission`). It executes them as one batch ([`super::pipeline`]) while it writes earlier replies. It runs no
 //! more once `resp.output_size_max` bytes of replies are unsent, and only buffers further input (`input_backlog`).
+//! The loop ends while the connection is idle (`parking`).
 
 mod admission;
 mod closing;
@@ -10,6 +11,8 @@ mod ending;
 mod input_backlog;
 mod input_buffer;
 mod large_input;
+mod long_read;
+mod parking;
 pub(super) mod push_feed;
 mod read_ahead;
 mod reset_probe;
@@ -23,6 +26,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::LargeRequestReservation;
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
@@ -31,6 +35,7 @@ use raftcache_service::BatchCost;
 
 use self::closing::Closing;
 use self::ending::Exit;
+use self::parking::{BUSY_BATCHES, CloseWatches};
 use self::wire::{Event, Wire};
 use super::budget::ReservedBuffers;
 use super::clients::departure::ServicePermit;
@@ -61,6 +66,8 @@ pub(super) struct RespConnection {
     /// A copy of `ClientState::is_in_long_pipeline`.
     is_in_long_pipeline: bool,
     service_permit: Option<ServicePermit>,
+    /// Until this is 0, the connection is parked whenever it waits for a command.
+    batches_until_busy: u8,
 }
 
 /// Most commands that get memory before they are parsed.
@@ -89,6 +96,7 @@ impl RespConnection {
             resumed: now(),
             is_in_long_pipeline: false,
             service_permit: None,
+            batches_until_busy: BUSY_BATCHES,
         }
     }
 
@@ -98,12 +106,18 @@ impl RespConnection {
     }
 
     /// Serves the client until it leaves, breaks the protocol, or the front end closes.
-    pub(super) async fn serve(mut self) {
+    pub(super) fn serve(self) -> BoxFuture<'static, ()> {
+        Box::pin(Box::new(self).serve_boxed())
+    }
+
+    /// A future holds its arguments twice.
+    async fn serve_boxed(mut self: Box<Self>) {
         let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         self.session.registration.client.invalidations.wake_on_push(&task);
+        self.session.registration.client.idle_timer.wake_on_expiry(&task);
         let at_once = self.service_permit.as_mut().and_then(|permit| permit.close_at_once.take());
         let end = {
-            let work = pin!(self.work());
+            let work = pin!(self.work_between_parkings());
             match &at_once {
                 Some(token) => Closing::new(token).run(work).await,
                 None => Some(work.await),
@@ -116,7 +130,7 @@ impl RespConnection {
         self.session.batch_permit = None;
         self.session.overdraft = None;
         match end {
-            Some(Ok(exit)) => self.close(exit).await,
+            Some(Ok(exit)) => Box::pin(self.close(exit)).await,
             Some(Err(error)) => self.report_failure(&error),
             None => {}
         }
@@ -126,52 +140,47 @@ impl RespConnection {
         }
     }
 
-    async fn work(&mut self) -> io::Result<Exit> {
+    /// Runs commands. Returns `None` once the connection is idle.
+    async fn work(
+        &mut self,
+        client: &Client,
+        watches: &mut CloseWatches<'_>,
+    ) -> io::Result<Option<Exit>> {
         let resp = Arc::clone(&self.resp);
-        let output_bytes_max = resp.front.limits.resp.output_size_max;
-        let client = Arc::clone(&self.session.registration.client);
-        let mut closing = Closing::new(&client.closing);
-        let when_idle = self.service_permit.as_ref().map(|permit| permit.close_when_idle.clone());
-        let mut when_idle = when_idle.as_ref().map(Closing::new);
+        if let Some(end) = self.wait_for_capacity().await? {
+            return Ok(Some(end));
+        }
         loop {
             if client.closing.is_cancelled() {
-                return Ok(self.exit_reason());
+                return Ok(Some(self.exit_reason()));
             }
             let (mut requests, mut broken) = self.parse();
             if requests.is_empty() {
                 if let Some(broken) = broken {
-                    return Ok(Exit::Refused(broken.reply()));
+                    return Ok(Some(Exit::Refused(broken.reply())));
                 }
                 let partial = !(self.parser.is_between_requests() && self.wire.input.is_empty());
                 if (partial || self.session.queue.is_some())
                     && let Some(exit) = self.admit_partial(&resp).await?
                 {
-                    return Ok(exit);
+                    return Ok(Some(exit));
                 }
                 self.before_read(partial);
-                let event = match (&self.session.subscriptions, &mut when_idle) {
-                    (None, Some(when_idle)) if !partial && !self.busy => {
-                        let next = pin!(self.wire.next(output_bytes_max));
-                        match closing.run(pin!(when_idle.run(next))).await {
-                            Some(None) => return Ok(Exit::Stopped),
-                            event => event.flatten(),
-                        }
-                    }
-                    (None, _) => closing.run(pin!(self.wire.next(output_bytes_max))).await,
-                    _ => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
-                };
-                match event.transpose()? {
-                    None => return Ok(self.exit_reason()),
-                    Some(Event::End) => return Ok(Exit::Done),
-                    Some(Event::Read | Event::Drained) => {}
+                if self.should_park(client, partial) {
+                    return Ok(None);
+                }
+                if let Some(exit) = self.wait_for_input(watches, partial).await? {
+                    return Ok(Some(exit));
                 }
                 if let Some(end) = self.wait_for_capacity().await? {
-                    return Ok(end);
+                    return Ok(Some(end));
                 }
                 continue;
             }
             self.activity.set_partial_request(false);
             self.set_busy(true);
+            client.idle_timer.stop();
+            self.batches_until_busy = self.batches_until_busy.saturating_sub(1);
             let cost = self.first_cost(&requests);
             if cost > BatchCost::FREE {
                 self.admit_batch(&resp, cost).await?;
@@ -179,15 +188,15 @@ impl RespConnection {
                     broken = self.fill_batch(&mut requests).await;
                 }
             }
-            let end = self.answer(&resp, &client, requests.into()).await?;
-            if let Some(end) = end {
+            let end = self.answer(&resp, client, requests.into()).await?;
+            if end.is_some() {
                 return Ok(end);
             }
             if let Some(broken) = broken {
-                return Ok(Exit::Refused(broken.reply()));
+                return Ok(Some(Exit::Refused(broken.reply())));
             }
             if self.session.close_after_reply {
-                return Ok(Exit::Done);
+                return Ok(Some(Exit::Done));
             }
         }
     }
@@ -447,3 +456,6 @@ impl RespConnection {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

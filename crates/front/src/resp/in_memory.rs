@@ -44,5 +44,5 @@ pub fn serve(
         kind: RespPortKind::Plain,
         cancel: CancellationToken::new(),
     };
-    Box::pin(RespConnection::new(Arc::new(resp), socket, peer).serve())
+    RespConnection::new(Arc::new(resp), socket, peer).serve()
 }

@@ -20,6 +20,7 @@ mod procedure;
 mod replica_wait;
 pub(super) mod reply_sink;
 mod request;
+mod request_length;
 pub(super) mod script_calls;
 mod scripts;
 mod sequence;
@@ -41,6 +42,7 @@ use raftcache_core::types::{Consistency, Error, Reason, TransactionStep};
 use raftcache_service::ShardSpan;
 
 use self::reply_sink::ReplySink;
+use self::request_length::client_has_left;
 use self::sequence::Item;
 use super::action::{Action, SessionChange};
 use super::session::Session;
@@ -369,10 +371,10 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                     RequestContext { authorization, client, ..self.call() },
                     self.reply_budget(usize::MAX).queueing(),
                 );
-                let run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
-                let done = self.sink.write_during(run).await;
+                let mut run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
+                let done = self.sink.unless_gone(run.as_mut(), || true, self.behind == 0).await;
                 self.waited = Duration::ZERO;
-                PendingReply::Ready(done)
+                PendingReply::Ready(done.unwrap_or_else(|| error_reply(&client_has_left())))
             }
         }
     }

@@ -7,11 +7,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt as _;
 use prometheus::{IntCounterVec, IntGauge};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
 use raftcache_client::shared::cork::Corked;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rustix::net::SendFlags;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
@@ -88,6 +90,30 @@ impl Connection {
     pub(crate) fn reset(self) {
         if let Some(Err(error)) = self.socket.as_ref().tcp().map(|tcp| tcp.set_zero_linger()) {
             tracing::debug!(%error, "cannot reset a connection: it is closed instead");
+        }
+    }
+
+    /// Whether the client has closed or half-closed its socket, also behind input that is still unread.
+    pub(crate) fn has_input_ended(&self) -> bool {
+        let ready = self.socket.as_ref().tcp().and_then(|tcp| tcp.ready(Interest::READABLE).now_or_never());
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
+    }
+
+    /// Fails if nothing can reach the client any more. Sends nothing.
+    pub(crate) fn check_not_reset(&self) -> io::Result<()> {
+        match self.socket.as_ref().tcp().map(|tcp| tcp.try_write(&[])) {
+            Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// A closed socket answers urgent data with a reset, and a half-closed one keeps it out of its stream. Send it only once: a
+    /// second byte would move the first into the stream.
+    pub(crate) fn send_urgent_byte(&self) {
+        // A Unix socket has no such address, and knows of a close anyway.
+        let tcp = self.socket.as_ref().tcp().filter(|tcp| tcp.local_addr().is_ok());
+        if let Some(Err(error)) = tcp.map(|tcp| rustix::net::send(tcp, b"\n", SendFlags::OOB)) {
+            tracing::debug!(%error, "cannot probe a connection: its read goes on");
         }
     }
 

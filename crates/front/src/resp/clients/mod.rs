@@ -1,10 +1,11 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 //!
 //! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up,
-//! and `line.rs` describes one. `departure.rs` closes them when the node stops.
+//! and `line.rs` describes one. `departure.rs` closes them when the node stops, and `idle_timer.rs` finds the idle ones.
 
 pub(super) mod departure;
 pub(super) mod filter;
+mod idle_timer;
 pub(super) mod line;
 mod pause;
 mod revocation;
@@ -26,6 +27,7 @@ use raftcache_core::types::{Database, RespValue};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use self::idle_timer::IdleTimer;
 use self::pause::Pause;
 use self::survey::{ClientTraffic, DepartedClients};
 use super::invalidations::Invalidations;
@@ -91,6 +93,7 @@ pub(super) struct Client {
     pub(super) presence: OnceLock<Arc<ClientPresence>>,
     pub(super) invalidations: Invalidations,
     pub(super) traffic: ClientTraffic,
+    pub(super) idle_timer: IdleTimer,
     /// parking_lot: held for a copy, never across an await.
     state: Mutex<ClientState>,
     /// Takes the reply of `CLIENT UNBLOCK` while the client waits in a blocking command. parking_lot: as `state`.
@@ -208,7 +211,7 @@ pub(super) struct ClientState {
     /// Empty before the first command, and after an unknown one.
     pub(super) last_command: &'static str,
     pub(super) usage: Usage,
-    /// The calls that `CONFIG RESETSTAT` has removed from `usage`.
+    /// The calls that `CONFIG RESETSTAT` or `hand_over_usage` has removed from `usage`.
     reset_calls: u64,
     buffers: BufferSizes,
     /// The peak of `BufferSizes::output`.
@@ -401,6 +404,7 @@ impl Client {
             presence: OnceLock::new(),
             invalidations: Invalidations::default(),
             traffic: ClientTraffic::default(),
+            idle_timer: IdleTimer::default(),
             state: Mutex::default(),
             unblock: Mutex::default(),
         }
@@ -501,6 +505,15 @@ impl Registration {
     pub(super) fn take_errors(&self, errors: &mut ErrorCounts) {
         self.clients.statistics.lock().errors.add(errors);
         *errors = ErrorCounts::default();
+    }
+
+    /// Moves the client's command statistics to those of the node. They take 232 bytes for each command.
+    pub(super) fn hand_over_usage(&self) {
+        let mut departed = self.clients.departed.lock();
+        self.client.update(|state| {
+            state.reset_calls += state.usage.calls();
+            departed.usage.take(&mut std::mem::take(&mut state.usage));
+        });
     }
 
     /// Counts dispatched commands, and shows the last one in `CLIENT LIST`.

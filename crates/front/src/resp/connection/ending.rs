@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -33,7 +32,7 @@ impl RespConnection {
     /// Serves the client until `permit` ends the connection, at the latest.
     pub(in crate::resp) fn serve_with(mut self, permit: ServicePermit) -> BoxFuture<'static, ()> {
         self.service_permit = Some(permit);
-        self.serve().boxed()
+        self.serve()
     }
 
     /// A close without a link reaches the client only with the kernel's next retransmission, or never. Until then a pool would

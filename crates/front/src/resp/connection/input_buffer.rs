@@ -7,7 +7,7 @@ use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::blocking_command::may_wait;
 use raftcache_core::redis::command_table;
 
-/// Smallest read, and the largest buffer that an idle connection keeps.
+/// Smallest read, and the largest buffer that a busy connection keeps while it waits.
 const READ_BYTES_MIN: usize = 4 * 1024;
 /// Most room that is made for a read, unless a longer argument is arriving.
 pub(super) const READ_BYTES_MAX: usize = 64 * 1024;
@@ -23,6 +23,8 @@ pub(in crate::resp) struct InputBuffer {
     awaited: usize,
     /// The last read used all its room, so the socket may have more.
     pub(super) was_filled: bool,
+    /// Until the next input, a wait keeps no buffer at all.
+    pub(super) is_released: bool,
 }
 
 impl InputBuffer {
@@ -33,6 +35,7 @@ impl InputBuffer {
             read_bytes: READ_BYTES_MIN,
             awaited: 0,
             was_filled: false,
+            is_released: true,
         }
     }
 
@@ -74,7 +77,7 @@ impl InputBuffer {
 
     /// A read has taken `read` of `room` bytes.
     pub(super) fn on_read(&mut self, read: usize, room: usize) {
-        self.was_filled = read == room;
+        (self.was_filled, self.is_released) = (read == room, false);
         if self.was_filled {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         } else if read < self.read_bytes / 4 {
@@ -84,7 +87,8 @@ impl InputBuffer {
 
     /// Frees a large buffer that is mostly unused. Call it before a wait.
     pub(in crate::resp) fn shrink(&mut self) {
-        if self.allocated > READ_BYTES_MIN.max(4 * self.len()) && self.awaited == 0 {
+        let kept = if self.is_released { 0 } else { READ_BYTES_MIN };
+        if self.allocated > kept.max(4 * self.len()) && self.awaited == 0 {
             self.reallocate(self.len());
         }
     }

@@ -63,31 +63,16 @@ fn overhead_bytes(request: &Parsed) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::FrontLimits;
-    use crate::resp::shared::Resp;
+    use crate::resp::connection::tests::connect;
     use crate::resp::tests::front;
-    use crate::socket::listen::Listener;
 
     /// Commands of 256 bytes. The first read takes 16 of them, and the second 32.
     fn sets(count: usize) -> String {
         format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$228\r\n{}\r\n", "v".repeat(228)).repeat(count)
-    }
-
-    /// A connection whose socket holds `input`. It must fit one loopback segment, so that it arrives at once.
-    async fn connect(resp: Resp, input: &str) -> (RespConnection, TcpStream) {
-        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
-        client.write_all(input.as_bytes()).await.unwrap();
-        let (limits, cancel) = (resp.front.limits.clients, resp.cancel.clone());
-        let mut listener = Listener::new(port.into(), "resp", None, limits, &resp.metrics, cancel);
-        let (socket, peer) = listener.next().await;
-        (RespConnection::new(Arc::new(resp), socket, peer), client)
     }
 
     /// The commands of the first batch, which begins with `batch_bytes`.
@@ -107,7 +92,7 @@ mod tests {
             let (resp, service) = front(FrontLimits::default());
             let (connection, mut client) = connect(resp, &(sets(count) + tail)).await;
             client.shutdown().await.unwrap();
-            Box::pin(connection.serve()).await;
+            connection.serve().await;
             let mut replies = String::new();
             client.read_to_string(&mut replies).await.unwrap();
             assert_eq!(replies.lines().count(), count + usize::from(tail.contains('x')));

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::input_backlog::InputBacklog;
 use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
+use super::long_read::DepartureWatch;
 use super::push_feed::PushFeed;
 use super::reset_probe::ResetProbe;
 use crate::resp::clients::Client;
@@ -68,7 +69,7 @@ pub(in crate::resp) enum Event {
     Read,
     /// End of input.
     End,
-    /// The output has drained enough for the connection to continue.
+    /// The output has drained enough for the connection to continue, or its `IdleTimer` has expired.
     Drained,
 }
 
@@ -114,11 +115,55 @@ impl Wire {
             }
             match self.poll_read(cx) {
                 // Everything was taken: the connection is idle from now on.
-                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::Drained)),
+                Poll::Pending if wrote.is_ready() && (waited || self.has_idled()) => Poll::Ready(Ok(Event::Drained)),
                 read => read,
             }
         })
         .await
+    }
+
+    /// Whether the connection has kept its buffers for long enough. Pushes give a parked one new buffers.
+    #[inline]
+    fn has_idled(&mut self) -> bool {
+        if self.input.is_released && self.output.held_bytes() > 0 {
+            self.input.is_released = false;
+            self.client.idle_timer.start();
+        }
+        self.client.idle_timer.has_expired()
+    }
+
+    /// Frees the buffers, which must be empty.
+    pub(super) fn release_buffers(&mut self) {
+        assert!(self.output.is_empty(), "a parked connection has written all its replies");
+        self.input.is_released = true;
+        self.input.shrink();
+        self.output = Output::default();
+        self.unwritten_pops.0.shrink_to_fit();
+    }
+
+    pub(super) fn socket(&self) -> &Connection {
+        &self.socket
+    }
+
+    /// Whether all earlier replies are written, and the client has sent nothing behind the running commands.
+    pub(super) fn has_nothing_pending(&mut self) -> bool {
+        self.output.is_empty() && !self.dirty && !self.has_more_input()
+    }
+
+    /// Polls `work`, and writes buffered replies while it waits.
+    #[inline]
+    fn poll_during<F: Future>(&mut self, cx: &mut Context<'_>, work: Pin<&mut F>) -> Poll<F::Output> {
+        self.watch_client(cx);
+        // Work that needs no wait costs no system call.
+        if let done @ Poll::Ready(_) = work.poll(cx) {
+            return done;
+        }
+        let has_output = !self.output.is_empty() || self.dirty;
+        if (has_output || self.client.invalidations.has_any()) && self.failed.is_none() {
+            // A pending write does not matter here: only `work` is awaited.
+            self.failed = self.poll_write_invalidations(cx).err();
+        }
+        Poll::Pending
     }
 
     /// Fails if the client went away while something was worked on.
@@ -417,18 +462,35 @@ impl ReplySink for Wire {
         F::Output: Send,
     {
         let mut work = pin!(work);
+        poll_fn(|cx| self.poll_during(cx, work.as_mut())).await
+    }
+
+    async fn unless_gone<F: Future + Send>(
+        &mut self,
+        mut work: Pin<&mut F>,
+        is_long_read: impl Fn() -> bool + Send + Sync,
+        is_last: bool,
+    ) -> Option<F::Output>
+    where
+        F::Output: Send,
+    {
+        let timer = pin!(None);
+        let mut watch = DepartureWatch::new(timer, is_last);
+        if self.failed.is_some() && is_long_read() {
+            return None;
+        }
         poll_fn(|cx| {
-            self.watch_client(cx);
-            // Work that needs no wait costs no system call.
-            if let done @ Poll::Ready(_) = work.as_mut().poll(cx) {
-                return done;
+            if let Poll::Ready(done) = self.poll_during(cx, work.as_mut()) {
+                return Poll::Ready(Some(done));
             }
-            let has_output = !self.output.is_empty() || self.dirty;
-            if (has_output || self.client.invalidations.has_any()) && self.failed.is_none() {
-                // A pending write does not matter here: only `work` is awaited.
-                self.failed = self.poll_write_invalidations(cx).err();
+            if !watch.has_begun() && !is_long_read() {
+                return Poll::Pending;
             }
-            Poll::Pending
+            let is_killed = self.presence.has_left() && self.client.closing.is_cancelled();
+            if self.failed.is_none() && !is_killed {
+                self.failed = Some(ready!(watch.poll(cx, self)));
+            }
+            Poll::Ready(None)
         })
         .await
     }

@@ -72,9 +72,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
             }
             deadline = deadline.filter(|_| part.continues);
             let (budget, is_alone) = self.budget_of(&part, &work);
-            if let Some(bytes) = needed_bytes.take() {
-                Box::pin(self.wait_for_budget(&budget, bytes)).await;
-            }
+            let stopped = match needed_bytes.take() {
+                Some(bytes) => Box::pin(self.wait_for_budget(&budget, bytes, &part.steps)).await.err(),
+                None => None,
+            };
             let count = part.steps.len();
             self.span = match count {
                 1 => ShardSpan::Needed,
@@ -85,7 +86,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 multi.kind = MultiKind::Pipeline { command_ranges: work.command_ranges(&part) };
             }
             // A command is shed whole or not at all.
-            let response = match shed.filter(|_| part.continues) {
+            let response = match shed.filter(|_| part.continues).or(stopped) {
                 Some(refusal) => Err(refusal),
                 None => {
                     self.continues = part.continues;

@@ -1,5 +1,7 @@
 //! The output side of a connection, as the pipeline sees it.
 
+use std::pin::Pin;
+
 use bytes::Bytes;
 use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_core::codec::resp::encode::Protocol;
@@ -23,6 +25,20 @@ pub(in crate::resp) trait ReplySink: Send {
     fn write_during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send
     where
         F::Output: Send;
+
+    /// Awaits `work` as `write_during` does. Once it `is_long_read`, returns `None` if the client has surely gone. `is_last`: no
+    /// command of the batch is still to be dispatched.
+    fn unless_gone<F: Future + Send>(
+        &mut self,
+        work: Pin<&mut F>,
+        _is_long_read: impl Fn() -> bool + Send + Sync,
+        _is_last: bool,
+    ) -> impl Future<Output = Option<F::Output>> + Send
+    where
+        F::Output: Send,
+    {
+        async move { Some(self.write_during(work).await) }
+    }
 
     /// Returns once the client has closed its side, and writes buffered replies meanwhile.
     fn closed(&mut self) -> impl Future<Output = ()> + Send;

@@ -8,11 +8,12 @@ use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::pops::delivers_elements;
-use raftcache_core::types::{Error, Reason, Resource};
+use raftcache_core::types::{Error, Resource, TransactionStep};
 use raftcache_service::{Operation, Response, ShardSpan};
 
 use super::Pipeline;
 use super::pop_delivery::{deliver, is_blocking};
+use super::request_length::{RequestLength, client_has_left};
 use crate::access::Authorization;
 use crate::front_end::RequestContext;
 use crate::resp::pipeline::reply_sink::ReplySink;
@@ -44,10 +45,16 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     /// Waits until the replies of other connections leave room for `bytes`.
-    pub(super) async fn wait_for_budget(&mut self, budget: &ReplyBudget, bytes: usize) {
+    ///
+    /// # Errors
+    /// The client has gone, and `steps` only read.
+    pub(super) async fn wait_for_budget(&mut self, budget: &ReplyBudget, bytes: usize, steps: &[TransactionStep]) -> Result<(), Error> {
         self.session.batch_permit = None;
         let _wait = self.resp.metrics.waits.begin(Resource::ReplyBytes.label());
-        self.sink.write_during(budget.wait_for(bytes)).await;
+        let only_reads = RequestLength::of_steps(steps) != RequestLength::Write;
+        let room = pin!(budget.wait_for(bytes));
+        let waited = self.sink.unless_gone(room, || only_reads, self.behind == 0).await;
+        waited.ok_or_else(client_has_left)
     }
 
     /// Waits until at most `bytes_max` bytes of replies are unwritten.
@@ -101,7 +108,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     ) -> Result<Response, Error> {
         let continues = std::mem::take(&mut self.continues);
         self.check_may_start()?;
-        let kind = operation.kind();
+        let (kind, length) = (operation.kind(), RequestLength::of(&operation));
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
         let mut call = RequestContext { authorization, client, continues, ..self.call() };
@@ -131,7 +138,15 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 Some(delivery) => {
                     deliver(self.sink, run, delivery, is_blocking, &mut self.has_left).await
                 }
-                None => Some(self.sink.write_during(run).await),
+                None => {
+                    let is_long_read = || match length {
+                        RequestLength::ShortRead => budget.has_missed(),
+                        RequestLength::LongRead => true,
+                        RequestLength::Write => false,
+                    };
+                    let done = self.sink.unless_gone(run, is_long_read, self.behind == 0).await;
+                    Some(done.unwrap_or_else(|| Err(client_has_left())))
+                }
             }
         };
         if let Some(tracking) = &mut self.session.tracking {
@@ -143,7 +158,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.waited = Duration::ZERO;
         result.unwrap_or_else(|| {
             self.drop_client();
-            Err(Reason::Lost { detail: "the client has left".to_owned() }.into())
+            Err(client_has_left())
         })
     }
 

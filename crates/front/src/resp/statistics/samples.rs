@@ -33,13 +33,14 @@ impl InfoSamples {
     }
 }
 
-/// Takes samples until the node stops.
+/// Takes samples until the node stops. Also sweeps the idle timers, which need no wake-up of their own.
 pub(in crate::resp) async fn run(resp: Arc<Resp>) {
     let peers = &resp.metrics.peers;
     let mut before = [0, 0, peers.received_bytes.get(), peers.sent_bytes.get()];
     let mut sampled = now();
     while resp.cancel.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         let used = resp.front.service.used_bytes();
+        resp.clients.sweep_idle_timers();
         let survey = resp.clients.survey();
         let [input, output, ..] = survey.traffic;
         let bytes = [input, output, peers.received_bytes.get(), peers.sent_bytes.get()];
