@@ -125,3 +125,24 @@ async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up()
     send(late, "SET k v");
     assert_eq!(receive::<()>(late).unwrap_err().code(), Some("CLUSTERDOWN"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_only_script_stops_when_its_client_has_gone() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "limits.script_time_max=60s", "--set", "clients.deadline_default=60s"];
+    let shape = Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") };
+    let cluster = ProcessCluster::start(shape).await;
+    let client = sent(&cluster.members[0].resp, "PING\r\nEVAL_RO 'while true do end' 1 q\r\n");
+    // With an unread reply, the close is a reset.
+    client.peek(&mut [0]).unwrap();
+    until("the script runs", FORMS, async || {
+        let control = &mut connect(&cluster, 0);
+        control.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+        send(control, "SET q v");
+        receive::<()>(control).err()
+    })
+    .await;
+    drop(client);
+    metric_is(&cluster, 0, r#"raftcache_scripts_total{outcome="killed""#, 1).await;
+    call::<()>(&mut connect(&cluster, 0), "SET q v");
+}

@@ -83,6 +83,7 @@ struct QueuedUnit {
     has_scripts: bool,
     form: EntryForm,
     queued_at: Instant,
+    deadline: Option<Instant>,
     /// Marked as sent when the unit is proposed.
     claim: Claim,
     reply: UnitSender,
@@ -155,6 +156,7 @@ impl BatchQueue {
             has_scripts,
             form,
             queued_at,
+            deadline: Some(deadline),
             claim: claim.clone(),
             reply,
         };

@@ -24,6 +24,8 @@ pub(super) struct Callers {
     /// Set if the entry has scripts.
     pub(super) order: Option<ScriptOrder>,
     pub(super) scripts_began: Option<Instant>,
+    /// The earliest deadline of the callers with scripts.
+    pub(super) scripts_deadline: Option<Instant>,
     /// The writes of a proposed entry, in its order; `None` if it is long.
     pub(super) writes: Option<Vec<Write>>,
 }

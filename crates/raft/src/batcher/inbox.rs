@@ -153,6 +153,7 @@ impl Batcher {
             has_scripts: false,
             form: EntryForm::Shared,
             queued_at: now(),
+            deadline: None,
             claim: Claim::default(),
             reply: responder.after_apply(),
         };

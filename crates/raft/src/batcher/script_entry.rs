@@ -2,6 +2,7 @@
 //! but parts is proposed until their entry is.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +13,17 @@ use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::{
-    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, Write, positions,
+    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, TransactionStep, Write, positions,
 };
+use tokio::time::timeout;
 
 use super::limit::Decision;
 use super::part_writer::limits_with_parts;
 use super::{Batcher, Callers, EntryForm, QueuedUnit};
 use crate::log_clock::Stamp;
+
+/// A kill spares a script that is not yet busy, so it is repeated.
+const KILL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Holds back scripts until every entry before them is applied. `replays` is the applied index while entries of earlier
 /// terms are still to be applied.
@@ -73,6 +78,16 @@ fn interleave<T>(is_script: &[bool], mut scripts_first: Vec<T>) -> Vec<T> {
     is_script.iter().filter_map(next).collect()
 }
 
+fn only_reads(command: &Command) -> bool {
+    match command {
+        Command::Script(script) => script.read_only,
+        Command::Transaction(transaction) => {
+            transaction.steps.iter().filter_map(TransactionStep::write).all(only_reads)
+        }
+        _ => false,
+    }
+}
+
 fn is_large_result(write: &Write) -> bool {
     matches!(write.command, Command::ScriptResult(_)) && needs_parts(write_bytes(write), 1)
 }
@@ -100,7 +115,11 @@ impl Batcher {
         mut callers: Callers,
     ) {
         callers.scripts_began = Some(now());
-        let (mut writes, order, mut is_long) = match self.run_scripts(&stamp, writes).await {
+        let ran = match writes.iter().all(|write| only_reads(&write.command)) {
+            true => self.run_while_awaited(&stamp, writes, &mut callers).await,
+            false => self.run_scripts(&stamp, writes).await,
+        };
+        let (mut writes, order, mut is_long) = match ran {
             Ok(run) => run,
             Err(error) => return self.drop_entry(callers, &error),
         };
@@ -153,6 +172,30 @@ impl Batcher {
     fn drop_entry(&mut self, callers: Callers, error: &Error) {
         self.gate.on_dropped();
         callers.fail(error);
+    }
+
+    /// Runs read-only scripts, and stops them if all their callers leave. Nothing is logged then, so a retry runs them again.
+    async fn run_while_awaited(
+        &mut self,
+        stamp: &Stamp,
+        writes: Vec<Write>,
+        callers: &mut Callers,
+    ) -> Result<(Vec<Write>, ScriptOrder, bool), Error> {
+        let control = self.scripts.control();
+        let mut run = pin!(self.run_scripts(stamp, writes));
+        tokio::select! {
+            biased;
+            ran = &mut run => return ran,
+            () = callers.all_left() => {}
+        }
+        // A caller whose attempt has timed out may fetch the reply with its next one.
+        if callers.scripts_deadline.is_none_or(|deadline| now() >= deadline) {
+            return run.await;
+        }
+        while timeout(KILL_INTERVAL, &mut run).await.is_err() {
+            control.kill_switch.kill();
+        }
+        Err(Reason::ScriptNotRun.into())
     }
 
     /// Runs the scripts among `writes`. Returns their results, followed by the other writes. Callers whose writes share

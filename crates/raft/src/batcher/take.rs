@@ -45,7 +45,11 @@ impl Batcher {
             match verdict {
                 Ok(()) if next.claim.send() => {
                     callers.waiting.push((next.writes.len(), next.reply));
-                    has_scripts |= next.has_scripts;
+                    if next.has_scripts {
+                        has_scripts = true;
+                        let deadlines = [callers.scripts_deadline, next.deadline];
+                        callers.scripts_deadline = deadlines.into_iter().flatten().min();
+                    }
                     form = next.form;
                     taken += next.positions;
                     writes.extend(next.writes);
