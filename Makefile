@@ -316,6 +316,11 @@ bench-modules: ## Measure JSON documents and Bloom filters beside SET and GET
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows modules --seconds 1 $(BENCH_FLAGS)
 
+.PHONY: bench-idle
+bench-idle: ## Measure idle workers and idle connections beside Valkey
+	@$(SERVER)
+	exec python3 -m benches.compare.idle_clients --binary "$$binary" $(BENCH_FLAGS)
+
 bench-scaling: ## Count CPU and messages at 3, 5 and 9 nodes, and the serial work
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows nodes,serial-share --seconds 1 $(BENCH_FLAGS)

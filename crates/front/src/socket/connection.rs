@@ -95,7 +95,8 @@ impl Connection {
 
     /// Whether the client has closed or half-closed its socket, also behind input that is still unread.
     pub(crate) fn has_input_ended(&self) -> bool {
-        let ready = self.socket.as_ref().tcp().and_then(|tcp| tcp.ready(Interest::READABLE).now_or_never());
+        let ready =
+            self.socket.as_ref().tcp().and_then(|tcp| tcp.ready(Interest::READABLE).now_or_never());
         matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 

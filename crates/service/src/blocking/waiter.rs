@@ -25,7 +25,7 @@ use raftcache_core::types::{
 use tokio::time::sleep_until;
 
 use super::wait_list::PLACE_TTL_US;
-use super::waiters::renewals::{WantedPlaces, ShardPlaces};
+use super::waiters::renewals::{ShardPlaces, WantedPlaces};
 use super::waiters::{FRAME_TIMEOUT, Waiters, Wakeup};
 use crate::request::{Multi, Operation, Response};
 

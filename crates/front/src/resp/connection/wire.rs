@@ -115,7 +115,9 @@ impl Wire {
             }
             match self.poll_read(cx) {
                 // Everything was taken: the connection is idle from now on.
-                Poll::Pending if wrote.is_ready() && (waited || self.has_idled()) => Poll::Ready(Ok(Event::Drained)),
+                Poll::Pending if wrote.is_ready() && (waited || self.has_idled()) => {
+                    Poll::Ready(Ok(Event::Drained))
+                }
                 read => read,
             }
         })
@@ -152,7 +154,11 @@ impl Wire {
 
     /// Polls `work`, and writes buffered replies while it waits.
     #[inline]
-    fn poll_during<F: Future>(&mut self, cx: &mut Context<'_>, work: Pin<&mut F>) -> Poll<F::Output> {
+    fn poll_during<F: Future>(
+        &mut self,
+        cx: &mut Context<'_>,
+        work: Pin<&mut F>,
+    ) -> Poll<F::Output> {
         self.watch_client(cx);
         // Work that needs no wait costs no system call.
         if let done @ Poll::Ready(_) = work.poll(cx) {

@@ -73,7 +73,9 @@ impl<O: ReplySink> Pipeline<'_, O> {
             deadline = deadline.filter(|_| part.continues);
             let (budget, is_alone) = self.budget_of(&part, &work);
             let stopped = match needed_bytes.take() {
-                Some(bytes) => Box::pin(self.wait_for_budget(&budget, bytes, &part.steps)).await.err(),
+                Some(bytes) => {
+                    Box::pin(self.wait_for_budget(&budget, bytes, &part.steps)).await.err()
+                }
                 None => None,
             };
             let count = part.steps.len();

@@ -48,7 +48,12 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     ///
     /// # Errors
     /// The client has gone, and `steps` only read.
-    pub(super) async fn wait_for_budget(&mut self, budget: &ReplyBudget, bytes: usize, steps: &[TransactionStep]) -> Result<(), Error> {
+    pub(super) async fn wait_for_budget(
+        &mut self,
+        budget: &ReplyBudget,
+        bytes: usize,
+        steps: &[TransactionStep],
+    ) -> Result<(), Error> {
         self.session.batch_permit = None;
         let _wait = self.resp.metrics.waits.begin(Resource::ReplyBytes.label());
         let only_reads = RequestLength::of_steps(steps) != RequestLength::Write;
