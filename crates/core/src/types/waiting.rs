@@ -114,7 +114,7 @@ pub enum WaitNotice {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WaitRenewal {
     pub waiter: u64,
-    /// The number of keys in that check. Invariant: at most `CALL_KEYS_MAX`.
+    /// The number of distinct keys in that check. Invariant: at most `CALL_KEYS_MAX`.
     pub keys: usize,
     pub succession: Option<Succession>,
 }

@@ -12,7 +12,6 @@ use prometheus::{IntCounterVec, IntGauge};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
 use raftcache_client::shared::cork::Corked;
-use rustix::net::SendFlags;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -105,16 +104,6 @@ impl Connection {
         match self.socket.as_ref().tcp().map(|tcp| tcp.try_write(&[])) {
             Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             _ => Ok(()),
-        }
-    }
-
-    /// A closed socket answers urgent data with a reset, and a half-closed one keeps it out of its stream. Send it only once: a
-    /// second byte would move the first into the stream.
-    pub(crate) fn send_urgent_byte(&self) {
-        // A Unix socket has no such address, and knows of a close anyway.
-        let tcp = self.socket.as_ref().tcp().filter(|tcp| tcp.local_addr().is_ok());
-        if let Some(Err(error)) = tcp.map(|tcp| rustix::net::send(tcp, b"\n", SendFlags::OOB)) {
-            tracing::debug!(%error, "cannot probe a connection: its read goes on");
         }
     }
 

@@ -441,6 +441,7 @@ async fn idle_cost(level: Level, line: &str) -> usize {
 async fn idle_workers_cost_a_few_frames_and_barriers_for_their_node() {
     for line in [
         "BRPOP a 0",
+        "BRPOP a a b 0",
         "BZPOPMIN key# 0",
         "BLMOVE a {a}taken# LEFT LEFT 5",
         "BRPOP b a key# 1",

@@ -1,6 +1,6 @@
 //! One blocking command, from its first check to its reply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -376,7 +376,8 @@ impl Waiter {
         for ((shard, indices), answer) in by_shard.into_iter().zip(answers) {
             match answer {
                 Ok((leader, keys)) => {
-                    let places = ShardPlaces { shard, leader, keys: keys.len(), were_empty: true };
+                    let count = self.count_places(&indices);
+                    let places = ShardPlaces { shard, leader, keys: count, were_empty: true };
                     round.places.extend(table.level.has_wait_renewals().then_some(places));
                     indices.into_iter().zip(keys).for_each(|(at, key)| round.keys[at] = Some(key))
                 }
@@ -384,6 +385,14 @@ impl Waiter {
             }
         }
         round
+    }
+
+    /// A repeated key has one place. That cannot stand for two ids in a stream, so the count of such a wait never matches.
+    fn count_places(&self, indices: &[usize]) -> usize {
+        if indices.len() == 1 || self.command.awaited == Awaited::Stream {
+            return indices.len();
+        }
+        BTreeSet::from_iter(indices.iter().map(|at| &self.command.awaited_keys()[*at])).len()
     }
 
     fn check_of(&self, indices: &[usize], mode: CheckMode) -> WaitCheck {

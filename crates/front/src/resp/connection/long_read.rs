@@ -1,6 +1,6 @@
 //! Finds out whether the client of a long read has gone (docs/adr/0072-idle-clients.md).
 //!
-//! Only a reset proves that: a client that has merely ended its input still wants its reply.
+//! A reset proves that. The end of the input does not, but a client that still wants its reply ends its input at once.
 
 use std::io;
 use std::pin::Pin;
@@ -11,22 +11,25 @@ use raftcache_base::runtime::clock::now;
 use tokio::time::{Sleep, sleep};
 
 use super::wire::Wire;
+use crate::resp::pipeline::reply_sink::ReplySink as _;
 
-/// A client that half-closes as `nc -N` does has done so before the first look.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// A client whose input ends after so many looks has given up.
+pub(super) const HALF_CLOSE_LOOKS: u32 = 5;
 
 /// Looks at the socket while one read runs.
 pub(super) struct DepartureWatch<'a> {
     timer: Pin<&'a mut Option<Sleep>>,
-    /// No command follows the read in its batch.
+    /// The pipeline has dispatched all commands of its batch.
     is_last: bool,
-    was_open: bool,
+    /// The looks that have found the input open.
+    open_looks: u32,
 }
 
 impl<'a> DepartureWatch<'a> {
     #[inline]
     pub(super) fn new(timer: Pin<&'a mut Option<Sleep>>, is_last: bool) -> Self {
-        DepartureWatch { timer, is_last, was_open: false }
+        DepartureWatch { timer, is_last, open_looks: 0 }
     }
 
     #[inline]
@@ -34,8 +37,8 @@ impl<'a> DepartureWatch<'a> {
         self.timer.is_some()
     }
 
-    /// Ready with the error of a connection that was reset.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<io::Error> {
+    /// Ready once the client has given up, or with the error of a connection that was reset.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<io::Result<()>> {
         if !self.has_begun() {
             self.timer.set(Some(sleep(LOOK_INTERVAL)));
         }
@@ -43,17 +46,12 @@ impl<'a> DepartureWatch<'a> {
             let mut timer = self.timer.as_mut().as_pin_mut().expect("it is set above");
             ready!(timer.as_mut().poll(cx));
             timer.reset(now() + LOOK_INTERVAL);
-            if let Err(error) = wire.socket().check_not_reset() {
-                return Poll::Ready(error);
-            }
-            let is_open = !wire.socket().has_input_ended();
-            // A reset would also end the commands that follow.
-            if std::mem::replace(&mut self.was_open, is_open)
-                && !is_open
-                && self.is_last
-                && wire.has_nothing_pending()
+            wire.socket().check_not_reset()?;
+            if !wire.socket().has_input_ended() {
+                self.open_looks = self.open_looks.saturating_add(1);
+            } else if self.open_looks >= HALF_CLOSE_LOOKS && self.is_last && !wire.has_more_input()
             {
-                wire.socket().send_urgent_byte();
+                return Poll::Ready(Ok(()));
             }
         }
     }

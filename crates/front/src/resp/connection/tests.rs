@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use super::RespConnection;
-use super::long_read::LOOK_INTERVAL;
+use super::long_read::{HALF_CLOSE_LOOKS, LOOK_INTERVAL};
 use super::parking::BUSY_BATCHES;
 use crate::FrontLimits;
 use crate::resp::shared::Resp;
@@ -74,7 +74,7 @@ async fn after_a_close(first: &str, second: &str) -> (Duration, usize) {
     service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
     let (connection, mut client) = connect(resp, first).await;
     let served = spawn("connection", connection.serve());
-    sleep(3 * LOOK_INTERVAL).await;
+    sleep((HALF_CLOSE_LOOKS + 1) * LOOK_INTERVAL).await;
     client.write_all(second.as_bytes()).await.unwrap();
     drop(client);
     let closed = now();
@@ -86,8 +86,21 @@ async fn after_a_close(first: &str, second: &str) -> (Duration, usize) {
 async fn a_long_read_stops_when_its_client_has_gone() {
     for read in ["KEYS *\r\n", "LRANGE k 0 -1\r\n", "GET k\r\nHGETALL h\r\n"] {
         let (time, requests) = after_a_close(read, "").await;
-        assert!(time <= 4 * LOOK_INTERVAL && requests == 1, "{read}: {time:?}");
+        assert!(time <= 2 * LOOK_INTERVAL && requests == 1, "{read}: {time:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_stops_all_long_reads_of_a_pipeline() {
+    let (resp, service) = front(FrontLimits::default());
+    service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
+    let (connection, client) = connect(resp, &format!("PING\r\n{}", "KEYS *\r\n".repeat(5))).await;
+    // The closed socket answers the first reply with a reset.
+    drop(client);
+    let closed = now();
+    connection.serve().await;
+    assert!(now() - closed <= 2 * LOOK_INTERVAL);
+    assert_eq!(service.seen.lock().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,7 +117,7 @@ async fn the_writes_before_a_close_still_run() {
 
 #[tokio::test(start_paused = true)]
 async fn a_half_closed_client_gets_the_reply_of_its_long_read() {
-    for delay in [Duration::ZERO, 3 * LOOK_INTERVAL] {
+    for delay in [Duration::ZERO, (HALF_CLOSE_LOOKS - 1) * LOOK_INTERVAL] {
         let (resp, service) = front(FrontLimits::default());
         service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
         let (connection, mut client) = connect(resp, "PING\r\nKEYS *\r\n").await;

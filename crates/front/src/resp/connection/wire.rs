@@ -147,11 +147,6 @@ impl Wire {
         &self.socket
     }
 
-    /// Whether all earlier replies are written, and the client has sent nothing behind the running commands.
-    pub(super) fn has_nothing_pending(&mut self) -> bool {
-        self.output.is_empty() && !self.dirty && !self.has_more_input()
-    }
-
     /// Polls `work`, and writes buffered replies while it waits.
     #[inline]
     fn poll_during<F: Future>(
@@ -494,7 +489,8 @@ impl ReplySink for Wire {
             }
             let is_killed = self.presence.has_left() && self.client.closing.is_cancelled();
             if self.failed.is_none() && !is_killed {
-                self.failed = Some(ready!(watch.poll(cx, self)));
+                let left = ready!(watch.poll(cx, self));
+                self.failed = self.failed.take().or(left.err());
             }
             Poll::Ready(None)
         })

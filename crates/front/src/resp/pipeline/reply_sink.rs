@@ -26,7 +26,7 @@ pub(in crate::resp) trait ReplySink: Send {
     where
         F::Output: Send;
 
-    /// Awaits `work` as `write_during` does. Once it `is_long_read`, returns `None` if the client has surely gone. `is_last`: no
+    /// Awaits `work` as `write_during` does. Once it `is_long_read`, returns `None` if the client has gone. `is_last`: no
     /// command of the batch is still to be dispatched.
     fn unless_gone<F: Future + Send>(
         &mut self,

@@ -8,7 +8,7 @@ use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::pops::delivers_elements;
-use raftcache_core::types::{Error, Resource, TransactionStep};
+use raftcache_core::types::{Error, Reason, Resource, TransactionStep};
 use raftcache_service::{Operation, Response, ShardSpan};
 
 use super::Pipeline;
@@ -163,7 +163,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.waited = Duration::ZERO;
         result.unwrap_or_else(|| {
             self.drop_client();
-            Err(client_has_left())
+            Err(Reason::Lost { detail: "the client has left".to_owned() }.into())
         })
     }
 

@@ -63,8 +63,8 @@ impl RequestLength {
     }
 }
 
-/// The result of a request that was stopped. Nobody reads it.
+/// The result of a read that was stopped. Only a client that has half-closed late gets it.
 #[cold]
 pub(super) fn client_has_left() -> Error {
-    Reason::Lost { detail: "the client has left".to_owned() }.into()
+    Reason::ReadFailed { detail: "the client has ended its input".to_owned() }.into()
 }
