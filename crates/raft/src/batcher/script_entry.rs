@@ -13,7 +13,8 @@ use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::{
-    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, TransactionStep, Write, positions,
+    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, TransactionStep,
+    Write, positions,
 };
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use raftcache_core::redis::command_table::row_of;
 use raftcache_core::types::{Command, Error, Query, Reason, ShardOp, TransactionStep};
-use raftcache_service::Operation;
+use raftcache_service::{MultiKind, Operation};
 
 /// In the order in which one step decides for a whole request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -21,7 +21,7 @@ impl RequestLength {
             Operation::Shard(ShardOp::Read { query, .. }) => Self::of_query(query),
             Operation::Shard(ShardOp::Write(write)) => Self::of_command(&write.command),
             // A transaction may have commands that run after its commit, such as `PUBLISH`.
-            Operation::Multi(multi) if !multi.atomic && multi.item_lengths.is_empty() => {
+            Operation::Multi(multi) if matches!(multi.kind, MultiKind::Pipeline { .. }) => {
                 Self::of_steps(&multi.steps)
             }
             Operation::Scan(_) => RequestLength::LongRead,
