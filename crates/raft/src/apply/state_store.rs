@@ -524,21 +524,25 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         })?;
         let mut machine = self.restore(meta, snapshot).await.map_err(|error| self.fatal(error))?;
         self.digests.clear();
-        let mut state = self.shared.write();
-        machine.take_over(&state.machine);
-        machine.skip_to(meta.last_log_id.map_or(0, |id| id.index));
-        let installed = AppliedMachine {
-            machine,
-            applied: meta.last_log_id,
-            membership: meta.last_membership.clone(),
-            installs: state.installs + 1,
-            stopped: state.stopped,
+        let replaced = {
+            let mut state = self.shared.write();
+            machine.take_over(&state.machine);
+            machine.skip_to(meta.last_log_id.map_or(0, |id| id.index));
+            let installed = AppliedMachine {
+                machine,
+                applied: meta.last_log_id,
+                membership: meta.last_membership.clone(),
+                installs: state.installs + 1,
+                stopped: state.stopped,
+            };
+            Box::new(std::mem::replace(&mut *state, installed))
         };
-        let replaced = std::mem::replace(&mut *state, installed);
-        drop(state);
         if self.tier.residency().is_some() {
             // Each cold value releases its record.
-            drop_elsewhere(&self.files, Some(Box::new(replaced)));
+            drop_elsewhere(&self.files, Some(replaced));
+        } else {
+            // Awaited, so that the next transfer never finds two machines in memory (INV-8).
+            self.files.offload(move || drop(replaced)).await;
         }
         self.on_demand_build = None;
         self.pace = None;

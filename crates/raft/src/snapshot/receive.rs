@@ -257,9 +257,11 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         raft: &Raft<TypeConfig, StateStore<M>>,
         transfer: Incoming<M>,
     ) -> Result<Bytes, PeerRefusal> {
+        // It takes time for each key, in which the node's other groups would miss their heartbeats.
+        let restorer = transfer.restorer.map(Box::new);
+        let finish = move || restorer.map(|restorer| restorer.finish().map(Box::new));
+        let mut machine = self.files.offload(finish).await.transpose().map_err(refuse)?;
         self.machine.free().await;
-        let machine = transfer.restorer.map(|restorer| restorer.finish().map(Box::new));
-        let mut machine = machine.transpose().map_err(refuse)?;
         if let Some(machine) = machine.as_mut().filter(|_| is_disabled(Safeguard::TakeOverLast)) {
             machine.take_over(&self.machine.read().machine);
         }
