@@ -40,6 +40,7 @@ pub fn begin_backup(
                 shards: table.slots.iter().copied().collect(),
                 slots: table.slots.len() as u64,
                 step_ms,
+                deadline,
             };
             let Err(detail) = attempt.run(node).await else { return Ok(id) };
             tracing::debug!(detail, "cannot begin a backup yet");
@@ -58,6 +59,7 @@ struct BackupAttempt<'a> {
     shards: BTreeSet<ShardId>,
     slots: u64,
     step_ms: u32,
+    deadline: Instant,
 }
 
 impl BackupAttempt<'_> {
@@ -84,7 +86,11 @@ impl BackupAttempt<'_> {
             let (generation, index) = (held.generation, held.index);
             begins.push(Message::BeginBackup { generation, batch, index, total_bytes });
         }
-        match self.ask(begins).await?.iter().find(|(_, begun)| !matches!(begun, Response::Done)) {
+        // To give up now would waste the walks of the other shards, and the next attempt would have to wait for their
+        // end. The wait stops no writer for longer, because its hold lapses.
+        let until = self.deadline.min(now() + Duration::from_millis(STEP_MS_MAX.into()));
+        let answers = self.ask_until(begins, until.max(self.step_end())).await?;
+        match answers.iter().find(|(_, begun)| !matches!(begun, Response::Done)) {
             Some((shard, _)) => Err(format!("the hold of shard {} has lapsed", shard.0)),
             None => Ok(()),
         }
@@ -104,9 +110,21 @@ impl BackupAttempt<'_> {
         if owned == self.slots { Ok(total_bytes) } else { Err("slots are moving".to_owned()) }
     }
 
-    /// Sends one message to each shard.
+    fn step_end(&self) -> Instant {
+        now() + Duration::from_millis(self.step_ms.into())
+    }
+
     async fn ask(&self, messages: Vec<Message>) -> Result<Vec<(ShardId, Response)>, String> {
-        let (deadline, mut sent) = (now() + Duration::from_millis(self.step_ms.into()), Vec::new());
+        self.ask_until(messages, self.step_end()).await
+    }
+
+    /// Sends one message to each shard.
+    async fn ask_until(
+        &self,
+        messages: Vec<Message>,
+        deadline: Instant,
+    ) -> Result<Vec<(ShardId, Response)>, String> {
+        let mut sent = Vec::new();
         for (shard, message) in self.shards.iter().zip(messages) {
             sent.push(self.peers.send(*shard, message, deadline));
         }
@@ -116,5 +134,69 @@ impl BackupAttempt<'_> {
             Err(error) => Err(format!("shard {}: {error}", shard.0)),
         });
         named.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use raftcache_core::cluster::table::RoutingTable;
+    use raftcache_core::types::{ClockUpdate, Generation};
+    use tokio::time::timeout_at;
+
+    use super::*;
+    use crate::cross_shard::Held;
+
+    /// Three shards of one slot each. The last leader is slow to confirm its leadership.
+    #[derive(Default)]
+    struct BusyLeader {
+        walks: AtomicUsize,
+    }
+
+    impl Participants for BusyLeader {
+        fn send(
+            &self,
+            shard: ShardId,
+            message: Message,
+            deadline: Instant,
+        ) -> BoxFuture<'_, Result<Response, Error>> {
+            let answer = async move {
+                match message {
+                    Message::AnnounceBackup(_) => Response::Contents { slots: 1, bytes: 0 },
+                    Message::Hold(_) => Response::Held(Held {
+                        generation: Generation(1),
+                        term: 1,
+                        index: 1,
+                        stamp_ms: 0,
+                        clock: ClockUpdate::default(),
+                    }),
+                    Message::BeginBackup { .. } => {
+                        sleep(Duration::from_millis(if shard.0 == 2 { 250 } else { 0 })).await;
+                        self.walks.fetch_add(1, Ordering::Relaxed);
+                        Response::Done
+                    }
+                    _ => Response::Done,
+                }
+            };
+            Box::pin(async move {
+                timeout_at(deadline, answer).await.map_err(|_| Reason::NotReady.into())
+            })
+        }
+
+        fn table(&self) -> Arc<RoutingTable> {
+            Arc::new(RoutingTable {
+                slots: (0..3).map(ShardId).collect(),
+                ..RoutingTable::default()
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_leader_makes_no_shard_write_a_second_snapshot() {
+        let peers = BusyLeader::default();
+        begin_backup(&peers, NodeId(1), now() + Duration::from_secs(60)).await.unwrap();
+        assert_eq!(peers.walks.into_inner(), 3);
     }
 }
