@@ -32,6 +32,9 @@ pub trait ReplicaHost: Send + Sync + 'static {
     /// Starts a shard replica. Does nothing if it already runs.
     fn start_replica(&self, start: StartReplica) -> BoxFuture<'_, Result<(), HostError>>;
 
+    /// How many replicas may start side by side. At least 1.
+    fn parallel_starts(&self) -> usize;
+
     /// Stops a replica and keeps its log. Does nothing if it does not run.
     fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>>;
 

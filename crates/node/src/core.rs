@@ -414,7 +414,7 @@ async fn make_host(
         started: Arc::new(parking_lot::Mutex::new(started)),
         controller: parking_lot::Mutex::default(),
         control_storage: parking_lot::Mutex::default(),
-        closed: tokio::sync::Mutex::new(false),
+        closed: tokio::sync::RwLock::new(false),
         stalled: std::sync::atomic::AtomicUsize::new(0),
         leaving: parking_lot::Mutex::default(),
         recovering: Default::default(),

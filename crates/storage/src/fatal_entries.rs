@@ -80,8 +80,8 @@ impl Suspect {
 /// The contents of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Marks {
-    /// A replica is replaying its log.
-    is_replaying: bool,
+    /// The replicas that are replaying their logs. The file only says whether there is one.
+    replaying: usize,
     applying: Option<MarkedEntry>,
     /// The oldest first.
     suspects: Vec<Suspect>,
@@ -103,7 +103,7 @@ impl Marks {
 
     /// Takes over the marks of the previous process.
     fn on_restart(&mut self) {
-        self.is_replaying = false;
+        self.replaying = 0;
         let Some(entry) = self.applying.take() else {
             // An operator may have added memory. After a death in an entry the holds stay, or two fatal entries would
             // take turns for ever.
@@ -143,7 +143,7 @@ impl Marks {
             put_varint(out, entry.last_index);
         };
         let mut body = BytesMut::new();
-        body.put_slice(&[FORMAT, self.is_replaying.into(), self.applying.is_some().into()]);
+        body.put_slice(&[FORMAT, (self.replaying > 0).into(), self.applying.is_some().into()]);
         if let Some(entry) = &self.applying {
             put_entry(&mut body, entry);
         }
@@ -167,7 +167,7 @@ impl Marks {
         };
         let input = &mut unseal(get_bytes(&mut bytes, "marks")?.into())?;
         wire::check_format("the file", get_u8(input, "format")?, FORMAT..=FORMAT)?;
-        let mut marks = Marks { is_replaying: get_flag(input)?, ..Marks::default() };
+        let mut marks = Marks { replaying: get_flag(input)?.into(), ..Marks::default() };
         if get_flag(input)? {
             marks.applying = Some(get_entry(input)?);
         }
@@ -216,7 +216,7 @@ impl FatalEntries {
             marks: Mutex::default(),
             turn: Arc::default(),
             has_crashed,
-            has_crashed_in_replay: marks.is_replaying,
+            has_crashed_in_replay: marks.replaying > 0,
             has_write_failed: AtomicBool::new(false),
         };
         marks.on_restart();
@@ -234,6 +234,11 @@ impl FatalEntries {
         {
             warn_unmarked(&error);
         }
+    }
+
+    /// Whether the previous process ended while a replica loaded its snapshot or replayed its log.
+    pub fn has_crashed_in_replay(&self) -> bool {
+        self.has_crashed_in_replay
     }
 
     /// The entries at which replicas are held, including replicas that have left their groups since.
@@ -337,15 +342,15 @@ impl EntryMarker {
         EntryMark { marker: self.clone(), index, is_applied: false, _turn: turn }
     }
 
-    /// The replica begins to replay its log. Replicas start one at a time.
+    /// The replica begins to replay its log.
     pub fn on_replay_begun(&self) {
-        self.entries.update(|marks| marks.is_replaying = true);
+        self.entries.update(|marks| marks.replaying += 1);
     }
 
     /// The replay has ended, with or without an error, at the index `applied`.
     pub fn on_replay_ended(&self, applied: u64) {
         self.entries.update(|marks| {
-            marks.is_replaying = false;
+            marks.replaying = marks.replaying.saturating_sub(1);
             // A snapshot may have covered a suspect.
             marks.suspects.retain(|it| it.entry.key != self.key || it.entry.index > applied);
         });

@@ -4,17 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, ReportLost};
-use raftcache_core::cluster::reconcile::{Action, abandoned, diff, wanted};
+use raftcache_core::cluster::reconcile::{Action, StartReplica, abandoned, diff, wanted};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::ids::names;
 use raftcache_core::types::limits::LOST_REPORTED_MAX;
-use raftcache_core::types::{Generation, GroupId, LogKey, NodeId, ReplicaId, RoutingEpoch};
+use raftcache_core::types::{Generation, GroupId, LogKey, NodeId, Reason, ReplicaId, RoutingEpoch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
@@ -161,14 +165,25 @@ impl Driver {
         let mut actions = diff(table, self.node, self.store_id, &self.host.running());
         actions.retain(|it| !matches!(it, Action::Start(start) if self.host.is_held(start.key)));
         self.log_starts(&actions);
-        let mut settled = true;
+        let (mut settled, parallel) = (true, self.host.parallel_starts());
+        let mut starts = FuturesUnordered::new();
         for action in actions {
+            if starts.len() >= parallel
+                && let Some(started) = starts.next().await
+            {
+                settled &= self.record(started);
+            }
             if cancel.is_cancelled() {
-                return true;
+                break;
             }
             let result = match action {
                 Action::Start(start) if self.lost.contains(&start.key) => continue,
-                Action::Start(start) => self.host.start_replica(start).await,
+                Action::Start(start) if parallel == 1 => self.host.start_replica(start).await,
+                // All stops have ended, because they come first.
+                Action::Start(start) => {
+                    starts.push(self.spawn_start(start));
+                    continue;
+                }
                 // A lost replica that is still placed here keeps its log in place.
                 Action::Stop(key) if self.is_placed(table, key) => {
                     tracing::warn!(replica = %key, "stopping a replica that the cluster counts as lost");
@@ -179,24 +194,46 @@ impl Driver {
                     self.remove_replica(table, key).await
                 }
             };
-            match result {
-                Ok(()) => {}
-                Err(HostError::LogLost(key)) => {
-                    tracing::error!(replica = %key, "log lost: the replica needs a fresh id");
-                    self.lost.insert(key);
-                    self.unreported.insert(key.replica);
-                }
-                Err(HostError::Unreadable(key)) => {
-                    tracing::error!(replica = %key, "cannot read the log or snapshot; not started");
-                    self.lost.insert(key);
-                }
-                Err(HostError::Failed(error)) => {
-                    tracing::warn!(%error, "cannot start or stop a replica; will retry");
-                    settled = false;
-                }
-            }
+            settled &= self.record(result);
+        }
+        while let Some(started) = starts.next().await {
+            settled &= self.record(started);
         }
         settled
+    }
+
+    /// Starts a replica in a task of its own, because its log is replayed on the task's thread.
+    fn spawn_start(&self, start: StartReplica) -> BoxFuture<'static, Result<(), HostError>> {
+        let host = Arc::clone(&self.host);
+        let started = task::spawn("replica start", async move { host.start_replica(start).await });
+        let started = AbortOnDropHandle::new(started);
+        Box::pin(async move {
+            started.await.ok().flatten().unwrap_or_else(|| {
+                let detail = "the start of a replica did not finish".to_owned();
+                Err(HostError::Failed(Reason::Internal { detail }.into()))
+            })
+        })
+    }
+
+    /// Records the result of a start or a stop. False if it has to be retried.
+    fn record(&mut self, result: Result<(), HostError>) -> bool {
+        match result {
+            Ok(()) => {}
+            Err(HostError::LogLost(key)) => {
+                tracing::error!(replica = %key, "log lost: the replica needs a fresh id");
+                self.lost.insert(key);
+                self.unreported.insert(key.replica);
+            }
+            Err(HostError::Unreadable(key)) => {
+                tracing::error!(replica = %key, "cannot read the log or snapshot; not started");
+                self.lost.insert(key);
+            }
+            Err(HostError::Failed(error)) => {
+                tracing::warn!(%error, "cannot start or stop a replica; will retry");
+                return false;
+            }
+        }
+        true
     }
 
     /// Removes a replica that is no longer placed here. Its data is deleted only if the table lists it as moved, and is

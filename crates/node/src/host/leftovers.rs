@@ -239,7 +239,7 @@ impl Host {
 
     /// Stops the replica for good, and sets its state aside or deletes it.
     pub(crate) async fn end_replica(&self, key: LogKey, keeps: bool) -> Result<(), HostError> {
-        let _alone = self.closed.lock().await;
+        let _alone = self.closed.write().await;
         if self.registry.get(key.group).is_some_and(|group| group.replica().key() == key)
             && let Some(group) = self.registry.remove(key.group)
         {

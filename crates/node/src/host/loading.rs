@@ -1,6 +1,6 @@
 //! The progress of this node's start, and of the snapshots that it sends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use raftcache_raft::replication::copies::CopyProgress;
 
 use crate::host::Host;
 
-/// Replicas start one after another. After a longer gap, the next belongs to another start.
+/// After a longer time in which no replica loads, the next belongs to another start.
 const GAP_MAX: Duration = Duration::from_secs(5);
 /// A rate says little before this time.
 const ESTIMATE_AFTER: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ struct StartRun {
     /// When the last of `loaded` ended.
     advanced_at: Instant,
     loaded: BTreeSet<ShardId>,
-    current: Option<(ShardId, Arc<ReplayProgress>)>,
+    loading: BTreeMap<ShardId, Arc<ReplayProgress>>,
 }
 
 /// Follows the replicas that load from the disk. The lock is held briefly.
@@ -33,28 +33,34 @@ struct StartRun {
 pub(crate) struct StartTracker(Mutex<Option<StartRun>>);
 
 /// Shows a replica as loading until it is dropped.
-pub(super) struct LoadingGuard<'a>(&'a StartTracker);
+pub(super) struct LoadingGuard<'a>(&'a StartTracker, ShardId);
 
 impl StartTracker {
     pub(super) fn begin(&self, shard: ShardId, replay: &Arc<ReplayProgress>) -> LoadingGuard<'_> {
         let (mut run, at) = (self.0.lock(), now());
-        let last =
-            run.take().filter(|run| at - run.advanced_at < GAP_MAX && !run.loaded.contains(&shard));
-        let (began, loaded) = last.map_or((at, BTreeSet::new()), |run| (run.began, run.loaded));
-        let current = Some((shard, Arc::clone(replay)));
-        *run = Some(StartRun { began, advanced_at: at, loaded, current });
-        LoadingGuard(self)
+        let has_ended = |run: &mut StartRun| {
+            run.loading.is_empty()
+                && (at - run.advanced_at >= GAP_MAX || run.loaded.contains(&shard))
+        };
+        run.take_if(has_ended);
+        let (loaded, loading) = Default::default();
+        let run = run.get_or_insert(StartRun { began: at, advanced_at: at, loaded, loading });
+        run.loaded.remove(&shard);
+        run.loading.insert(shard, Arc::clone(replay));
+        LoadingGuard(self, shard)
     }
 
     fn running(&self) -> Option<StartRun> {
-        self.0.lock().as_ref().filter(|run| run.current.is_some()).cloned()
+        self.0.lock().as_ref().filter(|run| !run.loading.is_empty()).cloned()
     }
 }
 
 impl Drop for LoadingGuard<'_> {
     fn drop(&mut self) {
-        if let Some(run) = self.0.0.lock().as_mut() {
-            run.loaded.extend(run.current.take().map(|(shard, _)| shard));
+        let LoadingGuard(tracker, shard) = *self;
+        if let Some(run) = tracker.0.lock().as_mut() {
+            run.loading.remove(&shard);
+            run.loaded.insert(shard);
             run.advanced_at = now();
         }
     }
@@ -68,15 +74,21 @@ impl StartRun {
         waiting: &BTreeSet<ShardId>,
         slots: &[ShardId],
     ) -> Option<LoadProgress> {
-        let (current, replay) =
-            self.current.as_ref().filter(|(shard, _)| waiting.contains(shard))?;
+        let loading = Vec::from_iter(self.loading.iter().filter(|(of, _)| waiting.contains(of)));
+        let first = self.loaded.len() + 1;
+        let numbers = match loading.len() {
+            0 => return None,
+            1 => format!("replica {first}"),
+            count => format!("replicas {first} to {}", first + count - 1),
+        };
         let weight = |shards: &BTreeSet<ShardId>| {
             (shards.len() + slots.iter().filter(|owner| shards.contains(owner)).count()) as f64
         };
         let all = &self.loaded | waiting;
-        let done = weight(&self.loaded) + replay.share() * weight(&BTreeSet::from([*current]));
-        let what =
-            format!("{node} starts, and loads replica {} of {}", self.loaded.len() + 1, all.len());
+        let parts =
+            loading.iter().map(|(of, replay)| replay.share() * weight(&BTreeSet::from([**of])));
+        let done = weight(&self.loaded) + parts.sum::<f64>();
+        let what = format!("{node} starts, and loads {numbers} of {}", all.len());
         Some(estimate(node, &what, done / weight(&all), now() - self.began))
     }
 }
@@ -163,5 +175,21 @@ mod tests {
         assert_eq!(text(), None);
         let _again = tracker.begin(ShardId(1), &Arc::default());
         assert_eq!(text().unwrap(), "node 3 starts, and loads replica 1 of 1: 0 %");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_spans_the_replicas_that_load_side_by_side() {
+        let (tracker, slots) = (StartTracker::default(), [0, 1, 2, 3].map(ShardId));
+        let text = |running: usize| {
+            let waiting = BTreeSet::from_iter(slots[running..].iter().copied());
+            tracker.running().unwrap().progress(NodeId(3), &waiting, &slots).unwrap().text
+        };
+        let [first, _second] = [0, 1].map(|shard| tracker.begin(ShardId(shard), &Arc::default()));
+        assert_eq!(text(0), "node 3 starts, and loads replicas 1 to 2 of 4: 0 %");
+        tokio::time::advance(Duration::from_secs(10)).await;
+        drop(first);
+        tokio::time::advance(2 * GAP_MAX).await;
+        let _third = tracker.begin(ShardId(2), &Arc::default());
+        assert_eq!(text(1), "node 3 starts, and loads replicas 2 to 3 of 4: 25 %, about 60 s left");
     }
 }

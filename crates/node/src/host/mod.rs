@@ -86,9 +86,9 @@ pub struct Host {
     pub(crate) controller: Mutex<Option<ControllerGroup>>,
     /// Health reporter of the storage as it was when that replica was opened. Held briefly.
     pub(crate) control_storage: Mutex<Option<Reporter>>,
-    /// True once no replica may start any more. Held while a shard replica starts or stops, so that `stop_all` misses
-    /// none. A tokio lock: held across the start.
-    pub(crate) closed: tokio::sync::Mutex<bool>,
+    /// True once no replica may start any more. Starts of shard replicas share it, and a stop holds it alone, so that
+    /// `stop_all` misses none. A tokio lock: held across the start.
+    pub(crate) closed: tokio::sync::RwLock<bool>,
     /// Number of replicas stopped by a disk failure.
     pub(crate) stalled: std::sync::atomic::AtomicUsize,
     /// Stopped replicas that are not set aside or deleted yet; keeps their in-memory state until then. Held briefly.
@@ -200,7 +200,7 @@ impl Host {
     }
 
     async fn try_start(&self, start: &StartReplica) -> Result<(), HostError> {
-        let closed = self.closed.lock().await;
+        let closed = self.closed.read().await;
         let key = start.key;
         if *closed {
             return Err(HostError::Failed(Reason::Stopping.into()));
@@ -293,7 +293,7 @@ impl Host {
     }
 
     pub(crate) async fn stop(&self, key: LogKey) -> Result<(), HostError> {
-        let _alone = self.closed.lock().await;
+        let _alone = self.closed.write().await;
         if self.registry.get(key.group).is_some_and(|group| group.replica().key() == key)
             && let Some(group) = self.registry.remove(key.group)
         {
@@ -304,7 +304,7 @@ impl Host {
 
     /// Stops every shard replica. With `for_good`, none starts again.
     pub(crate) async fn stop_all(&self, for_good: bool) -> usize {
-        let mut closed = self.closed.lock().await;
+        let mut closed = self.closed.write().await;
         *closed |= for_good;
         let groups = self.registry.all();
         for (id, _) in groups.iter().filter(|_| !for_good) {

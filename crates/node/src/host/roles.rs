@@ -20,10 +20,22 @@ use crate::host::{Host, disk_failed};
 
 /// A follower that lacks no more entries than this may be handed the leadership.
 const CAUGHT_UP_ENTRIES_MAX: u64 = 64;
+/// Each start needs memory for sorting, besides that of its shard (INV-8).
+const PARALLEL_STARTS_MAX: usize = 8;
 
 impl ReplicaHost for Host {
     fn start_replica(&self, start: StartReplica) -> BoxFuture<'_, Result<(), HostError>> {
         Box::pin(async move { self.start(&start).await })
+    }
+
+    fn parallel_starts(&self) -> usize {
+        // After a death in a replay, the next one must have a single suspect, and needs the least memory.
+        let has_died = self.fatal_entries.as_ref().is_some_and(|it| it.has_crashed_in_replay());
+        // A simulation must not depend on the machine.
+        if has_died || self.shard_files.is_simulated() {
+            return 1;
+        }
+        std::thread::available_parallelism().map_or(1, usize::from).min(PARALLEL_STARTS_MAX)
     }
 
     fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {

@@ -38,7 +38,7 @@ fn is_held(node: &FatalEntries, key: LogKey) -> bool {
 async fn golden_bytes() {
     let entry = MarkedEntry { key: A, index: 300, last_index: 301 };
     let suspect = Suspect { entry, deaths: 2, held_since: Some(now()) };
-    let marks = Marks { is_replaying: true, applying: Some(entry), suspects: vec![suspect] };
+    let marks = Marks { replaying: 1, applying: Some(entry), suspects: vec![suspect] };
     let mut bytes = marks.encode();
     assert_eq!(hex(&bytes[5..]), "0101010104ac02ad020104ac02ad020201");
     bytes.put_slice(b"the rest of a longer record");
@@ -58,6 +58,18 @@ async fn only_a_crash_causes_marks_and_only_near_the_end_of_the_log() {
     assert_eq!(marked(&node).start, 0, "the replay died before its first mark");
     node.marker(A, LAST, LAST).on_replay_ended(LAST);
     assert!(marked(&restart(&dir)).start > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_is_in_a_replay_until_the_last_replay_has_ended() {
+    for ended in 0..=2 {
+        let dir = tempdir().unwrap();
+        let node = restart(&dir);
+        let markers = [A, B].map(|key| node.marker(key, LAST, LAST));
+        markers.iter().for_each(EntryMarker::on_replay_begun);
+        markers[..ended].iter().for_each(|marker| marker.on_replay_ended(LAST));
+        assert_eq!(restart(&dir).has_crashed_in_replay(), ended < 2, "{ended} ended");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,14 +5,13 @@ use std::collections::VecDeque;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raftcache_base::runtime::{task, watch};
+use raftcache_base::runtime::watch;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::EndReplacement;
 use raftcache_core::cluster::membership::{MembershipStep, Replacement};
-use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::cluster::table::{NodeInfo, Replacing, ReplicaPlacement, ShardPlacement};
 use raftcache_core::codec::cluster_record;
-use raftcache_core::types::{Error, Generation, GroupId, Reason, RoutingEpoch, ShardId};
+use raftcache_core::types::{Error, Generation, GroupId, RoutingEpoch, ShardId};
 use raftcache_raft::replica::members;
 
 use super::*;
@@ -37,6 +36,8 @@ struct Host {
     log_lost: Mutex<BTreeSet<LogKey>>,
     /// How long a start takes.
     start_takes: Duration,
+    /// Starts that may run beside the first.
+    further_starts: usize,
     /// The disk lets nothing start.
     stalled: Mutex<bool>,
     /// Starts that came to their end.
@@ -86,6 +87,10 @@ impl ReplicaHost for Host {
             result
         }
         .boxed()
+    }
+
+    fn parallel_starts(&self) -> usize {
+        1 + self.further_starts
     }
 
     fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
@@ -424,6 +429,30 @@ async fn a_start_under_way_is_brought_to_its_end_and_no_other_begins() {
         "nobody forgets it half started"
     );
     assert_eq!(*host.asked.borrow(), ["start 11 of shard 0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_start_side_by_side_up_to_the_limit_of_the_host() {
+    let start_takes = Duration::from_secs(3);
+    let log_lost = Mutex::new(BTreeSet::from([key(3, 22)]));
+    let rig = Rig::new(Host { start_takes, further_starts: 2, log_lost, ..Host::default() });
+    let mut table = table(1);
+    for shard in 2..8 {
+        let here = ReplicaPlacement { replica: ReplicaId(20 + u64::from(shard)), node: NodeId(9) };
+        table.shards.insert(ShardId(shard), ShardPlacement::new(Generation(1), 0, 0, vec![here]));
+    }
+    let began = now();
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
+    rig.controller.inner.table.send_replace(Arc::new(table));
+    for (turn, asked) in [(0, 3), (1, 6)] {
+        let has_asked = |host: &Host| host.asked.borrow().len() >= asked;
+        rig.host.wait(has_asked).await;
+        assert_eq!(now() - began, start_takes * turn);
+    }
+    // A shutdown waits for the starts under way, and begins no other.
+    let host = Arc::clone(&rig.host);
+    rig.end().await;
+    assert_eq!((host.asked.borrow().len(), host.finished.lock().len()), (6, 5));
 }
 
 #[tokio::test(start_paused = true)]
