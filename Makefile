@@ -325,6 +325,11 @@ bench-scaling: ## Count CPU and messages at 3, 5 and 9 nodes, and the serial wor
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows nodes,serial-share --seconds 1 $(BENCH_FLAGS)
 
+.PHONY: bench-growth
+bench-growth: ## Time a restart, a replacement and a backup of one and of ten million keys
+	@$(SERVER)
+	exec python3 -m benches.compare.growth --binary "$$binary" $(BENCH_FLAGS)
+
 bench-compare: ## Measure beside etcd and Valkey, or else Redis (as root: installs etcd and Redis)
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)

@@ -26,12 +26,16 @@ def slot_leaders(ports: Sequence[int]) -> list[int]:
     return leaders
 
 
-def write_keys(ports: Sequence[int], pattern: bytes, keys: int, value_bytes: int, options: Sequence[bytes] = ()) -> None:
+def write_keys(
+    ports: Sequence[int], pattern: bytes, keys: int, value_bytes: int, options: Sequence[bytes] = (), in_flight: int = IN_FLIGHT,
+) -> None:
     """Sets `pattern % n` for each n below `keys`. `options` are those of SET."""
-    run_on_keys(ports, b"SET", pattern, keys, [b"v" * value_bytes, *options])
+    run_on_keys(ports, b"SET", pattern, keys, [b"v" * value_bytes, *options], in_flight)
 
 
-def run_on_keys(ports: Sequence[int], command: bytes, pattern: bytes, keys: int, arguments: Sequence[bytes]) -> None:
+def run_on_keys(
+    ports: Sequence[int], command: bytes, pattern: bytes, keys: int, arguments: Sequence[bytes], in_flight: int = IN_FLIGHT,
+) -> None:
     """`command` must create its key and reply OK. Refused writes are sent again."""
     head = b"*%d\r\n" % (2 + len(arguments)) + bulk(command)
     tail = b"".join(map(bulk, arguments))
@@ -39,10 +43,10 @@ def run_on_keys(ports: Sequence[int], command: bytes, pattern: bytes, keys: int,
         sockets = {port: held.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S)) for port in ports}
         replies = {port: held.enter_context(sockets[port].makefile("rb")) for port in ports}
         leaders = slot_leaders(ports)
-        for first in range(0, keys, IN_FLIGHT):
+        for first in range(0, keys, in_flight):
             for _ in range(ATTEMPTS_MAX):
                 batches: dict[int, list[bytes]] = {port: [] for port in ports}
-                for number in range(first, min(first + IN_FLIGHT, keys)):
+                for number in range(first, min(first + in_flight, keys)):
                     key = pattern % number
                     batches[leaders[binascii.crc_hqx(key, 0) % SLOTS]].append(head + bulk(key) + tail)
                 for port, batch in batches.items():
