@@ -35,7 +35,10 @@ impl ReplicaHost for Host {
         if has_died || self.shard_files.is_simulated() {
             return 1;
         }
-        std::thread::available_parallelism().map_or(1, usize::from).min(PARALLEL_STARTS_MAX)
+        // Snapshots load on other threads, so a second core helps even one worker.
+        let workers = tokio::runtime::Handle::current().metrics().num_workers();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        workers.clamp(2, PARALLEL_STARTS_MAX).min(cores)
     }
 
     fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
