@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::{Error, NodeId, Reason, ShardId};
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::{HoldRequest, Message, Participants, Response};
 use crate::runtime::draw;
@@ -84,15 +84,41 @@ impl BackupAttempt<'_> {
                 return Err(format!("shard {} waits for a transaction", shard.0));
             };
             let (generation, index) = (held.generation, held.index);
-            begins.push(Message::BeginBackup { generation, batch, index, total_bytes });
+            let message = Message::BeginBackup { generation, batch, index, total_bytes };
+            begins.push(self.begin(shard, message));
         }
-        // To give up now would waste the walks of the other shards, and the next attempt would have to wait for their
-        // end. The wait stops no writer for longer, because its hold lapses.
+        join_all(begins).await.into_iter().collect()
+    }
+
+    /// Keeps a shard held until its walk has begun, and no longer. To give up on a busy leader would waste the walks of
+    /// the other shards, and the next attempt would have to wait for their end.
+    async fn begin(&self, shard: ShardId, message: Message) -> Result<(), String> {
         let until = self.deadline.min(now() + Duration::from_millis(STEP_MS_MAX.into()));
-        let answers = self.ask_until(begins, until.max(self.step_end())).await?;
-        match answers.iter().find(|(_, begun)| !matches!(begun, Response::Done)) {
-            Some((shard, _)) => Err(format!("the hold of shard {} has lapsed", shard.0)),
-            None => Ok(()),
+        let mut begun = self.peers.send(shard, message, until.max(self.step_end()));
+        let answer = loop {
+            let next = self.step_end();
+            let renew = async {
+                sleep_until(next).await;
+                self.tell(shard, Message::Renew(self.batch)).await;
+            };
+            tokio::select! {
+                biased;
+                answer = &mut begun => break answer,
+                () = renew => {}
+            }
+        };
+        self.tell(shard, Message::Release(self.batch)).await;
+        match answer {
+            Ok(Response::Done) => Ok(()),
+            Ok(_) => Err(format!("the hold of shard {} has lapsed", shard.0)),
+            Err(error) => Err(format!("shard {}: {error}", shard.0)),
+        }
+    }
+
+    /// Sends a message whose loss only lets a hold lapse.
+    async fn tell(&self, shard: ShardId, message: Message) {
+        if let Err(error) = self.peers.send(shard, message, self.step_end()).await {
+            tracing::debug!(shard = shard.0, %error, "a hold of a backup may lapse");
         }
     }
 
@@ -114,17 +140,9 @@ impl BackupAttempt<'_> {
         now() + Duration::from_millis(self.step_ms.into())
     }
 
-    async fn ask(&self, messages: Vec<Message>) -> Result<Vec<(ShardId, Response)>, String> {
-        self.ask_until(messages, self.step_end()).await
-    }
-
     /// Sends one message to each shard.
-    async fn ask_until(
-        &self,
-        messages: Vec<Message>,
-        deadline: Instant,
-    ) -> Result<Vec<(ShardId, Response)>, String> {
-        let mut sent = Vec::new();
+    async fn ask(&self, messages: Vec<Message>) -> Result<Vec<(ShardId, Response)>, String> {
+        let (deadline, mut sent) = (self.step_end(), Vec::new());
         for (shard, message) in self.shards.iter().zip(messages) {
             sent.push(self.peers.send(*shard, message, deadline));
         }
@@ -140,8 +158,8 @@ impl BackupAttempt<'_> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use parking_lot::Mutex;
     use raftcache_core::cluster::table::RoutingTable;
     use raftcache_core::types::{ClockUpdate, Generation};
     use tokio::time::timeout_at;
@@ -149,11 +167,45 @@ mod tests {
     use super::*;
     use crate::cross_shard::Held;
 
-    /// Three shards of one slot each. The last leader is slow to confirm its leadership.
+    const BUSY_FOR: Duration = Duration::from_secs(1);
+
+    /// A shard of one slot, whose writers wait.
     #[derive(Default)]
-    struct BusyLeader {
-        walks: AtomicUsize,
+    struct WrittenShard {
+        lapse: Duration,
+        held_until: Option<Instant>,
+        walks: usize,
     }
+
+    impl WrittenShard {
+        fn answer(&mut self, message: &Message) -> Response {
+            let is_held = self.held_until.is_some_and(|until| now() < until);
+            match message {
+                Message::AnnounceBackup(_) => return Response::Contents { slots: 1, bytes: 0 },
+                Message::Hold(hold) => {
+                    self.lapse = Duration::from_millis(hold.lapse_ms.into());
+                    self.held_until = Some(now() + self.lapse);
+                    let (generation, clock) = (Generation(1), ClockUpdate::default());
+                    return Response::Held(Held {
+                        generation,
+                        term: 1,
+                        index: 1,
+                        stamp_ms: 0,
+                        clock,
+                    });
+                }
+                _ if !is_held => return Response::Lapsed,
+                Message::Renew(_) => self.held_until = Some(now() + self.lapse),
+                Message::BeginBackup { .. } => self.walks += 1,
+                _ => self.held_until = Some(now()),
+            }
+            Response::Done
+        }
+    }
+
+    /// The leader of the second shard is slow to confirm its leadership.
+    #[derive(Default)]
+    struct BusyLeader(Mutex<[WrittenShard; 2]>);
 
     impl Participants for BusyLeader {
         fn send(
@@ -163,22 +215,10 @@ mod tests {
             deadline: Instant,
         ) -> BoxFuture<'_, Result<Response, Error>> {
             let answer = async move {
-                match message {
-                    Message::AnnounceBackup(_) => Response::Contents { slots: 1, bytes: 0 },
-                    Message::Hold(_) => Response::Held(Held {
-                        generation: Generation(1),
-                        term: 1,
-                        index: 1,
-                        stamp_ms: 0,
-                        clock: ClockUpdate::default(),
-                    }),
-                    Message::BeginBackup { .. } => {
-                        sleep(Duration::from_millis(if shard.0 == 2 { 250 } else { 0 })).await;
-                        self.walks.fetch_add(1, Ordering::Relaxed);
-                        Response::Done
-                    }
-                    _ => Response::Done,
+                if shard.0 == 1 && matches!(message, Message::BeginBackup { .. }) {
+                    sleep(BUSY_FOR).await;
                 }
+                self.0.lock()[usize::from(shard.0)].answer(&message)
             };
             Box::pin(async move {
                 timeout_at(deadline, answer).await.map_err(|_| Reason::NotReady.into())
@@ -187,16 +227,17 @@ mod tests {
 
         fn table(&self) -> Arc<RoutingTable> {
             Arc::new(RoutingTable {
-                slots: (0..3).map(ShardId).collect(),
+                slots: vec![ShardId(0), ShardId(1)],
                 ..RoutingTable::default()
             })
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_leader_makes_no_shard_write_a_second_snapshot() {
-        let peers = BusyLeader::default();
-        begin_backup(&peers, NodeId(1), now() + Duration::from_secs(60)).await.unwrap();
-        assert_eq!(peers.walks.into_inner(), 3);
+    async fn a_busy_leader_neither_wastes_the_snapshots_of_others_nor_stops_their_writers() {
+        let (peers, began) = (BusyLeader::default(), now());
+        begin_backup(&peers, NodeId(1), began + Duration::from_secs(60)).await.unwrap();
+        let shards = peers.0.into_inner().map(|shard| (shard.walks, shard.held_until));
+        assert_eq!(shards, [(1, Some(began)), (1, Some(began + BUSY_FOR))]);
     }
 }

@@ -42,7 +42,7 @@ impl<M: StateMachine> Replica<M> {
         self.inner.builds.backups.announce()
     }
 
-    /// Keeps a snapshot for a backup of `total_bytes`. Returns once a walk has begun: true if it is at `index`.
+    /// Keeps a snapshot for a backup of `total_bytes`. Returns once it exists, or a walk has begun: true if it is at `index`.
     pub(crate) async fn begin_backup(&self, backup: u64, index: u64, total_bytes: u64) -> bool {
         let (backups, cancel) = (&self.inner.builds.backups, self.inner.cancel.child_token());
         let (replica, (opened, file)) = (self.clone(), oneshot::channel());
@@ -66,8 +66,16 @@ impl<M: StateMachine> Replica<M> {
         self.inner.tasks.spawn(task::inherited("backup", async move {
             cancel.run_until_cancelled(keep).await;
         }));
+        if self.has_snapshot_file_at(index) {
+            return true;
+        }
         let mut walks = backups.walk_index.subscribe();
         walks.wait_for(|at| *at >= index).await.is_ok_and(|at| *at == index)
+    }
+
+    /// A log in memory has no file for its last snapshot.
+    fn has_snapshot_file_at(&self, index: u64) -> bool {
+        self.inner.log.is_durable() && index > 0 && self.progress().snapshot_index == index
     }
 
     /// Closing a replaced file frees its blocks, which takes long.
@@ -90,11 +98,16 @@ impl<M: StateMachine> Replica<M> {
 
     fn chunks_of(&self, file: SnapshotFile) -> Chunks {
         let (files, rate) = (Arc::clone(&self.inner.context.files), self.send_rate().clone());
+        let raft = self.inner.raft.clone();
         let chunks = try_unfold(file, move |mut file| {
-            let (files, rate) = (Arc::clone(&files), rate.clone());
+            let (files, rate, raft) = (Arc::clone(&files), rate.clone(), raft.clone());
             async move {
                 let read = move || (file.next_chunk(), file);
                 let (chunk, file) = files.offload(read).await;
+                if chunk.is_err() {
+                    // An idle shard would give the next attempt the same file.
+                    raft.trigger().snapshot().await.map_err(internal)?;
+                }
                 let Some(chunk) = chunk.map_err(internal)? else { return Ok(None) };
                 rate.pass(chunk.len()).await;
                 Ok(Some((chunk, file)))
@@ -108,7 +121,14 @@ impl<M: StateMachine> Replica<M> {
         let (inner, deadline) =
             (&self.inner, now() + SNAPSHOT_TIMEOUT + build_allowance(self.live_bytes()));
         loop {
-            self.snapshot_now(deadline).await?;
+            if !self.has_snapshot_file_at(applied) {
+                let mut failures = inner.builds.failures.subscribe();
+                tokio::select! {
+                    biased;
+                    built = self.snapshot_now(deadline) => built?,
+                    _ = failures.changed() => return Err(not_written()),
+                }
+            }
             let snapshot = inner.raft.get_snapshot().await.map_err(internal)?;
             let snapshot = snapshot.ok_or_else(|| internal("there is no snapshot"))?;
             let stored = stored_file(&inner.context.files, inner.key, snapshot).await;
@@ -122,6 +142,54 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
+fn not_written() -> Error {
+    Reason::ReadFailed { detail: "the node cannot write a snapshot; check its disk".to_owned() }
+        .into()
+}
+
 fn snapshot_gone() -> Error {
     Reason::ReadFailed { detail: "this node has no snapshot of that backup".to_owned() }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_storage::health::LowSpace;
+
+    use super::*;
+    use crate::metrics::RaftMetrics;
+    use crate::testing::kit::{Cluster, Options, put};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_backup_of_an_unchanged_shard_writes_no_snapshot() {
+        let cluster = Cluster::with(Options { wal: true, ..Options::default() }).await;
+        let (_, leader) = cluster.leader(&[]).await;
+        let steps = || cluster.metrics.of::<RaftMetrics>().snapshot_step_seconds.get_sample_count();
+        let (replica, mut copies) = (leader.replica(), Vec::new());
+        for (backup, changes) in [(1, true), (2, false), (3, true)] {
+            if changes {
+                put(&leader, "key", &backup.to_string()).await.unwrap();
+            }
+            let before = steps();
+            assert!(replica.begin_backup(backup, replica.applied_index(), 0).await);
+            let chunks: Vec<Bytes> =
+                replica.backup_chunks(backup).unwrap().try_collect().await.unwrap();
+            copies.push(chunks);
+            assert_eq!(steps() > before, changes, "backup {backup}");
+        }
+        assert!(copies[0] == copies[1] && copies[1] != copies[2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backup_fails_as_soon_as_its_snapshot_does() {
+        let options = Options { wal: true, bytes_max: 64 << 20, ..Options::default() };
+        let cluster = Cluster::with(options).await;
+        let (_, leader) = cluster.leader(&[]).await;
+        put(&leader, "key", &"v".repeat(512 << 10)).await.unwrap();
+        let (replica, began) = (leader.replica(), now());
+        *replica.inner.builds.low_space.lock() =
+            Some(LowSpace { free_bytes: 0, reserve_bytes: 1 << 20 });
+        assert!(replica.begin_backup(1, replica.applied_index(), 0).await);
+        assert_eq!(replica.backup_chunks(1).unwrap().next().await, Some(Err(not_written())));
+        assert!(now() - began < Duration::from_secs(1));
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use prometheus::Histogram;
+use raftcache_base::runtime::watch;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_storage::health::{LowSpace, Reporter};
@@ -146,6 +147,8 @@ pub struct BuildStatus {
     pub(crate) backups: BackupState,
     failing: AtomicBool,
     failed: tokio::sync::Notify,
+    /// Counts the failed builds, for backups.
+    pub(crate) failures: watch::Sender<u64>,
     /// Held briefly. Set while the disk is nearly full.
     pub(crate) low_space: parking_lot::Mutex<Option<LowSpace>>,
     /// Asks the compactor to replace the whole log by a snapshot.
@@ -190,6 +193,7 @@ impl BuildStatus {
         self.failing.store(failing, Ordering::Release);
         if failing {
             self.failed.notify_one();
+            self.failures.send_modify(|count| *count += 1);
         }
     }
 }

@@ -265,7 +265,10 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         if let Some(machine) = machine.as_mut().filter(|_| is_disabled(Safeguard::TakeOverLast)) {
             machine.take_over(&self.machine.read().machine);
         }
-        self.check_grows(&transfer.meta, &transfer.vote, machine.as_deref())?;
+        if let Err(refusal) = self.check_grows(&transfer.meta, &transfer.vote, machine.as_deref()) {
+            self.files.offload(move || drop(machine)).await;
+            return Err(refusal);
+        }
         // All writes that need disk space come before the call to openraft, which stops the replica for good if an
         // install fails.
         let (mut writer, meta) = (Box::new(transfer.writer), encode_meta(&transfer.meta));
