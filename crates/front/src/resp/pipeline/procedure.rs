@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::heavy;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::Procedure;
 use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
@@ -19,6 +20,8 @@ use crate::validate;
 
 /// What a key counts for in an answer of `KEYS` besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 32;
+/// More keys take milliseconds to sort, so `KEYS` sorts them outside the runtime.
+const SORTED_IN_PLACE_MAX: usize = 8 * 1024;
 
 /// Keys among which `RANDOMKEY` chooses: those that follow a random position. A single one would come
 /// up as often as the gap before it is wide.
@@ -76,10 +79,14 @@ async fn keys(
         }
         cursor = next;
     }
-    // A key may be found twice when slots move meanwhile, and KEYS answers each once.
-    found.sort_unstable();
-    found.dedup();
-    Ok(RespValue::Array(found.into_iter().map(RespValue::Bulk).collect()))
+    let is_heavy = found.len() > SORTED_IN_PLACE_MAX;
+    let sort = move || {
+        // A key may be found twice when slots move meanwhile, and KEYS answers each once.
+        found.sort_unstable();
+        found.dedup();
+        RespValue::Array(found.into_iter().map(RespValue::Bulk).collect())
+    };
+    Ok(heavy::run_if(is_heavy, sort).await)
 }
 
 /// Begins at a random position and goes round once, so that it finds a key if there is one.
