@@ -55,7 +55,7 @@ impl Owner {
         self.ownership.moves().next().is_none()
     }
 
-    /// Whether a flush is refused (`crates/core/src/shard/machine/commands/group.rs`).
+    /// Whether a flush is refused (`crates/core/src/shard/machine/commands/flush.rs`).
     pub fn is_fenced(&self) -> bool {
         self.ownership.moves().any(|(_, slot_state)| slot_state == SlotState::Fenced)
     }

@@ -180,8 +180,9 @@ pub(super) const ROWS: &[Row] = &[
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
         .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
-            deleted again. `EXEC` can return nil although a key stayed absent: after a flush, a move of its slot, or a deletion of \
-            that key or of another in the same of 16,384 hash buckets, because shards keep no list of watchers. \
+            deleted again. `EXEC` can return nil although a key stayed absent: after a move of its slot, after a flush of its \
+            database that follows a write there, or after some 30,000 other keys of its shard were both written and removed, \
+            because shards keep no list of watchers. Below level 5, any flush and a few removals can suffice. \
             From level 4 on, it can also return nil if a deposed leader answered the `WATCH`. \
             If `WATCH` fails with a rate limit, \
             overload or time-out, the next `EXEC` answers `EXECABORT`. `UNWATCH`, `DISCARD` or a successful \

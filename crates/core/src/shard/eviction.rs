@@ -104,8 +104,13 @@ impl VictimOrder {
 
     /// Forgets all entries, and returns the history.
     pub fn clear(&mut self) -> EvictionHistory {
-        self.queues = RankedQueues::at_tick(self.queues.tick);
+        self.clear_queues();
         std::mem::take(&mut *self.history)
+    }
+
+    /// Forgets all entries, and keeps the history.
+    pub fn clear_queues(&mut self) {
+        self.queues = RankedQueues::at_tick(self.queues.tick);
     }
 
     /// Insertions and promotions so far.
@@ -312,7 +317,7 @@ impl VictimOrder {
         hashes.iter().for_each(|hash| self.history.ghosts[usize::from(list)].add_to_digest(*hash));
     }
 
-    /// Adds an entry of a snapshot; called in ascending order of ticks.
+    /// Adds an entry that has its mark already; called in ascending order of ticks.
     pub fn import(&mut self, keyspace: &mut Keyspace, id: EntryId, mark: u64) {
         assert!(tick_of(mark) <= self.queues.tick, "marks are ticks of the past");
         self.queues.append(keyspace, id, mark);

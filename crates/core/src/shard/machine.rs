@@ -67,6 +67,7 @@ use super::migration::outgoing::OutgoingMigration;
 use super::migration::ownership::Ownership;
 use super::migration::staging::Staging;
 use super::removals::Removals;
+use super::removed_keys::RemovedKeys;
 use super::replies::popped_keys::PoppedKeys;
 use super::replies::retry_memory::RetryMemory;
 use super::replies::session::{RetryStatus, Slots};
@@ -163,6 +164,8 @@ pub struct Machine {
     order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
+    /// Invariant: empty below level 5.
+    pub(super) removed_keys: RemovedKeys,
     pub(super) popped: PoppedKeys,
     pub(super) assembly: Assembly,
     pub(super) batches: CommitState,
@@ -220,6 +223,7 @@ impl Machine {
             order: VictimOrder::at_tick(0),
             retries,
             removals: Removals::new(),
+            removed_keys: RemovedKeys::default(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
             batches: CommitState::default(),

@@ -16,6 +16,7 @@ pub mod migration;
 pub mod pieces;
 pub mod recording;
 pub mod removals;
+mod removed_keys;
 pub mod replies;
 pub mod script_clock;
 pub mod shared_values;

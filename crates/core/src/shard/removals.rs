@@ -1,18 +1,18 @@
-//! The approximate version at which each key was last removed. Fills and watches need it for absent keys.
+//! The approximate version at which each key was last removed. Fills need it for absent keys.
 //!
 //! A fill may store its value only if the key has not changed since its token was granted (docs/adr/0007). A
 //! present key shows that by its version; an absent key has none. So the latest removal is kept for each of a fixed
 //! number of buckets of the key hash: a fixed number of bytes, the same on every replica. Keys that share a bucket
-//! sometimes refuse each other's fills, which costs a fill and never gives a wrong value. In the same way, a
-//! transaction that watches an absent key is aborted if a key of its bucket was removed since (`Watch::since`).
+//! sometimes refuse each other's fills, which costs a fill and never gives a wrong value. Below level 5, the
+//! watches of absent keys use it too (see `removed_keys.rs`).
 
 use bytes::Bytes;
 
 use super::digest::mix;
 use crate::types::wire::{Error, get_varint};
 
-/// Buckets, 8 bytes each. Only removals since the key was seen absent count against a fill or a watch: a few
-/// milliseconds for a fill on its way through the log, and the length of a transaction.
+/// Buckets, 8 bytes each. Only removals since the key was seen absent count against a fill: a few
+/// milliseconds on its way through the log.
 pub const BUCKETS: usize = 16 * 1024;
 /// Buckets are allocated by pages, at their first use: each entry with scripts makes a machine, and removes few keys.
 const PAGE_BUCKETS: usize = 256;

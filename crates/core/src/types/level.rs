@@ -262,6 +262,12 @@ rules! {
     WAIT_RENEWALS, has_wait_renewals;
     /// With `pop-delivery at-least-once`, a shard puts back the pops that their node does not confirm.
     POP_CONFIRMATIONS, has_pop_confirmations;
+    /// A shard keeps the hashes of removed keys, so that other keys and other databases abort no watch of an absent key.
+    REMOVED_KEYS, has_removed_keys;
+    /// A flush notes no removal for each key, so a replica may remove the keys all at once.
+    BULK_FLUSHES, has_bulk_flushes;
+    /// The steps of a swap visit only the keys of its two databases.
+    SWAPS_BY_DATABASE, has_swaps_by_database;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -371,6 +377,9 @@ mod tests {
         (5, Level::has_long_filter_adds),
         (5, Level::has_wait_renewals),
         (5, Level::has_pop_confirmations),
+        (5, Level::has_removed_keys),
+        (5, Level::has_bulk_flushes),
+        (5, Level::has_swaps_by_database),
     ];
 
     #[test]

@@ -27,8 +27,8 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("flushdb", -1, flush).flags(&["write"])
         .about("server", "Remove all keys from the current database")
         .categories(&["@keyspace", "@dangerous"])
-        .note("Atomic by setting. In a shard that also holds other databases, `FLUSHDB` removes its keys one by \
-            one, and the shard waits meanwhile: about a second for 600,000 keys with `make run` on two cores. \
+        .note("Atomic by setting. Beside other databases, the requests of a shard wait for a time in proportion to the flushed \
+            keys or to the others, whichever are fewer. Below level 5, it is always the flushed keys. \
             `ASYNC` and `SYNC` are equal."),
     Row::typed("keys", 2, keys).flags(&["readonly"])
         .about("generic", "Find all keys matching the given pattern")

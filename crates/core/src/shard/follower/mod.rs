@@ -8,5 +8,5 @@ mod update_record;
 pub use copy_state::incomplete_slots;
 pub(super) use copy_state::{CopyState, MovedCursor};
 pub use update_packer::{FollowPoint, UpdateError, UpdatePacker};
-pub(super) use update_record::{SourceStep, SourceUpdate, stored_bytes};
+pub(super) use update_record::{SourceStep, SourceUpdate, next_step, stored_bytes};
 pub use update_record::{is_long_update, key_effect};

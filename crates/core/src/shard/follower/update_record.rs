@@ -166,6 +166,18 @@ pub fn is_long_update(command: &Command) -> bool {
         )
 }
 
+/// Adds a part to the earlier `parts`, and returns the step that it completes. Only to look ahead: apply checks more.
+pub fn next_step(parts: &mut Vec<Bytes>, replicate: &Replicate) -> Option<SourceStep> {
+    if replicate.is_first {
+        parts.clear();
+    }
+    parts.push(replicate.part.clone());
+    match SourceUpdate::decode_unchecked(replicate.is_last.then(|| parts.concat())?.into()) {
+        Ok(SourceUpdate::Step(step)) => Some(step),
+        _ => None,
+    }
+}
+
 /// The `after` of the command that follows this one.
 pub fn chain_after(replicate: &Replicate) -> u64 {
     xxh3_64_with_seed(&replicate.part, replicate.after)

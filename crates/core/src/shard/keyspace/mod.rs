@@ -3,8 +3,7 @@
 //! Ids are local to a replica: nothing that is replicated depends on them. The first index hashes by the 4-byte key
 //! hash that touches carry, so a touch finds its keys by one probe.
 //!
-//! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
-//! hash. Scans walk it, and slots find their keys (docs/adr/0008).
+//! The second has the keys in an order that is the same on every replica (`places.rs`).
 //!
 //! A cache entry (`cache_entry.rs`, `shape.rs`, `edited.rs`) is packed (`packed.rs`) into a cell of the slab (`slab.rs`).
 //! `entry_data.rs` has the data that lies outside the cells. `key_index.rs` is the first index, and `bucket_set.rs` is
@@ -18,18 +17,22 @@ mod entry_sizes;
 mod idle_clock;
 mod key_index;
 pub(super) mod packed;
+mod places;
 pub(super) mod relocate;
 pub mod shape;
 pub(super) mod slab;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
-use self::bucket_set::BucketSet;
 pub use self::cache_entry::{Entry, EntryParts, EntryRef, NEVER, hash_key};
 pub use self::entry_data::ValueBytes;
 use self::entry_data::{EntryData, SplitData};
 use self::entry_sizes::{EntrySizes, TRACKED_BYTES_MIN};
 use self::key_index::KeyIndex;
+use self::places::Places;
+pub(super) use self::places::position;
+pub use self::places::{position_of, slot_of_position, slot_position, slot_position_last};
 pub use self::shape::{Refill, Shape};
 pub use self::slab::EntryId;
 use self::slab::{CellClass, Slab};
@@ -37,49 +40,16 @@ use super::eviction::{Link, Links};
 use super::snapshot::record::EntryRecord;
 use super::tiered::{SPILLED_BYTES_MIN, TierLink, TierUsage, WeakValue};
 use crate::collection::Large;
+use crate::types::Database;
 use crate::types::database::DATABASES;
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
 use crate::types::slot::slot_of;
-use crate::types::{Database, Slot};
 
 /// Bytes of key and value above which the work of changing an entry is counted.
 pub const LARGE_BYTES: usize = 16 * 1024;
 
 /// Most slab ids that one call of `verify` looks at.
 const VERIFIED_MAX: EntryId = 4096;
-
-/// Bits of a position below the slot.
-const POSITION_HASH_BITS: u32 = 18;
-
-/// First position of a slot. Those of the next one follow its last.
-pub fn slot_position(slot: Slot) -> u32 {
-    u32::from(slot.0) << POSITION_HASH_BITS
-}
-
-/// Last position of a slot.
-pub fn slot_position_last(slot: Slot) -> u32 {
-    slot_position(slot) | ((1 << POSITION_HASH_BITS) - 1)
-}
-
-/// Slot of a position.
-pub fn slot_of_position(position: u32) -> Slot {
-    Slot((position >> POSITION_HASH_BITS) as u16)
-}
-
-/// A position orders keys in the same way on every replica: by slot, then by the highest bits of the key hash.
-pub fn position_of(entry: &EntryRef<'_>) -> u32 {
-    position(entry.key(), entry.hash())
-}
-
-pub(super) fn position(key: &[u8], hash: u32) -> u32 {
-    slot_position(slot_of(key)) | (hash >> (32 - POSITION_HASH_BITS))
-}
-
-/// Position in the higher half, id in the lower. Only the higher half is the same on every replica, so entries that
-/// share a position are always returned together.
-fn placed(position: u32, id: EntryId) -> u64 {
-    u64::from(position) << 32 | u64::from(id)
-}
 
 /// Totals over the entries of one database, expired ones included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -176,8 +146,7 @@ pub struct Keyspace {
     seed: u64,
     slab: Slab,
     index: KeyIndex,
-    /// Invariant: `placed` of every entry.
-    places: BucketSet<u64>,
+    places: Places,
     totals: KeyspaceTotals,
     /// Cells freed since `take_freed`.
     freed: usize,
@@ -196,7 +165,7 @@ impl Keyspace {
             seed,
             slab: Slab::default(),
             index: KeyIndex::default(),
-            places: BucketSet::default(),
+            places: Places::default(),
             totals: KeyspaceTotals::default(),
             freed: 0,
             tier: None,
@@ -218,10 +187,18 @@ impl Keyspace {
         self.tier().map_or_else(Vec::new, TierLink::take_new_values)
     }
 
-    /// Moves all entries out. The seed and the tier stay.
+    /// Moves all entries out. The seed, the tier and the idle clock stay.
     pub fn take_entries(&mut self) -> Keyspace {
-        let empty = Keyspace { tier: self.tier.take(), ..Keyspace::new(self.seed) };
+        let mut empty = Keyspace { tier: self.tier.take(), ..Keyspace::new(self.seed) };
+        empty.slab.clock = std::mem::take(&mut self.slab.clock);
         std::mem::replace(self, empty)
+    }
+
+    /// Inserts an entry of the result of `take_entries` again, with its idle time. Its link is the default.
+    pub fn take_back(&mut self, taken: &Keyspace, id: EntryId) -> EntryId {
+        let to = self.insert(&taken.get(id));
+        self.slab.stamp(to).store(taken.slab.stamp(id).load(Relaxed), Relaxed);
+        to
     }
 
     /// The bytes that compression saves.
@@ -239,7 +216,7 @@ impl Keyspace {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.places.len() == 0
     }
 
     /// Logical bytes of all entries.
@@ -382,15 +359,32 @@ impl Keyspace {
 
     /// Entries at positions from `first` to `last`, in order. The order within a position differs between replicas.
     pub fn walk(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
-        self.places(first, last).map(|(position, id)| (position, self.get(id)))
+        self.walk_in(|_| true, first, last)
     }
 
     /// Entry ids at positions from `first` to `last`, in order. The order within a position differs between replicas.
     pub fn places(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, EntryId)> {
-        let places = self.places.iter_from(placed(first, 0));
-        places
-            .map(|place| ((place >> 32) as u32, place as EntryId))
-            .take_while(move |(position, _)| *position <= last)
+        self.places_in(|_| true, first, last)
+    }
+
+    /// The `places` of the databases that `is_wanted` accepts. The keys of the others cost nothing.
+    pub fn places_in(
+        &self,
+        is_wanted: impl Fn(Database) -> bool,
+        first: u32,
+        last: u32,
+    ) -> impl Iterator<Item = (u32, EntryId)> {
+        self.places.range(is_wanted, first, last)
+    }
+
+    /// The `walk` of the databases that `is_wanted` accepts.
+    pub fn walk_in(
+        &self,
+        is_wanted: impl Fn(Database) -> bool,
+        first: u32,
+        last: u32,
+    ) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
+        self.places_in(is_wanted, first, last).map(|(position, id)| (position, self.get(id)))
     }
 
     /// Creates an entry from a snapshot record.
@@ -489,7 +483,7 @@ impl Keyspace {
         let id = self.slab.allocate(self.class_for(entry));
         self.write_cell(id, entry);
         self.update_link(id, |link| *link = Link::default());
-        self.places.insert(placed(position(entry.key(), hash), id));
+        self.places.insert(entry.key(), hash, id);
         self.index.insert(hash, id, |id| entry_at(&self.slab, self.seed, id).hash());
         id
     }
@@ -544,8 +538,7 @@ impl Keyspace {
         let old = entry_at(&self.slab, self.seed, id);
         let hash = old.hash();
         self.totals.count(&old, -1);
-        let is_placed = self.places.remove(placed(position(old.key(), hash), id));
-        assert!(is_placed, "held entries have a place");
+        self.places.remove(old.key(), hash, id);
         self.index.remove(hash, id, |id| entry_at(&self.slab, self.seed, id).hash());
         self.slab.free(id);
         self.freed += 1;
@@ -569,13 +562,11 @@ impl Keyspace {
     }
 
     fn index_again(&mut self, from: EntryId, to: EntryId) {
-        let entry = self.get(to);
+        let entry = entry_at(&self.slab, self.seed, to);
         let hash = entry.hash();
-        let position = position(entry.key(), hash);
         self.index.replace(hash, from, to);
-        let is_placed = self.places.remove(placed(position, from));
-        assert!(is_placed, "held entries have a place");
-        self.places.insert(placed(position, to));
+        self.places.remove(entry.key(), hash, from);
+        self.places.insert(entry.key(), hash, to);
     }
 }
 

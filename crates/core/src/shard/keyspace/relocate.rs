@@ -11,7 +11,8 @@ pub enum KeyspaceCursor {
     /// An id, and the place in its large value.
     Entry(EntryId, usize),
     IndexTable(usize),
-    Place(u64),
+    /// The number of a database, and a place in its set.
+    Place((usize, u64)),
 }
 
 impl Keyspace {
@@ -25,7 +26,7 @@ impl Keyspace {
         match from {
             Entry(id, within) => Some(self.relocate_entries(id, within, step)),
             IndexTable(first) => {
-                Some(self.index.relocate(first, step).map_or(Place(0), IndexTable))
+                Some(self.index.relocate(first, step).map_or(Place((0, 0)), IndexTable))
             }
             Place(first) => self.places.relocate(first, step).map(Place),
         }

@@ -8,13 +8,12 @@ use crate::redis::command_table::call_row;
 use crate::shard::keyspace::{EntryId, EntryRef, slot_of_position};
 use crate::shard::migration::ownership::{Ownership, SlotState};
 use crate::shard::recording::effect_ring::{Attachment, EffectHeader};
-use crate::shard::recording::recorder::{Recorder, Unrecorded};
+use crate::shard::recording::recorder::Recorder;
 use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::recording::value_changes::{tree_patch, value_edit};
 use crate::types::limits::FEED_RING_BYTES_DEFAULT;
 use crate::types::{
-    Call, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, MigrationId, RecordFeed, Reply,
-    Version,
+    Call, Command, Deadline, Expiry, FeedMode, Flush, MigrationId, RecordFeed, Reply, Version,
 };
 
 /// The machine's part of the change feed. Only the lease is replicated.
@@ -181,15 +180,11 @@ impl Machine {
         });
     }
 
-    /// Runs `change`, and leaves some of its changes out of the feed.
-    pub(super) fn unrecorded<T>(
-        &mut self,
-        changes: Unrecorded,
-        change: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        self.if_recording(|recorder| recorder.unrecorded = Some(changes));
+    /// Runs `change`, and leaves its inserts out of the feed.
+    pub(super) fn skipping_inserts<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        self.if_recording(|recorder| recorder.skips_inserts = true);
         let result = change(self);
-        self.if_recording(|recorder| recorder.unrecorded = None);
+        self.if_recording(|recorder| recorder.skips_inserts = false);
         result
     }
 
@@ -201,9 +196,10 @@ impl Machine {
 
     /// The entry's value as a change of the one at `old`, if a follower cluster can use that.
     fn change_of(&self, entry: &EntryRef<'_>, old: Option<EntryId>) -> Option<Attachment> {
-        let recorder = self.feed.recorder.as_ref().filter(|recorder| {
-            recorder.replication_floor.is_some() && recorder.unrecorded.is_none()
-        })?;
+        let recorder =
+            self.feed.recorder.as_ref().filter(|recorder| {
+                recorder.replication_floor.is_some() && !recorder.skips_inserts
+            })?;
         let old = old.map(|id| self.keyspace.get(id));
         match (entry.tree(), recorder.cause) {
             // A diff against an unrelated collection would compare all elements.
@@ -240,7 +236,7 @@ impl Machine {
 
     fn record_set(&mut self, entry: &EntryRef<'_>, is_new: bool, change: Option<Attachment>) {
         let Some(recorder) = &mut self.feed.recorder else { return };
-        if recorder.unrecorded != Some(Unrecorded::Inserts) {
+        if !recorder.skips_inserts {
             let mut header = EffectHeader::of(entry, self.wall_offset_ms);
             (header.cause, header.is_new) = (recorder.cause, is_new);
             record(recorder, &self.ownership, header, entry, change, self.log_time_ms);
@@ -251,18 +247,16 @@ impl Machine {
     #[inline(never)]
     pub(super) fn record_removal(&mut self, id: EntryId, cause: Option<Cause>) {
         let Some(recorder) = &mut self.feed.recorder else { return };
-        if recorder.unrecorded != Some(Unrecorded::Removals) {
-            let entry = self.keyspace.get(id);
-            let mut header = EffectHeader::of(&entry, self.wall_offset_ms);
-            header.version = recorder.emptied.take().unwrap_or(header.version);
-            header.cause = cause.unwrap_or(recorder.cause).for_removal();
-            header.kind = match header.cause {
-                Cause::EXPIRED | Cause::HEXPIRED => EffectKind::Expire,
-                Cause::EVICTED => EffectKind::Evict,
-                _ => EffectKind::Delete,
-            };
-            record(recorder, &self.ownership, header, &entry, None, self.log_time_ms);
-        }
+        let entry = self.keyspace.get(id);
+        let mut header = EffectHeader::of(&entry, self.wall_offset_ms);
+        header.version = recorder.emptied.take().unwrap_or(header.version);
+        header.cause = cause.unwrap_or(recorder.cause).for_removal();
+        header.kind = match header.cause {
+            Cause::EXPIRED | Cause::HEXPIRED => EffectKind::Expire,
+            Cause::EVICTED => EffectKind::Evict,
+            _ => EffectKind::Delete,
+        };
+        record(recorder, &self.ownership, header, &entry, None, self.log_time_ms);
     }
 
     /// Records an entry of a migration that expired on its way.
@@ -276,10 +270,7 @@ impl Machine {
     }
 
     pub(super) fn record_flush(&mut self, flush: &Flush) {
-        let database = match flush.target {
-            FlushTarget::Database(database) => Some(database),
-            FlushTarget::All | FlushTarget::Unspecified => None,
-        };
+        let database = flush.target.database();
         self.if_recording(|recorder| {
             recorder.record_slots(RecordBody::Effect(Effect::Flush {
                 slots: flush.slots.clone(),

@@ -71,10 +71,14 @@ impl Machine {
         self.entry(key).filter(|entry| !entry.is_collection()).map_or(0, |entry| entry.value_len())
     }
 
-    /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
-    /// share its bucket of removals cause false positives.
+    /// Whether a key that was watched as absent may have existed since. There are no false negatives. Below level 5, any
+    /// flush and any removal in the key's bucket cause a false positive.
     pub(super) fn changed_since_watch(&self, watch: &Watch) -> bool {
-        let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
+        let hash = self.keyspace.hash_of(&watch.key);
+        let removed = match self.level.has_removed_keys() {
+            true => self.removed_keys.last(Database::of(&watch.key), hash),
+            false => self.removals.last(hash),
+        };
         // The key's history before its slot migrated here is unknown.
         let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
         watch.since.is_some_and(|since| last > since.0)
@@ -82,15 +86,13 @@ impl Machine {
 
     /// Without the keys of slots that have left.
     pub(super) fn keys_alive_at(&self, database: Database, log_time_ms: u64) -> usize {
-        let due = self.deadlines.due(log_time_ms);
-        let due = due.filter(|id| self.keyspace.get(*id).database() == database);
         let hidden = self.ownership.hidden();
-        let hidden = hidden
-            .iter()
-            .flat_map(|slot| self.keyspace.walk(slot_position(slot), slot_position_last(slot)));
-        let hidden =
-            hidden.filter(|(_, entry)| entry.database() == database && entry.is_alive(log_time_ms));
-        self.keyspace.totals(database).keys - due.count() - hidden.count()
+        let hidden = hidden.iter().flat_map(|slot| {
+            let (first, last) = (slot_position(slot), slot_position_last(slot));
+            self.keyspace.walk_in(|of| of == database, first, last)
+        });
+        let hidden = hidden.filter(|(_, entry)| entry.is_alive(log_time_ms)).count();
+        self.keyspace.totals(database).keys - self.expired_keys(database, log_time_ms) - hidden
     }
 
     /// Gives a key its earlier entry, or none. Only for an overlay's own machine.

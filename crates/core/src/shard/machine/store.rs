@@ -152,6 +152,30 @@ impl Machine {
         if self.is_recording() {
             self.record_removal(id, cause);
         }
+        if !self.popped.is_empty() {
+            self.popped.remove(self.keyspace.get(id).key());
+        }
+        let (hash, version) = self.discard(id);
+        if cause.is_none() || !is_disabled(Safeguard::MarkRemovals) {
+            self.changes.note(hash, self.feed.applied);
+        }
+        self.changed(hash);
+        // A caller that read the key before this entry was written must not fill it.
+        self.removals.note(hash, version);
+        self.note_existence(hash, version);
+    }
+
+    /// Aborts the watches that saw a key of this hash absent before `version`.
+    #[inline]
+    pub(super) fn note_existence(&mut self, hash: u32, version: u64) {
+        if self.level.has_removed_keys() {
+            self.removed_keys.note(hash, version);
+        }
+    }
+
+    /// Removes an entry, and returns its hash and version. The caller tells the feed, the watcher, fills and watches.
+    #[inline]
+    pub(super) fn discard(&mut self, id: EntryId) -> (u32, u64) {
         let entry = self.before_removal(id);
         let (hash, version, is_lock) = (entry.hash(), entry.version, entry.is_lock());
         if let Some(tree) = entry.tree().cloned() {
@@ -161,16 +185,8 @@ impl Machine {
             let mark = of_mark(version, self.order.remove(&mut self.keyspace, id));
             self.order_digest = self.order_digest.wrapping_sub(mark);
         }
-        if !self.popped.is_empty() {
-            self.popped.remove(self.keyspace.get(id).key());
-        }
         self.keyspace.remove(id);
-        if cause.is_none() || !is_disabled(Safeguard::MarkRemovals) {
-            self.changes.note(hash, self.feed.applied);
-        }
-        self.changed(hash);
-        // A caller that read the key before this entry was written must not fill it.
-        self.removals.note(hash, version);
+        (hash, version)
     }
 
     #[inline]
@@ -179,6 +195,9 @@ impl Machine {
         self.changes.note(entry.hash(), self.feed.applied);
         self.content_digest = self.content_digest.wrapping_add(of_entry(entry));
         self.deadlines.insert(entry, id);
+        if self.level.has_removed_keys() {
+            self.removed_keys.on_write(entry.database(), entry.version);
+        }
         if let Some(outgoing) = &mut self.outgoing {
             outgoing.on_insert(entry);
         }

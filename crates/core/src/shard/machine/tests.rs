@@ -1,5 +1,6 @@
 //! Property tests of the machine against the model, and of its snapshots against itself.
 
+pub(crate) mod absent_watches;
 mod bit_commands;
 pub(crate) mod call_rows;
 mod collections;

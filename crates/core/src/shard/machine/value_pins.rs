@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Machine;
 use crate::feed::Content;
-use crate::shard::follower::{SourceUpdate, key_effect};
+use crate::shard::follower::{key_effect, next_step};
 use crate::shard::keyspace::position;
 use crate::shard::migration::staging::Staging;
 use crate::shard::tiered::{PinnedValue, TierLink, TierUsage, WeakValue};
@@ -145,14 +145,7 @@ impl<'a> ValuePins<'a> {
     /// A delta needs the value that it edits.
     fn add_update_part(&mut self, replicate: &Replicate) {
         let parts = self.parts.get_or_insert_with(|| self.machine.copy.parts().to_vec());
-        if replicate.is_first {
-            parts.clear();
-        }
-        parts.push(replicate.part.clone());
-        if replicate.is_last
-            && let Ok(SourceUpdate::Step(step)) =
-                SourceUpdate::decode_unchecked(parts.concat().into())
-        {
+        if let Some(step) = next_step(parts, replicate) {
             for effect in step.events.iter().filter_map(key_effect) {
                 if let Content::Delta(delta) = &effect.content
                     && (!delta.keeps_value() || self.machine.is_recording())

@@ -45,6 +45,7 @@ impl Machine {
         walk.feed_lease = self.feed.lease.to_record();
         walk.popped = self.popped.iter().cloned().collect();
         walk.unconfirmed = self.popped.unconfirmed.iter().cloned().collect();
+        walk.removed_keys = self.removed_keys.export();
         walk.parts = self.assembly.export();
         walk.batch_pieces = self.batches.export();
         walk.follower = self.copy.export().collect();

@@ -17,15 +17,6 @@ const ARRIVALS_MAX: usize = 1024;
 /// The effects that one fence holds back may take one part in this many of the ring's size.
 const HELD_SHARE: usize = 2;
 
-/// Changes of the keyspace that are no effects.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unrecorded {
-    /// The keys of a migration arrive, and readers know them from the source.
-    Inserts,
-    /// One flush effect stands for all of them.
-    Removals,
-}
-
 /// The effects in fenced slots. They count only if the migration is aborted: the target has the keys as of the fence.
 #[derive(Debug)]
 struct HeldEffects {
@@ -42,7 +33,8 @@ pub struct Recorder {
     pub replication_floor: Option<Point>,
     /// The cause of the next changes.
     pub cause: Cause,
-    pub unrecorded: Option<Unrecorded>,
+    /// The keys of a migration arrive. They are no effects: readers know them from the source.
+    pub skips_inserts: bool,
     /// A large collection has lost its last element, and is removed next. Readers know it by this version.
     pub emptied: Option<Version>,
     /// The current group. Invariant: only grows, and depends on nothing but the log.
@@ -62,7 +54,7 @@ impl Recorder {
             ring: EffectRing::new(floor, bytes_max),
             replication_floor: None,
             cause: Cause::default(),
-            unrecorded: None,
+            skips_inserts: false,
             emptied: None,
             point: floor,
             is_atomic: false,

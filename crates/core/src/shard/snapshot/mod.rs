@@ -198,6 +198,8 @@ pub struct SnapshotWalk {
     /// The unwritten popped keys.
     pub(super) popped: Vec<PoppedKey>,
     pub(super) unconfirmed: Vec<UnconfirmedPop>,
+    /// The unwritten records of `RemovedKeys::export`.
+    pub(super) removed_keys: Vec<Bytes>,
     /// The unwritten parts of a large batch.
     pub(super) parts: VecDeque<LoggedPart>,
     /// The unwritten pieces of `CommitState::export`.
@@ -246,6 +248,7 @@ impl SnapshotWalk {
             follower: VecDeque::new(),
             popped: Vec::new(),
             unconfirmed: Vec::new(),
+            removed_keys: Vec::new(),
             parts: VecDeque::new(),
             batch_pieces: VecDeque::new(),
             eviction,
@@ -300,11 +303,12 @@ impl SnapshotWalk {
         std::mem::take(&mut self.entries.written)
     }
 
-    /// The next record of the follower's state, the popped keys, the parts or the batches.
+    /// The next record of the follower's state, the popped or removed keys, the parts or the batches.
     fn next_exported(&mut self) -> Option<Bytes> {
         let item = self.follower.pop_front().map(|item| follower_record(&item));
         item.or_else(|| self.popped.pop().map(|popped| popped.to_record()))
             .or_else(|| self.unconfirmed.pop().map(|pop| pop.to_record()))
+            .or_else(|| self.removed_keys.pop())
             .or_else(|| self.parts.pop_front().map(|part| part.to_record()))
             .or_else(|| self.batch_pieces.pop_front().map(|piece| piece_record(&piece)))
     }
@@ -394,6 +398,7 @@ impl SnapshotWalk {
             && self.follower.is_empty()
             && self.popped.is_empty()
             && self.unconfirmed.is_empty()
+            && self.removed_keys.is_empty()
             && self.parts.is_empty()
             && self.batch_pieces.is_empty()
             && self.entries.unfinished.is_none();

@@ -18,6 +18,7 @@ use crate::shard::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use crate::shard::migration::staging::Staging;
 use crate::shard::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
 use crate::shard::removals::{Removals, get_removals};
+use crate::shard::removed_keys::RECORD_REMOVED_KEYS;
 use crate::shard::replies::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::session_record::{get_session, put_session};
@@ -312,6 +313,8 @@ pub enum Record {
     /// An item of `Session::large_pieces`.
     ReplyPiece(Bytes),
     Removals(Removals),
+    /// The body of a record of `RemovedKeys::export`.
+    RemovedKeys(Bytes),
     Eviction(EvictionRecord),
     /// The next hashes of ghost list 0 or 1.
     Ghosts(u8, Vec<u32>),
@@ -345,6 +348,7 @@ impl Record {
             Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::BatchPiece(_) => Level::THREE,
             Record::UnconfirmedPop(_) => Level::POP_CONFIRMATIONS,
+            Record::RemovedKeys(_) => Level::REMOVED_KEYS,
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)
@@ -444,6 +448,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         RECORD_POPPED_KEY => PoppedKey::decode(input).map(Record::PoppedKey),
         RECORD_UNCONFIRMED_POP => UnconfirmedPop::decode(input).map(Record::UnconfirmedPop),
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
+        RECORD_REMOVED_KEYS => get_bytes(input, "removed keys").map(Record::RemovedKeys),
         RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {
             settings: SetEviction::read(input)?,
             target: get_varint(input, "eviction target")?,

@@ -20,6 +20,7 @@ use crate::shard::machine::{Machine, MachineConfig, RestoredParts};
 use crate::shard::migration::staging::{StagedEntry, StagedSession, Staging};
 use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::removals::Removals;
+use crate::shard::removed_keys::RemovedKeys;
 use crate::shard::replies::popped_keys::PoppedKeys;
 use crate::shard::replies::retry_memory::RetryMemory;
 use crate::shard::replies::session_record::get_session;
@@ -54,6 +55,7 @@ struct PartialMachine {
     /// The fragments of a session whose end has not come yet.
     session_record: BytesMut,
     removals: Removals,
+    removed_keys: RemovedKeys,
     popped: PoppedKeys,
     assembly: Assembly,
     batch_pieces: BytesMut,
@@ -144,6 +146,7 @@ impl PartialMachine {
             reply_pieces: BytesMut::new(),
             session_record: BytesMut::new(),
             removals: Removals::new(),
+            removed_keys: RemovedKeys::default(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
             batch_pieces: BytesMut::new(),
@@ -212,6 +215,7 @@ impl PartialMachine {
                 self.removals = removals;
                 Ok(())
             }
+            Record::RemovedKeys(body) => self.removed_keys.import(body),
             Record::Staging(migration, staging) => {
                 match self.stagings.insert(migration, *staging) {
                     None => Ok(()),
@@ -325,6 +329,7 @@ impl PartialMachine {
         let mut machine = Machine::assemble(config, time, parts)?;
         machine.script_clock = ScriptClock(self.header.script_time_us);
         machine.popped = self.popped;
+        machine.removed_keys = self.removed_keys;
         machine.assembly = self.assembly;
         machine.batches = CommitState::import(self.batch_pieces.freeze())?;
         machine.restore_feed_lease(self.feed_lease);

@@ -183,6 +183,14 @@ pub enum FlushTarget {
 }
 
 impl FlushTarget {
+    /// `None` for all databases.
+    pub fn database(self) -> Option<Database> {
+        match self {
+            FlushTarget::Database(database) => Some(database),
+            FlushTarget::All | FlushTarget::Unspecified => None,
+        }
+    }
+
     pub(super) fn level(self) -> Level {
         if self == FlushTarget::Unspecified { Level::ONE } else { Level::TWO }
     }

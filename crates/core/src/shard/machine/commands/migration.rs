@@ -8,7 +8,6 @@ use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::migration::ownership::SlotState;
 use crate::shard::migration::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
-use crate::shard::recording::recorder::Unrecorded;
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::testing::probe::{Probe, reached};
 use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
@@ -30,7 +29,7 @@ impl Machine {
             MigrationStep::Seal(manifest) => self.seal(migration, manifest),
             MigrationStep::Own => {
                 self.note_all_changed();
-                self.unrecorded(Unrecorded::Inserts, |machine| machine.own(migration, slots))
+                self.skipping_inserts(|machine| machine.own(migration, slots))
             }
             MigrationStep::Drop => {
                 self.recording_move(migration, |ownership| ownership.drop_fenced(migration));

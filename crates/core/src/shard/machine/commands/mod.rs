@@ -7,6 +7,7 @@ mod counters;
 mod early_abort;
 mod expiry;
 mod fills;
+mod flush;
 mod group;
 mod keys;
 mod locks;

@@ -275,6 +275,10 @@ impl Machine {
             self.note_removal(key, self.version);
             return Some(());
         }
+        if found.is_none_or(|id| !self.keyspace.get(id).is_alive(self.log_time_ms)) {
+            // A watch has a version of this shard, which may be above those of the source.
+            self.note_existence(hash, self.version);
+        }
         let deadline_ms = self.copied_deadline(effect)?;
         let old = found.map(|id| self.keyspace.get(id));
         if old.is_some_and(|old| old.is_lock())

@@ -9,7 +9,7 @@ use crate::shard::batch_state::{PreparedCommit, SwapProgress};
 use crate::shard::keyspace::slot_of_position;
 use crate::shard::machine::Machine;
 use crate::testing::tiny;
-use crate::types::Command;
+use crate::types::{Command, Database};
 
 /// A step ends at the first position after it has visited this many entries, or copies this many bytes. All shards of
 /// a node step together on its workers, and heartbeats wait behind them.
@@ -32,8 +32,10 @@ impl Machine {
             return (Vec::new(), None);
         }
         let (mut pairs, mut bytes, mut last, mut next) = (Vec::new(), 0, None, None);
+        let is_visited =
+            |of: Database| swap.databases().contains(&of) || !self.level.has_swaps_by_database();
         for (visited, (position, entry)) in
-            self.keyspace.walk(progress.position, u32::MAX).enumerate()
+            self.keyspace.walk_in(is_visited, progress.position, u32::MAX).enumerate()
         {
             // INV-3: replicas order the entries of one position differently.
             if last.replace(position) != Some(position)

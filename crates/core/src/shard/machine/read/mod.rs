@@ -425,7 +425,8 @@ impl Machine {
             self.feed.lease.fold_into(fold(&[
                 of_level_1,
                 (self.script_clock.0 << u8::BITS) | u64::from(self.level.0),
-                self.order.digest().wrapping_add(self.batches.digest()),
+                (self.order.digest().wrapping_add(self.batches.digest()))
+                    .wrapping_add(self.removed_keys.digest()),
                 self.copy.digest(self.uploads.digest()).wrapping_add(self.assembly.digest()),
             ]))
         }

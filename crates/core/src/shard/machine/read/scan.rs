@@ -5,14 +5,12 @@ use bytes::Bytes;
 use crate::shard::keyspace::{EntryRef, slot_of_position, slot_position, slot_position_last};
 use crate::shard::machine::{Due, Machine};
 use crate::text::glob;
-use crate::types::database::split_stored_key;
+use crate::types::database::client_key;
 use crate::types::limits::SCAN_BYTES_MAX;
-use crate::types::{KeyType, Keys, Scan, Size};
+use crate::types::{Database, KeyType, Keys, Scan, Size};
 
 /// Steps of pattern matching in one call, not counting the key that exceeds the limit.
 const MATCH_STEPS_MAX: usize = 1 << 20;
-/// Steps that a key of another database counts as: a call passes over at most 8,192 of them.
-const SKIP_STEPS: usize = 128;
 
 impl Machine {
     /// Returns client keys from a position on. Looks at `keys_max` keys, and stops sooner when their bytes or the
@@ -24,11 +22,10 @@ impl Machine {
         leader_now_ms: u64,
     ) -> Result<Keys, Due> {
         let (mut found, mut looked, mut bytes, mut steps) = (Keys::default(), 0, 0, 0);
-        if self.keyspace.totals(scan.database).keys == 0 {
-            return Ok(found);
-        }
         let mut reached = None;
-        for (position, entry) in self.keyspace.walk(scan.first, scan.last) {
+        for (position, entry) in
+            self.keyspace.walk_in(|of| of == scan.database, scan.first, scan.last)
+        {
             let enough = looked >= scan.keys_max.max(1)
                 || bytes >= SCAN_BYTES_MAX
                 || steps >= MATCH_STEPS_MAX;
@@ -40,11 +37,7 @@ impl Machine {
             if !scan.slots.contains(slot_of_position(position)) {
                 continue;
             }
-            let (database, key) = split_stored_key(entry.key());
-            if database != scan.database {
-                steps += SKIP_STEPS;
-                continue;
-            }
+            let key = client_key(entry.key());
             looked += 1;
             let type_of = || KeyType(entry.collection().map(|value| value.collection_type()));
             if scan.key_type.is_some_and(|wanted| wanted != type_of()) {
@@ -68,7 +61,7 @@ impl Machine {
 
     /// Counts the live keys of these slots, exactly by log time. A deadline that the leader's clock has passed asks
     /// for a tick, as in any read. Linear in the keys of these slots or of the other slots here, whichever are
-    /// fewer slots, and in the expired entries that are not reaped yet.
+    /// fewer slots.
     pub(in crate::shard::machine) fn size(
         &self,
         size: &Size,
@@ -78,21 +71,19 @@ impl Machine {
         if held == 0 {
             return Ok(0);
         }
-        let is_counted = |entry: &EntryRef<'_>| entry.database() == size.database;
         let mut others = self.ownership.hidden();
         others.insert_all(self.ownership.owned());
         others.remove_all(slots);
         let of_slot = |slot| {
-            let entries = self.keyspace.walk(slot_position(slot), slot_position_last(slot));
-            entries.filter(|(_, entry)| is_counted(entry))
+            let (first, last) = (slot_position(slot), slot_position_last(slot));
+            self.keyspace.walk_in(|of| of == size.database, first, last)
         };
         if others.len() < slots.len() {
             match self.deadlines.first_after(self.log_time_ms) {
                 Some(deadline_ms) if deadline_ms <= leader_now_ms => return Err(Due(deadline_ms)),
                 _ => {}
             }
-            let due = self.deadlines.due(self.log_time_ms);
-            let due = due.filter(|id| is_counted(&self.keyspace.get(*id))).count();
+            let due = self.expired_keys(size.database, self.log_time_ms);
             let alive = |(_, entry): &(u32, EntryRef<'_>)| entry.is_alive(self.log_time_ms);
             let others = others.iter().flat_map(of_slot).filter(alive).count();
             return Ok((held - due - others) as u64);
@@ -102,5 +93,28 @@ impl Machine {
             alive += u64::from(self.alive(&entry, leader_now_ms)?);
         }
         Ok(alive)
+    }
+
+    /// The keys of a database that have expired at this log time, and are not reaped yet. It reads the entries that
+    /// have expired, those of the database or those of the others, whichever are fewest.
+    pub(in crate::shard::machine) fn expired_keys(
+        &self,
+        database: Database,
+        log_time_ms: u64,
+    ) -> usize {
+        let own = self.keyspace.totals(database).keys;
+        let others = self.keyspace.len() - own;
+        let due = || self.deadlines.due(log_time_ms);
+        let expired_among = |is_own: bool| {
+            let entries = self.keyspace.walk_in(|of| (of == database) == is_own, 0, u32::MAX);
+            entries.filter(|(_, entry)| !entry.is_alive(log_time_ms)).count()
+        };
+        if due().nth(own.min(others)).is_none() {
+            due().filter(|id| self.keyspace.get(*id).database() == database).count()
+        } else if own <= others {
+            expired_among(true)
+        } else {
+            due().count() - expired_among(false)
+        }
     }
 }

@@ -106,7 +106,7 @@ fn any_command() -> impl Strategy<Value = Vec<String>> {
     })
 }
 
-pub(super) fn restored(machine: &mut Machine) -> Machine {
+pub(crate) fn restored(machine: &mut Machine) -> Machine {
     let mut restorer = MachineRestorer::new();
     machine.snapshot_begin();
     while let Some(chunk) = machine.snapshot_chunk(256) {

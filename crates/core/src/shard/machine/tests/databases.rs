@@ -179,6 +179,35 @@ fn a_database_beside_others_is_flushed_in_one_entry_and_once() {
 }
 
 #[test]
+fn one_call_scans_a_small_database_beside_a_large_one() {
+    let mut machine = machine(Level::MAX);
+    for first in (0..20_000).step_by(500) {
+        let writes = (first..first + 500).map(|n| set_in(0, format!("k{n}"), Expiry::Never).into());
+        apply(&mut machine, &at(0, writes.collect()));
+    }
+    (0..5).for_each(|n| drop(run(&mut machine, set_in(1, format!("k{n}"), Expiry::Never))));
+    let Ok(Answer::Keys(page)) = machine.read(&scan(1), 0) else { panic!("a scan answers keys") };
+    assert_eq!((page.keys.len(), page.next), (5, None));
+    let all = Vec::from_iter(machine.keyspace.places(0, u32::MAX));
+    assert!(all.len() == 20_005 && all.is_sorted(), "a walk merges the databases");
+}
+
+#[test]
+fn no_count_includes_keys_that_wait_to_be_reaped() {
+    let mut machine = machine(Level::MAX);
+    for (number, expiring, lasting) in [(0, 400, 7), (1, 20, 3), (2, 0, 2)] {
+        for n in 0..expiring + lasting {
+            let expiry = if n < expiring { Expiry::AfterMs(5) } else { Expiry::Never };
+            run(&mut machine, set_in(number, format!("k{n}"), expiry));
+        }
+    }
+    while machine.keyspace.len() > 12 {
+        apply(&mut machine, &at(5, Vec::new()));
+        assert_eq!(sizes(&machine), [7, 3, 2]);
+    }
+}
+
+#[test]
 fn empty_and_long_keys_keep_their_database_and_need_level_4() {
     for (number, len) in [(0, 0), (15, 0), (0, 4_097), (1, 8_191), (0, 8_192), (15, 16_384)] {
         let set = set_in(number, Bytes::from(vec![b'k'; len]), Expiry::Never);

@@ -311,6 +311,20 @@ fn rendered(pending: Vec<PendingReply>, reply: Reply) -> Vec<RespValue> {
     pending.into_iter().map(|reply| reply.render(&mut results)).collect()
 }
 
+#[test]
+fn the_record_that_commits_a_large_flush_takes_long() {
+    let decision = CommitDecision::Commit { witness: None };
+    for (lines, is_long) in [("flushdb", true), ("flushall", false), ("select 2; flushdb", false)] {
+        let mut three = ThreeShards::new();
+        let sets = String::from_iter((0..9).map(|n| format!("set {{b}}{n} v; ")));
+        three.run(vec![script(0, &format!("{sets}select 1; {sets}ping")).command.into()]);
+        let run = batch_of(vec![script(0, lines).command.into()]).run(None, &three, &mut Commands);
+        let finish = Command::from(CommitRecord::Finish { batch: three.prepare(&run), decision });
+        let _tiny = crate::testing::tiny::enable();
+        assert_eq!(three.machines[0].takes_long(&at(0, vec![finish.into()])), is_long, "{lines}");
+    }
+}
+
 fn numbers<const N: usize>(numbers: [i64; N]) -> [RespValue; N] {
     numbers.map(RespValue::Integer)
 }

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::shard::machine::tests::absent_watches::aborts;
 use crate::shard::machine::tests::model::random::{any_write, key};
 use crate::shard::machine::tests::policies::{change, check_restored};
 use crate::shard::machine::tests::{SEED, apply, at, level_from, put, set, write};
@@ -12,8 +13,8 @@ use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Batch, BudgetShare, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry,
-    Flush, IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch, SetEviction,
-    SetLimit, Size, Version, Write,
+    Flush, FlushTarget, IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch,
+    SetEviction, SetLimit, Size, Version, Write,
 };
 
 const MIGRATION: MigrationId = MigrationId(7);
@@ -174,6 +175,27 @@ fn copy_of(machine: &mut Machine) -> Machine {
     let copy = restorer.finish().expect("it is whole");
     assert_eq!(copy.digest(), machine.digest());
     copy
+}
+
+#[test]
+fn a_flush_during_a_migration_keeps_the_other_database_and_hides_no_key_from_a_watch() {
+    let mut pair = Pair::new(&["t"]);
+    let other = Database::new(1).unwrap();
+    let mut kept = put("", "v");
+    let Command::Set(set) = &mut kept.command else { panic!("{kept:?}") };
+    set.key = other.stored_key("t".into());
+    let since = pair.source.version();
+    let writes = (0..9).map(|n| put(&format!("{{t}}{n}"), "v")).chain([kept]);
+    apply(&mut pair.source, &at(1_000, writes.collect()));
+    pair.begin();
+    pair.send_all();
+    let flush = Flush { slots: SlotSet::all(), target: FlushTarget::Database(Database::ZERO) };
+    apply(&mut pair.source, &at(1_000, vec![write(Command::Flush(flush))]));
+    assert_eq!(pair.finish(), Reply::Done);
+    pair.commit();
+    let keys = [Database::ZERO, other].map(|of| pair.target.keyspace.totals(of).keys);
+    assert_eq!(keys, [0, 1]);
+    assert!(aborts(&mut pair.target, "{t}0", since));
 }
 
 #[test]

@@ -94,6 +94,18 @@ fn every_step_of_a_swap_is_bounded_locked_and_equal_after_a_snapshot() {
 }
 
 #[test]
+fn from_level_5_on_a_swap_passes_over_no_third_database() {
+    let steps_at = |level| {
+        let (_tiny, mut three) = (tiny::enable(), ThreeShards::at(level));
+        let sets = String::from_iter((0..40).map(|n| format!("set {{b}}{n} v; ")));
+        three.complete(&format!("{sets}select 1; set b v"));
+        three.begin("swapdb 1 2");
+        (0..).take_while(|_| three.step(SHARDS[0])).count()
+    };
+    assert_eq!([Level::FOUR, Level::FIVE].map(steps_at), [20, 0]);
+}
+
+#[test]
 fn a_lock_and_the_key_of_its_name_stay_in_their_databases() {
     let mut three = ThreeShards::new();
     let lock = Lock { key: "b".into(), owner: "me".into(), ttl_ms: 1_000, locks_max: 9 };

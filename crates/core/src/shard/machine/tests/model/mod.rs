@@ -54,6 +54,10 @@ pub struct Model {
     removed: BTreeMap<u32, u64>,
     /// The last flush.
     flushed: u64,
+    /// The last version of each key that was removed, other than by a flush.
+    removed_keys: BTreeMap<Vec<u8>, u64>,
+    /// The highest version of any key before the last flush.
+    flushed_version: u64,
     /// Keys that may be evicted, least recent first.
     pub order: Vec<Vec<u8>>,
     /// What each part of a request was answered. A log of a test is too short to forget anything.
@@ -93,6 +97,8 @@ impl Model {
             entries: BTreeMap::new(),
             removed: BTreeMap::new(),
             flushed: 0,
+            removed_keys: BTreeMap::new(),
+            flushed_version: 0,
             order: Vec::new(),
             replies: BTreeMap::new(),
         }
@@ -121,7 +127,11 @@ impl Model {
     /// Whether a key that must be absent may have been there since.
     pub(crate) fn changed_since_watch(&self, watch: &Watch) -> bool {
         let mark = self.hashes.hash_of(&watch.key) % BUCKETS;
-        let removed = self.removed.get(&mark).copied().unwrap_or(0).max(self.flushed);
+        let removed = if self.level.has_removed_keys() {
+            self.removed_keys.get(&watch.key[..]).copied().unwrap_or(0).max(self.flushed_version)
+        } else {
+            self.removed.get(&mark).copied().unwrap_or(0).max(self.flushed)
+        };
         watch.since.is_some_and(|since| removed > since.0)
     }
 
@@ -129,6 +139,9 @@ impl Model {
         if !self.owned.contains_all(&flush.slots) {
             return Reply::Refused(Refusal::NotOwner { epoch: RoutingEpoch(0) });
         }
+        let versions = self.entries.values().map(|entry| &entry.version);
+        self.flushed_version =
+            versions.chain(self.removed_keys.values()).fold(self.flushed_version, |a, b| a.max(*b));
         self.entries.retain(|key, _| !flush.slots.contains(slot_of(key)));
         self.order.retain(|key| !flush.slots.contains(slot_of(key)));
         self.flushed = version;
@@ -240,6 +253,7 @@ impl Model {
     pub(crate) fn forget(&mut self, key: &[u8]) {
         if let Some(entry) = self.entries.remove(key) {
             self.note(key, entry.version);
+            self.removed_keys.insert(key.to_vec(), entry.version);
         }
         self.order.retain(|other| other != key);
     }

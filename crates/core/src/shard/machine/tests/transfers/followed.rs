@@ -1,6 +1,7 @@
 //! From a source machine, through the feed's reader and the packer, to the machines of a follower.
 
 mod edited_values;
+mod removals;
 mod repeated_copies;
 mod value_times;
 

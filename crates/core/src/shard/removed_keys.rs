@@ -1,0 +1,234 @@
+//! The keys that a shard held and has removed, for the watches of absent keys (docs/adr/0071-flushes-and-watches.md).
+//!
+//! A watch saw its key absent at some version. If the key is absent again, it has existed meanwhile only if an entry
+//! with a higher version was removed. So each removed entry leaves its hash and its own version, not that of the
+//! removal: the removal of a key that is older than the watch never matters.
+//!
+//! A bucket keeps its highest versions. Once it is full, the lowest of them stands for all other keys. So no key is
+//! missed, and the state does not depend on the order of the removals, which can differ between replicas (INV-3).
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::digest::fold;
+use crate::types::Database;
+use crate::types::database::DATABASES;
+use crate::types::wire::{Error, finish, get_u8, get_u32, get_varint, put_bytes, put_varint};
+
+/// Tag among the records of a snapshot. Its body is `DATABASES_BODY` and two versions for each database, or `KEYS_BODY`
+/// and the hash and version of some keys.
+pub(super) const RECORD_REMOVED_KEYS: u8 = 32;
+const DATABASES_BODY: u8 = 0;
+const KEYS_BODY: u8 = 1;
+const WHAT: &str = "removed keys";
+
+/// With `BUCKET_KEYS`, at most 768 KiB. 30,000 keys fill one bucket in about 17,000.
+const BUCKETS: usize = 2 * 1024;
+const BUCKET_KEYS: usize = 32;
+/// Buckets are allocated by pages, at their first use: each entry with scripts makes a machine, and removes few keys.
+const PAGE_BUCKETS: usize = 64;
+
+/// Packed into 12 bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(C, packed(4))]
+struct RemovedKey {
+    version: u64,
+    hash: u32,
+}
+
+impl RemovedKey {
+    fn digest(self) -> u64 {
+        fold(&[self.version, u64::from(self.hash)])
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct DatabaseVersions {
+    /// The highest version of an entry that the database ever held.
+    written: u64,
+    /// `written` at the last flush. It stands for the flushed keys, which are too many to look at.
+    flushed: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct RemovedKeys {
+    /// Pages of buckets. Invariant: a bucket is sorted, and has a hash at most once.
+    pages: Vec<Vec<Vec<RemovedKey>>>,
+    /// Empty before the first write, and then one for each database.
+    databases: Vec<DatabaseVersions>,
+    /// Invariant: the wrapping sum of the digests of all keys.
+    keys_digest: u64,
+}
+
+/// The page of a hash, and its bucket there.
+fn bucket_of(hash: u32) -> (usize, usize) {
+    (hash as usize % BUCKETS / PAGE_BUCKETS, hash as usize % PAGE_BUCKETS)
+}
+
+impl RemovedKeys {
+    /// Any key may have existed up to this version, because the shard has kept no removed keys so far.
+    pub fn begin_at(&mut self, version: u64) {
+        self.databases = vec![DatabaseVersions { written: version, flushed: version }; DATABASES];
+    }
+
+    #[inline]
+    pub fn on_write(&mut self, database: Database, version: u64) {
+        if self.databases.is_empty() {
+            self.begin_at(0);
+        }
+        let written = &mut self.databases[usize::from(database.number())].written;
+        *written = version.max(*written);
+    }
+
+    /// A database is flushed, or all with `None`.
+    pub fn on_flush(&mut self, database: Option<Database>) {
+        for (versions, of) in self.databases.iter_mut().zip(Database::all()) {
+            if database.is_none_or(|flushed| flushed == of) {
+                versions.flushed = versions.written;
+            }
+        }
+    }
+
+    /// A key of this hash has existed with this version.
+    pub fn note(&mut self, hash: u32, version: u64) {
+        let (new, (page, at)) = (RemovedKey { version, hash }, bucket_of(hash));
+        self.pages.resize_with(BUCKETS / PAGE_BUCKETS, Vec::new);
+        self.pages[page].resize_with(PAGE_BUCKETS, Vec::new);
+        let bucket = &mut self.pages[page][at];
+        let own = bucket.iter().position(|key| key.hash == hash);
+        if let Some(replaced) = own.or((bucket.len() == BUCKET_KEYS).then_some(0)) {
+            if bucket[replaced] >= new {
+                return;
+            }
+            self.keys_digest = self.keys_digest.wrapping_sub(bucket.remove(replaced).digest());
+        }
+        let place = bucket.partition_point(|key| *key < new);
+        bucket.insert(place, new);
+        self.keys_digest = self.keys_digest.wrapping_add(new.digest());
+    }
+
+    /// The highest version that a removed key of this database and hash has had, or a higher one; 0 for none.
+    pub fn last(&self, database: Database, hash: u32) -> u64 {
+        let (page, at) = bucket_of(hash);
+        let bucket = self.pages.get(page).and_then(|page| page.get(at));
+        let removed = bucket.and_then(|bucket| {
+            let lowest = bucket.first().filter(|_| bucket.len() == BUCKET_KEYS);
+            bucket.iter().find(|key| key.hash == hash).or(lowest)
+        });
+        let versions = self.databases.get(usize::from(database.number()));
+        removed.map_or(0, |key| key.version).max(versions.map_or(0, |of| of.flushed))
+    }
+
+    /// 0 before the first write.
+    pub fn digest(&self) -> u64 {
+        self.databases
+            .iter()
+            .fold(self.keys_digest, |hash, of| fold(&[hash, of.written, of.flushed]))
+    }
+
+    /// The records of a snapshot, in any order. None before the first write.
+    pub fn export(&self) -> Vec<Bytes> {
+        let mut databases = BytesMut::from(&[DATABASES_BODY][..]);
+        for versions in &self.databases {
+            put_varint(&mut databases, versions.written);
+            put_varint(&mut databases, versions.flushed);
+        }
+        let pages = self.pages.iter().map(|page| {
+            let mut body = BytesMut::from(&[KEYS_BODY][..]);
+            for key in page.iter().flatten() {
+                body.put_u32_le(key.hash);
+                put_varint(&mut body, key.version);
+            }
+            body
+        });
+        let record = |body: BytesMut| {
+            let mut out = BytesMut::from(&[RECORD_REMOVED_KEYS][..]);
+            put_bytes(&mut out, &body);
+            out.freeze()
+        };
+        pages.chain([databases]).filter(|body| body.len() > 1).map(record).collect()
+    }
+
+    /// Reads the body of a record of `export`.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn import(&mut self, mut body: Bytes) -> Result<(), Error> {
+        let input = &mut body;
+        match get_u8(input, WHAT)? {
+            DATABASES_BODY => {
+                self.begin_at(0);
+                for versions in &mut self.databases {
+                    versions.written = get_varint(input, WHAT)?;
+                    versions.flushed = get_varint(input, WHAT)?;
+                }
+            }
+            KEYS_BODY => {
+                while !input.is_empty() {
+                    self.note(get_u32(input, WHAT)?, get_varint(input, WHAT)?);
+                }
+            }
+            tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+        }
+        finish(input, WHAT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::shard::digest::mix;
+    use crate::types::wire::hex;
+
+    fn noted(removals: impl Iterator<Item = (u32, u64)>) -> RemovedKeys {
+        let mut keys = RemovedKeys::default();
+        removals.for_each(|(hash, version)| keys.note(hash, version));
+        keys
+    }
+
+    #[test]
+    fn a_full_bucket_misses_no_key_in_any_order() {
+        let removal = |n: u64| ((mix(n) % 100) as u32 * BUCKETS as u32, mix(n + 999) % 150);
+        let (keys, reversed) = (noted((0..300).map(removal)), noted((0..300).rev().map(removal)));
+        assert_eq!((keys.digest(), keys.export()), (reversed.digest(), reversed.export()), "INV-3");
+        assert_eq!(keys.pages[0][0].capacity(), BUCKET_KEYS, "INV-8");
+        let mut highest = BTreeMap::new();
+        for (hash, version) in (0..300).map(removal) {
+            let known = highest.entry(hash).or_insert(0);
+            *known = version.max(*known);
+        }
+        let last = |hash| keys.last(Database::ZERO, hash);
+        assert!(highest.iter().all(|(hash, version)| last(*hash) >= *version));
+        let exact = highest.iter().filter(|(hash, version)| last(**hash) == **version);
+        assert!(exact.count() >= BUCKET_KEYS);
+    }
+
+    #[test]
+    fn thirty_thousand_keys_hardly_ever_stand_for_another() {
+        let keys = noted((1..=30_000).map(|n| (mix(n) as u32, n)));
+        let full = keys.pages.iter().flatten().filter(|bucket| bucket.len() == BUCKET_KEYS);
+        assert!(full.count() <= 1);
+    }
+
+    #[test]
+    fn golden_bytes() {
+        assert_eq!(
+            (RemovedKeys::default().digest(), RemovedKeys::default().export().len()),
+            (0, 0)
+        );
+        let mut keys = noted([(0x0403_0201, 300)].into_iter());
+        keys.on_write(Database::ZERO, 5);
+        keys.on_flush(None);
+        keys.on_write(Database::ZERO, 6);
+        let records = keys.export();
+        let golden = ["20070101020304ac02".to_owned(), format!("2021000605{}", "00".repeat(30))];
+        assert_eq!(Vec::from_iter(records.iter().map(|record| hex(record))), golden);
+        let mut copy = RemovedKeys::default();
+        for record in records {
+            assert!(copy.import(record.slice(2..record.len() - 1)).is_err());
+            copy.import(record.slice(2..)).unwrap();
+        }
+        assert_eq!(copy.digest(), keys.digest());
+    }
+}
