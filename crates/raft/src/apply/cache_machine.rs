@@ -34,18 +34,37 @@ fn stamped_by_own_clock(mut entry: ShardEntry) -> ShardEntry {
     entry
 }
 
+#[inline]
+fn apply_decoded(
+    machine: &mut Machine,
+    index: u64,
+    entry: ShardEntry,
+) -> Result<Applied, wire::Error> {
+    #[cfg(any(test, feature = "testing"))]
+    let entry = stamped_by_own_clock(entry);
+    let writes = entry.batch().map_or(0, |batch| batch.writes.len());
+    let mut replies = Vec::with_capacity(writes);
+    machine.apply_entry(index, entry, &mut replies)?;
+    assert_eq!(replies.len(), writes, "one reply for each write");
+    Ok(Applied::Replies(replies))
+}
+
 impl StateMachine for Machine {
     type Restorer = MachineRestorer;
 
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
-        let entry = ShardEntry::decode(payload)?;
-        #[cfg(any(test, feature = "testing"))]
-        let entry = stamped_by_own_clock(entry);
-        let writes = entry.batch().map_or(0, |batch| batch.writes.len());
-        let mut replies = Vec::with_capacity(writes);
-        self.apply_entry(index, entry, &mut replies)?;
-        assert_eq!(replies.len(), writes, "one reply for each write");
-        Ok(Applied::Replies(replies))
+        apply_decoded(self, index, ShardEntry::decode(payload)?)
+    }
+
+    fn apply_if_short(
+        &mut self,
+        index: u64,
+        payload: Bytes,
+    ) -> Result<Option<Applied>, wire::Error> {
+        match ShardEntry::decode(payload)? {
+            ShardEntry::Batch(batch) if self.takes_long(&batch) => Ok(None),
+            entry => apply_decoded(self, index, entry).map(Some),
+        }
     }
 
     fn is_long_entry(payload: &Bytes) -> bool {

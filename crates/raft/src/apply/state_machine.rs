@@ -41,7 +41,16 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// that passed its checksum cannot be decoded): the replica stops.
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error>;
 
-    /// Whether `apply` may take seconds for this payload. Such an entry is applied outside the runtime.
+    /// Applies the payload, unless the machine's state makes that long work. Then it changes nothing, and returns `None`.
+    fn apply_if_short(
+        &mut self,
+        index: u64,
+        payload: Bytes,
+    ) -> Result<Option<Applied>, wire::Error> {
+        self.apply(index, payload).map(Some)
+    }
+
+    /// Whether `apply` may take seconds for this payload in any state. Such an entry is applied outside the runtime.
     fn is_long_entry(_payload: &Bytes) -> bool {
         false
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
@@ -15,7 +16,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::{heavy, task, watch};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
-use raftcache_core::types::LogKey;
+use raftcache_core::types::{LogKey, wire};
 use raftcache_storage::fatal_entries::EntryMarker;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::snapshot::files::{SnapshotEpoch, SnapshotFiles};
@@ -314,21 +315,34 @@ impl<M: StateMachine> StateStore<M> {
         error
     }
 
-    fn apply_one(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
+    /// Applies an entry on the runtime. `None` if it is long: nothing has changed then.
+    fn apply_short(&self, entry: &Entry, own: bool) -> Result<Option<Applied>, io::Error> {
+        if matches!(&entry.payload, EntryPayload::Normal(payload) if M::is_long_entry(&payload.0)) {
+            return Ok(None);
+        }
         let index = entry.log_id.index;
         let timed = self.timer.as_ref().filter(|_| own).map(|timer| (timer, now()));
-        let (applied, dropped) = {
+        let result = {
             let mut state = self.shared.write();
             // Dropped before the lock, so that every reader of a partial entry sees it.
             let _guard = OnPanic(|| on_panic(&self.broken, self.marker.as_ref(), index));
             let counted = self.counted.as_deref().filter(|_| own);
-            apply_locked(&mut *state, self.key, &self.tier, &self.digests, counted, entry)?
+            apply_locked(
+                &mut *state,
+                self.key,
+                &self.tier,
+                &self.digests,
+                counted,
+                entry,
+                M::apply_if_short,
+            )?
         };
+        let Some((applied, dropped)) = result else { return Ok(None) };
         if let Some((timer, began)) = timed {
             timer.on_applied(index, began, now());
         }
         drop_elsewhere(&self.files, dropped);
-        Ok(applied)
+        Ok(Some(applied))
     }
 
     /// Runs `StateMachine::prebuild`. The shard serves reads meanwhile.
@@ -362,9 +376,11 @@ impl<M: StateMachine> StateStore<M> {
         let marker = self.marker.clone();
         let apply = move |state: &mut AppliedMachine<M>| {
             let (_turn, _guard) = (turn, OnPanic(|| on_panic(&broken, marker.as_ref(), index)));
-            apply_locked(state, key, &tier, &digests, counted.as_deref(), entry)
+            let always = |machine: &mut M, index, payload| machine.apply(index, payload).map(Some);
+            apply_locked(state, key, &tier, &digests, counted.as_deref(), &entry, always)
         };
-        let (applied, dropped) = self.shared.write_long(apply).await?;
+        let (applied, dropped) =
+            self.shared.write_long(apply).await?.expect("`always` declines nothing");
         drop_elsewhere(&self.files, prebuilt);
         if let Some(timer) = self.timer.as_ref().filter(|_| own) {
             timer.on_applied(index, began, now());
@@ -382,15 +398,19 @@ fn on_panic(broken: &CancellationToken, marker: Option<&EntryMarker>, index: u64
     }
 }
 
-/// Also returns the entry's garbage.
+/// The result of an entry, and its garbage.
+type AppliedWithGarbage = (Applied, Option<Box<dyn Send>>);
+
+/// `None` if `apply` declines the payload.
 fn apply_locked<M: StateMachine>(
     state: &mut AppliedMachine<M>,
     key: LogKey,
     tier: &ReplicaTier,
     digests: &Digests,
     counted: Option<&RaftMetrics>,
-    entry: Entry,
-) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
+    entry: &Entry,
+    apply: impl FnOnce(&mut M, u64, Bytes) -> Result<Option<Applied>, wire::Error>,
+) -> Result<Option<AppliedWithGarbage>, io::Error> {
     // openraft's shutdown does not wait for its worker, which may still have entries to apply.
     if state.stopped {
         return Err(io::Error::other(format!("replica {key} has stopped")));
@@ -401,14 +421,19 @@ fn apply_locked<M: StateMachine>(
     if !matches!(entry.payload, EntryPayload::Normal(_)) {
         state.machine.skip_to(index);
     }
-    let applied = match entry.payload {
+    let applied = match &entry.payload {
         EntryPayload::Blank => {
             state.machine.begin_term();
             Applied::Nothing
         }
-        EntryPayload::Normal(payload) => tier.apply(key, &mut state.machine, index, payload.0)?,
+        EntryPayload::Normal(payload) => {
+            match tier.apply(key, index, || apply(&mut state.machine, index, payload.0.clone()))? {
+                Some(applied) => applied,
+                None => return Ok(None),
+            }
+        }
         EntryPayload::Membership(membership) => {
-            state.membership = StoredMembership::new(Some(entry.log_id), membership);
+            state.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             Applied::Nothing
         }
     };
@@ -422,7 +447,7 @@ fn apply_locked<M: StateMachine>(
     if Digests::is_checkpoint(index) {
         digests.record(index, state.machine.digest());
     }
-    Ok((applied, state.machine.take_garbage()))
+    Ok(Some((applied, state.machine.take_garbage())))
 }
 
 impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
@@ -467,11 +492,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 }
                 _ => Vec::new(),
             };
-            let applied = match &entry.payload {
-                EntryPayload::Normal(payload) if M::is_long_entry(&payload.0) => {
-                    Box::pin(self.apply_long(entry, own)).await?
-                }
-                _ => self.apply_one(entry, own)?,
+            let applied = match self.apply_short(&entry, own)? {
+                Some(applied) => applied,
+                None => Box::pin(self.apply_long(entry, own)).await?,
             };
             drop(pins);
             if let Some(mark) = mark {

@@ -130,7 +130,8 @@ async fn apply_behind<M: StateMachine>(
     }
     let (is_long, tier) = (M::is_long_entry(&payload.0), tier.clone());
     let apply = move |state: &mut AppliedMachine<M>| {
-        tier.apply(key, &mut state.machine, index, payload.0).map(|_| state.applied = applied)
+        tier.apply(key, index, || state.machine.apply(index, payload.0))
+            .map(|_| state.applied = applied)
     };
     if is_long {
         state.write_long(apply).await?;

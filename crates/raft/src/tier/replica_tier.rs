@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::tiered::{PinnedValue, TieredValue, WeakValue, catch_unreadable};
-use raftcache_core::types::{Error, LogKey, NodeId, Reason};
+use raftcache_core::types::{Error, LogKey, NodeId, Reason, wire};
 use raftcache_storage::health::{Reporter, TIER_STALL};
 use raftcache_storage::tier;
 use tokio::sync::SemaphorePermit;
@@ -17,7 +17,7 @@ use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
 use crate::apply::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
-use crate::apply::state_machine::{Applied, StateMachine};
+use crate::apply::state_machine::StateMachine;
 use crate::replica::ReplicaDeps;
 use crate::replication::lost_replicas::{LostReplica, LostReplicas};
 use crate::tier::residency::{LOADING_BYTES_MAX, Residency};
@@ -205,14 +205,13 @@ impl ReplicaTier {
     ///
     /// # Errors
     /// The entry cannot be decoded, or a value cannot be read.
-    pub(crate) fn apply<M: StateMachine>(
+    pub(crate) fn apply<T>(
         &self,
         key: LogKey,
-        machine: &mut M,
         index: u64,
-        payload: Bytes,
-    ) -> io::Result<Applied> {
-        let applied = catch_unreadable(|| machine.apply(index, payload));
+        apply: impl FnOnce() -> Result<T, wire::Error>,
+    ) -> io::Result<T> {
+        let applied = catch_unreadable(apply);
         applied.map_err(|error| self.stop_unreadable(&error))?.map_err(|error| {
             let message = format!("replica {key}: entry {index} cannot be decoded: {error}");
             io::Error::new(io::ErrorKind::InvalidData, message)

@@ -101,7 +101,7 @@ async fn on_demand_the_machine_is_walked_once_for_each_promise() {
     assert!(store.get_current_snapshot().await.unwrap().is_none(), "nothing is applied");
     let apply = |store: &StateStore<_>, index| {
         let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
-        store.apply_one(entry, false).unwrap();
+        store.apply_short(&entry, false).unwrap();
     };
     let mut given = Vec::new();
     for index in 1..=6 {
