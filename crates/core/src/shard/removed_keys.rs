@@ -21,7 +21,7 @@ const DATABASES_BODY: u8 = 0;
 const KEYS_BODY: u8 = 1;
 const WHAT: &str = "removed keys";
 
-/// With `BUCKET_KEYS`, at most 768 KiB. 30,000 keys fill one bucket in about 17,000.
+/// With `BUCKET_KEYS`, at most 816 KiB. 30,000 keys fill one bucket in about 17,000.
 const BUCKETS: usize = 2 * 1024;
 const BUCKET_KEYS: usize = 32;
 /// Buckets are allocated by pages, at their first use: each entry with scripts makes a machine, and removes few keys.
@@ -86,9 +86,12 @@ impl RemovedKeys {
                 versions.flushed = versions.written;
             }
         }
+        if self.databases.iter().all(|versions| versions.flushed == versions.written) {
+            (self.pages, self.keys_digest) = (Vec::new(), 0);
+        }
     }
 
-    /// A key of this hash has existed with this version.
+    /// A key of this hash has existed with this version. Invariant: `on_write` has seen that version or a higher one.
     pub fn note(&mut self, hash: u32, version: u64) {
         let (new, (page, at)) = (RemovedKey { version, hash }, bucket_of(hash));
         self.pages.resize_with(BUCKETS / PAGE_BUCKETS, Vec::new);
@@ -212,17 +215,29 @@ mod tests {
     }
 
     #[test]
+    fn the_keys_go_once_every_database_is_flushed() {
+        let (mut keys, one) = (noted([(7, 3)].into_iter()), Database::new(1).unwrap());
+        keys.on_write(Database::ZERO, 4);
+        keys.on_write(one, 5);
+        keys.on_flush(Some(one));
+        assert_eq!((keys.last(Database::ZERO, 7), keys.export().len()), (3, 2));
+        keys.on_flush(Some(Database::ZERO));
+        assert_eq!((keys.last(Database::ZERO, 7), keys.export().len()), (4, 1));
+    }
+
+    #[test]
     fn golden_bytes() {
         assert_eq!(
             (RemovedKeys::default().digest(), RemovedKeys::default().export().len()),
             (0, 0)
         );
-        let mut keys = noted([(0x0403_0201, 300)].into_iter());
+        let mut keys = RemovedKeys::default();
         keys.on_write(Database::ZERO, 5);
         keys.on_flush(None);
-        keys.on_write(Database::ZERO, 6);
+        keys.on_write(Database::ZERO, 300);
+        keys.note(0x0403_0201, 300);
         let records = keys.export();
-        let golden = ["20070101020304ac02".to_owned(), format!("2021000605{}", "00".repeat(30))];
+        let golden = ["20070101020304ac02".to_owned(), format!("202200ac0205{}", "00".repeat(30))];
         assert_eq!(Vec::from_iter(records.iter().map(|record| hex(record))), golden);
         let mut copy = RemovedKeys::default();
         for record in records {

@@ -162,12 +162,6 @@ impl Machine {
         self.changed(hash);
         // A caller that read the key before this entry was written must not fill it.
         self.removals.note(hash, version);
-        self.note_existence(hash, version);
-    }
-
-    /// Aborts the watches that saw a key of this hash absent before `version`.
-    #[inline]
-    pub(super) fn note_existence(&mut self, hash: u32, version: u64) {
         if self.level.has_removed_keys() {
             self.removed_keys.note(hash, version);
         }

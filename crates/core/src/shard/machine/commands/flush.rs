@@ -12,10 +12,11 @@ use crate::feed::{Effect, FeedEvent};
 use crate::shard::digest::EntrySums;
 use crate::shard::eviction::{Links, tick_of};
 use crate::shard::follower::next_step;
-use crate::shard::keyspace::{EntryId, Keyspace, slot_of_position};
+use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
 use crate::shard::migration::ownership::SlotState;
 use crate::testing::tiny;
+use crate::types::batch_commit::CommitDecision;
 use crate::types::commands::CommitRecord;
 use crate::types::{Batch, Command, Database, Flush, FlushTarget, Reply, SlotSet};
 
@@ -144,10 +145,10 @@ impl Machine {
         database: Option<Database>,
     ) -> impl Iterator<Item = EntryId> {
         let is_flushed = move |of: Database| database.is_none_or(|flushed| of == flushed);
-        let places = self.keyspace.places_in(is_flushed, 0, u32::MAX);
-        places
-            .filter(move |(position, _)| slots.contains(slot_of_position(*position)))
-            .map(|(_, id)| id)
+        let places = slots.ranges().into_iter().flat_map(move |(first, last)| {
+            self.keyspace.places_in(is_flushed, slot_position(first), slot_position_last(last))
+        });
+        places.map(|(_, id)| id)
     }
 
     /// Whether the flushes of an ordinary entry have so much work in this state that it must be applied outside the
@@ -161,6 +162,10 @@ impl Machine {
         let (mut keys, mut parts) = (0, None);
         let mut add = |slots: &SlotSet, database: Option<Database>| {
             keys += match self.flush_method(slots, database) {
+                // An earlier write of the entry may give another database its first key.
+                FlushMethod::Clear if database.is_some() && !self.level.has_bulk_flushes() => {
+                    self.keyspace.len()
+                }
                 FlushMethod::Clear => 0,
                 FlushMethod::KeepOthers(flushed) => self.keys_beside(flushed),
                 FlushMethod::KeyByKey => {
@@ -193,16 +198,25 @@ impl Machine {
 
     /// The flushes of the cross-shard batch that a record may commit.
     fn flushes_of<'a>(&'a self, record: &'a CommitRecord) -> impl Iterator<Item = &'a Flush> {
-        let prepare = match record {
-            CommitRecord::Prepare(prepare) if prepare.participants.len() <= 1 => Some(prepare),
-            CommitRecord::Finish { batch, .. } => self.batches.get(*batch).map(|one| &one.prepare),
-            CommitRecord::Prepare(_) | CommitRecord::Inquire { .. } => None,
+        let (prepare, swapping) = match record {
+            CommitRecord::Prepare(prepare) if prepare.participants.len() <= 1 => {
+                (Some(prepare), None)
+            }
+            CommitRecord::Finish { batch, decision } if *decision != CommitDecision::Abort => {
+                let prepared = self.batches.get(*batch);
+                (prepared.map(|one| &one.prepare), prepared.filter(|one| one.progress.is_some()))
+            }
+            _ => (None, None),
         };
-        let writes = prepare.into_iter().flat_map(|prepare| prepare.body.writes());
-        writes.filter_map(|write| match &write.command {
-            Command::Flush(flush) => Some(flush),
-            _ => None,
-        })
+        let first = swapping.and_then(|one| one.progress).map_or(0, |progress| progress.write);
+        let writes = prepare.into_iter().flat_map(|prepare| prepare.body.writes()).skip(first);
+        writes
+            .filter_map(|write| match &write.command {
+                Command::Flush(flush) => Some(flush),
+                _ => None,
+            })
+            // Only the last step of a swap runs the writes behind it.
+            .take_while(move |_| swapping.is_none_or(|one| self.next_swapped(one).1.is_none()))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::shard::unspillable;
 use crate::shard::uploads::Upload;
 use crate::types::limits::UPLOAD_IDLE_MS_MAX;
 use crate::types::slot::slot_of;
-use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, SlotSet, ValueKind};
+use crate::types::{Database, Expiry, Flush, FlushTarget, Replicate, Reply, SlotSet, ValueKind};
 
 /// A step may store several states of one key, so uploads are named by their digest.
 fn upload_key(digest: u64) -> Bytes {
@@ -275,9 +275,12 @@ impl Machine {
             self.note_removal(key, self.version);
             return Some(());
         }
-        if found.is_none_or(|id| !self.keyspace.get(id).is_alive(self.log_time_ms)) {
+        if self.level.has_removed_keys()
+            && found.is_none_or(|id| !self.keyspace.get(id).is_alive(self.log_time_ms))
+        {
             // A watch has a version of this shard, which may be above those of the source.
-            self.note_existence(hash, self.version);
+            self.removed_keys.on_write(Database::of(key), self.version);
+            self.removed_keys.note(hash, self.version);
         }
         let deadline_ms = self.copied_deadline(effect)?;
         let old = found.map(|id| self.keyspace.get(id));

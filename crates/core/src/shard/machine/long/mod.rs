@@ -35,6 +35,8 @@
 //! - **A write** that exceeds the budgets of an ordinary entry gets `NeedsLong` before it has any effect
 //!   (`requests.rs`). The leader proposes it again as a long entry (`raft/batcher/long_units.rs`), which continues at
 //!   step 5. Some steps of a transfer need a long entry too (`transfers.rs`).
+//! - **A flush** with much work stays an ordinary entry, which each replica applies as in step 5
+//!   (`core/shard/machine/commands/flush.rs`).
 //! - **A `RESTORE`** of a large collection is built before its entry takes the lock (`prebuild.rs`).
 //! - **A read** needs no entry. It takes handles on its values under the machine's lock
 //!   (`core/shard/machine/read/late_answer.rs`). It then reserves memory, and builds its whole reply on a blocking

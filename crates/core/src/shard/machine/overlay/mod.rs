@@ -315,7 +315,8 @@ impl Overlay {
         shard.entry(key).is_some_and(|entry| entry.is_alive(self.machine.log_time_ms))
     }
 
-    /// Returns the version of the flush. `roll_back` does not undo it.
+    /// Returns the version of the flush. `roll_back` does not undo it. No watch may follow on this overlay: it would miss
+    /// the flushed keys that were not loaded.
     pub(super) fn flush(&mut self, target: FlushTarget) -> u64 {
         match target {
             FlushTarget::Database(database) => self.origins.extend([(database, None)]),

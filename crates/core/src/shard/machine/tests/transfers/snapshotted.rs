@@ -76,7 +76,7 @@ fn altered_records_never_give_other_contents() {
     }
     assert!(refused > tried * 3 / 4, "{refused} of {tried}");
     // The header of level 2 is that of level 1, so only the records show the wrong level.
-    machine.level = Level::TWO;
+    (machine.level, machine.removed_keys) = (Level::TWO, Default::default());
     let chunks = chunks_of(&mut machine, 400);
     let level_1 = chunks.iter().map(|chunk| altered(chunk, 4, format_of(Level::ONE)));
     assert_eq!(restore(level_1).err(), Some(wire::Error::Malformed { what: "snapshot level" }));
