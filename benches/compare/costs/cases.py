@@ -9,6 +9,7 @@
 | `<byte>`, `<bit>` | the offset of that element of a string |
 | `<j>` | the number of earlier operations on this copy |
 | `<n>`, `<half>`, `<last>` | the size, half of it, and the number of elements that a trim of one more keeps |
+| `<under_half>` | a little less than half. From half on, a sorted set removes a range in another way |
 | `<unique>` | a number that no other operation has |
 | `@members` and others | the arguments that `values.words` names |
 | `@payload` | the value's `DUMP` |
@@ -236,6 +237,7 @@ BZPOPMAX <key> 1
 BZMPOP 1 1 <key> MAX
 ZREMRANGEBYRANK <key> 0 0
 ZREMRANGEBYRANK <key> 0 <half> # consumes
+ZREMRANGEBYRANK <key> 0 <under_half> # consumes
 ZREMRANGEBYSCORE <key> <i> <i>
 ZREMRANGEBYLEX <key> [<member> [<member>
 ZRANGESTORE <new> <key> 0 9
@@ -335,7 +337,7 @@ BF.INFO <key>
 BF.ADD <key> n<unique>
 BF.MADD <key> a<unique> b<unique>
 BF.INSERT <key> ITEMS n<unique>
-BF.RESERVE <new> 0.01 <n>00; BF.ADD <new> x; DEL <new>
+BF.RESERVE <new> 0.01 <n>00; BF.MADD <new> @members; DEL <new>
 BF.SCANDUMP <key> 1 # linear
 """,
     "script": """
@@ -361,10 +363,10 @@ GET key:<i>
 SET key:<i> 1
 SET <new> 1; DEL <new>
 MSET key:<i> 1 <far> 1
-INCR key:<i>
-INCRBY key:<i> 2
-DECR key:<i>
-DECRBY key:<i> 2
+INCR <new>
+INCRBY <new> 2
+DECR <new>
+DECRBY <new> 2
 INCRBYFLOAT <new> 1.5
 MULTI; SET key:<i> 1; GET key:0; EXEC
 MULTI; DISCARD

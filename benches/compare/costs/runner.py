@@ -28,18 +28,19 @@ SCRIPT = b"local at = 1 while at <= #ARGV do local last = at + ARGV[at] redis.ca
 
 @dataclass(frozen=True)
 class Cost:
-    """Of one operation. Each figure is the lowest of its batches, because noise only adds time."""
+    """Of one operation. Its CPU time is the lowest of its batches, because noise only adds time."""
 
     cpu_s: float
+    # The longest of all batches, so that a rare stall shows.
     wait_s: float
     # The CPU time of a batch of one, which includes the whole round trip.
     single_s: float
     # The size of the batch that `cpu_s` is from.
     operations: int
 
-    def or_less(self, batch: Usage, operations: int) -> "Cost":
+    def with_batch(self, batch: Usage, operations: int) -> "Cost":
         cpu_s, size = min((self.cpu_s, self.operations), (batch.cpu_s / operations, operations))
-        return Cost(cpu_s, min(self.wait_s, batch.wait_s), min(self.single_s, batch.cpu_s), size)
+        return Cost(cpu_s, max(self.wait_s, batch.wait_s), min(self.single_s, batch.cpu_s), size)
 
 
 def as_format(line: str) -> str:
@@ -120,6 +121,7 @@ class Trial:
     def _lines(self, operations: int) -> list[str]:
         size, template, lines = self.size, as_format(self.case.line), []
         fixed = {"other": ORIGINAL.decode(), "new": NEW_KEY, "far": self.far_key, "n": size, "half": size // 2}
+        fixed["under_half"] = size // 2 - 2
         for position in range(operations):
             number = next(self.numbers)
             j, copy = (0, position) if self.consumes else divmod(number, self.copies)
@@ -150,7 +152,7 @@ class Trial:
             is_first = not costs
             usages = self._batch(sides, operations, in_script)
             costs = costs or [Cost(usage.cpu_s, usage.wait_s, usage.cpu_s, 1) for usage in usages]
-            costs = [cost.or_less(usage, operations) for cost, usage in zip(costs, usages, strict=True)]
+            costs = [cost.with_batch(usage, operations) for cost, usage in zip(costs, usages, strict=True)]
             ours, dearest_s = costs[0], operations * max(cost.cpu_s for cost in costs)
             round_trip_s = min(cost.single_s for cost in [ours, *earlier])
             batch_s = max(BATCH_CPU_S, 3 * round_trip_s)
