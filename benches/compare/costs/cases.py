@@ -87,6 +87,7 @@ SETRANGE <key> <byte> <j>
 LCS <key> key:0 LEN # max=10000
 GETBIT <key> <bit>
 SETBIT <key> <bit> 1
+APPEND <key> x; GET <key>
 MULTI; SETBIT <key> <bit> 1; SETBIT <key> 0 1; EXEC
 BITFIELD <key> INCRBY u8 <bit> 1
 BITFIELD_RO <key> GET u8 <bit>

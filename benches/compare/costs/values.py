@@ -123,8 +123,8 @@ def each(command: bytes, element: Callable[[int], Command]) -> Callable[[int], I
 
 
 KINDS = {
-    # A packed entry of 512 bytes, and one chunk of 16 KiB. The size 10,000 is just below the 1 MiB of a flat string.
-    "string": Kind(lambda size: [[b"SET", ORIGINAL, text(size)]], (4, 160)),
+    # A packed entry of 512 bytes, the 4 KiB that an edit copies, and a chunk of 16 KiB. The size 10,000 is just below 1 MiB.
+    "string": Kind(lambda size: [[b"SET", ORIGINAL, text(size)]], (4, 40, 160)),
     "hash": Kind(hashes, (480,)),
     "expiring-hash": Kind(expiring_hashes),
     "list": Kind(each(b"RPUSH", lambda number: [member(number)]), (120,)),
