@@ -413,7 +413,7 @@ async fn replay<M: StateMachine>(
     let committed = log.committed().map_or(0, |id| id.index);
     let marker = deps.fatal_entries.as_ref().map(|it| it.marker(key, committed, log.last_index()));
     let (machine, store) = (store.shared(), store.with_marker(marker.clone()));
-    let store = store.with_replay(&deps.replay);
+    let store = store.with_replay(&deps.replay, committed);
     deps.replay.on_log_read(log, applied_of(&machine));
     if let Some(marker) = &marker {
         marker.on_replay_begun();

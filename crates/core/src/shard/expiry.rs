@@ -6,7 +6,7 @@
 
 use super::expiring_hashes::ExpiringHashes;
 use super::keyspace::bucket_set::BucketSet;
-use super::keyspace::{EntryId, EntryRef, NEVER};
+use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER};
 use crate::collection::Relocator;
 use crate::types::slot::{SLOTS, Slot, slot_of};
 
@@ -57,6 +57,24 @@ fn place(deadline_ms: u64, slot: Slot) -> u64 {
 }
 
 impl Deadlines {
+    /// The deadlines of a whole keyspace. One sort misses the processor's cache less often than an insert for each.
+    pub fn of(keyspace: &Keyspace) -> Self {
+        let (mut deadlines, mut values) = (Deadlines::default(), Vec::new());
+        for (id, entry) in keyspace.entries() {
+            if entry.deadline_ms == NEVER || entry.is_lock() {
+                deadlines.insert(&entry, id);
+                continue;
+            }
+            if entry.field_deadlines().is_some() {
+                deadlines.hashes.insert(entry, id);
+            }
+            values.push(Expiring::of(&entry, id));
+            deadlines.sum_ms += u128::from(entry.deadline_ms);
+        }
+        values.sort_unstable();
+        Deadlines { values: BucketSet::from_sorted(&values), ..deadlines }
+    }
+
     #[inline]
     fn set_of(&mut self, entry: &EntryRef<'_>) -> &mut BucketSet<Expiring> {
         if entry.is_lock() { &mut self.locks } else { &mut self.values }
@@ -190,7 +208,7 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::keyspace::{Entry, EntryParts, Keyspace};
+    use crate::shard::keyspace::{Entry, EntryParts};
     use crate::types::ValueKind;
 
     fn entry(deadline_ms: u64, version: u64) -> Entry {

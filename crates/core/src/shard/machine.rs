@@ -318,9 +318,8 @@ impl Machine {
         if !machine.copy.is_used() && versions.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(wire::Error::Malformed { what: "snapshot versions" });
         }
-        for (id, entry) in keyspace.entries() {
-            machine.deadlines.insert(&entry, id);
-        }
+        drop(versions);
+        machine.deadlines = Deadlines::of(&keyspace);
         machine.keyspace = keyspace;
         machine.order = order;
         Ok(machine)

@@ -156,6 +156,14 @@ impl StateMachine for Machine {
         Machine::take_over(self, old);
     }
 
+    fn defer_indexes(&mut self) {
+        self.defer_places();
+    }
+
+    fn build_indexes(&self) {
+        self.build_places();
+    }
+
     fn vacant(&self) -> Option<Self> {
         Some(Machine::vacant(self))
     }

@@ -116,6 +116,12 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// effect on the replica.
     fn take_over(&mut self, _old: &Self) {}
 
+    /// Stops updating the indexes that are cheaper to build at once. A restored machine begins so. No result changes.
+    fn defer_indexes(&mut self) {}
+
+    /// Builds the deferred indexes, which takes time for each key. Otherwise their first use does.
+    fn build_indexes(&self) {}
+
     /// An empty stand-in for the time in which a snapshot is loaded; `None` if the machine is always small.
     fn vacant(&self) -> Option<Self> {
         None

@@ -1,5 +1,7 @@
 //! openraft's state machine: applies committed entries, and starts snapshot builds and installs between them.
 
+mod catch_up;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,6 +89,8 @@ pub struct StateStore<M: StateMachine> {
     /// Names the entry in which the node dies or panics.
     marker: Option<EntryMarker>,
     replay: Arc<ReplayProgress>,
+    /// The last index of the replay, until the replica has caught up.
+    replay_end: Option<u64>,
 }
 
 impl<M: StateMachine> StateStore<M> {
@@ -127,6 +131,7 @@ impl<M: StateMachine> StateStore<M> {
             yielded_for: 0,
             marker: None,
             replay: Arc::default(),
+            replay_end: None,
         }
     }
 
@@ -160,10 +165,6 @@ impl<M: StateMachine> StateStore<M> {
 
     pub(crate) fn with_marker(self, marker: Option<EntryMarker>) -> Self {
         StateStore { marker, ..self }
-    }
-
-    pub(crate) fn with_replay(self, replay: &Arc<ReplayProgress>) -> Self {
-        StateStore { replay: Arc::clone(replay), ..self }
     }
 
     pub fn builds(&self) -> Arc<BuildStatus> {
@@ -510,6 +511,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 let values = self.shared.write().machine.take_new_values();
                 self.tier.after_apply(values, own).await?;
             }
+            if self.replay_end.is_some() {
+                Box::pin(self.check_caught_up()).await;
+            }
             count += 1;
             // A simulation's time passes only while other tasks can run.
             let is_late = now() - turn_began >= APPLY_TURN_MAX && !heavy::runs_in_place();
@@ -532,7 +536,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         meta: &SnapshotMeta,
         snapshot: SnapshotData<M>,
     ) -> Result<(), io::Error> {
-        let _installing = self.installing.lock().await;
+        let _installing = Arc::clone(&self.installing).lock_owned().await;
         let next = match &snapshot {
             SnapshotData::Received { machine, .. } => Some(machine.as_ref()),
             SnapshotData::File(_)
@@ -545,7 +549,8 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         check_install(&self.shared.read(), meta.last_log_id, next).map_err(|detail| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.key))
         })?;
-        let mut machine = self.restore(meta, snapshot).await.map_err(|error| self.fatal(error))?;
+        let machine = self.restore(meta, snapshot).await.map_err(|error| self.fatal(error))?;
+        let mut machine = *self.index_restored(Box::new(machine), meta).await;
         self.digests.clear();
         let replaced = {
             let mut state = self.shared.write();

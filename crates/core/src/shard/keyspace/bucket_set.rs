@@ -22,6 +22,16 @@ pub struct BucketSet<T> {
 }
 
 impl<T: Ord + Copy> BucketSet<T> {
+    /// The items must ascend strictly.
+    pub fn from_sorted(items: &[T]) -> Self {
+        debug_assert!(items.is_sorted_by(|a, b| a < b), "the items ascend");
+        // As full as buckets are on average, so that the next inserts do not split them all.
+        let chunks = items.chunks_exact(BUCKET_MAX / 4 * 3);
+        let last = joined(chunks.remainder(), &[]);
+        let buckets = chunks.map(|chunk| (chunk[chunk.len() - 1], joined(chunk, &[]))).collect();
+        BucketSet { buckets, last, len: items.len() }
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }
@@ -122,8 +132,9 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn it_acts_as_a_btree_set(phases in vec(vec(0..200_u16, 0..300), 0..5)) {
-            let (mut set, mut oracle) = (BucketSet::default(), BTreeSet::new());
+        fn it_acts_as_a_btree_set(first in vec(0..200_u16, 0..60), phases in vec(vec(0..200_u16, 0..300), 0..5)) {
+            let mut oracle = BTreeSet::from_iter(first);
+            let mut set = BucketSet::from_sorted(&Vec::from_iter(oracle.iter().copied()));
             for (phase, items) in phases.into_iter().enumerate() {
                 for item in items {
                     match phase % 2 {

@@ -18,6 +18,8 @@ const TABLE_IDS_MAX: usize = BUCKETS_MAX / 8 * 7;
 const SHARED_BITS_MAX: u32 = 20;
 /// A table shrinks when it has this many buckets for each element.
 const SPARSE_TABLE: usize = 8;
+/// The keys of a table lie all over the slab. A split loads so many at a time, so that their cache misses overlap.
+const PREFETCHED_IDS: usize = 64;
 
 #[derive(Debug, Default)]
 struct IndexTable {
@@ -53,6 +55,34 @@ impl Default for KeyIndex {
 }
 
 impl KeyIndex {
+    /// Builds the tables one after another, and reads no key. `hashed` ascends, and has hashes in the higher halves and
+    /// ids in the lower.
+    pub fn from_sorted(hashed: &[u64]) -> Self {
+        let hash_of = |item: &u64| (item >> 32) as u32;
+        let (mut tables, mut parts) = (Vec::new(), vec![(hashed, 0_u32)]);
+        while let Some((part, shared_bits)) = parts.pop() {
+            if part.len() > TABLE_IDS_MAX && shared_bits < SHARED_BITS_MAX {
+                // `skew` keeps the order of the hashes.
+                let is_lower = |item: &u64| skew(hash_of(item)) & (1 << (31 - shared_bits)) == 0;
+                let (lower, upper) = part.split_at(part.partition_point(is_lower));
+                parts.extend([(upper, shared_bits + 1), (lower, shared_bits + 1)]);
+                continue;
+            }
+            let mut ids = HashTable::with_capacity(part.len());
+            for item in part {
+                let never_grows = |_: &EntryId| -> u64 { unreachable!("the table has room") };
+                ids.insert_unique(spread(hash_of(item)), *item as EntryId, never_grows);
+            }
+            tables.push(IndexTable { ids, shared_bits });
+        }
+        let bits = tables.iter().map(|table| table.shared_bits).max().unwrap_or(0);
+        let mut directory = Vec::with_capacity(1 << bits);
+        for (table, number) in tables.iter().zip(0..) {
+            directory.extend(std::iter::repeat_n(number, 1 << (bits - table.shared_bits)));
+        }
+        KeyIndex { directory, tables }
+    }
+
     #[inline(always)]
     fn place(&self, hash: u32) -> usize {
         ((skew(hash) * self.directory.len() as u64) >> 32) as usize
@@ -79,18 +109,25 @@ impl KeyIndex {
         self.table(hash).ids.iter_hash(spread(hash)).copied()
     }
 
-    pub fn insert(&mut self, hash: u32, id: EntryId, hash_of: impl Fn(EntryId) -> u32) {
+    /// `prefetch` loads what `hash_of` will read into the processor's cache.
+    pub fn insert(
+        &mut self,
+        hash: u32,
+        id: EntryId,
+        hash_of: impl Fn(EntryId) -> u32,
+        prefetch: impl Fn(EntryId),
+    ) {
         let IndexTable { ids, shared_bits } = self.table(hash);
         // Removals use up capacity too. Below half, a table wins that back without growing.
         let would_grow = ids.len() == ids.capacity() && ids.len() >= TABLE_IDS_MAX / 2;
         if would_grow && ids.num_buckets() >= BUCKETS_MAX && *shared_bits < SHARED_BITS_MAX {
-            self.split(hash, &hash_of);
+            self.split(hash, &hash_of, &prefetch);
         }
         self.table_mut(hash).ids.insert_unique(spread(hash), id, |id| spread(hash_of(*id)));
     }
 
     #[cold]
-    fn split(&mut self, hash: u32, hash_of: &impl Fn(EntryId) -> u32) {
+    fn split(&mut self, hash: u32, hash_of: &impl Fn(EntryId) -> u32, prefetch: &impl Fn(EntryId)) {
         let shared_bits = self.table(hash).shared_bits + 1;
         if self.directory.len() < 1 << shared_bits {
             self.directory = self.directory.iter().flat_map(|number| [*number; 2]).collect();
@@ -101,9 +138,12 @@ impl KeyIndex {
         let first = self.place(hash) / places * places;
         self.directory[first..first + places].fill(self.tables.len() as u32);
         self.tables.push(empty());
-        for id in full.ids {
-            let hash = hash_of(id);
-            self.table_mut(hash).ids.insert_unique(spread(hash), id, |id| spread(hash_of(*id)));
+        for group in Vec::from_iter(full.ids).chunks(PREFETCHED_IDS) {
+            group.iter().for_each(|id| prefetch(*id));
+            for &id in group {
+                let hash = hash_of(id);
+                self.table_mut(hash).ids.insert_unique(spread(hash), id, |id| spread(hash_of(*id)));
+            }
         }
     }
 
@@ -153,7 +193,7 @@ mod tests {
         // It grows, is replaced twice, and shrinks.
         for step in 0..80_000_u32 {
             if step < 60_000 {
-                index.insert(hash(step), step, counted);
+                index.insert(hash(step), step, counted, drop);
                 assert!(read.take() <= TABLE_IDS_MAX);
             }
             if let Some(old) = step.checked_sub(20_000) {
@@ -169,16 +209,37 @@ mod tests {
     fn the_index_is_more_than_half_full_at_every_size() {
         let (mut index, hash) = (KeyIndex::default(), |id: EntryId| mix(id.into()) as u32);
         for id in 0..80_000 {
-            index.insert(hash(id), id, hash);
+            index.insert(hash(id), id, hash, drop);
             let percent = 100 * id as usize / (index.tables.len() * BUCKETS_MAX);
             assert!(id < 20_000 || percent >= 56, "{percent} % at {id} keys");
         }
     }
 
     #[test]
+    fn an_index_from_a_sorted_list_is_no_larger_and_keeps_splitting() {
+        let hash = |id: EntryId| mix(id.into()) as u32;
+        let buckets = |index: &KeyIndex| -> usize {
+            index.tables.iter().map(|table| table.ids.num_buckets()).sum()
+        };
+        for count in [0, 56, 57, 10_000] {
+            let mut hashed =
+                Vec::from_iter((0..count).map(|id| u64::from(hash(id)) << 32 | u64::from(id)));
+            hashed.sort_unstable();
+            let (mut index, mut grown) = (KeyIndex::from_sorted(&hashed), KeyIndex::default());
+            (0..count).for_each(|id| grown.insert(hash(id), id, hash, drop));
+            assert!(buckets(&index) <= buckets(&grown), "{count} keys");
+            (count..3 * count).for_each(|id| index.insert(hash(id), id, hash, drop));
+            assert!((0..3 * count).all(|id| index.find(hash(id), |it| *it == id).is_some()));
+            assert!(index.tables.iter().all(|table| table.ids.num_buckets() <= BUCKETS_MAX));
+        }
+    }
+
+    #[test]
     fn equal_hashes_are_all_kept() {
         let mut index = KeyIndex::default();
-        (0..1_000).for_each(|id| index.insert(7, id, |_| 7));
+        (0..1_000).for_each(|id| index.insert(7, id, |_| 7, drop));
+        assert_eq!(index.candidates(7).count(), 1_000);
+        let index = KeyIndex::from_sorted(&Vec::from_iter((0..1_000).map(|id| 7 << 32 | id)));
         assert_eq!(index.candidates(7).count(), 1_000);
     }
 }

@@ -10,6 +10,7 @@
 //! a compact ordered set. `entry_sizes.rs` tracks the largest entry, and `idle_clock.rs` the last uses.
 
 pub(super) mod bucket_set;
+pub(super) mod bulk_load;
 mod cache_entry;
 pub(super) mod edited;
 mod entry_data;
@@ -287,13 +288,10 @@ impl Keyspace {
         self.index.find(hash, same)
     }
 
-    /// Loads both ends and the second cache line of an entry's cell into the processor's cache.
+    /// Loads an entry's cell into the processor's cache.
     #[inline]
     pub fn prefetch(&self, id: EntryId) {
-        if let Some((cell, _)) = self.slab.peek(id) {
-            let last = cell.len() - 1;
-            std::hint::black_box(cell[last.min(64)] ^ cell[last]);
-        }
+        self.slab.prefetch(id);
     }
 
     /// The first entry that `find` would compare with a key of this hash. Reads the index alone.
@@ -374,6 +372,7 @@ impl Keyspace {
         first: u32,
         last: u32,
     ) -> impl Iterator<Item = (u32, EntryId)> {
+        self.build_places();
         self.places.range(is_wanted, first, last)
     }
 
@@ -479,12 +478,9 @@ impl Keyspace {
     pub fn insert(&mut self, entry: &EntryRef<'_>) -> EntryId {
         let hash = entry.hash();
         debug_assert!(self.find(hash, entry.key()).is_none(), "key is held already");
-        self.totals.count(entry, 1);
-        let id = self.slab.allocate(self.class_for(entry));
-        self.write_cell(id, entry);
-        self.update_link(id, |link| *link = Link::default());
-        self.places.insert(entry.key(), hash, id);
-        self.index.insert(hash, id, |id| entry_at(&self.slab, self.seed, id).hash());
+        let id = self.store(entry, hash);
+        let hash_of = |id| entry_at(&self.slab, self.seed, id).hash();
+        self.index.insert(hash, id, hash_of, |id| self.slab.prefetch(id));
         id
     }
 

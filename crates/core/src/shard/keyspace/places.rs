@@ -2,9 +2,14 @@
 //! it, and slots find their keys (docs/adr/0008-scan.md).
 //!
 //! Each database has its own set, so a walk of a small database does not pass over the keys of a large one.
+//!
+//! An insert misses the processor's cache the more often, the more keys there are. So a replica that loads or catches up
+//! *defers* the places, and sorts them once at the end. That changes no result: a walk builds them if it has to.
+
+use std::sync::OnceLock;
 
 use super::bucket_set::BucketSet;
-use super::{EntryId, EntryRef};
+use super::{EntryId, EntryRef, Keyspace};
 use crate::collection::Relocator;
 use crate::types::slot::slot_of;
 use crate::types::{Database, Slot};
@@ -42,11 +47,50 @@ fn placed(position: u32, id: EntryId) -> u64 {
     u64::from(position) << 32 | u64::from(id)
 }
 
-#[derive(Debug, Default)]
+/// The item of the key's database, in a list that ends at the highest database so far.
+#[inline]
+fn of_database<'a, T: Default>(items: &'a mut Vec<T>, key: &[u8]) -> &'a mut T {
+    let number = usize::from(Database::of(key).number());
+    if items.len() <= number {
+        items.resize_with(number + 1, T::default);
+    }
+    &mut items[number]
+}
+
+#[derive(Debug)]
 pub(super) struct Places {
-    /// By the number of the database, up to the highest that had a key. Invariant: `placed` of every entry.
-    sets: Vec<BucketSet<u64>>,
+    /// By the number of the database; unset while deferred. Invariant: `placed` of every entry.
+    sets: OnceLock<Vec<BucketSet<u64>>>,
     len: usize,
+}
+
+impl Default for Places {
+    fn default() -> Self {
+        Places { sets: OnceLock::from(Vec::new()), len: 0 }
+    }
+}
+
+impl Keyspace {
+    /// Keeps no places until `build_places`, or until the next walk.
+    pub fn defer_places(&mut self) {
+        self.places.sets = OnceLock::new();
+    }
+
+    pub fn has_deferred_places(&self) -> bool {
+        self.places.sets.get().is_none()
+    }
+
+    /// Takes time for each key if the places are deferred.
+    pub fn build_places(&self) {
+        self.places.sets.get_or_init(|| {
+            let mut lists: Vec<Vec<u64>> = Vec::new();
+            for (id, entry) in self.entries() {
+                of_database(&mut lists, entry.key()).push(placed(position_of(&entry), id));
+            }
+            lists.iter_mut().for_each(|list| list.sort_unstable());
+            lists.iter().map(|list| BucketSet::from_sorted(list)).collect()
+        });
+    }
 }
 
 impl Places {
@@ -56,18 +100,18 @@ impl Places {
 
     #[inline]
     pub(super) fn insert(&mut self, key: &[u8], hash: u32, id: EntryId) {
-        let number = usize::from(Database::of(key).number());
-        if self.sets.len() <= number {
-            self.sets.resize_with(number + 1, BucketSet::default);
+        if let Some(sets) = self.sets.get_mut() {
+            of_database(sets, key).insert(placed(position(key, hash), id));
         }
-        self.sets[number].insert(placed(position(key, hash), id));
         self.len += 1;
     }
 
     #[inline]
     pub(super) fn remove(&mut self, key: &[u8], hash: u32, id: EntryId) {
-        let set = &mut self.sets[usize::from(Database::of(key).number())];
-        assert!(set.remove(placed(position(key, hash), id)), "held entries have a place");
+        if let Some(sets) = self.sets.get_mut() {
+            let was_placed = of_database(sets, key).remove(placed(position(key, hash), id));
+            assert!(was_placed, "held entries have a place");
+        }
         self.len -= 1;
     }
 
@@ -77,7 +121,7 @@ impl Places {
         (number, first): (usize, u64),
         step: &mut Relocator,
     ) -> Option<(usize, u64)> {
-        let next = self.sets.get_mut(number)?.relocate(first, step);
+        let next = self.sets.get_mut()?.get_mut(number)?.relocate(first, step);
         Some(next.map_or((number + 1, 0), |next| (number, next)))
     }
 
@@ -88,7 +132,7 @@ impl Places {
         first: u32,
         last: u32,
     ) -> impl Iterator<Item = (u32, EntryId)> {
-        let sets = self.sets.iter().zip(Database::all());
+        let sets = self.sets.get().expect("the caller has built them").iter().zip(Database::all());
         let sets = sets.filter(|(set, database)| !set.is_empty() && is_wanted(*database));
         let mut rests =
             Vec::from_iter(sets.map(|(set, _)| set.iter_from(placed(first, 0)).peekable()));
@@ -98,5 +142,54 @@ impl Places {
         })
         .map(|place| ((place >> 32) as u32, place as EntryId))
         .take_while(move |(position, _)| *position <= last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+
+    use super::*;
+    use crate::shard::keyspace::{EntryParts, NEVER};
+    use crate::types::ValueKind;
+
+    /// Sets the key to a value of this length, which may move it to another cell. A length of 0 deletes it.
+    fn change(keyspace: &mut Keyspace, (database, name, len): (u8, u8, usize)) {
+        let database = Database::all().nth(database.into()).unwrap();
+        let (key, value) = (database.stored_key(vec![b'k', name].into()), vec![0; len]);
+        let parts = EntryParts {
+            key: &key,
+            value: &value,
+            kind: ValueKind::Bytes,
+            deadline_ms: NEVER,
+            version: 1,
+        };
+        let entry = keyspace.make(parts);
+        match (keyspace.find(keyspace.hash_of(&key), &key), len) {
+            (None, 0) => {}
+            (None, _) => _ = keyspace.insert(&entry.view()),
+            (Some(id), 0) => keyspace.remove(id),
+            (Some(id), _) => _ = keyspace.replace(id, &entry.view()),
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn deferred_places_equal_those_that_were_kept(
+            phases in vec(vec((0..3_u8, 0..40_u8, 0..4_usize), 0..100), 1..5),
+        ) {
+            let (mut deferring, mut keeping) = (Keyspace::new(1), Keyspace::new(1));
+            for (phase, changes) in phases.into_iter().enumerate() {
+                if phase % 2 == 0 {
+                    deferring.defer_places();
+                }
+                for (database, name, size) in changes {
+                    change(&mut deferring, (database, name, 50 * size));
+                    change(&mut keeping, (database, name, 50 * size));
+                }
+                assert_eq!((deferring.has_deferred_places(), deferring.len()), (phase % 2 == 0, keeping.len()));
+                assert!(deferring.places(0, u32::MAX).eq(keeping.places(0, u32::MAX)));
+            }
+        }
     }
 }

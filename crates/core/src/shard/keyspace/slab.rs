@@ -102,6 +102,15 @@ impl Slab {
         }
     }
 
+    /// Loads both ends and the second cache line of a cell into the processor's cache.
+    #[inline]
+    pub fn prefetch(&self, id: EntryId) {
+        if let Some((cell, _)) = self.peek(id) {
+            let last = cell.len() - 1;
+            std::hint::black_box(cell[last.min(64)] ^ cell[last]);
+        }
+    }
+
     /// The cell must be allocated, and its first byte must not become 0.
     #[inline(always)]
     pub fn cell_mut(&mut self, id: EntryId) -> (&mut [u8], Option<&mut EntryData>) {

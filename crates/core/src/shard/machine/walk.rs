@@ -79,6 +79,20 @@ impl Machine {
         vacant
     }
 
+    /// Makes new keys cheaper until `build_places`. It changes no result.
+    pub fn defer_places(&mut self) {
+        self.keyspace.defer_places();
+    }
+
+    pub fn has_deferred_places(&self) -> bool {
+        self.keyspace.has_deferred_places()
+    }
+
+    /// Sorts the keys into the order of scans, if that is deferred. Otherwise the next scan would wait for it.
+    pub fn build_places(&self) {
+        self.keyspace.build_places();
+    }
+
     /// Pre-images waiting to be written; 0 if no walk is under way.
     pub fn snapshot_preimages(&self) -> usize {
         self.walk.as_ref().map_or(0, SnapshotWalk::preimages)

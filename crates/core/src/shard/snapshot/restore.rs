@@ -15,6 +15,7 @@ use crate::shard::batch_state::CommitState;
 use crate::shard::digest::EntrySums;
 use crate::shard::eviction::{VictimOrder, tick_of};
 use crate::shard::follower::CopyState;
+use crate::shard::keyspace::bulk_load::BulkLoad;
 use crate::shard::keyspace::{Entry, EntryId, Keyspace};
 use crate::shard::machine::{Machine, MachineConfig, RestoredParts};
 use crate::shard::migration::staging::{StagedEntry, StagedSession, Staging};
@@ -46,6 +47,7 @@ struct PartialMachine {
     header: Header,
     tag: u64,
     keyspace: Keyspace,
+    unindexed: BulkLoad,
     /// Mark and id of each entry, in the order of the walk.
     marks: Vec<(u64, EntryId)>,
     order: VictimOrder,
@@ -121,7 +123,7 @@ impl MachineRestorer {
         Ok(())
     }
 
-    /// Checks completeness and returns the machine.
+    /// Checks completeness, and returns the machine with deferred places. Takes time for each key.
     ///
     /// # Errors
     /// If chunks are missing, or their contents do not match the header.
@@ -140,8 +142,10 @@ impl MachineRestorer {
 
 impl PartialMachine {
     fn new(header: Header, tag: u64) -> Self {
+        let mut keyspace = Keyspace::new(header.hash_seed);
         PartialMachine {
-            keyspace: Keyspace::new(header.hash_seed),
+            unindexed: BulkLoad::begin(&mut keyspace),
+            keyspace,
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             reply_pieces: BytesMut::new(),
             session_record: BytesMut::new(),
@@ -270,13 +274,12 @@ impl PartialMachine {
 
     fn add_entry(&mut self, entry: &Entry, mark: u64) -> Result<(), Error> {
         let entry = entry.view();
-        if self.keyspace.find(entry.hash(), entry.key()).is_some()
-            || self.keyspace.bytes() + entry.bytes() > self.header.bytes
+        if self.keyspace.bytes() + entry.bytes() > self.header.bytes
             || !entry.tree().is_none_or(|tree| tree.view().is_storable())
         {
             return Err(Error::Malformed { what: "snapshot entry" });
         }
-        let id = self.keyspace.insert(&entry);
+        let id = self.unindexed.add(&mut self.keyspace, &entry);
         if !entry.is_lock() {
             self.marks.push((mark, id));
         }
@@ -284,6 +287,7 @@ impl PartialMachine {
     }
 
     fn finish(mut self, scanned: EntrySums) -> Result<Machine, Error> {
+        self.unindexed.finish(&mut self.keyspace)?;
         let header = &self.header;
         self.marks.sort_unstable_by_key(|(mark, _)| tick_of(*mark));
         let distinct = self.marks.windows(2).all(|pair| tick_of(pair[0].0) < tick_of(pair[1].0));
@@ -303,8 +307,8 @@ impl PartialMachine {
             return Err(Error::Malformed { what: "snapshot totals" });
         }
         let mut order = self.order;
-        for (mark, id) in &self.marks {
-            order.import(&mut self.keyspace, *id, *mark);
+        for (mark, id) in self.marks {
+            order.import(&mut self.keyspace, id, mark);
         }
         let config = MachineConfig {
             bytes_max: header.bytes_max,
