@@ -117,7 +117,8 @@ mod tests {
             "VmRSS:\t 900 kB\nRssAnon:\t     500 kB\nRssFile:\t 300 kB\nRssShmem:\t 100 kB\n";
         assert_eq!(parse_resident_bytes(status), Some(600 * 1024));
         assert_eq!(parse_resident_bytes("VmRSS: 1 kB"), None);
-        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+        let held = std::hint::black_box(vec![1_u8; 2 << 20]);
+        assert!(resident_bytes().is_some_and(|bytes| bytes > held.len() as u64));
     }
 
     #[test]
