@@ -386,13 +386,13 @@ impl ShardGroup {
                     None => self.read_at_leader(queries, carried, late, deadline).await?,
                 }
             }
+            Consistency::Stale | Consistency::Bounded { .. } if self.would_sort(queries) => {
+                return Err(catching_up());
+            }
             Consistency::Stale => {
                 inner.replica.check_running()?;
                 if !inner.replica.votes() {
-                    // It is catching up: another replica shows more.
-                    return Err(
-                        Reason::TooStale { age_ms: u64::MAX, staleness_ms_max: u64::MAX }.into()
-                    );
+                    return Err(catching_up());
                 }
                 self.read_here(queries, late, inner.replica.age_ms().unwrap_or(u64::MAX))
             }
@@ -428,6 +428,12 @@ impl ShardGroup {
         self.check_leader()?;
         self.inner.barrier.pass(deadline).await?;
         Ok(self.inner.replica.snapshot_chunks())
+    }
+
+    /// Whether the queries would make a replica that catches up sort its keys on the runtime.
+    fn would_sort(&self, queries: &[Query]) -> bool {
+        queries.iter().any(|query| matches!(query, Query::Scan(_) | Query::Size(_)))
+            && self.inner.replica.try_with_machine(Machine::walk_takes_long) == Some(true)
     }
 
     async fn read_at_leader(
@@ -567,6 +573,11 @@ impl ShardGroup {
 
 fn late() -> Error {
     Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()
+}
+
+/// Sends a read to another replica, which shows more.
+fn catching_up() -> Error {
+    Reason::TooStale { age_ms: u64::MAX, staleness_ms_max: u64::MAX }.into()
 }
 
 /// Sends a read that any replica may answer to another one.

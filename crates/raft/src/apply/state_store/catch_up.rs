@@ -1,6 +1,6 @@
 //! Defers the machine's indexes while the replica catches up: during its replay, and until it is a voter.
 //!
-//! It serves no scan meanwhile. One sort at the end is cheaper than an insert for each key, the more so in a large shard.
+//! It leaves scans to other replicas meanwhile. One sort at the end is cheaper than an insert for each key, the more so in a large shard.
 
 use std::sync::Arc;
 

@@ -159,6 +159,9 @@ impl Machine {
         if self.keyspace.len() <= keys_max {
             return false;
         }
+        if self.walk_takes_long() {
+            return batch.writes.iter().any(|write| self.may_walk(&write.command));
+        }
         let (mut keys, mut parts) = (0, None);
         let mut add = |slots: &SlotSet, database: Option<Database>| {
             keys += match self.flush_method(slots, database) {
@@ -194,6 +197,34 @@ impl Machine {
             }
         }
         keys > keys_max
+    }
+
+    /// Whether even a short walk of the keys would first sort many, because their places are deferred.
+    #[inline]
+    pub fn walk_takes_long(&self) -> bool {
+        self.keyspace.has_deferred_places() && self.keyspace.len() > SHORT_FLUSH_KEYS_MAX
+    }
+
+    /// Whether the command may walk the keys by their places.
+    fn may_walk(&self, command: &Command) -> bool {
+        match command {
+            Command::CrossShard(record) => self.may_commit_walk(record),
+            Command::Flush(_)
+            | Command::SwapDatabases(_)
+            | Command::Migrate(_)
+            | Command::Replicate(_)
+            | Command::SetRole(_) => true,
+            _ => false,
+        }
+    }
+
+    fn may_commit_walk(&self, record: &CommitRecord) -> bool {
+        let prepare = match record {
+            CommitRecord::Prepare(prepare) => Some(prepare),
+            CommitRecord::Finish { batch, .. } => self.batches.get(*batch).map(|one| &one.prepare),
+            CommitRecord::Inquire { .. } => None,
+        };
+        prepare.is_some_and(|it| it.body.writes().any(|write| self.may_walk(&write.command)))
     }
 
     /// The flushes of the cross-shard batch that a record may commit.
@@ -303,6 +334,21 @@ mod tests {
     fn flush_of(number: u8, slots: SlotSet) -> Command {
         let target = FlushTarget::Database(Database::new(number).unwrap());
         Command::Flush(Flush { slots, target })
+    }
+
+    #[test]
+    fn a_flush_that_would_sort_deferred_places_takes_long() {
+        let mut machine = Machine::new(config_at(Level::MAX, 64 << 20));
+        machine.defer_places();
+        for n in 0..=SHORT_FLUSH_KEYS_MAX {
+            run(&mut machine, put(&format!("k{n}"), "v"));
+        }
+        let flush = at(0, vec![flush_of(1, SlotSet::all()).into()]);
+        assert!(machine.takes_long(&flush));
+        assert!(!machine.takes_long(&at(0, vec![put("k", "v").into()])));
+        assert!(machine.has_deferred_places(), "the question has sorted nothing");
+        machine.build_places();
+        assert!(!machine.takes_long(&flush), "that database is empty");
     }
 
     #[test]
