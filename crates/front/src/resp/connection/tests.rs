@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
+use raftcache_core::types::Level;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
@@ -71,6 +72,7 @@ async fn an_idle_connection_frees_its_buffers_and_a_busy_one_keeps_them() {
 /// Sends `first`, and `second` while that runs, and closes. Returns how long the connection went on, and its requests.
 async fn after_a_close(first: &str, second: &str) -> (Duration, usize) {
     let (resp, service) = front(FrontLimits::default());
+    service.table.lock().level = Level::COLLECTIONS;
     service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
     let (connection, mut client) = connect(resp, first).await;
     let served = spawn("connection", connection.serve());
