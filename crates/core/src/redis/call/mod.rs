@@ -397,11 +397,11 @@ pub(super) fn plan(
     if call.blocking.is_some() {
         check_awaited(&keys)?;
     }
-    // A longer value is refused when the call runs.
+    // A longer value is refused when the call runs. The growth of a record map is only an allowance, which `stamp` lowers.
     let length = call
         .length
         .map(|length| length(&others))
-        .filter(|n| *n <= context.limits.string_max() as u64);
+        .filter(|n| call.effect == CallEffect::Writes || *n <= context.limits.string_max() as u64);
     let loaded = call
         .loaded_bytes
         .map(|of| of(&others, context.limits.value_max).min(Call::LENGTH_CEILING as u64));

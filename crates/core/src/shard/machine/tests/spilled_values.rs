@@ -11,7 +11,7 @@ use super::script_rules::{INDEX, entry, script};
 use super::transfers::chunks_of;
 use super::*;
 use crate::redis::plan::Plan;
-use crate::redis::tests::plan_of;
+use crate::redis::tests::{plan_of, planned};
 use crate::shard::digest::mix;
 use crate::shard::machine::{LateAnswer, Refillable};
 use crate::shard::tiered::{
@@ -419,7 +419,8 @@ proptest! {
     ) {
         let mut twins = Twins::new(|| timed_machine(64 << 20));
         for (line, seed) in &lines {
-            let Plan::Step { step, .. } = plan_of(&Vec::from_iter(line.split(' '))) else { continue };
+            let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+            let Ok(Plan::Step { step, .. }) = planned(&words) else { continue };
             let mut command = Command::Transaction(Transaction::new(Vec::new(), vec![step]));
             command.stamp(&Limits::default(), &CacheSettings::default());
             twins.apply(&at(0, vec![write(command)]));

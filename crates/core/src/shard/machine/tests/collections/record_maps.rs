@@ -199,7 +199,7 @@ fn the_first_adds_to_a_large_filter_are_hashed_once() {
     redis(machine, "bf.reserve f 0.01 100000000");
     assert!(matches!(add(machine, 1_280), Reply::Resp(_)));
     assert_eq!(add(machine, 5_000), NEEDS_LONG);
-    assert_eq!(machine.budget.entry_work, 0);
+    assert!(machine.budget.entry_work < 5_000 * 128, "less than one look-up for each item");
     assert!(matches!(machine.as_long(|machine| add(machine, 5_000)), Reply::Resp(_)));
     assert_eq!(redis(machine, "bf.card f"), Integer(6_280));
 }
