@@ -12,12 +12,19 @@ use crate::*;
 const KEY: Bytes = Bytes::from_static(b"large");
 const VALUE_BYTES: usize = 1_000_000;
 
-fn appends(count: usize) -> Vec<TransactionStep> {
+/// Each of them counts the whole value as work.
+fn expiries(count: usize) -> Vec<TransactionStep> {
+    let (expiry, condition) = (Expiry::AfterMs(1_000_000_000), ExpireCondition::Always);
+    vec![TransactionStep::Write(Command::Expire(Expire { key: KEY, expiry, condition })); count]
+}
+
+/// Adds a byte to another key, before `count` costly steps.
+fn append_and_expiries(count: usize) -> Vec<TransactionStep> {
     let value = Value { data: Bytes::from_static(b"v"), kind: ValueKind::Bytes };
-    vec![
-        TransactionStep::Write(Command::Append(Append { key: KEY, value, new_ttl_ms: None }));
-        count
-    ]
+    let append = Append { key: Bytes::from_static(b"{large}n"), value, new_ttl_ms: None };
+    let mut steps = expiries(count);
+    steps.insert(0, TransactionStep::Write(Command::Append(append)));
+    steps
 }
 
 async fn with_large_value() -> Pair {
@@ -34,16 +41,18 @@ async fn what_is_not_atomic_is_done_in_parts_and_in_order() {
     let pair = with_large_value().await;
     for node in [0, 1] {
         let before = pair.writes();
-        let multi = Multi { steps: appends(200), ..Multi::default() };
+        let multi = Multi { steps: expiries(200), ..Multi::default() };
         let Response::Multi(done) = pair.ask(node, Operation::Multi(multi)).await.unwrap() else {
             panic!("several were asked")
         };
-        let lengths = (VALUE_BYTES + 200 * node + 1..).take(200);
-        for (result, value_bytes) in done.iter().zip(lengths) {
-            let Ok(ShardAnswer::Written(Reply::Length { value_bytes: found, .. })) = result else {
+        assert_eq!(done.len(), 200);
+        let mut last = 0;
+        for result in &done {
+            let Ok(ShardAnswer::Written(Reply::Expires { version, .. })) = result else {
                 panic!("{result:?}")
             };
-            assert_eq!(*found, value_bytes as u64);
+            assert!(version.0 > last, "{result:?} after {last}");
+            last = version.0;
         }
         // Halves are refused until they fit: 200, 100, then 50 each.
         assert_eq!(pair.writes() - before, 7);
@@ -54,20 +63,20 @@ async fn what_is_not_atomic_is_done_in_parts_and_in_order() {
 async fn what_is_atomic_is_refused_as_a_whole_by_name() {
     let pair = with_large_value().await;
     let atomic = |steps| Operation::Multi(Multi::transaction(Vec::new(), steps));
-    let refused = pair.ask(1, atomic(appends(70))).await.unwrap_err();
+    let refused = pair.ask(1, atomic(append_and_expiries(70))).await.unwrap_err();
     let Reason::InvalidArgument { field: FIELD_WORK, problem } = &refused.reason else {
         panic!("{refused}")
     };
     assert!(problem.contains("67108864") && refused.outcome() == Outcome::Rejected, "{refused}");
     let counted = pair.refused("transaction_work");
     assert_eq!(counted, 1);
-    let Response::Multi(done) = pair.ask(0, atomic(appends(60))).await.unwrap() else {
+    let Response::Multi(done) = pair.ask(0, atomic(append_and_expiries(60))).await.unwrap() else {
         panic!("several were asked")
     };
-    let Ok(ShardAnswer::Written(Reply::Length { value_bytes, .. })) = done[59] else {
+    let Ok(ShardAnswer::Written(Reply::Length { value_bytes, .. })) = done[0] else {
         panic!("{done:?}")
     };
-    assert_eq!(value_bytes, VALUE_BYTES as u64 + 60, "nothing of the other was done");
+    assert_eq!(value_bytes, 1, "nothing of the other was done");
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,7 +149,7 @@ async fn adjacent_commands_past_the_work_limit_stay_whole() {
     let pair = with_large_value().await;
     let command_ranges = vec![0..40, 40..80, 80..120];
     let multi = Multi {
-        steps: appends(120),
+        steps: expiries(120),
         kind: MultiKind::Pipeline { command_ranges },
         ..Multi::default()
     };

@@ -67,7 +67,7 @@ fn amplifying() -> [String; 3] {
     [
         format!(r#"json.strappend {{t}}j1 $..text "{text}""#),
         format!(r#"json.mset {{t}}j0 $[0].n 2 {{t}}j1 $[*].n "{text}""#),
-        format!("bf.insert {{t}}b2 capacity 300000 items{}", items(900)),
+        format!("bf.insert {{t}}b2 error 1e-30 capacity 22000 items{}", items(30)),
     ]
 }
 
