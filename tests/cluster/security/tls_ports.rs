@@ -241,6 +241,8 @@ async fn large_replies_arrive_and_clients_that_stall_are_closed() {
     tokio::time::timeout(FORMS, stream.read_exact(&mut replies)).await.unwrap().unwrap();
     assert!(replies.ends_with(b"\0x\r\n"));
     stream.write_all(&b"GET k\r\n".repeat(100)).await.unwrap();
+    // TLS keeps the commands if the reads above have used up the task's turn.
+    stream.flush().await.unwrap();
     page_has(&node.http, &security, "/metrics", "{reason=\"stalled\"} 1").await;
     assert_eq!(tokio::time::timeout(FORMS, silent.read(&mut [0])).await.unwrap().unwrap(), 0);
 }
