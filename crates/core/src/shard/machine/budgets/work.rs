@@ -479,25 +479,41 @@ mod tests {
         machine.units_within(units.iter().map(|unit| &unit[..]), 16 * MIB)
     }
 
+    fn set_range(key: &str, offset: usize, len: usize) -> Vec<Write> {
+        let (key, offset) = (Bytes::from(key.to_owned()), offset as u64);
+        vec![write(Command::SetRange(SetRange { key, offset, value: value(len), new_ttl_ms: None }))]
+    }
+
+    #[test]
+    fn only_the_first_edit_of_a_large_value_counts_it_whole_from_level_5() {
+        let machines = [Level::FOUR, Level::MAX].map(|at| Machine::new(config_at(at, 100 << 20)));
+        let fits = |units: &[Vec<Write>]| machines.each_ref().map(|machine| fit(machine, units));
+        let last_byte = |key: &str| set_range(key, MIB - 1, 1);
+        assert_eq!(fits(&vec![last_byte("r"); 100]), [16, 100]);
+        let apart = Vec::from_iter((0..100).map(|number| last_byte(&format!("r{number}"))));
+        assert_eq!(fits(&apart), [16, 16], "each is the first edit of its key");
+        let long = vec![set_range("r", 0, 200_000); 100];
+        assert_eq!(fits(&long), [16 * MIB / 200_000; 2], "the written bytes always count");
+        let mut appends = vec![append(200_000)];
+        appends.resize(1_000, append(1));
+        assert_eq!(fits(&appends), [16 * MIB / 200_000, 1_000]);
+        let [flat, edited] = fits(&vec![append(LARGE_BYTES - 1); 64]);
+        assert!(flat < 64 && edited == 64, "{flat}, {edited}");
+        let expiries = [vec![last_byte("r")], vec![expire("r"); 100]].concat();
+        assert_eq!(fits(&expiries), [16, 101]);
+    }
+
     #[test]
     fn what_touches_large_values_is_spread_over_entries() {
-        let mut machine = Machine::new(config_at(Level::FOUR, 100 << 20));
+        check_spread_over_entries(Level::FOUR);
+        check_spread_over_entries(Level::MAX);
+    }
+
+    fn check_spread_over_entries(level: Level) {
+        let mut machine = Machine::new(config_at(level, 100 << 20));
         apply(&mut machine, &at(0, vec![put("small", "v")]));
         let small = vec![expire("small"); 1_000];
         assert_eq!(fit(&machine, &small), 1_000);
-        let range = |offset, len| {
-            vec![write(Command::SetRange(SetRange {
-                key: "r".into(),
-                offset,
-                value: value(len),
-                new_ttl_ms: None,
-            }))]
-        };
-        let ranges = vec![range(MIB as u64 - 1, 1); 100];
-        assert_eq!(fit(&machine, &ranges), 16, "each copies what the first one makes");
-        let mut appends = vec![append(200_000)];
-        appends.resize(1_000, append(1));
-        assert_eq!(fit(&machine, &appends), 16 * MIB / 200_000);
         apply(&mut machine, &at(0, vec![put("large", &"v".repeat(MIB))]));
         assert_eq!(fit(&machine, &vec![expire("large"); 100]), 16);
         assert_eq!(fit(&machine, &small), 1_000, "not all suffer for it");
@@ -523,8 +539,6 @@ mod tests {
         let mut beside = vec![vec![put("big", &"v".repeat(MIB))]];
         beside.extend(vec![expire("small"); 1_000]);
         assert_eq!(fit(&machine, &beside), 1_001);
-        let pieces = vec![append(LARGE_BYTES - 1); 64];
-        assert!(fit(&machine, &pieces) < 64, "they add up");
         let gone = Delete { key: "large".into(), condition: Condition::Always };
         let mut after = vec![vec![write(Command::Delete(gone))]];
         after.extend(vec![expire("large"); 100]);
