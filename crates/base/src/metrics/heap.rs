@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
+use raftcache_core::collection::RelocationCounts;
 
 use super::Section;
 use crate::metric_set;
@@ -39,8 +40,7 @@ fn parse_resident_bytes(status: &str) -> Option<u64> {
 /// What the passes have done since the start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DefragTotals {
-    /// Blocks that have moved and that were shared, then keys of which something has moved and nothing.
-    pub counts: [u64; 4],
+    pub counts: RelocationCounts,
     /// The duration of the finished passes.
     pub finished_ms: u64,
     /// When the current pass began.

@@ -62,7 +62,7 @@ pub use stream_groups::{
 pub use stream_id::{StreamId, StreamMeta};
 pub use string_value::StringValue;
 pub use summary::logical_bytes as elements_bytes;
-pub use tree::relocate::Relocator;
+pub use tree::relocate::{RelocationCounts, Relocator};
 pub use value_clock::ValueClock;
 
 #[cfg(test)]

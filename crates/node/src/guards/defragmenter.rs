@@ -104,7 +104,7 @@ async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
             let next =
                 group.replica().with_machine_mut(|machine| machine.relocate(cursor, &mut step));
             next_cursors.extend(next.map(|next| (id, next)));
-            count(&host, &step);
+            host.metrics.defrag.totals.lock().counts += step.counts;
             match is_urgent.load(Ordering::Relaxed) {
                 true => tokio::task::yield_now().await,
                 false => tokio::time::sleep(PAUSE).await,
@@ -118,11 +118,4 @@ async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
         tracing::debug!(%error, "free pages were not returned");
     }
     purge();
-}
-
-fn count(host: &Host, step: &Relocator) {
-    let added = [step.moved_blocks, step.shared_blocks, step.moved_keys, step.unmoved_keys];
-    for (total, added) in host.metrics.defrag.totals.lock().counts.iter_mut().zip(added) {
-        *total += added;
-    }
 }

@@ -3,6 +3,7 @@
 //! A shared block stays, because its other owners would keep it beside the copy.
 
 use std::mem::{replace, take};
+use std::ops::AddAssign;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,10 +20,9 @@ const VISIT_BYTES: usize = 256;
 /// What a search in a tree costs.
 const SEARCH_BYTES: usize = 1024;
 
-/// The budget and the counts of one step.
-#[derive(Debug, Default)]
-pub struct Relocator {
-    bytes_left: usize,
+/// What one or more steps have done.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RelocationCounts {
     pub moved_blocks: u64,
     pub shared_blocks: u64,
     /// Keys with data outside their cell, of which something has moved, or nothing.
@@ -30,10 +30,26 @@ pub struct Relocator {
     pub unmoved_keys: u64,
 }
 
+impl AddAssign for RelocationCounts {
+    fn add_assign(&mut self, added: Self) {
+        self.moved_blocks += added.moved_blocks;
+        self.shared_blocks += added.shared_blocks;
+        self.moved_keys += added.moved_keys;
+        self.unmoved_keys += added.unmoved_keys;
+    }
+}
+
+/// The budget and the counts of one step.
+#[derive(Debug)]
+pub struct Relocator {
+    bytes_left: usize,
+    pub counts: RelocationCounts,
+}
+
 impl Relocator {
     /// The step copies about `bytes`. It can exceed them by one element and the pages above it.
     pub fn new(bytes: usize) -> Self {
-        Relocator { bytes_left: bytes.max(1), ..Relocator::default() }
+        Relocator { bytes_left: bytes.max(1), counts: RelocationCounts::default() }
     }
 
     pub(crate) fn is_spent(&self) -> bool {
@@ -48,8 +64,8 @@ impl Relocator {
     pub(crate) fn admits(&mut self, bytes: usize, is_unique: bool) -> bool {
         let moves = is_unique && (1..=BLOCK_BYTES_MAX).contains(&bytes);
         self.charge(if moves { bytes } else { 0 });
-        self.moved_blocks += u64::from(moves);
-        self.shared_blocks += u64::from(!is_unique);
+        self.counts.moved_blocks += u64::from(moves);
+        self.counts.shared_blocks += u64::from(!is_unique);
         moves
     }
 
@@ -214,8 +230,8 @@ mod tests {
         while let Some(cursor) = next {
             let mut step = Relocator::new(4096);
             next = set.relocate(cursor, &mut step);
-            moved_blocks += step.moved_blocks as usize;
-            assert_eq!(step.shared_blocks, 0);
+            moved_blocks += step.counts.moved_blocks as usize;
+            assert_eq!(step.counts.shared_blocks, 0);
         }
         assert!(moved_blocks > MEMBERS);
         for rank in 0..MEMBERS {

@@ -61,7 +61,7 @@ impl Keyspace {
 impl EntryData {
     /// Returns the place to continue with in a large value.
     fn relocate(&mut self, within: usize, step: &mut Relocator) -> Option<usize> {
-        let moved_before = step.moved_blocks;
+        let moved_before = step.counts.moved_blocks;
         let next = match self {
             // The handle of a free cell.
             EntryData::Flat(data) if data.is_empty() => {
@@ -82,9 +82,9 @@ impl EntryData {
             }
         };
         if within == 0 {
-            let has_moved = step.moved_blocks > moved_before;
-            step.moved_keys += u64::from(has_moved);
-            step.unmoved_keys += u64::from(!has_moved);
+            let has_moved = step.counts.moved_blocks > moved_before;
+            step.counts.moved_keys += u64::from(has_moved);
+            step.counts.unmoved_keys += u64::from(!has_moved);
         }
         next
     }

@@ -85,7 +85,7 @@ mod tests {
             let before = state(&machine);
             for step_bytes in [1, STEP_BYTES] {
                 let steps = pass(&mut machine, step_bytes);
-                let moved = || steps.iter().map(|step| step.moved_blocks as usize);
+                let moved = || steps.iter().map(|step| step.counts.moved_blocks as usize);
                 assert!(moved().sum::<usize>() > ELEMENTS, "{line}");
                 assert!(moved().all(|blocks| blocks <= 2 * STEP_BYTES / LONG_BYTES), "{line}");
             }
@@ -122,7 +122,7 @@ mod tests {
         let mut machine = filled(timed_machine(1 << 24), "rpush k L");
         let held = machine.entry(b"k").unwrap().tree().unwrap().clone();
         redis(&mut machine, "rpush k last");
-        let moved: u64 = pass(&mut machine, STEP_BYTES).iter().map(|step| step.moved_blocks).sum();
+        let moved: u64 = pass(&mut machine, STEP_BYTES).iter().map(|step| step.counts.moved_blocks).sum();
         assert!(moved < 20, "{moved}");
         assert!(held.has_intact_elements());
     }

@@ -11,6 +11,7 @@ pub(super) mod usage;
 
 use std::collections::BTreeMap;
 
+use raftcache_core::collection::RelocationCounts;
 use raftcache_service::key_census::KeyEvents;
 
 use super::clients::survey::TrafficTotals;
@@ -26,8 +27,7 @@ pub(super) struct InfoTotals {
     pub(super) traffic: TrafficTotals,
     /// Received and sent.
     pub(super) peer_bytes: [u64; 2],
-    /// As `DefragTotals::counts`.
-    pub(super) defrag: [u64; 4],
+    pub(super) defrag: RelocationCounts,
     pub(super) defrag_ms: u64,
     pub(super) cluster_events: KeyEvents,
     pub(super) node_events: KeyEvents,

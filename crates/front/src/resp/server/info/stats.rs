@@ -65,7 +65,6 @@ pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
     let [connections, commands, rejected, reclaimed] = since(totals.clients, reset.clients);
     let [input, output, reads, writes] = since(totals.traffic, reset.traffic);
     let [peer_input, peer_output] = since(totals.peer_bytes, reset.peer_bytes);
-    let [moved, shared, moved_keys, unmoved_keys] = since(totals.defrag, reset.defrag);
     let defrag_ms = totals.defrag_ms.saturating_sub(reset.defrag_ms);
     let before = if shows_whole_cluster(resp) { reset.cluster_events } else { reset.node_events };
     let [expired, expired_fields, evicted, hits, misses] = since(events, before);
@@ -99,10 +98,10 @@ pub(super) fn stats(resp: &Resp, events: KeyEvents) -> Fields {
         total_forks: 0,
         migrate_cached_sockets: 0,
         slave_expires_tracked_keys: 0,
-        active_defrag_hits: moved,
-        active_defrag_misses: shared,
-        active_defrag_key_hits: moved_keys,
-        active_defrag_key_misses: unmoved_keys,
+        active_defrag_hits: totals.defrag.moved_blocks.saturating_sub(reset.defrag.moved_blocks),
+        active_defrag_misses: totals.defrag.shared_blocks.saturating_sub(reset.defrag.shared_blocks),
+        active_defrag_key_hits: totals.defrag.moved_keys.saturating_sub(reset.defrag.moved_keys),
+        active_defrag_key_misses: totals.defrag.unmoved_keys.saturating_sub(reset.defrag.unmoved_keys),
         total_active_defrag_time: defrag_ms,
         current_active_defrag_time: resp.metrics.defrag.totals.lock().current_ms(),
         tracking_total_keys: tracked_keys,
