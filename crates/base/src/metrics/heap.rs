@@ -95,11 +95,12 @@ impl Defrag {
         was_requested
     }
 
-    pub fn end_pass(&self) {
+    /// A pass that only returns free pages `has_copied` nothing, and is not counted.
+    pub fn end_pass(&self, has_copied: bool) {
         let mut totals = self.totals.lock();
         totals.finished_ms += totals.current_ms();
         totals.began = None;
-        self.passes.inc();
+        self.passes.inc_by(u64::from(has_copied));
         self.progress.send_modify(|(_, ended)| *ended += 1);
     }
 }
@@ -127,10 +128,11 @@ mod tests {
         let defrag = &metrics.defrag;
         assert!(!defrag.begin_pass());
         let mut done = Box::pin(defrag.request());
-        defrag.end_pass();
+        defrag.end_pass(true);
         assert_eq!(done.as_mut().now_or_never(), None);
         assert!(defrag.begin_pass() && !defrag.is_requested());
-        defrag.end_pass();
+        defrag.end_pass(false);
         assert_eq!(done.now_or_never(), Some(()));
+        assert_eq!(defrag.passes.get(), 1, "the second pass has moved nothing");
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Defragmenter {
     host: Arc<Host>,
     cancel: CancellationToken,
     fragmentation: Fragmentation,
-    /// The usage before the last pass, until a sample after it.
+    /// The usage before the last pass that copied, until a sample after it.
     before: Option<HeapUsage>,
     running: Option<JoinHandle<Option<Option<()>>>>,
     is_urgent: Arc<AtomicBool>,
@@ -85,7 +85,7 @@ impl Defragmenter {
         if let Err(error) = running.await {
             tracing::debug!(%error, "a pass of the defragmenter was cut off");
         }
-        self.host.metrics.defrag.end_pass();
+        self.host.metrics.defrag.end_pass(self.before.is_some());
     }
 }
 
