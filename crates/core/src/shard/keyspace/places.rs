@@ -134,10 +134,13 @@ impl Places {
     ) -> impl Iterator<Item = (u32, EntryId)> {
         let sets = self.sets.get().expect("the caller has built them").iter().zip(Database::all());
         let sets = sets.filter(|(set, database)| !set.is_empty() && is_wanted(*database));
-        let mut rests =
-            Vec::from_iter(sets.map(|(set, _)| set.iter_from(placed(first, 0)).peekable()));
+        let mut rests = sets.map(|(set, _)| set.iter_from(placed(first, 0)).peekable());
+        // Apart, so that a walk of one database allocates nothing.
+        let mut lowest = rests.next();
+        let mut others = Vec::from_iter(rests);
         std::iter::from_fn(move || {
-            let heads = rests.iter_mut().filter_map(|rest| Some((*rest.peek()?, rest)));
+            let rests = lowest.iter_mut().chain(&mut others);
+            let heads = rests.filter_map(|rest| Some((*rest.peek()?, rest)));
             heads.min_by_key(|(place, _)| *place)?.1.next()
         })
         .map(|place| ((place >> 32) as u32, place as EntryId))
