@@ -34,10 +34,8 @@ pub enum Postponed {
     Transfer(Box<NeededTransfer>),
     /// A held shard did not answer.
     Silent(ShardId),
-    /// An overlay has missed a message, or its answer does not fit the task.
+    /// An overlay has missed a message, its answer does not fit the task, or the batch's pass is discarded for a guess.
     Broken,
-    /// The pass of the batch has used a guess, and is discarded.
-    Guess,
 }
 
 impl Postponed {
@@ -57,7 +55,7 @@ impl Postponed {
             Postponed::Coordinator => "coordinator",
             Postponed::Transfer(_) => "transfer",
             Postponed::Silent(_) => "silent_shard",
-            Postponed::Broken | Postponed::Guess => "broken_overlay",
+            Postponed::Broken => "broken_overlay",
         }
     }
 }

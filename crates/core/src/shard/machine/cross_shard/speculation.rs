@@ -6,14 +6,14 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::overlay_links::HeldShards;
-use super::overlay_message::{OverlayAnswer, OverlayRequest, OverlayTask, TaskResult};
+use super::overlay_message::{BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, TaskResult};
 use super::reply_history::{ReplyHistory, scope_of};
 use super::shard_journal::{ShardJournal, TurnId};
 use crate::shard::digest::fold;
 use crate::shard::machine::scripts::host::{EXCUSED_US_MAX, ScriptOutcome};
 use crate::types::commands::StopCause;
 use crate::types::limits::SCRIPT_BUSY_MS;
-use crate::types::{Command, Postponed, Refusal, Reply, ShardId};
+use crate::types::{Command, Refusal, Reply, ShardId};
 
 /// After so many passes, only a batch's first request gets more.
 const SHARED_PASSES_MAX: usize = 8;
@@ -186,7 +186,7 @@ impl<'a> Speculation<'a> {
     fn abandon(&mut self) -> Refusal {
         self.pass.is_inexact = true;
         self.pass.is_abandoned = true;
-        Refusal::Postponed(Postponed::Guess)
+        BROKEN
     }
 
     /// Ends speculation if its time is over, or a script seems to loop on a guess.
