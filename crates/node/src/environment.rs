@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::heap;
 use raftcache_base::runtime::clock::{SharedClock, SystemClock};
 use raftcache_base::transport::SharedTransport;
 use raftcache_base::transport::tcp_peer::TcpTransport;
@@ -22,7 +23,6 @@ use raftcache_storage::wal::wal_slot::WalSlot;
 use raftcache_storage::wal::{self, FlushMode, Wal};
 
 use crate::config::{Config, Durability, WalEngine};
-use crate::guards::memory_guard;
 use crate::newer_data;
 
 /// Transport, disks, clock and identity of a node.
@@ -138,7 +138,7 @@ impl Environment {
             seed: rand::random(),
             session_seed: rand::random(),
             metrics,
-            memory: memory_guard::resident_bytes,
+            memory: heap::resident_bytes,
         };
         Ok((environment, DataDir { identity, storage, _lock: lock }))
     }

@@ -9,6 +9,7 @@ use anyhow::Context;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::diagnostics::profiler::{self, ProfilerResources};
+use raftcache_base::metrics::heap;
 use raftcache_base::runtime::task;
 use raftcache_base::runtime::task::spawn;
 use raftcache_base::tls::ClientProtocol;
@@ -58,7 +59,7 @@ async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerS
         let (environment, data) = Environment::open(&config)?;
         if config.debug.profiling {
             let limit = memory_guard::limit(config.memory.process_max);
-            let free = move || Some(limit.saturating_sub(memory_guard::resident_bytes()?));
+            let free = move || Some(limit.saturating_sub(heap::resident_bytes()?));
             let scratch_dir = config.node.data_dir.join("profiler.tmp");
             profiler::provide(ProfilerResources { scratch_dir, free_memory: Box::new(free) });
         }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use raftcache_base::metrics::heap::resident_bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_controller::Controller;
 use raftcache_core::text::units::size;

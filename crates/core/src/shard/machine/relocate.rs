@@ -122,7 +122,8 @@ mod tests {
         let mut machine = filled(timed_machine(1 << 24), "rpush k L");
         let held = machine.entry(b"k").unwrap().tree().unwrap().clone();
         redis(&mut machine, "rpush k last");
-        let moved: u64 = pass(&mut machine, STEP_BYTES).iter().map(|step| step.counts.moved_blocks).sum();
+        let moved: u64 =
+            pass(&mut machine, STEP_BYTES).iter().map(|step| step.counts.moved_blocks).sum();
         assert!(moved < 20, "{moved}");
         assert!(held.has_intact_elements());
     }

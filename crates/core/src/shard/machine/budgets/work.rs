@@ -481,7 +481,12 @@ mod tests {
 
     fn set_range(key: &str, offset: usize, len: usize) -> Vec<Write> {
         let (key, offset) = (Bytes::from(key.to_owned()), offset as u64);
-        vec![write(Command::SetRange(SetRange { key, offset, value: value(len), new_ttl_ms: None }))]
+        vec![write(Command::SetRange(SetRange {
+            key,
+            offset,
+            value: value(len),
+            new_ttl_ms: None,
+        }))]
     }
 
     #[test]
