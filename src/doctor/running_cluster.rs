@@ -169,8 +169,8 @@ fn slots(table: &TableSummary, visits: &[Visit]) -> Option<Finding> {
         return Some(Finding::ok("slots", &table.slot_layout.as_ref()?.text));
     };
     let message = format!(
-        "{spanning_percent} % of the operations span shards; in one shard, a write would take one log entry instead of \
-         two in each shard, but {obstacle}"
+        "{spanning_percent} % of the load is from requests that span shards; in one shard, each would take one log entry \
+         instead of two in each shard, but {obstacle}"
     );
     Some(Finding::warning("slots", message, remedy))
 }

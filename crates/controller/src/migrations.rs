@@ -28,8 +28,8 @@ use raftcache_core::shard::migration::catch_up::{CatchUp, CatchUpStep, FINAL_DEL
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{
-    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reason, Refusal,
-    Reply, RoutingEpoch, ShardId, Size, SlotSet, Write,
+    Command, Consistency, Error, Manifest, Migrate, MigrationId, MigrationStep, Query, Reason,
+    Refusal, Reply, RoutingEpoch, ShardId, Size, SlotSet, Write,
 };
 use raftcache_raft::runtime::draw;
 use raftcache_raft::shard_group::{Leaving, ShardGroup};
@@ -328,11 +328,12 @@ impl Migrations {
         let fenced = now();
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
-        let mut steps = final_steps(&leaving, until).await?;
-        let last = steps.split_off(steps.len().saturating_sub(2));
+        let (mut steps, manifest) = final_steps(&leaving, until).await?;
+        let mut last = steps.split_off(steps.len().saturating_sub(1));
         for earlier in steps {
             self.propose_step(start.to, step(earlier), until).await?;
         }
+        last.push(MigrationStep::Seal(leaving.with_current_time(manifest)));
         // Send both concurrently: they usually arrive in this order and become one entry of the target's log.
         let both = last.iter().map(|one| self.propose_step(start.to, step(one.clone()), until));
         if try_join_all(both).await.is_err() {
@@ -538,15 +539,18 @@ impl Migrations {
     }
 }
 
-/// The steps behind the fence: the unsent data, and the seal. A slow disk tier does not prolong the fence.
-async fn final_steps(leaving: &Leaving, until: Instant) -> Result<Vec<MigrationStep>, Error> {
+/// The steps behind the fence: the unsent data, and the manifest for the seal. A slow disk tier does not prolong the fence.
+async fn final_steps(
+    leaving: &Leaving,
+    until: Instant,
+) -> Result<(Vec<MigrationStep>, Manifest), Error> {
     let (rest, next) = leaving.take_final_delta().ok_or_else(|| {
         internal("the slots are not followed, or have changed too much".to_owned())
     })?;
     let (parts, manifest) = rest.into_parts_lazily(next);
     let late = |_| internal("the disk tier did not answer in time".to_owned());
     let parts = timeout_at(until, leaving.fill(parts)).await.map_err(late)??;
-    Ok(parts.into_iter().map(MigrationStep::Stage).chain([MigrationStep::Seal(manifest)]).collect())
+    Ok((parts.into_iter().map(MigrationStep::Stage).collect(), manifest))
 }
 
 fn tracking_lost() -> Error {

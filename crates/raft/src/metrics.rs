@@ -35,6 +35,10 @@ metric_set! {
         /// Operations per log entry.
         #[metric(Section::Disk, "operations")]
         pub batch_writes: Histogram = r.sizes("batch_writes", "Operations in one Raft entry");
+        /// Writes that this node's leaders took into log entries. Each step of a transaction or pipeline is one, and so is a
+        /// script. Ticks and the records of requests over shards do not count.
+        #[metric(Section::Disk, "operations")]
+        pub logged_writes: IntCounter = r.counter("logged_writes_total", "Writes within one shard, counted at the leader");
         /// Time for which one snapshot step pauses its Raft group.
         #[metric(Section::Disk, "seconds")]
         pub snapshot_step_seconds: Histogram = r.latency("snapshot_step_seconds", "Seconds of one snapshot step");

@@ -9,13 +9,15 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
 use raftcache_core::cluster::slot_layout::{LayoutChange, LayoutReason};
-use raftcache_core::types::NodeId;
+use raftcache_core::types::{NodeId, ShardId};
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_service::Operation;
 use raftcache_service::hot_keys::ProcessLoad;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::requests::{command, pipeline, script, transaction, values};
+use super::stage::keys_of;
 use super::work_under_faults;
 use super::workloads::Workloads;
 use crate::book::Book;
@@ -202,6 +204,100 @@ fn single_keys_and_cluster_clients_leave_the_slots_spread() {
 
         pipeline_for_long(&mut plain, spanning).await;
         assert!(!is_spread(), "the same commands of a plain client gather the slots");
+    });
+}
+
+/// A client of the second node, and a `MULTI` that writes to two shards while the slots are spread.
+struct MixedClient {
+    client: RedisClient,
+    transaction: Vec<String>,
+}
+
+impl MixedClient {
+    fn new(cluster: &Cluster) -> Self {
+        let keys = [1, 2].map(|shard| keys_of(cluster, ShardId(shard)).next().unwrap());
+        let transaction = multi(keys.map(|key| format!("INCR {key}")));
+        MixedClient { client: RedisClient::to(cluster, 2), transaction }
+    }
+
+    /// Sends `others` and the transaction for `seconds`, with `pause_ms` after each turn.
+    async fn send_for(&mut self, seconds: u64, pause_ms: u64, others: &[String]) {
+        let end = now() + Duration::from_secs(seconds);
+        while now() < end {
+            self.client.must(others).await;
+            self.client.must(&self.transaction).await;
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+    }
+
+    /// The log entries of the transaction: the least of five counts, because shards also log entries of their own.
+    async fn entries(&mut self, cluster: &Cluster) -> u64 {
+        let logged = || {
+            cluster.counted(|metrics| metrics.of::<RaftMetrics>().batch_writes.get_sample_count())
+        };
+        let mut least = u64::MAX;
+        for _ in 0..5 {
+            let before = logged();
+            self.client.must(&self.transaction).await;
+            least = least.min(logged() - before);
+        }
+        least
+    }
+}
+
+#[test]
+fn few_transactions_among_many_reads_gather_the_slots() {
+    simulate(quiet(), async |cluster| {
+        warm_up(&cluster).await;
+        let mut client = MixedClient::new(&cluster);
+        assert_eq!(client.entries(&cluster).await, 4);
+        let gets = Vec::from_iter((0..98).map(|at| format!("GET warm{at}")));
+        client.send_for(45, 300, &gets).await;
+        assert_eq!(client.entries(&cluster).await, 1);
+    });
+}
+
+#[test]
+fn rare_transactions_and_those_among_many_writes_leave_the_slots_spread() {
+    simulate(quiet(), async |cluster| {
+        let mut client = MixedClient::new(&cluster);
+        client.send_for(15, 1_000, &["GET a".to_owned()]).await;
+        assert_eq!(cluster.table().unwrap().layout.reason, None, "one a second");
+        let sets = Vec::from_iter((0..24).map(|at| format!("SET {{one}}{at} 1")));
+        client.send_for(15, 200, &sets).await;
+        assert_eq!(cluster.table().unwrap().layout.reason, None, "a seventh of the writes");
+    });
+}
+
+#[test]
+fn a_slow_fence_makes_no_deadline_late_and_none_early() {
+    const TTL_MS: u128 = 100_000;
+    const FLUSH: Duration = Duration::from_millis(80);
+    simulate(Plan { shards: 1, gathers: false, ..quiet() }, async |cluster| {
+        let mut client = RedisClient::to(&cluster, 2);
+        client.must(&["SET warm 1".to_owned()]).await;
+        let sets = Vec::from_iter((0..32).map(|at| format!("SET key{at} 1 PX {TTL_MS}")));
+        let before_sets = now();
+        client.must(&sets).await;
+        let after_sets = now();
+
+        cluster.ids().into_iter().for_each(|id| cluster.slow_disk(id, FLUSH));
+        let service = cluster.life(1).unwrap().service.clone();
+        service.order(Order::AddShards(1), now() + Duration::from_secs(30)).await.unwrap();
+        until("slots have moved", || cluster.table().unwrap().last_migration.0 > 0).await;
+        settled(&cluster).await.unwrap();
+        cluster.ids().into_iter().for_each(|id| cluster.slow_disk(id, Duration::ZERO));
+
+        for at in 0..32 {
+            let least_passed_ms = after_sets.elapsed().as_millis();
+            let left_ms: u128 = client.must(&[format!("PTTL key{at}")]).await[0].parse().unwrap();
+            let most_passed_ms = before_sets.elapsed().as_millis();
+            // Log time slews by 0.1 %, and is rounded.
+            let error_ms = most_passed_ms / 1_000 + 3;
+            assert!(left_ms + most_passed_ms + error_ms >= TTL_MS, "key{at} ends early");
+            let late_ms = (left_ms + least_passed_ms).saturating_sub(TTL_MS);
+            assert!(late_ms < FLUSH.as_millis() / 2, "key{at} ends {late_ms} ms late");
+        }
     });
 }
 

@@ -1,7 +1,7 @@
 //! Decides how many shards hold slots (docs/adr/0055-gathered-slots.md). Pure.
 //!
-//! The thresholds are far apart. Slots gather at a tenth of spanning operations and half of the size of a split. They
-//! spread by the rules of `policy`: at that size or a busy core, and below a hundredth of spanning operations.
+//! The thresholds are far apart. Slots gather if spanning requests cause a fifth of the writes, below half of the size of a
+//! split. They spread by the rules of `policy`: at that size or a busy core, and below a hundredth of spanning operations.
 
 use std::time::Duration;
 
@@ -14,11 +14,16 @@ use raftcache_service::ShardUsage;
 use raftcache_service::hot_keys::{HotView, NodeActivity};
 
 use crate::splits::overflow::{SLOT_KEYS_MAX, SLOT_SHARE};
-use crate::splits::policy::{PlannedSplit, SplitPolicy, SplitReason, is_steady};
+use crate::splits::policy::{
+    BUSY_PERCENT, PlannedSplit, SPANNING_PERCENT_MAX, SplitPolicy, SplitReason, is_steady,
+};
 
-/// The share of the operations, and the operations a second, that must go to the coordinator.
-const SPANNING_PERCENT_MIN: u64 = 10;
-const SPANNING_RATE_MIN: u64 = 20;
+/// The share of the logged writes that spanning requests must cause, and their number a minute.
+const WRITES_PERCENT_MIN: u64 = 20;
+const REQUESTS_PER_MINUTE_MIN: u64 = 120;
+/// At level 4, nodes report no writes. Then this share of the operations, and so many a second, must span shards.
+const OPERATIONS_PERCENT_MIN: u64 = 10;
+const OPERATIONS_RATE_MIN: u64 = 20;
 /// Of one core, for the work that the shards do in parallel.
 const PARALLEL_PERCENT_MAX: u64 = 50;
 const GATHER_AFTER: Duration = Duration::from_secs(30);
@@ -86,8 +91,10 @@ pub(crate) struct LayoutPolicy {
     spanning_since: Option<Instant>,
     /// How often gathered slots had to spread again for size or load.
     repeats: u32,
-    /// Of the last reading, with its share of spanning operations.
+    /// Of the last reading, with its `spanning_percent`.
     obstacle: Option<(GatherObstacle, u64)>,
+    /// The reading before had an obstacle too. A short burst of transactions is no reason for advice.
+    is_obstacle_lasting: bool,
 }
 
 impl LayoutPolicy {
@@ -100,6 +107,7 @@ impl LayoutPolicy {
             spanning_since: None,
             repeats: 0,
             obstacle: None,
+            is_obstacle_lasting: false,
         }
     }
 
@@ -117,7 +125,8 @@ impl LayoutPolicy {
     }
 
     pub(crate) fn advice(&self) -> Option<GatherAdvice> {
-        self.obstacle.map(|(obstacle, percent)| obstacle.advice(percent))
+        let (obstacle, percent) = self.obstacle.filter(|_| self.is_obstacle_lasting)?;
+        Some(obstacle.advice(percent))
     }
 
     /// Takes one reading, and returns the change that is due.
@@ -155,7 +164,7 @@ impl LayoutPolicy {
         view: &HotView,
     ) -> Option<LayoutChange> {
         let since = self.spanning_since.take().unwrap_or(now);
-        self.obstacle = None;
+        self.is_obstacle_lasting = self.obstacle.take().is_some();
         let percent = spanning_percent(table, view)?;
         let bytes: u64 = usage.bytes().values().sum();
         // The coordinator's requests run one at a time already.
@@ -169,7 +178,10 @@ impl LayoutPolicy {
             (GatherObstacle::Setting, is_forbidden(view)),
             (GatherObstacle::Size, bytes >= self.split_bytes / 2),
             (GatherObstacle::LargeSlot, has_large_slot(table, usage)),
-            (GatherObstacle::Load, parallel_percent >= PARALLEL_PERCENT_MAX),
+            (
+                GatherObstacle::Load,
+                parallel_percent >= PARALLEL_PERCENT_MAX || would_overload_leader(view),
+            ),
         ];
         if let Some((obstacle, _)) = obstacles.into_iter().find(|(_, holds)| *holds) {
             self.obstacle = Some((obstacle, percent));
@@ -228,16 +240,36 @@ fn is_forbidden(view: &HotView) -> bool {
     view.nodes.values().any(|of| of.process.allows_gathering == Some(false))
 }
 
-/// The share of the operations that go to the coordinator. `None` if they are too few, or a node's report is incomplete.
+/// Whether one leader would be so busy, and spanning operations so rare, that the slots would spread again. Reads can cause that.
+fn would_overload_leader(view: &HotView) -> bool {
+    let rare = sum(view, |of| of.spans.operations) / 100 * SPANNING_PERCENT_MAX;
+    sum(view, |of| of.spans.coordinated) <= rare
+        && sum(view, |of| of.process.cpu_percent.into()) >= u64::from(BUSY_PERCENT)
+}
+
+/// The share of the logged writes that spanning requests cause; at level 4, their share of the operations. `None` if it
+/// is no reason to gather, or a node's report is incomplete.
 fn spanning_percent(table: &RoutingTable, view: &HotView) -> Option<u64> {
     let is_known = table.level.has_slot_gathering()
         && view.nodes.values().all(|of| of.process.allows_gathering.is_some());
-    let coordinated = sum(view, |of| of.spans.coordinated);
-    if !is_known || table.shards.len() < 2 || coordinated < SPANNING_RATE_MIN {
+    if !is_known || table.shards.len() < 2 {
         return None;
     }
-    let operations = sum(view, |of| of.spans.operations).max(coordinated);
-    Some(coordinated.saturating_mul(100) / operations).filter(|it| *it >= SPANNING_PERCENT_MIN)
+    if table.level.has_gathering_by_cost() {
+        let spanning = sum(view, |of| of.writes.spanning);
+        let percent =
+            percent_of(spanning, spanning.saturating_add(sum(view, |of| of.writes.local)));
+        let is_frequent = sum(view, |of| of.writes.spanning_requests) >= REQUESTS_PER_MINUTE_MIN;
+        return (is_frequent && percent >= WRITES_PERCENT_MIN).then_some(percent);
+    }
+    let coordinated = sum(view, |of| of.spans.coordinated);
+    let percent = percent_of(coordinated, sum(view, |of| of.spans.operations));
+    (coordinated >= OPERATIONS_RATE_MIN && percent >= OPERATIONS_PERCENT_MIN).then_some(percent)
+}
+
+/// At most 100.
+fn percent_of(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100) / whole.max(part).max(1)
 }
 
 /// Keys without a hash tag follow the number of slots, so a shard's excess over the sparsest shard may all be in one slot.

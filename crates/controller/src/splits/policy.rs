@@ -22,10 +22,10 @@ const FULL_PERCENT: u64 = 70;
 const GROWTH_PERCENT_MIN: u64 = 10;
 /// A full node waits this many times shorter, because it is about to evict.
 const MEMORY_HASTE: u32 = 10;
-const BUSY_PERCENT: u16 = 70;
+pub(super) const BUSY_PERCENT: u16 = 70;
 const IDLE_PERCENT: u16 = 35;
 /// Splitting slows the requests that span slots. Above this share of operations, only memory is a reason.
-const SPANNING_PERCENT_MAX: u64 = 1;
+pub(super) const SPANNING_PERCENT_MAX: u64 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SplitReason {

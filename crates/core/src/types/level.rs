@@ -254,6 +254,8 @@ rules! {
 
     /// The master of Sentinel clients stays while it is fit. Older builds move it with the preferred leaders.
     LASTING_MASTER, has_lasting_master;
+    /// Nodes report the writes that they cause, and slots gather by those.
+    GATHERING_BY_COST, has_gathering_by_cost;
     /// An edit leaves a string above 4 KiB in chunks, and a command on one string is charged for the bytes that it uses.
     EDITED_STRINGS, has_edited_strings;
     /// An add of thousands of items to a Bloom filter asks for a long entry before it hashes them.
@@ -373,6 +375,7 @@ mod tests {
         (4, Level::has_idle_times),
         (4, Level::has_record_maps),
         (5, Level::has_lasting_master),
+        (5, Level::has_gathering_by_cost),
         (5, Level::has_edited_strings),
         (5, Level::has_long_filter_adds),
         (5, Level::has_wait_renewals),

@@ -25,6 +25,7 @@ impl Batcher {
         let (mut writes, mut taken, mut bytes, mut callers) =
             (Vec::new(), 0, 0, Callers::default());
         let (mut has_scripts, mut form) = (false, EntryForm::Shared);
+        let mut own_positions = 0;
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
         while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {
@@ -52,6 +53,7 @@ impl Batcher {
                     }
                     form = next.form;
                     taken += next.positions;
+                    own_positions += if is_own { next.positions } else { 0 };
                     writes.extend(next.writes);
                     bytes += next.bytes;
                     self.gate.on_taken(next.growth);
@@ -61,6 +63,7 @@ impl Batcher {
                 Err(error) => refuse(next, error),
             }
         }
+        self.metrics.logged_writes.inc_by((taken - own_positions) as u64);
         if self.refused_at_capacity.swap(false, Ordering::Relaxed) {
             self.delay.refused();
         }

@@ -10,7 +10,7 @@ use raftcache_core::shard::migration::catch_up::FINAL_DELTA_BYTES_MAX;
 use raftcache_core::shard::migration::outgoing::FinalDelta;
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::shard::unfilled::Unfilled;
-use raftcache_core::types::{Error, MigrationId, Part, Reason, SlotSet, Write};
+use raftcache_core::types::{Error, Manifest, MigrationId, Part, Reason, SlotSet, Write};
 use tokio::time::timeout_at;
 
 use super::ShardGroup;
@@ -71,13 +71,16 @@ pub struct Leaving {
     next: u32,
     /// Whether the scripts of other slots count as writers.
     holds_scripts: bool,
+    /// In which this replica led when the tracking began.
+    term: Option<u64>,
 }
 
 impl ShardGroup {
     /// Starts to track outgoing slots. One migration at a time.
     pub fn follow(&self, migration: MigrationId, slots: SlotSet) -> Leaving {
         self.inner.replica.with_machine_mut(|machine| machine.follow(migration, slots.clone()));
-        Leaving { group: self.clone(), migration, slots, next: 0, holds_scripts: false }
+        let term = self.inner.replica.leader_term();
+        Leaving { group: self.clone(), migration, slots, next: 0, holds_scripts: false, term }
     }
 
     /// Waits until the throttle lets these writes pass.
@@ -210,6 +213,16 @@ impl Leaving {
     pub fn take_final_delta(&self) -> Option<(FinalDelta, u32)> {
         let take = |machine: &mut Machine| machine.take_final_delta(self.migration);
         Some((self.group.inner.replica.with_machine_mut(take)?, self.next))
+    }
+
+    /// Advances the manifest from the log time of the fence to the present one, so that TTLs have run on meanwhile. Call
+    /// it just before the seal is sent. The target stamps the seal later, so no deadline becomes early.
+    pub fn with_current_time(&self, manifest: Manifest) -> Manifest {
+        // A later term may have begun with time that no replica counted, which must not shorten a lock.
+        let now_ms = self.term.and_then(|term| self.group.inner.replica.clock().now_ms(term));
+        // The target rounds its stamp down.
+        let passed_ms = now_ms.unwrap_or(0).saturating_sub(1);
+        Manifest { log_time_ms: manifest.log_time_ms.max(passed_ms), ..manifest }
     }
 }
 

@@ -38,7 +38,9 @@ pub(crate) struct Measures {
     /// By `OperationKind`; `None` for the kinds that no client sends.
     operations: Vec<Option<KindCounters>>,
     pub(crate) retried: IntCounter,
-    pub(crate) coordinated: IntCounter,
+    coordinated: IntCounter,
+    coordinated_requests: IntCounter,
+    coordinated_writes: IntCounter,
     pub(crate) waits: ClientWaits,
     pub(crate) interruptions: Arc<Interruptions>,
     pub(crate) abandoned_writes: IntCounter,
@@ -64,6 +66,8 @@ impl Measures {
                 .collect(),
             retried: own.retried.clone(),
             coordinated: own.balance.coordinated.clone(),
+            coordinated_requests: own.balance.coordinated_requests.clone(),
+            coordinated_writes: own.balance.coordinated_writes.clone(),
             waits: metrics.waits.clone(),
             interruptions: Arc::clone(&metrics.interruptions),
             abandoned_writes: metrics.abandoned_writes.clone(),
@@ -85,6 +89,14 @@ impl Measures {
     /// Counts a refusal by a limit whose error does not tell which it was.
     pub(crate) fn limited(&self, limit: &str) {
         self.refused.with_label_values(&[limit]).inc();
+    }
+
+    /// Counts a request that goes to the coordinator. Each of its shards logs `Prepare` and `Finish`. A script that has
+    /// declared the keys of only one shard uses at least one more.
+    pub(crate) fn on_coordinated(&self, operations: u64, declared_shards: u64) {
+        self.coordinated.inc_by(operations);
+        self.coordinated_requests.inc();
+        self.coordinated_writes.inc_by(operations.max(2 * declared_shards.max(2)));
     }
 
     /// Counts an operation that passed validation.

@@ -20,10 +20,19 @@ impl CounterRate {
 
     /// Ends a period, and returns the rate per second.
     pub(super) fn end_period(&mut self, now: Instant) -> u64 {
+        self.per_second(now).round() as u64
+    }
+
+    /// Ends a period, and returns the rate per minute, which keeps low rates exact.
+    pub(super) fn end_period_per_minute(&mut self, now: Instant) -> u64 {
+        (60.0 * self.per_second(now)).round() as u64
+    }
+
+    fn per_second(&mut self, now: Instant) -> f64 {
         let count = self.counter.get();
         let (first, began) = self.readings.back().copied().unwrap_or((count, now));
         self.readings.truncate(PERIODS - 1);
         self.readings.push_front((count, now));
-        ((count - first) as f64 / (now - began).as_secs_f64().max(1e-3)).round() as u64
+        (count - first) as f64 / (now - began).as_secs_f64().max(1e-3)
     }
 }

@@ -38,7 +38,7 @@ use self::hot_list::HotList;
 pub use self::hot_list::{HotSet, HotView};
 pub use self::load_report::{KeyAccess, KeyLoad, Subject};
 use self::load_report::{LoadReport, RecentLoad};
-pub use self::node_load::{NodeActivity, OperationMix, ProcessLoad, SpanRates};
+pub use self::node_load::{NodeActivity, OperationMix, ProcessLoad, SpanRates, WriteRates};
 use self::sampling::KeySampler;
 
 use crate::metrics::ServiceMetrics;
@@ -60,6 +60,8 @@ pub struct HotKeys {
     metrics: HotKeyMetrics,
     coordinated: IntCounter,
     multi_slot_scripts: IntCounter,
+    /// In the order of the fields of `WriteRates`.
+    write_counters: [IntCounter; 3],
 }
 
 impl HotKeys {
@@ -81,6 +83,11 @@ impl HotKeys {
             metrics: metrics.of::<ServiceMetrics>().hot_keys.clone(),
             coordinated: metrics.of::<ServiceMetrics>().balance.coordinated.clone(),
             multi_slot_scripts: metrics.of::<RaftMetrics>().multi_slot_scripts.clone(),
+            write_counters: [
+                metrics.of::<ServiceMetrics>().balance.coordinated_requests.clone(),
+                metrics.of::<ServiceMetrics>().balance.coordinated_writes.clone(),
+                metrics.of::<RaftMetrics>().logged_writes.clone(),
+            ],
         })
     }
 
@@ -127,6 +134,8 @@ impl HotKeys {
             (RecentLoad::default(), HotList::default(), now());
         let mut coordinated = CounterRate::new(&self.coordinated, started);
         let mut multi_slot_scripts = CounterRate::new(&self.multi_slot_scripts, started);
+        let mut write_rates =
+            self.write_counters.each_ref().map(|counter| CounterRate::new(counter, started));
         let mut ticks = tokio::time::interval_at(started + PERIOD, PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -142,7 +151,10 @@ impl HotKeys {
                 coordinated: coordinated.end_period(ended),
                 multi_slot_scripts: multi_slot_scripts.end_period(ended),
             };
-            let own = NodeActivity { shards: load.shards.clone(), mix, process, spans };
+            let [spanning_requests, spanning, local] =
+                write_rates.each_mut().map(|rate| rate.end_period_per_minute(ended));
+            let writes = WriteRates { spanning_requests, spanning, local };
+            let own = NodeActivity { shards: load.shards.clone(), mix, process, spans, writes };
             *self.report.write() = load.encode(&own, table.level);
             let mut nodes = BTreeMap::from([(self.node, own)]);
             let missing_nodes = self.add_peers(&table, &mut load, &mut nodes).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raftcache_core::types::{Level, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// Follows a `LoadReport` in postcard. Builds below level 3 ignore it. The skipped fields follow it from level 4 on.
+/// Follows a `LoadReport` in postcard. Builds below level 3 ignore it. The skipped fields follow it from their levels on.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeActivity {
     /// Operations a second from this node's clients.
@@ -14,6 +14,9 @@ pub struct NodeActivity {
     pub process: ProcessLoad,
     #[serde(skip)]
     pub spans: SpanRates,
+    /// From level 5 on.
+    #[serde(skip)]
+    pub writes: WriteRates,
 }
 
 /// Counted, not sampled. Rates per second.
@@ -25,6 +28,17 @@ pub struct SpanRates {
     pub coordinated: u64,
     /// Scripts that used several slots of a shard that this node leads, whichever keys they declared.
     pub multi_slot_scripts: u64,
+}
+
+/// The causes of the writes that shards log. Counted, not sampled. Rates per minute.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct WriteRates {
+    /// Requests of this node's clients that went to the coordinator.
+    pub spanning_requests: u64,
+    /// The writes that those requests cause.
+    pub spanning: u64,
+    /// All other writes of the shards that this node leads.
+    pub local: u64,
 }
 
 /// Estimated operations of the last second.
@@ -64,14 +78,23 @@ impl NodeActivity {
             return Ok(out);
         }
         let ProcessLoad { apply_percent_total, allows_gathering, .. } = self.process;
-        postcard::to_extend(&(self.spans, apply_percent_total, allows_gathering), out)
+        let out = postcard::to_extend(&(self.spans, apply_percent_total, allows_gathering), out)?;
+        if !level.has_gathering_by_cost() {
+            return Ok(out);
+        }
+        postcard::to_extend(&self.writes, out)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut node, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if rest.is_empty() {
+            return Some(node);
+        }
+        let (fields, rest) =
+            postcard::take_from_bytes::<(SpanRates, u16, Option<bool>)>(rest).ok()?;
+        (node.spans, node.process.apply_percent_total, node.process.allows_gathering) = fields;
         if !rest.is_empty() {
-            (node.spans, node.process.apply_percent_total, node.process.allows_gathering) =
-                postcard::from_bytes(rest).ok()?;
+            node.writes = postcard::from_bytes(rest).ok()?;
         }
         Some(node)
     }

@@ -209,3 +209,13 @@ fn cross_shard_load_is_reported_from_level_4_on() {
     assert_eq!(received(Level::THREE), NodeActivity::default());
     assert_eq!(received(Level::FOUR), node);
 }
+
+#[test]
+fn writes_are_reported_from_level_5_on() {
+    let writes = WriteRates { spanning_requests: 1, spanning: 4, local: 9 };
+    let node = NodeActivity { writes, ..NodeActivity::default() };
+    let sent = |level| LoadReport::default().encode(&node, level);
+    let received = |level| LoadReport::decode(&sent(level)).unwrap().1.unwrap();
+    assert_eq!(received(Level::FOUR), NodeActivity::default());
+    assert_eq!(received(Level::FIVE), node);
+}

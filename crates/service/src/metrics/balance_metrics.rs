@@ -16,6 +16,13 @@ metric_set! {
         /// Operations of this node's clients that went to the coordinator. A script is one operation.
         #[metric(Section::Requests, "operations")]
         pub coordinated: IntCounter = r.counter("coordinated_operations_total", "Operations sent to the coordinator");
+        /// Requests of this node's clients that went to the coordinator. A transaction is one request.
+        #[metric(Section::Requests, "requests")]
+        pub coordinated_requests: IntCounter = r.counter("coordinated_requests_total", "Requests sent to the coordinator");
+        /// The writes that those requests count for when [slots gather](../operate/auto-shards.md#when-slots-gather): two for each
+        /// shard of a request, and at least one for each step.
+        #[metric(Section::Requests, "operations")]
+        pub coordinated_writes: IntCounter = r.counter("coordinated_writes_total", "Writes caused by requests over shards");
         /// Leaders that this node moved as the controller's leader: to their `clients`, or to spread `load`.
         #[metric(Section::Cluster, "leaders")]
         pub leader_moves: IntCounterVec =

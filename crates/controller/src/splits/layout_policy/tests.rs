@@ -6,14 +6,17 @@ use raftcache_core::cluster::machine::{
 };
 use raftcache_core::types::{GroupId, Level, NodeId, ShardId};
 use raftcache_service::ReplicaStatus;
-use raftcache_service::hot_keys::SpanRates;
+use raftcache_service::hot_keys::{SpanRates, WriteRates};
 
 use super::LayoutChange::{Gather, Merge, Spread};
 use super::ShardDecision::Layout;
 use super::*;
 use crate::splits::policy::tests::{GIB, SplitScene};
 
-/// Six shards on three nodes. A tenth of the operations go to the coordinator.
+const SPANNING_WRITES: WriteRates =
+    WriteRates { spanning_requests: 120, spanning: 480, local: 1_920 };
+
+/// Six shards on three nodes. A tenth of the operations go to the coordinator, and cause a fifth of the writes.
 fn spanning_at(level: Level) -> SplitScene {
     with_spanning_load(SplitScene::formed(3, 6, level))
 }
@@ -22,6 +25,7 @@ fn with_spanning_load(mut scene: SplitScene) -> SplitScene {
     scene.view.nodes.values_mut().for_each(|of| of.process.allows_gathering = Some(true));
     scene.leader().spans =
         SpanRates { operations: 10_000, coordinated: 1_000, multi_slot_scripts: 0 };
+    scene.leader().writes = SPANNING_WRITES;
     scene
 }
 
@@ -35,6 +39,7 @@ fn gathered() -> SplitScene {
     assert_eq!(decisions(&mut scene, 0), [(5, Layout(Gather))]);
     scene.leader().spans =
         SpanRates { operations: 10_000, coordinated: 0, multi_slot_scripts: 1_000 };
+    scene.leader().writes = WriteRates::default();
     scene
 }
 
@@ -111,8 +116,9 @@ fn obstacle(scene: &SplitScene, bytes: u64, tagged_keys: u64) -> Option<GatherOb
 }
 
 #[test]
-fn a_tenth_of_spanning_operations_gathers_the_slots() {
+fn a_fifth_of_the_writes_gathers_the_slots_beside_any_number_of_reads() {
     let mut scene = spanning();
+    scene.leader().spans = SpanRates { operations: 100_000, coordinated: 2, multi_slot_scripts: 0 };
     assert_eq!(decisions(&mut scene, GIB), [(30, Layout(Gather))]);
     let table = scene.machine.table();
     assert_eq!((table.gathered_in(), table.shards.len()), (Some(ShardId(0)), 6));
@@ -120,10 +126,8 @@ fn a_tenth_of_spanning_operations_gathers_the_slots() {
 
     let reasons_to_stay: [fn(&mut SplitScene); 5] = [
         |it| *it = spanning_at(Level::THREE),
-        |it| it.leader().spans.coordinated = 999,
-        |it| {
-            it.leader().spans = SpanRates { operations: 19, coordinated: 19, multi_slot_scripts: 0 }
-        },
+        |it| it.leader().writes.local += 1,
+        |it| it.leader().writes = WriteRates { spanning_requests: 119, spanning: 476, local: 0 },
         |it| it.leader().process.allows_gathering = None,
         |it| drop(it.view.nodes.remove(&NodeId(3))),
     ];
@@ -135,13 +139,42 @@ fn a_tenth_of_spanning_operations_gathers_the_slots() {
 }
 
 #[test]
+fn at_level_4_a_tenth_of_the_operations_gathers_the_slots() {
+    for (operations, coordinated, changes) in [(10_000, 1_000, 1), (10_000, 999, 0), (19, 19, 0)] {
+        let mut scene = spanning_at(Level::FOUR);
+        scene.leader().spans = SpanRates { operations, coordinated, multi_slot_scripts: 0 };
+        assert_eq!(decisions(&mut scene, 0).len(), changes, "{coordinated} of {operations}");
+    }
+}
+
+#[test]
+fn slots_that_would_spread_again_for_their_reads_do_not_gather() {
+    let mut scene = spanning();
+    scene.view.nodes.values_mut().for_each(|of| of.process.cpu_percent = 30);
+    assert_eq!(obstacle(&scene, 0, 0), None);
+    scene.leader().spans.coordinated = 2;
+    assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Load));
+}
+
+#[test]
+fn one_reading_gives_no_advice() {
+    let scene = spanning();
+    let table = scene.machine.table();
+    let mut policy = policy();
+    for is_advised in [false, true] {
+        policy.observe(now(), &table, &usage(&table, 3 * GIB, 0), &scene.view);
+        assert_eq!(policy.advice().is_some(), is_advised);
+    }
+}
+
+#[test]
 fn each_obstacle_is_named() {
     let mut scene = spanning();
     assert_eq!(obstacle(&scene, 3 * GIB, 0), Some(GatherObstacle::Size));
     assert_eq!(obstacle(&scene, 0, 200_000), Some(GatherObstacle::LargeSlot));
-    scene.leader().process.apply_percent_total = 60;
+    scene.leader().process.apply_percent_total = 70;
     assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Load));
-    scene.leader().spans.coordinated = 9_000;
+    scene.leader().writes.local = 50;
     assert_eq!(obstacle(&scene, 0, 0), None, "that work has one thread already");
     scene.leader().process.allows_gathering = Some(false);
     assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Setting));
@@ -170,7 +203,7 @@ fn size_and_load_spread_the_slots_once_few_requests_span_them() {
         scene.leader().spans.multi_slot_scripts = 0;
         assert_eq!(decisions(&mut scene, bytes), [(300, Layout(Spread(reason)))]);
         assert!(scene.machine.table().slots == spanning().machine.table().slots);
-        scene.leader().spans.coordinated = 1_000;
+        scene.leader().writes = SPANNING_WRITES;
         assert_eq!(decisions(&mut scene, 0), [(300, Layout(Gather))]);
     }
 }

@@ -42,7 +42,7 @@ pub struct SealedStaging {
     pub popped: PoppedKeys,
 }
 
-/// Converts a deadline from the source's log time to the target's: the time left at the fence counts from the seal.
+/// Converts a deadline from the source's log time to the target's: the time left at the manifest's log time counts from the seal.
 /// An entry that had expired at the source is expired at the target.
 pub fn to_target_time(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
     match then_ms {

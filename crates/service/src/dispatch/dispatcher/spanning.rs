@@ -96,7 +96,8 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
     pub(super) async fn coordinate<'a>(&'a self, retry: &mut RetryState<'a, G>) -> StepResult {
-        self.measures.coordinated.inc_by(retry.request.operations());
+        let shards = self.shards_of(&retry.request.operation);
+        self.measures.on_coordinated(retry.request.operations(), shards);
         let is_first = retry.request.caller.request_id.is_none_or(|id| id.sent == Sent::First);
         let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
         let began = now();

@@ -70,7 +70,7 @@ pub struct Manifest {
     pub keys: u64,
     /// Order-independent hash of the cache entries.
     pub digest: u64,
-    /// Log time of the source, milliseconds: deadlines count from there.
+    /// Log time of the source between the fence and the seal, milliseconds: deadlines count from there.
     pub log_time_ms: u64,
     /// The last version that the source assigned.
     pub version: u64,
