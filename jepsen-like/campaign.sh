@@ -32,6 +32,12 @@ entry resets "$short" --nemesis "$resets" --fault 2s --calm 2s
 entry lease "$short" --nemesis "$resets,kill,pause" --fault 2s --calm 2s --lease-reads
 entry lease-registers "$short" --nemesis reset-one-sided,kill --fault 2s --calm 2s --lease-reads \
   --workload register --processes 18
+entry lease-changes "$short" --nemesis leases,pause,reset-one-sided,kill --fault 2s --calm 2s
+# Redis clients read the banks with a MULTI of GETs too.
+entry lease-banks "$short" --nemesis leases,shards,pause,partition --fault 2s --calm 2s --lease-reads \
+  --workload bank,cross-bank --processes 12
+entry lease-gather "$short" --nemesis leases,pause --fault 2s --calm 12s --gather \
+  --workload register,bank,cross-bank
 entry partition-five "$short" --nemesis partition --nodes 5
 entry restart-memory "$short" --nemesis restart --durability memory
 entry restart-wal-async "$short" --nemesis restart --durability wal-async

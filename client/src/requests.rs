@@ -9,8 +9,8 @@ use crate::pb;
 /// How fresh a read must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Consistency {
-    /// Sees every write that was acknowledged before the call. Works as `Quorum`, or as `Lease` if the cluster was
-    /// formed with lease reads.
+    /// Sees every write that was acknowledged before the call. Works as `Quorum`, or as `Lease` if the node has
+    /// turned lease reads on.
     #[default]
     Linearizable,
     /// Linearizable: a majority of the replicas confirms the leader for this read.

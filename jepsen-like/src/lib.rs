@@ -10,6 +10,7 @@
 //! recopying    runs a follower cluster, and makes it copy its source again and again
 //! strategy     turns a strategy for hot keys on, and checks that it was used
 //! spilling     turns compression and a disk tier on, and checks that both were used
+//! leases       turns lease reads on and off, and checks that leases were used
 //! outages      judges for how long a shard answered nobody
 //! demo         the same to look at
 //! cluster/     nodes as processes with a proxy between them, containers of Compose, or just addresses
@@ -30,6 +31,7 @@ pub mod cluster;
 pub mod demo;
 pub mod foreign;
 pub mod history;
+mod leases;
 pub mod near_limit;
 pub mod nemesis;
 pub mod nodes;

@@ -89,6 +89,7 @@ struct RunArgs {
     /// files of a node), `disk` (full), `slow-disk`, `hung-disk`, `clock` and, alone, `nodes`
     /// (they come, are drained, die, get new disks and go).
     /// `reset`, `reset-refuse` and `reset-one-sided` end the peer connections of a living leader there.
+    /// `leases` turns lease reads on and off there, node by node, beside the others.
     /// `upgrade` needs --old-binary, and goes alone or with `kill`, `partition` and `pause`.
     #[arg(long, value_parser = nemeses)]
     nemesis: Option<Several<Nemesis>>,
@@ -253,7 +254,9 @@ impl RunArgs {
     /// Refuses flags that do not go together, before a cluster is started or touched.
     fn check(&self, nemeses: &[Nemesis]) -> Result<(), String> {
         let of_nodes = nemesis::of_nodes(nemeses);
-        if !of_nodes.is_empty() && !self.cluster.takes_faults() {
+        if (!of_nodes.is_empty() || nemeses.contains(&Nemesis::Leases))
+            && !self.cluster.takes_faults()
+        {
             return Err("--nemesis: nothing can be done to nodes that somebody else runs; give \
                         --compose-project, or --nemesis none or shards"
                 .to_owned());
@@ -569,7 +572,7 @@ mod tests {
         assert!(rate("0").is_err() && rate("NaN").is_err() && rate("20").is_ok());
         let wrong = several::<Nemesis>("kill,rain").unwrap_err();
         let known = "kill, restart, pause, partition, slow, lossy, reset, reset-refuse, reset-one-sided, \
-                     throttle, damage, disk, slow-disk, hung-disk, clock, nodes, shards, upgrade";
+                     throttle, damage, disk, slow-disk, hung-disk, clock, nodes, shards, leases, upgrade";
         assert!(wrong.ends_with(&format!("there are {known}, all and none")), "{wrong}");
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());

@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::cluster::{Cluster, Cuts, Damage, Impairment, Reset, SlowDisk};
 use crate::nodes::{STEPS, perform};
 use crate::workloads::caller::Book;
-use crate::{shards, upgrade};
+use crate::{leases, shards, upgrade};
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -50,6 +50,8 @@ pub enum Nemesis {
     Nodes,
     /// Shards come, are split and go, beside the other faults.
     Shards,
+    /// Nodes turn lease reads on and off, beside the other faults.
+    Leases,
     /// Nodes go from an old release to the new build, and the level is raised.
     Upgrade,
 }
@@ -90,6 +92,7 @@ impl fmt::Display for Nemesis {
             Nemesis::Clock => "clock",
             Nemesis::Nodes => "nodes",
             Nemesis::Shards => "shards",
+            Nemesis::Leases => "leases",
             Nemesis::Upgrade => "upgrade",
         })
     }
@@ -241,7 +244,11 @@ pub(crate) fn begin(
             cluster.set_clock(at, off_s)?;
         }
         // It is done while it stands, and the others are told by themselves.
-        Nemesis::Throttle | Nemesis::Nodes | Nemesis::Shards | Nemesis::Upgrade => {}
+        Nemesis::Throttle
+        | Nemesis::Nodes
+        | Nemesis::Shards
+        | Nemesis::Leases
+        | Nemesis::Upgrade => {}
     }
     eprintln!("{:>6.1} s  {kind}: {target}", from_us as f64 / 1e6);
     Ok(Standing { kind, at, target, from_us, slow })
@@ -311,10 +318,10 @@ async fn move_to_leader(cluster: &Cluster, faults: &mut [(Nemesis, usize)]) {
 pub fn of_nodes(kinds: &[Nemesis]) -> Vec<Nemesis> {
     let first = |(at, kind): &(usize, &Nemesis)| !kinds[..*at].contains(kind);
     let once = kinds.iter().enumerate().filter(first).map(|(_, kind)| *kind);
-    once.filter(|kind| *kind != Nemesis::Shards).collect()
+    once.filter(|kind| !matches!(kind, Nemesis::Shards | Nemesis::Leases)).collect()
 }
 
-/// Faults of these kinds in turn, and shards that change meanwhile, until the time is over. They are noted in the history.
+/// Faults of these kinds in turn, and shards and settings that change meanwhile, until the time is over.
 ///
 /// # Errors
 /// If something cannot be done or undone, or a node has ended by itself.
@@ -338,8 +345,15 @@ pub async fn run(
         }
     };
     let others = of_nodes(kinds);
-    let (changed, done) = tokio::join!(change, in_turn(cluster, &others, timing, seed, book));
-    done.and(changed)
+    let switch = Box::pin(async {
+        match kinds.contains(&Nemesis::Leases) {
+            true => leases::run(&nodes, timing.ends, seed, book).await,
+            false => Ok(()),
+        }
+    });
+    let (changed, switched, done) =
+        tokio::join!(change, switch, in_turn(cluster, &others, timing, seed, book));
+    done.and(changed).and(switched)
 }
 
 async fn in_turn(

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use raftcache_admin_model::{DoctorPage, FaultTolerance, GatherAdvice, NodeStatus, TableSummary};
+use raftcache_admin_model::{
+    DoctorPage, FaultTolerance, GatherAdvice, NodeStatus, ReadSettings, TableSummary,
+};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_cli::connection::every_node;
@@ -149,6 +151,7 @@ fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
     let kinds = Finding::ok("settings", kinds.join(", "))
         .warn_if(kinds.len() > 1, "Give all nodes the same version and durability.");
     let mut findings = Vec::from_iter([alarms, replicas, kinds].into_iter().chain(clocks(visits)));
+    findings.extend(reads(visits));
     findings.extend(slots(table, visits));
     let mut owners = BTreeMap::new();
     for Visit { node, addrs, .. } in visits {
@@ -160,6 +163,17 @@ fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// `None` if no node has answered.
+fn reads(visits: &[Visit]) -> Option<Finding> {
+    let statuses = Vec::from_iter(visits.iter().filter_map(|visit| visit.status.as_ref()));
+    if statuses.is_empty() {
+        return None;
+    }
+    let settings = ReadSettings::new(statuses);
+    let action = "Give all nodes the same cluster.linearizable_reads.";
+    Some(Finding::ok("settings", settings.to_string()).warn_if(settings.differ(), action))
 }
 
 /// Why the slots are gathered, or what keeps them from it under a load that spans shards.
@@ -195,6 +209,21 @@ fn clocks(visits: &[Visit]) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_whose_reads_differ_get_a_warning() {
+        use raftcache_base::diagnostics::finding::Severity;
+        use raftcache_core::cluster::table::LinearizableReads::{Lease, Quorum};
+        let judge = |settings: [_; 2]| {
+            let visits = settings.map(|own| {
+                let status = NodeStatus { linearizable_reads: Some(own), ..NodeStatus::default() };
+                Visit { status: Some(status), ..Visit::default() }
+            });
+            reads(&visits).unwrap().severity
+        };
+        assert_eq!(judge([Lease, Lease]), Severity::Ok);
+        assert_eq!(judge([Lease, Quorum]), Severity::Warning);
+    }
 
     #[test]
     fn a_slow_reply_is_no_clock_skew() {

@@ -19,7 +19,7 @@ use raftcache_base::transport::sim::SimNetwork;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_controller as controller;
 use raftcache_controller::formation::founders::MemoryFounders;
-use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
+use raftcache_core::cluster::table::{LinearizableReads, RoutingTable, ShardPlacement};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId, Write};
 use raftcache_node::config::{self, Addresses, Config};
@@ -94,6 +94,8 @@ struct Store {
     directory: Arc<MemoryLevel>,
     /// The highest level of the build that the next start runs.
     build: Level,
+    /// `cluster.linearizable_reads` in its configuration.
+    reads: Option<LinearizableReads>,
     clock: Arc<SimClock>,
     true_clock: Arc<SimClock>,
     incarnation: u64,
@@ -171,6 +173,7 @@ impl Cluster {
                 founders: Arc::default(),
                 directory: Arc::default(),
                 build: plan.first_build,
+                reads: None,
                 clock,
                 true_clock,
                 incarnation: 0,
@@ -220,6 +223,14 @@ impl Cluster {
     /// The node runs a build of this level from its next start on, if its directory allows it.
     pub fn install(&self, id: u64, build: Level) {
         self.stores.lock().get_mut(&id).expect("a node of this cluster").build = build;
+    }
+
+    /// As an operator who edits the node's configuration, and sends it `CONFIG SET` if it runs.
+    pub fn set_reads(&self, id: u64, reads: LinearizableReads) {
+        self.stores.lock().get_mut(&id).expect("a node of this cluster").reads = Some(reads);
+        if let Some(life) = self.life(id) {
+            life.service.set_linearizable_reads(reads);
+        }
     }
 
     /// Starts a node on what its last life left.
@@ -294,6 +305,7 @@ impl Cluster {
     }
 
     fn config(&self, id: u64) -> Config {
+        let own_reads = self.stores.lock()[&id].reads;
         let mut config = Config {
             node: config::Node { id, zone: format!("z{id}"), ..config::Node::default() },
             advertise: Addresses {
@@ -308,7 +320,8 @@ impl Cluster {
                 shards: self.plan.shards,
                 replicas: self.plan.founders().min(self.plan.replicas) as u16,
                 shard_size_max: self.plan.shard_bytes,
-                linearizable_reads: self.plan.reads,
+                linearizable_reads: own_reads.unwrap_or(self.plan.reads),
+                sets_reads: own_reads.is_some(),
                 eviction: self.plan.eviction,
                 ..controller::Cluster::default()
             },

@@ -28,15 +28,16 @@ pub const PROMISE_RULES: [Safeguard; 5] = [
     Safeguard::EarlyVotesMarked,
 ];
 
-/// A local network, and lease reads.
+/// A local network. The cluster forms without lease reads: no rule on promises may depend on that value.
 fn plan(seed: u64, shards: u16) -> Plan {
-    let (delay, reads) = (Duration::from_micros(100)..ms(1), LinearizableReads::Lease);
+    let (delay, reads) = (Duration::from_micros(100)..ms(1), LinearizableReads::Quorum);
     Plan { delay, reads, reorder: false, founders_max: 5, ..Plan::steady(seed, shards) }
 }
 
-/// Runs `test` with the leader of the key `k`, once the leaderships have come to rest.
+/// Turns lease reads on. Runs `test` with the leader of the key `k`, once the leaderships have come to rest.
 fn simulate<T>(plan: Plan, test: impl AsyncFnOnce(&Cluster, u64) -> T) -> T {
     run::simulate(plan, async |cluster| {
+        cluster.ids().into_iter().for_each(|id| cluster.set_reads(id, LinearizableReads::Lease));
         until("the preferred replicas lead", || {
             cluster.table().unwrap().shards.iter().all(|(shard, of)| {
                 cluster.leader_of(GroupId::of_shard(*shard)) == Some(of.replicas[0].node.0)

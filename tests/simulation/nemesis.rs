@@ -2,6 +2,7 @@
 
 mod deposed;
 mod kinds;
+mod read_settings;
 mod resets;
 
 use std::io::ErrorKind;
@@ -82,7 +83,7 @@ impl Nemesis {
             let fault = self.choose(round);
             self.book.note(format_args!("fault {round}: {fault:?}"));
             self.faults += 1;
-            self.bring(fault).await;
+            self.bring_beside_read_changes(fault).await;
             self.heal().await;
         }
         let Nemesis { faults, elections, terms_before, .. } = self;

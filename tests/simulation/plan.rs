@@ -31,8 +31,10 @@ pub struct Plan {
     pub replicas: u64,
     /// The shards' logs survive a crash; otherwise a node that crashes loses its replicas.
     pub durable: bool,
-    /// What linearizable reads rest on.
+    /// What linearizable reads rest on when the cluster forms.
     pub reads: LinearizableReads,
+    /// Nodes change that setting beside the faults, each by itself.
+    pub changes_reads: bool,
     /// The policy that the cluster forms with.
     pub eviction: EvictionPolicy,
     pub delay: Range<Duration>,
@@ -102,6 +104,7 @@ impl Plan {
             replicas: 3,
             durable,
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },
+            changes_reads: bug == Bug::None && matches!(seed % 11, 3 | 6 | 9),
             eviction: EvictionPolicy::default(),
             delay: low..high,
             drop_probability: if lossy { 0.01 } else { 0.0 },

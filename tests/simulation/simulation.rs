@@ -33,6 +33,7 @@ mod history;
 mod intent;
 mod interleavings;
 mod job_queues;
+mod lease_reads;
 mod leaving_workers;
 mod life_files;
 mod lifetimes;

@@ -21,6 +21,7 @@ mod hot_key_list;
 mod import_needs;
 mod node_status;
 mod planned_limits;
+mod read_settings;
 mod replica_counts;
 mod saved_settings;
 mod shard_usage;
@@ -52,6 +53,7 @@ pub use node_status::{
     FatalEntry, LoadProgress, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
 };
 pub use planned_limits::PlannedLimits;
+pub use read_settings::ReadSettings;
 pub use replica_counts::{GroupChange, ReplicasOrder, ReplicasPage, ReplicasPlan};
 pub use saved_settings::{SavedSettings, SavedSize};
 pub use shard_usage::{ImportCheck, ShardUsage, capacity_error};

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftcache_base::metrics::node_counters::NodeCounters;
+use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::shard::machine::DatabaseStats;
 use raftcache_core::types::{GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,9 @@ pub struct NodeStatus {
     /// Durability of the shards, as `durability` of the configuration names it; empty if unknown.
     #[serde(default)]
     pub durability: String,
+    /// How leaders confirm the linearizable reads of this node's clients. Builds below level 5 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linearizable_reads: Option<LinearizableReads>,
     /// Other nodes of the cluster, and how many of them are connected.
     #[serde(default)]
     pub peers: usize,

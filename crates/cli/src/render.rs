@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use raftcache_admin_model::{
     CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage, NodeReport,
-    NodeState, NodeSummary, ReplicaStatus, ShardRecovery, ShardSummary, SlotsPage,
+    NodeState, NodeSummary, ReadSettings, ReplicaStatus, ShardRecovery, ShardSummary, SlotsPage,
 };
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
@@ -36,6 +36,10 @@ pub fn cluster(status: &ClusterStatus) -> String {
     }
     if let Some(layout) = &table.slot_layout {
         text += &format!("\n{}\n", layout.text);
+    }
+    let reads = ReadSettings::new(status.nodes.iter().filter_map(|node| node.status.as_ref()));
+    if reads.has_leases() {
+        text += &format!("\n{reads}\n");
     }
     let is_notable = |page: &&EvictionPage| {
         page.policy != "lru"

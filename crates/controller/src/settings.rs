@@ -57,8 +57,9 @@ section! {
         entries_max: u64 = 0, 0..=ENTRIES_MAX;
         /// The [eviction policy](docs/guide/eviction.md). Allowed: a policy's name.
         eviction: EvictionPolicy = EvictionPolicy::Lru;
-        /// How the leader serves [linearizable reads](docs/guide/concepts.md#reads). `lease` is faster, but needs
-        /// steady clocks and machines that are never paused. Allowed: `quorum`, `lease`.
+        /// How leaders confirm the linearizable reads of this node's clients. [`lease`](docs/operate/lease-reads.md) is
+        /// faster, but needs machines that are never paused. If it is not set, the node uses the value that the cluster
+        /// formed with. Allowed: `quorum`, `lease`.
         linearizable_reads: LinearizableReads = LinearizableReads::Quorum;
         /// Action when a majority of a shard's replicas have lost their logs. `empty` restarts the shard empty at once.
         /// `wait` waits for an operator to run `raftcache shard recover`. Allowed: `empty`, `wait`.
@@ -81,6 +82,9 @@ section! {
         /// to spread them.
         #[serde(skip)]
         allows_gathering: Option<bool> = None;
+        /// Whether a source of the configuration sets `linearizable_reads`.
+        #[serde(skip)]
+        sets_reads: bool = false;
         /// Whether `shards` replaces a configured `auto`, because each shard has its own size.
         #[serde(skip)]
         replaces_auto_shards: bool = false;
@@ -93,6 +97,11 @@ section! {
 impl Cluster {
     pub fn has_auto_shards(&self) -> bool {
         self.shards == shard_count::AUTO
+    }
+
+    /// `None` leaves the choice to the value that the cluster formed with.
+    pub fn own_reads(&self) -> Option<LinearizableReads> {
+        self.sets_reads.then_some(self.linearizable_reads)
     }
 
     /// The shards of a new cluster.

@@ -364,6 +364,7 @@ fn service_options(config: &Config) -> Options {
         slowlog: config.slowlog,
         feed: config.feed,
         pubsub_bytes_max: config.resp.pubsub_size_max,
+        reads: config.cluster.own_reads(),
         ..Options::default()
     }
 }

@@ -81,6 +81,12 @@ metric_set! {
         #[metric(Section::Disk, "reads")]
         pub carried_reads: IntCounter =
             r.counter("reads_confirmed_by_origin_total", "Forwarded reads that carried their confirmation");
+        /// [Reads that asked for the lease](../operate/lease-reads.md), counted on the shard's leader: `served` by it, or
+        /// `fallback` if a quorum had to confirm them.
+        #[metric(Section::Requests, "reads")]
+        pub lease_reads: IntCounterVec =
+            r.counters("lease_reads_total", "Reads that asked for the lease, counted at the leader", &["result"])
+                .with_zeros(["served", "fallback"]);
         /// Reads recorded in the log, so that all replicas evict the same keys.
         #[metric(Section::Disk, "touches")]
         pub touches: IntCounter = r.counter("touches_total", "Touches attached to batches");

@@ -87,6 +87,7 @@ struct Inner {
     /// Counts the answers of `get_or_fill` by kind.
     fill_answers: IntCounterVec,
     carried_reads: IntCounter,
+    lease_reads: immediate_reads::LeaseCounters,
     /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
     /// reads that need one share it.
     ticked: Mutex<Option<Instant>>,
@@ -176,6 +177,7 @@ impl ShardGroup {
             key_watches,
             fill_answers: metrics.of::<RaftMetrics>().fill_answers.clone(),
             carried_reads: metrics.of::<RaftMetrics>().carried_reads.clone(),
+            lease_reads: immediate_reads::LeaseCounters::new(metrics.of()),
             ticked: Mutex::default(),
             renewing: Mutex::default(),
             cancel,

@@ -130,7 +130,7 @@ impl<G: LocalGroup> Service<G> {
         let broker =
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
         let (wire, users) = (Arc::clone(&transport), parts.control.users());
-        let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
+        let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
         let waiters = Waiters::new(node, router.clone(), &transport, &users, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let replica_counter = ReplicaCounter::new(node, router.clone(), &transport);
@@ -316,6 +316,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
             self.inner.not_ready_because(),
             dispatcher.status.as_ref(),
         );
+        status.linearizable_reads = Some(dispatcher.router.reads());
         if self.inner.admission.is_memory_exceeded() {
             let why = "writes are refused: the process takes more than memory.process_max";
             status.refuses_writes.push(why.to_owned());

@@ -1,6 +1,7 @@
 //! The service's settings.
 
 use raftcache_base::trace::{SlowLogSettings, TraceSettings};
+use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::section;
 use raftcache_core::text::units::size;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
@@ -27,6 +28,8 @@ pub struct Options {
     pub slowlog: SlowLogSettings,
     /// `resp.pubsub_size_max`.
     pub pubsub_bytes_max: usize,
+    /// `cluster.linearizable_reads` at the start, if this node sets it.
+    pub reads: Option<LinearizableReads>,
 }
 
 impl Default for Options {
@@ -42,6 +45,7 @@ impl Default for Options {
             tracing: TraceSettings::default(),
             slowlog: SlowLogSettings::default(),
             pubsub_bytes_max: PUBSUB_BYTES_DEFAULT,
+            reads: None,
         }
     }
 }

@@ -7,6 +7,7 @@ mod cross_shard;
 mod databases;
 mod hash_fields;
 mod large;
+mod lease_reads;
 mod library;
 mod limits;
 mod maxmemory;

@@ -72,7 +72,11 @@ impl Nemesis {
         self.rest(100, 4_000).await;
         let mut witnesses = self.witnesses(id);
         join_all(witnesses.iter_mut().map(Witness::write_elsewhere)).await;
-        let consistency = if self.one_in(4) { Consistency::Quorum } else { Consistency::Lease };
+        let consistency = match (self.one_in(4), self.cluster.plan.changes_reads) {
+            (true, _) => Consistency::Quorum,
+            (false, true) => Consistency::Linearizable,
+            (false, false) => Consistency::Lease,
+        };
         let reads = join_all(witnesses.iter_mut().map(|witness| witness.read_at_old(consistency)));
         let resume = async {
             self.rest(1, 5).await;

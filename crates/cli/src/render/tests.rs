@@ -46,6 +46,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         not_ready_because: if ready { vec![] } else { vec!["replica 1 catches up".to_owned()] },
         warnings: Vec::new(),
         durability: "wal".to_owned(),
+        linearizable_reads: None,
         peers: 2,
         move_stalled: None,
         refuses_writes: Vec::new(),

@@ -86,11 +86,6 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
         ("cluster.expected_nodes", founders.to_string(), formed.nodes_min.to_string()),
         ("cluster.shards", shard_count::print(shards), formed.shards.to_string()),
         (
-            "cluster.linearizable_reads",
-            own.linearizable_reads.to_string(),
-            formed.reads.to_string(),
-        ),
-        (
             "cluster.on_majority_loss",
             own.on_majority_loss.to_string(),
             formed.on_majority_loss.to_string(),

@@ -138,7 +138,7 @@ pub struct Formed {
     pub replicas: u16,
     /// The average quota of a shard, logical bytes. An operator can change it from level 2 on.
     pub bytes_max: u64,
-    /// How leaders confirm linearizable reads.
+    /// How leaders confirm the linearizable reads of a node that has no setting of its own.
     pub reads: LinearizableReads,
     /// What happens to a shard that has permanently lost its majority.
     pub on_majority_loss: OnMajorityLoss,

@@ -2,13 +2,28 @@
 //!
 //! Each returns `None` if something must be waited for, such as a due key or a locked slot. The read then takes the barrier.
 
+use prometheus::IntCounter;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{Answer, Freshness, Query};
 
 use super::ShardGroup;
+use crate::metrics::RaftMetrics;
 use crate::reads::late_answers::LateAnswers;
+
+/// The series of `RaftMetrics::lease_reads`, which spares each read the look-up of its label.
+pub(super) struct LeaseCounters {
+    served: IntCounter,
+    fallbacks: IntCounter,
+}
+
+impl LeaseCounters {
+    pub(super) fn new(metrics: &RaftMetrics) -> Self {
+        let series = |result: &str| metrics.lease_reads.with_label_values(&[result]);
+        LeaseCounters { served: series("served"), fallbacks: series("fallback") }
+    }
+}
 
 impl ShardGroup {
     /// Reads by the lease, if there is one.
@@ -20,13 +35,19 @@ impl ShardGroup {
     ) -> Option<(Vec<Answer>, Freshness)> {
         let replica = &self.inner.replica;
         let term = replica.leader_term()?;
-        let (answers, freshness) = self.read_in_term(term, queries, late)?;
-        // The lease is checked after the read: the machine may have been paused before or since.
-        let leased = replica.leased_term() == Some(term) && freshness.term == term;
-        (leased || is_disabled(Safeguard::LeaseAfterRead)).then(|| {
+        let found = self.read_in_term(term, queries, late).filter(|(_, freshness)| {
+            // The lease is checked after the read: the machine may have been paused before or since.
+            let leased = replica.leased_term() == Some(term) && freshness.term == term;
+            leased || is_disabled(Safeguard::LeaseAfterRead)
+        });
+        let (counters, count) = (&self.inner.lease_reads, queries.len() as u64);
+        if found.is_some() {
             reached(Probe::LeaseRead);
-            (answers, freshness)
-        })
+            counters.served.inc_by(count);
+        } else {
+            counters.fallbacks.inc_by(count);
+        }
+        found
     }
 
     /// Shows every acknowledged write, unless this leader was deposed. An older state acts as an earlier `WATCH`: it

@@ -14,7 +14,7 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::pop_delivery::PopDelivery;
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::types::{Error, Level, NodeId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
@@ -190,6 +190,10 @@ impl<G: LocalGroup> Admin for Service<G> {
 
 #[async_trait]
 impl<G: LocalGroup> Configure for Service<G> {
+    fn set_linearizable_reads(&self, reads: LinearizableReads) {
+        self.inner.dispatcher.router.set_reads(reads);
+    }
+
     async fn change_eviction(
         &self,
         change: EvictionChange,

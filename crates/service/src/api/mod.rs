@@ -14,7 +14,7 @@ use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
@@ -237,9 +237,12 @@ pub trait LibraryStore: Send + Sync {
     ) -> Result<(Arc<Libraries>, Option<BusyFunction>), Error>;
 }
 
-/// The cluster settings that `CONFIG SET` changes.
+/// The settings that `CONFIG SET` changes.
 #[async_trait]
 pub trait Configure: Send + Sync {
+    /// Changes `cluster.linearizable_reads` of this node, until it restarts.
+    fn set_linearizable_reads(&self, reads: LinearizableReads);
+
     /// Changes the cluster's eviction policy or limits. Returns the table once every shard has applied the change.
     ///
     /// # Errors

@@ -93,7 +93,7 @@ pub(crate) fn compress(
     }
 }
 
-/// Turns linearizable reads into lease reads if the cluster was formed with them. Otherwise they use the read index.
+/// Turns linearizable reads into lease reads if this node uses them. Otherwise they use the read index.
 /// Unconfirmed reads are linearizable ones until the routing table's `level` has them.
 pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation: &mut Operation) {
     if reads == LinearizableReads::Quorum && level.has_unconfirmed_reads() {

@@ -6,12 +6,14 @@
 //!
 //! Each peer has a circuit breaker (`breakers`), and so has the cluster (`cluster_breaker`). A wait behind a shard's
 //! long work does not count against a breaker (`busy_shards`). `status` tells whether this node is ready to serve.
+//! `own_reads` holds this node's choice between quorum and lease reads.
 
 pub mod breakers;
 pub mod busy_shards;
 mod cluster_breaker;
 pub(crate) mod feed_replica;
 pub(crate) mod local_group;
+mod own_reads;
 pub(crate) mod registry;
 pub(crate) mod router;
 pub(crate) mod shard_access;

@@ -16,6 +16,7 @@ use tokio::time::sleep_until;
 
 use crate::routing::breakers::PeerBreakers;
 use crate::routing::local_group::LocalGroup;
+use crate::routing::own_reads::OwnReads;
 use crate::routing::registry::Registry;
 
 /// How long a leaderless local replica is trusted before other replicas are tried: it may itself be partitioned.
@@ -41,6 +42,7 @@ pub(crate) struct Router<G> {
     // parking_lot: a look-up in a map, never across an await.
     leaders: RwLock<BTreeMap<GroupId, NodeId>>,
     pub(crate) breakers: Arc<PeerBreakers>,
+    own_reads: OwnReads,
 }
 
 /// A key's group, at the time of the look-up.
@@ -85,9 +87,13 @@ impl<G: LocalGroup> Router<G> {
         transport: SharedTransport,
         table: watch::Receiver<Arc<RoutingTable>>,
         epoch_seen: Arc<watch::Sender<RoutingEpoch>>,
-    ) -> Self {
+        reads: Option<LinearizableReads>,
+    ) -> Arc<Self> {
         let (leaders, breakers) = Default::default();
-        Router { node, registry, transport, table, epoch_seen, leaders, breakers }
+        let own_reads = OwnReads::new(reads);
+        let router =
+            Router { node, registry, transport, table, epoch_seen, leaders, breakers, own_reads };
+        Arc::new(router)
     }
 
     pub(crate) fn registry(&self) -> &Registry<G> {
@@ -98,15 +104,19 @@ impl<G: LocalGroup> Router<G> {
         Arc::clone(&self.table.borrow())
     }
 
-    /// How this cluster serves linearizable reads.
+    /// How leaders confirm the linearizable reads that begin at this node.
     pub(crate) fn reads(&self) -> LinearizableReads {
-        self.table.borrow().formed.reads
+        self.own_reads.unwrap_or(self.table.borrow().formed.reads)
+    }
+
+    pub(crate) fn set_reads(&self, reads: LinearizableReads) {
+        self.own_reads.set(reads);
     }
 
     /// `reads` and the cluster's level, under one lock.
     pub(crate) fn reads_and_level(&self) -> (LinearizableReads, Level) {
         let table = self.table.borrow();
-        (table.formed.reads, table.level)
+        (self.own_reads.unwrap_or(table.formed.reads), table.level)
     }
 
     pub(crate) fn request_limits(&self) -> RequestLimits {

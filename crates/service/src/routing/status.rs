@@ -207,6 +207,7 @@ pub(crate) fn assemble(
         loading: source.loading(),
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
+        linearizable_reads: None,
         peers,
         peers_connected: peers - peers_unreachable.len(),
         peers_unreachable,

@@ -18,7 +18,7 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::pop_delivery::PopDelivery;
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
 use raftcache_core::types::{
@@ -243,6 +243,8 @@ impl<T: FakeService> LibraryStore for T {
 
 #[async_trait]
 impl<T: FakeService> Configure for T {
+    fn set_linearizable_reads(&self, _: LinearizableReads) {}
+
     async fn change_eviction(
         &self,
         _: EvictionChange,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raftcache_admin_model::LogLevelOrder;
 use raftcache_base::diagnostics::live_filter;
 use raftcache_core::bloom::FilterSettings;
+use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, printable};
 use raftcache_core::redis::row::Row;
@@ -26,6 +27,7 @@ use crate::socket::listen::KEEPALIVE_IDLE;
 use crate::validate;
 
 const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
+const LINEARIZABLE_READS: &str = "linearizable-reads";
 const POP_DELIVERY: &str = "pop-delivery";
 
 pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> Action {
@@ -51,6 +53,9 @@ pub(in crate::resp) fn configure_node(
     }
     if let Some(entries_max) = change.slow_entries_max {
         slow_log.set_entries_max(entries_max);
+    }
+    if let Some(reads) = change.reads {
+        set_reads(resp, session, reads);
     }
     change.log_level.as_ref().map_or(RespValue::OK, |level| set_log_level(resp, session, level))
 }
@@ -94,6 +99,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("latency-monitor-threshold", "0".to_owned()),
         ("latency-tracking", "yes".to_owned()),
         ("latency-tracking-info-percentiles", "50 99 99.9".to_owned()),
+        (LINEARIZABLE_READS, status.linearizable_reads.unwrap_or_default().to_string()),
         ("loglevel", log_level().to_owned()),
         ("lua-time-limit", script_ms.to_string()),
         ("maxclients", limits.clients.connections_max.to_string()),
@@ -128,6 +134,14 @@ fn log_level() -> &'static str {
         () if tracing::enabled!(Level::ERROR) => "warning",
         () => "nothing",
     }
+}
+
+fn set_reads(resp: &Resp, session: &Session, reads: LinearizableReads) {
+    let order = format!("CONFIG SET {LINEARIZABLE_READS} {reads}");
+    let origin =
+        audit(&resp.metrics.events, session.login.user(), session.login.requester(false), &order);
+    resp.front.service.set_linearizable_reads(reads);
+    origin.done(&format!("confirm this node's reads by {reads}"));
 }
 
 fn set_log_level(resp: &Resp, session: &Session, level: &[u8]) -> RespValue {

@@ -48,6 +48,7 @@ fn every_key_takes_the_other_spellings_of_its_kind_from_every_source() {
     let mut expected = loaded(vec![]).config;
     expected.limits.given = raftcache_core::types::commands::fields::GivenLimits::of(|_| true);
     expected.cluster.allows_gathering = Some(false);
+    expected.cluster.sets_reads = true;
     let values = expected.values();
     let spelled = values.iter().map(|(key, value)| (key, spellings(key, value)));
     let spelled: Vec<_> = spelled.filter(|(_, texts)| !texts.is_empty()).collect();
@@ -330,6 +331,21 @@ fn shards_may_be_auto_unless_each_has_a_size() {
         sized.warnings,
         ["cluster.shards is auto, which means 6 with cluster.shard_size_max"]
     );
+}
+
+#[test]
+fn only_a_node_that_sets_its_reads_overrides_the_cluster() {
+    use raftcache_core::cluster::table::LinearizableReads::{Lease, Quorum};
+    let unset = loaded(vec![]).config.cluster;
+    assert_eq!((unset.linearizable_reads, unset.own_reads()), (Quorum, None));
+    for (text, reads) in [("lease", Lease), ("quorum", Quorum)] {
+        let from_flag = loaded(vec![set("cluster.linearizable_reads", text)]);
+        let from_variable = with_file(b"", &[("RAFTCACHE_CLUSTER__LINEARIZABLE_READS", text)]);
+        let toml = format!("[cluster]\nlinearizable_reads = {text:?}\n");
+        for one in [from_flag, from_variable.unwrap(), with_file(toml.as_bytes(), &[]).unwrap()] {
+            assert_eq!(one.config.cluster.own_reads(), Some(reads));
+        }
+    }
 }
 
 #[test]

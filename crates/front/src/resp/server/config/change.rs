@@ -5,10 +5,11 @@ use raftcache_base::trace::SLOW_ENTRIES_MAX;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
+use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::redis::parse::{is, parse_i64, printable, syntax_error};
 use raftcache_core::types::{EvictionPolicy, RespValue};
 
-use super::{KEYSPACE_EVENTS, POP_DELIVERY, settings};
+use super::{KEYSPACE_EVENTS, LINEARIZABLE_READS, POP_DELIVERY, settings};
 use crate::resp::server::maxmemory::{self, parse_memory};
 use crate::resp::shared::Resp;
 
@@ -22,6 +23,7 @@ pub(in crate::resp) struct ConfigChange {
     pub(in crate::resp) eviction: EvictionChange,
     pub(in crate::resp) keyspace_events: Option<KeyspaceEvents>,
     pub(in crate::resp) pop_delivery: Option<PopDelivery>,
+    pub(super) reads: Option<LinearizableReads>,
     pub(super) log_level: Option<Bytes>,
     pub(super) slow_threshold_us: Option<i64>,
     pub(super) slow_entries_max: Option<usize>,
@@ -92,6 +94,7 @@ impl ConfigChange {
                 let may_differ = level.has_pop_confirmations() || delivery != table.pop_delivery;
                 self.pop_delivery = may_differ.then_some(delivery);
             }
+            LINEARIZABLE_READS => self.reads = Some(linearizable_reads(value)?),
             "loglevel" => self.log_level = Some(value.clone()),
             "slowlog-log-slower-than" | "commandlog-execution-slower-than" => {
                 self.slow_threshold_us = Some(integer(value, -1, i64::MAX)?);
@@ -106,6 +109,13 @@ impl ConfigChange {
         }
         Ok(())
     }
+}
+
+fn linearizable_reads(value: &[u8]) -> Result<LinearizableReads, &'static str> {
+    [LinearizableReads::Quorum, LinearizableReads::Lease]
+        .into_iter()
+        .find(|reads| is(value, &reads.to_string()))
+        .ok_or("argument(s) must be one of the following: quorum, lease")
 }
 
 fn integer(value: &[u8], min: i64, max: i64) -> Result<i64, String> {
