@@ -45,7 +45,7 @@ impl ElementBatch {
         self.data.extend_from_slice(value);
     }
 
-    fn elements(&self) -> impl Iterator<Item = Element<'_>> {
+    fn elements(&self) -> impl Iterator<Item = Element<'_>> + Clone {
         self.places.iter().map(|place| place.element(&self.data))
     }
 
@@ -89,19 +89,25 @@ impl ElementBatch {
         }
         Some(())
     }
+}
 
-    fn into_tree(self, trees: &Trees, counted_as: CollectionType) -> Tree {
-        let numbered = || self.elements().enumerate();
-        let blobs: Vec<(usize, Blob)> = numbered()
-            .filter_map(|(rank, element)| Some((rank, trees.blob_for(element.key, element.value)?)))
-            .collect();
-        let mut next = blobs.iter().peekable();
-        let elements = numbered().map(|(rank, element)| Element {
-            blob: next.next_if(|long| long.0 == rank).map(|long| &long.1),
-            ..element
-        });
-        Tree::from_sorted(elements, counted_as)
-    }
+/// A tree of elements that come in the order of their ranks.
+fn tree_of<'a>(
+    elements: impl Iterator<Item = Element<'a>> + Clone,
+    trees: &Trees,
+    counted_as: CollectionType,
+) -> Tree {
+    let numbered = elements.enumerate();
+    let blobs: Vec<(usize, Blob)> = numbered
+        .clone()
+        .filter_map(|(rank, element)| Some((rank, trees.blob_for(element.key, element.value)?)))
+        .collect();
+    let mut next = blobs.iter().peekable();
+    let elements = numbered.map(|(rank, Element { order, key, value, .. })| {
+        let blob = next.next_if(|long| long.0 == rank).map(|long| &long.1);
+        Element { order, key, value, blob }
+    });
+    Tree::from_sorted(elements, counted_as)
 }
 
 fn index_of_scores(members: &Tree) -> Tree {
@@ -113,6 +119,22 @@ fn index_of_scores(members: &Tree) -> Tree {
 }
 
 impl Collection {
+    /// A set of distinct members. Unlike a batch, it copies them only into the value.
+    pub fn of_members(members: Vec<&[u8]>, seed: u64) -> Self {
+        let mut set = Collection::new(CollectionType::Set, seed);
+        if small::fits(CollectionType::Set, members.len(), 0) {
+            set.set_mut().expect("it is a set").insert_all(members.into_iter());
+            return set;
+        }
+        let trees = set.edit_large();
+        let mut sorted =
+            Vec::from_iter(members.into_iter().map(|member| (trees.order_of(member), member)));
+        sorted.sort_unstable();
+        let elements = sorted.iter().map(|&(order, member)| Element::new(order, member, &[]));
+        trees.elements = tree_of(elements, trees, CollectionType::Set);
+        set
+    }
+
     /// Gives an empty collection its elements. A stream then needs its metadata. `None` if a key repeats outside a list;
     /// the value must then be dropped.
     pub fn fill(&mut self, mut batch: ElementBatch) -> Option<()> {
@@ -131,7 +153,9 @@ impl Collection {
             CollectionType::List => trees.next_serial = batch.places.len() as u64,
             _ => batch.sort(|key| trees.order_of(key))?,
         }
-        trees.elements = batch.into_tree(trees, of);
+        trees.elements = tree_of(batch.elements(), trees, of);
+        // The index takes scratch memory too.
+        drop(batch);
         trees.scores = (of == CollectionType::SortedSet).then(|| index_of_scores(&trees.elements));
         Some(())
     }
@@ -142,7 +166,7 @@ impl Collection {
             self.view().side().range(0..usize::MAX).for_each(|(key, value)| batch.push(key, value));
             batch.sort(side_order)?;
             let trees = self.edit_large();
-            trees.edit_side().elements = batch.into_tree(trees, COUNTED_AS);
+            trees.edit_side().elements = tree_of(batch.elements(), trees, COUNTED_AS);
         }
         Some(())
     }

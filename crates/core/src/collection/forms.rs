@@ -229,7 +229,7 @@ fn is_integer(element: Element<'_>) -> bool {
     let key = element.key;
     matches!(key, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..])
         && match key.len() {
-            // `EXISTS` and `TTL` come here for each member.
+            // Below level 5, `EXISTS` and `TTL` come here for each member.
             ..=SHORT_INTEGER_BYTES_MAX => key[1..].iter().all(u8::is_ascii_digit),
             _ => std::str::from_utf8(key).is_ok_and(|text| text.parse::<i64>().is_ok()),
         }

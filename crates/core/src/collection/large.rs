@@ -21,8 +21,10 @@ pub const EMPTY_BYTES: u64 = 384;
 pub const STRING_TAG: u8 = 6;
 /// Above this size, one blob for both trees of a sorted set is smaller than two copies.
 const SCORED_INLINE_BYTES_MAX: usize = 64;
-/// A removal of this many members, and half of its sorted set, copies the others instead of searching for each.
-const SWEPT_MEMBERS_MIN: usize = if cfg!(test) { 16 } else { 4096 };
+/// A removal of this many members, and of one part in `SWEPT_SHARE` of its sorted set, passes over all members instead of
+/// searching for each.
+const SWEPT_MEMBERS_MIN: usize = 16;
+const SWEPT_SHARE: usize = 8;
 /// Scan cursors are hashes. Lua and JavaScript keep this many bits of a number.
 const CURSOR_BITS: u32 = 53;
 /// What the memory check charges for an element beside its bytes.
@@ -261,10 +263,10 @@ impl Trees {
         let (of, ranks) = (self.collection_type, clamp(ranks, self.elements.len()));
         match &self.scores {
             Some(scores)
-                if (SWEPT_MEMBERS_MIN.max(scores.len() / 2)..scores.len())
+                if (SWEPT_MEMBERS_MIN.max(scores.len() / SWEPT_SHARE)..scores.len())
                     .contains(&ranks.len()) =>
             {
-                self.elements = without_ranks(&self.elements, scores, &ranks);
+                sweep(&mut self.elements, scores, &ranks);
             }
             Some(scores) if ranks.len() < scores.len() => {
                 let mut cursor = TreeCursor::new(scores);
@@ -290,21 +292,29 @@ impl Trees {
     }
 }
 
-/// The `members` that do not have these ranks in `scores`, in one pass. `ranks` is not empty.
-fn without_ranks(members: &Tree, scores: &Tree, ranks: &Range<usize>) -> Tree {
+/// Removes the `members` that have these ranks in `scores`, in one pass. They are some, but not all.
+fn sweep(members: &mut Tree, scores: &Tree, ranks: &Range<usize>) {
     let [first, last] = [ranks.start, ranks.end - 1].map(|rank| {
         let (leaf, index) = scores.leaf_at(rank);
         let member = leaf.get(index);
         (member.order, member.key)
     });
-    let (mut kept, mut cursor) = (Tree::default(), TreeCursor::new(members));
-    for member in (0..members.len()).filter_map(|rank| cursor.get(rank)) {
-        if !(first..=last).contains(&(member.by_score().order, member.key)) {
-            kept.insert(kept.len(), &member, CollectionType::SortedSet);
-        }
+    let is_removed = |member: &Element<'_>| {
+        let place = (member.by_score().order, member.key);
+        first <= place && place <= last
+    };
+    let mut cursor = TreeCursor::new(members);
+    let all = (0..scores.len()).filter_map(|rank| cursor.get(rank));
+    if 2 * ranks.len() >= scores.len() {
+        let kept = all.filter(|member| !is_removed(member));
+        *members = Tree::from_sorted(kept, CollectionType::SortedSet);
+    } else {
+        // A copy of most members would take too much memory.
+        let found = all.enumerate().filter(|(_, member)| is_removed(member));
+        let removed = Vec::from_iter(found.map(|(rank, _)| rank));
+        members.remove_ranks(&removed, CollectionType::SortedSet);
     }
-    assert_eq!(kept.len() + ranks.len(), scores.len(), "both trees hold the same members");
-    kept
+    assert_eq!(members.len() + ranks.len(), scores.len(), "both trees hold the same members");
 }
 
 fn remove_member(tree: &mut Tree, order: u64, member: &[u8]) {

@@ -91,7 +91,7 @@ impl SortedSetMut<'_> {
         self.0.remove(member)
     }
 
-    /// Returns the number of removed members. Each costs a search.
+    /// Returns the number of removed members. Each costs at most as much as a search.
     pub fn remove_range(&mut self, ranks: Range<usize>) -> usize {
         self.0.remove_range(ranks)
     }

@@ -185,6 +185,8 @@ impl Tree {
 
     /// The rank that this key has or would get, and its element.
     pub fn search(&self, order: u64, key: &[u8]) -> (usize, Option<Element<'_>>) {
+        #[cfg(test)]
+        super::tests::count_search();
         let (mut tree, mut before) = (self, 0);
         loop {
             let children = match &*tree.page {

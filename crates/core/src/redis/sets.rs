@@ -323,10 +323,7 @@ fn store(db: &mut dyn Db, keys: &[Bytes], operation: SetOperation) -> Result<Res
     let count = members.len();
     db.charge_lookups(count, members.iter().map(|member| member.len()).sum())?;
     members.iter().try_for_each(|member| charge_element(db, CollectionType::Set, member.len()))?;
-    let mut result = Collection::new(CollectionType::Set, db.seed());
-    if let Some(mut set) = result.set_mut() {
-        set.insert_all(members.into_iter());
-    }
+    let result = Collection::of_members(members, db.seed());
     db.store(&keys[0], result)?;
     Ok(number(count))
 }

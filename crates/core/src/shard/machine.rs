@@ -183,6 +183,7 @@ pub struct Machine {
     joined: Vec<u8>,
     small_form: Vec<u8>,
     budget: CallBudget,
+    distinct_counts: read::distinct_counts::DistinctCounts,
     /// While a call or the scripts of an entry are applied, the limit may be exceeded. False between commands.
     evicts_later: bool,
     /// The outgoing migration, if this replica leads and sends one; not replicated.
@@ -236,6 +237,7 @@ impl Machine {
             joined: Vec::new(),
             small_form: Vec::new(),
             budget: CallBudget::default(),
+            distinct_counts: Default::default(),
             evicts_later: false,
             outgoing: None,
             watcher: None,

@@ -32,8 +32,10 @@ impl KeyType {
 }
 
 /// Redis's names. An index is a tag of the wire format, so the list is append only.
-const ENCODINGS: [&str; 7] =
-    ["listpack", "hashtable", "intset", "quicklist", "skiplist", "stream", "raw"];
+const ENCODINGS: [&str; 8] =
+    ["listpack", "hashtable", "intset", "quicklist", "skiplist", "stream", "raw", "unknown"];
+/// The index of `unknown`. A tag of level 5.
+const OMITTED_ENCODING: u8 = 7;
 
 /// The metadata that only a collection has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +51,10 @@ impl CollectionMeta {
     pub fn new(of: CollectionType, encoding: &str) -> Self {
         let at = ENCODINGS.iter().position(|name| *name == encoding);
         CollectionMeta { of, encoding: at.expect("collections have the encodings of Redis") as u8 }
+    }
+
+    pub fn without_encoding(of: CollectionType) -> Self {
+        CollectionMeta { of, encoding: OMITTED_ENCODING }
     }
 
     /// The encoding's name, as `OBJECT ENCODING` reports it.

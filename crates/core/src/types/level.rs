@@ -270,6 +270,8 @@ rules! {
     BULK_FLUSHES, has_bulk_flushes;
     /// The steps of a swap visit only the keys of its two databases.
     SWAPS_BY_DATABASE, has_swaps_by_database;
+    /// `Query::Inspect` omits the encoding of a collection, so it reads no element.
+    BRIEF_METADATA, has_brief_metadata;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -383,6 +385,7 @@ mod tests {
         (5, Level::has_removed_keys),
         (5, Level::has_bulk_flushes),
         (5, Level::has_swaps_by_database),
+        (5, Level::has_brief_metadata),
     ];
 
     #[test]

@@ -106,9 +106,10 @@ impl SlotSet {
         self.words.iter_mut().zip(other.words.iter()).for_each(|(here, there)| *here &= !there);
     }
 
-    /// The slots, ascending.
+    /// The slots, ascending. It skips the absent ones a word at a time.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        (0..SLOTS).map(Slot).filter(|slot| self.contains(*slot))
+        let first_from = move |from: u16| Some(self.next(from, true)).filter(|at| *at < SLOTS);
+        std::iter::successors(first_from(0), move |at| first_from(at + 1)).map(Slot)
     }
 
     /// First and last slot of each run without a gap, ascending.
@@ -267,6 +268,7 @@ mod tests {
                 prop_assert_eq!(set.contains(Slot(slot)), slots.contains(&slot));
             }
             prop_assert_eq!(set.len(), slots.len());
+            prop_assert!(set.iter().eq(slots.iter().copied().map(Slot)));
             prop_assert_eq!(SlotSet::from_bytes(&set.to_bytes()), Ok(set.clone()));
             let mut encoded = bytes::BytesMut::new();
             set.encode(&mut encoded);
@@ -297,6 +299,7 @@ mod tests {
     #[test]
     fn all_and_empty_and_no_slot() {
         assert_eq!(SlotSet::all().len(), usize::from(SLOTS));
+        assert!(SlotSet::all().iter().eq((0..SLOTS).map(Slot)));
         assert!(SlotSet::empty().is_empty());
         assert!(!SlotSet::all().contains(Slot(SLOTS)));
         let mut set = SlotSet::all();

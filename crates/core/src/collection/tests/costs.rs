@@ -8,7 +8,7 @@ use crate::collection::element::Blob;
 use crate::collection::leaf::Locator;
 use crate::shard::machine::Machine;
 use crate::shard::machine::tests::call_rows::{redis, timed_machine};
-use crate::types::RespValue;
+use crate::types::{Level, RespValue};
 
 /// Each allocation of a page or a blob, as address and requested bytes.
 fn allocations(value: &Large) -> BTreeSet<(usize, usize)> {
@@ -159,4 +159,77 @@ fn lrem_hashes_a_list_once_however_scattered_its_matches_are() {
     let visits = visits(&mut machine, "lrem l 0 1");
     assert!((1..=LEN).contains(&visits), "{visits}");
     assert_eq!(redis(&mut machine, "llen l"), RespValue::Integer(500));
+}
+
+#[test]
+fn a_question_about_a_key_reads_no_element() {
+    let mut machine = timed_machine(64 << 20);
+    redis(&mut machine, &format!("sadd s {}", words(500, |n| n.to_string())));
+    redis(&mut machine, &format!("hset h {}", words(500, |n| format!("{n} v"))));
+    redis(&mut machine, &format!("zadd z {}", words(100, |n| format!("{n} {n}"))));
+    for (key, encoding) in [("s", "intset"), ("h", "listpack"), ("z", "listpack")] {
+        for command in ["exists", "ttl", "type", "memory usage"] {
+            assert_eq!(visits(&mut machine, &format!("{command} {key}")), 0, "{command} {key}");
+        }
+        let reply = redis(&mut machine, &format!("object encoding {key}"));
+        assert_eq!(reply, RespValue::text(encoding));
+    }
+}
+
+#[test]
+fn object_encoding_fits_every_level() {
+    for level in [Level::ONE, Level::THREE, Level::FOUR] {
+        let mut plan = crate::redis::tests::plan_of(&["object", "encoding", "k"]);
+        assert!(plan.fit_level(level).is_ok(), "{level}");
+    }
+}
+
+#[test]
+fn a_renamed_tree_leaves_nothing_to_free() {
+    let mut machine = timed_machine(64 << 20);
+    redis(&mut machine, &format!("rpush a {}", words(1_000, |n| format!("{n:0300}"))));
+    for line in ["rename a b", "renamenx b c", "copy c d", "move d 1"] {
+        assert_eq!(visits(&mut machine, line), 0, "{line}");
+        assert!(machine.take_garbage().is_empty(), "{line}");
+    }
+    redis(&mut machine, "set e v");
+    redis(&mut machine, "rename e c");
+    assert!(!machine.take_garbage().is_empty(), "a replaced tree is freed outside apply");
+}
+
+#[test]
+fn a_stored_union_searches_for_no_member_and_equals_single_writes() {
+    let mut machine = timed_machine(64 << 20);
+    redis(&mut machine, &format!("sadd a {}", words(600, |n| n.to_string())));
+    redis(&mut machine, &format!("sadd b {}", words(600, |n| (n + 400).to_string())));
+    let before = SEARCHES.get();
+    assert_eq!(redis(&mut machine, "sunionstore c a b"), RespValue::Integer(1_000));
+    assert_eq!(SEARCHES.get(), before);
+    for (len, bytes) in [(0, 0), (512, 0), (512, 20), (513, 0), (700, 300)] {
+        let written = filled(CollectionType::Set, len, bytes);
+        let members = contents(written.view()).into_iter().rev().map(|(member, _)| member);
+        let built = Collection::of_members(members.collect(), SEED);
+        assert_eq!(contents(built.view()), contents(written.view()));
+        assert_eq!(format!("{:?}", built.view()), format!("{:?}", written.view()));
+        assert_eq!(built.view().logical_bytes(), written.view().logical_bytes());
+        Mirror::default().check(&built);
+    }
+}
+
+#[test]
+fn a_wide_range_leaves_a_sorted_set_without_a_search_for_each_member() {
+    for (bytes, ranks) in [(0, 100..225), (0, 0..499), (100, 300..600), (100, 1..999)] {
+        let mut swept = filled(CollectionType::SortedSet, 1_000, bytes);
+        let (mut single, mut mirror) = (swept.clone(), Mirror::default());
+        mirror.check(&swept);
+        let before = SEARCHES.get();
+        swept.remove_range(ranks.clone());
+        assert_eq!(SEARCHES.get(), before, "{ranks:?}");
+        for rank in ranks.rev() {
+            single.remove_range(rank..rank + 1);
+        }
+        assert_eq!(large(&swept), large(&single));
+        assert_eq!(swept.view().logical_bytes(), single.view().logical_bytes());
+        mirror.check(&swept);
+    }
 }

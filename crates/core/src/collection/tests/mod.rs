@@ -20,6 +20,12 @@ thread_local! {
     /// Replaces `CHILDREN_MAX`, so that tests get deep trees from few elements.
     pub static FAN_OUT: std::cell::Cell<usize> = const { std::cell::Cell::new(8) };
     static VISITS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    static SEARCHES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Counts a search for a key in a tree.
+pub fn count_search() {
+    SEARCHES.set(SEARCHES.get() + 1);
 }
 
 /// Counts an element that is unpacked or hashed.

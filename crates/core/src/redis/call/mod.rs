@@ -40,6 +40,17 @@ pub trait View {
     /// `WRONGTYPE`.
     fn string(&self, key: &[u8]) -> Result<Option<StringValue>, RespValue>;
 
+    /// The result of `estimate`, which depends only on the key's value and charges nothing. A replica may keep it until
+    /// the key changes.
+    ///
+    /// # Errors
+    /// Those of `estimate`.
+    fn distinct_count(
+        &self,
+        key: &[u8],
+        estimate: &dyn Fn() -> Result<i64, RespValue>,
+    ) -> Result<i64, RespValue>;
+
     /// A collection of this type; `None` if the key is absent.
     ///
     /// # Errors

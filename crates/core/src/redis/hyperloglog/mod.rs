@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use self::estimator::{RANK_MAX, REGISTERS, Registers};
+use self::estimator::{RANK_MAX, REGISTERS, RankCounts, Registers};
 use super::call::{Db, Ttl, View};
 use super::cause::{Cause, causes};
 use super::elements::flag;
@@ -33,6 +33,7 @@ const SPARSE_BYTES_MAX: usize = 3000;
 /// With more elements, one copy of a dense value costs less than a look-up for each. A rule of level 5.
 const EDITED_ELEMENTS_MAX: usize = 16;
 const ENCODING_AT: usize = 4;
+const COUNT_AT: usize = 8;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 /// In the header's last byte: the cached count is outdated.
@@ -226,24 +227,27 @@ fn union(view: &dyn View, keys: &[Bytes]) -> Result<(Registers, bool), RespValue
 
 /// `PFCOUNT key [key ...]`.
 fn count(view: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
-    let histogram = if let [key] = keys {
-        let Some(value) = stored(view, key)?.map(StringValue::into_bytes) else {
-            return Ok(RespValue::Integer(0));
-        };
-        // Only Redis caches a count. The flag `STALE` is its sign bit.
-        let cached = value[..HEADER_BYTES].last_chunk().copied().map(i64::from_le_bytes);
-        if let Some(count @ 0..) = cached {
-            return Ok(RespValue::Integer(count));
-        }
-        view.charge_scan(0, value.len().min(DENSE_BYTES))?;
-        match is_dense(&value) {
+    let estimate = |counts: RankCounts| estimator::estimate(&counts).ok_or_else(corrupted);
+    let [key] = keys else {
+        let (registers, _) = union(view, keys)?;
+        let counts = estimator::histogram(registers.as_chunks().0.iter().copied());
+        return estimate(counts).map(RespValue::Integer);
+    };
+    let Some(value) = stored(view, key)? else { return Ok(RespValue::Integer(0)) };
+    // Only Redis writes a count into the header. The flag `STALE` is its sign bit.
+    let cached = i64::from_le_bytes(std::array::from_fn(|at| value.byte(COUNT_AT + at)));
+    if cached >= 0 {
+        return Ok(RespValue::Integer(cached));
+    }
+    view.charge_scan(0, value.len().min(DENSE_BYTES))?;
+    let of_registers = || -> Result<i64, RespValue> {
+        let value = value.clone().into_bytes();
+        estimate(match is_dense(&value) {
             true => estimator::histogram(dense::quads(&value[HEADER_BYTES..])),
             false => sparse::histogram(checked_opcodes(&value)?),
-        }
-    } else {
-        estimator::histogram(union(view, keys)?.0.as_chunks().0.iter().copied())
+        })
     };
-    estimator::estimate(&histogram).map(RespValue::Integer).ok_or_else(corrupted)
+    view.distinct_count(key, &of_registers).map(RespValue::Integer)
 }
 
 /// `PFMERGE destination [source ...]`. The destination is a source too.

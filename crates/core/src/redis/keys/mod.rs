@@ -282,7 +282,7 @@ fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
             let (start, end) = (0, EMBEDDED_BYTES_MAX as i64);
             let key = key(&args[2], context)?;
             let head = Query::GetRange(GetRange { key: key.clone(), start, end });
-            Ok(Plan::many(vec![steps::inspect(key), TransactionStep::Read(head)], |results| {
+            Ok(Plan::many(vec![steps::length(key), TransactionStep::Read(head)], |results| {
                 let mut next = || results.next().unwrap_or_else(|| Err(ShardAnswer::mismatch()));
                 let (meta, head) = (next(), next());
                 render::meta(meta, |meta| match meta.map(|meta| meta.collection) {

@@ -109,8 +109,16 @@ impl Plan {
         if level == Level::MAX {
             return Ok(());
         }
-        if let Plan::Step { step, .. } = self {
-            drop_newer_options(step, level);
+        match self {
+            Plan::Step { step, .. } => drop_newer_options(step, level),
+            Plan::Steps { steps, .. } => {
+                for step in steps {
+                    if let TransactionStep::Read(query) = step {
+                        query.fit_level(level);
+                    }
+                }
+            }
+            Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_) | Plan::Reply(_) => {}
         }
         level.allows(self.level())
     }

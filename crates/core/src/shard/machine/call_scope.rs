@@ -67,6 +67,15 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         }
     }
 
+    fn distinct_count(
+        &self,
+        key: &[u8],
+        estimate: &dyn Fn() -> Result<i64, RespValue>,
+    ) -> Result<i64, RespValue> {
+        let Some(entry) = self.machine.live_entry(key) else { return estimate() };
+        self.machine.distinct_counts.get_or_estimate(&entry, estimate)
+    }
+
     fn any_collection(&self, key: &[u8]) -> Result<Option<CollectionRef<'_>>, RespValue> {
         self.machine
             .live_entry(key)

@@ -322,7 +322,8 @@ commands! {
         Call(Arc<Call>) = 6, Outcome;
         /// The log index of the last change of some keys.
         LastChange(Arc<LastChange>) = 9, Outcome;
-        /// A key's metadata, for `STRLEN`. Unlike `Inspect`, it ends the key's idle time.
+        /// A key's metadata, for `STRLEN` and `OBJECT ENCODING`. Unlike `Inspect`, it ends the key's idle time, and has
+        /// the encoding of a collection at every level.
         Length(Inspect) = 10, Outcome;
         /// The seconds since a key's last use, as `Answer::Size`; `Answer::Meta(None)` if it is absent. Only a leader
         /// knows them, so no log holds this query.

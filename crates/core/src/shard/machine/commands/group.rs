@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::collection::Large;
 use crate::shard::eviction::EvictionHistory;
 use crate::shard::expiry::Deadlines;
-use crate::shard::keyspace::Keyspace;
+use crate::shard::keyspace::{EntryRef, Keyspace};
 use crate::shard::machine::Machine;
 use crate::shard::migration::staging::Staging;
 use crate::types::{RaiseVersions, Reply, SetLevel, SetLimit};
@@ -27,6 +27,14 @@ impl Garbage {
     pub(in crate::shard) fn add_tree(&mut self, tree: Large) {
         if tree.logical_bytes() >= TREE_DROPPED_LATER_BYTES {
             self.trees.push(tree);
+        }
+    }
+
+    /// Takes back the tree of an entry that has only changed its key. A clone here would wake a thread that has nothing to
+    /// free, and make the next write copy its path.
+    pub(super) fn spare_tree_of(&mut self, entry: &EntryRef<'_>) {
+        if let Some(live) = entry.tree() {
+            self.trees.retain(|tree| !tree.is_same(live));
         }
     }
 

@@ -102,6 +102,7 @@ impl Machine {
         if rename {
             self.remove_for(from, Some(leaves));
             self.note_removal(&copy.key, version);
+            self.garbage.spare_tree_of(&entry.view());
         }
         self.popped.remove(&copy.to);
         self.put(to, &entry.view());

@@ -89,5 +89,6 @@ impl Machine {
                 (None, None) => {}
             }
         }
+        arriving.iter().flatten().for_each(|entry| self.garbage.spare_tree_of(&entry.view()));
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! `scan.rs` lists and counts keys, and `refill.rs` answers a caller that may fill a key. `late_answer.rs` lets the
 //! caller finish an answer outside the machine's lock. `idle_times.rs` knows when a key was last used. `stats.rs` has the metrics.
-//! `decompressed.rs` serves repeated reads of a compressed string.
+//! `decompressed.rs` serves repeated reads of a compressed string, and `distinct_counts.rs` those of a HyperLogLog.
 
 pub(super) mod decompressed;
+pub(super) mod distinct_counts;
 mod idle_times;
 pub(super) mod late_answer;
 pub(super) mod refill;
@@ -19,7 +20,7 @@ use self::late_answer::{LateAnswer, LateSink, part_of};
 pub use self::stats::{DatabaseStats, MachineStats};
 use super::Machine;
 use super::prefetch::GROUP;
-use crate::collection::StringValue;
+use crate::collection::{CollectionRef, StringValue};
 use crate::shard::digest::{EntrySums, fold};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER, VerifyCursor};
 use crate::shard::migration::ownership::Ownership;
@@ -233,9 +234,7 @@ impl Machine {
                 Ok(Answer::Meta(entry.map(|entry| Meta {
                     version: Version(entry.version),
                     value_bytes: entry.value_len().max(entry.tree_bytes()) as u64,
-                    collection: entry.collection().map(|value| {
-                        CollectionMeta::new(value.collection_type(), value.encoding())
-                    }),
+                    collection: entry.collection().map(|value| self.collection_meta(query, value)),
                     kind: entry.kind.plain(),
                     ttl_ms: self.ttl_ms(&entry, 0),
                     deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
@@ -252,6 +251,17 @@ impl Machine {
             Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
             Query::Call(call) => self.read_call(call, leader_now_ms),
             Query::LastChange(keys) => Ok(Answer::Size(self.last_change(keys))),
+        }
+    }
+
+    /// The encoding of a small value depends on each of its elements, and only `OBJECT ENCODING` needs it.
+    fn collection_meta(&self, query: &Query, value: CollectionRef<'_>) -> CollectionMeta {
+        let of = value.collection_type();
+        match query {
+            Query::Inspect(_) if self.level.has_brief_metadata() => {
+                CollectionMeta::without_encoding(of)
+            }
+            _ => CollectionMeta::new(of, value.encoding()),
         }
     }
 
