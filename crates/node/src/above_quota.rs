@@ -15,8 +15,7 @@ pub(crate) fn warnings(table: &RoutingTable, registry: &Registry<ShardGroup>) ->
         return Vec::new();
     }
     let warning = |(id, group): (GroupId, ShardGroup)| {
-        let (bytes, quota) =
-            (group.replica().summary().stats.bytes, table.placement(id)?.quota.bytes_max);
+        let (bytes, quota) = (group.used_bytes(), table.placement(id)?.quota.bytes_max);
         (bytes > quota + table.quota_step()).then(|| {
             let (bytes, quota) = (print_rounded(bytes), print_rounded(quota));
             format!("{id} holds {bytes} with a quota of {quota}: it evicts the rest if writes need the memory")

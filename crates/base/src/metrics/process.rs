@@ -34,12 +34,11 @@ pub static CONFIG_FILE: OnceLock<PathBuf> = OnceLock::new();
 /// The resident memory before any data was loaded; 0 if unknown. The first call records it.
 pub fn startup_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
-    *BYTES.get_or_init(|| used().map_or(0, |used| used.resident_bytes))
+    *BYTES.get_or_init(|| resident_bytes().unwrap_or(0))
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct ResourceUsage {
-    pub resident_bytes: u64,
+pub struct CpuUsage {
     /// CPU time in user mode.
     pub user_seconds: f64,
     /// CPU time in kernel mode.
@@ -49,22 +48,26 @@ pub struct ResourceUsage {
 /// Clock ticks per second in `/proc` (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The resource usage of this process; `None` without Linux's `/proc`.
-pub fn used() -> Option<ResourceUsage> {
+/// The CPU time of this process; `None` without Linux's `/proc`.
+pub fn cpu_used() -> Option<CpuUsage> {
     // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = stat.rsplit_once(") ")?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
     // The first of them is field 3.
     let ticks = |field: usize| fields.get(field - 3)?.parse::<f64>().ok();
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
-    Some(ResourceUsage {
-        resident_bytes: resident_kib * 1024,
+    Some(CpuUsage {
         user_seconds: ticks(14)? / TICKS_PER_SECOND,
         system_seconds: ticks(15)? / TICKS_PER_SECOND,
     })
+}
+
+/// The resident memory of this process, with mapped files; `None` without Linux's `/proc`.
+pub fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
+    Some(resident_kib * 1024)
 }
 
 /// Name, unit and meaning.
@@ -138,8 +141,8 @@ mod tests {
             sum = (0..100_000).fold(sum, |sum, n: u64| sum.wrapping_mul(31).wrapping_add(n));
         }
         std::hint::black_box(sum);
-        let used = used().expect("Linux");
-        assert!(used.resident_bytes > 1 << 20, "{used:?}");
+        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+        let used = cpu_used().expect("Linux");
         let seconds = used.user_seconds + used.system_seconds;
         let counted = processor_seconds().get();
         // Both are cut to ticks.

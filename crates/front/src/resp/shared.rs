@@ -55,6 +55,11 @@ impl Resp {
         }
     }
 
+    /// The durability of the shards, as the configuration names it.
+    pub(super) fn durability(&self) -> &str {
+        self.clients.durability.get_or_init(|| self.front.service.status().durability)
+    }
+
     /// The server mode that `INFO` and `HELLO` report.
     pub(super) fn mode(&self) -> &'static str {
         if self.is_standalone() { "standalone" } else { "cluster" }

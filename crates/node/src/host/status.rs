@@ -70,10 +70,11 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The part of a status that every replica has.
+/// The controller's figures on keys are 0.
 fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
     let (progress, quorum) = (replica.progress(), replica.quorum());
     let key = replica.key();
+    let Summary { digest, stats, values, databases, unspillable_bytes, .. } = replica.summary();
     ReplicaStatus {
         group: key.group,
         replica: key.replica,
@@ -86,18 +87,18 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         last_index: progress.last_index,
         committed_index: progress.committed_index,
         applied_index: progress.applied_index,
-        keys: 0,
-        keys_with_ttl: 0,
-        ttl_average_ms: 0,
-        databases: Vec::new(),
-        bytes: 0,
-        unspillable_bytes: 0,
-        locks: 0,
-        saved_bytes: 0,
-        bytes_max: 0,
-        evictions: 0,
-        expirations: 0,
-        digest: format!("{:016x}", replica.summary().digest),
+        keys: stats.keys,
+        keys_with_ttl: stats.keys_with_deadline,
+        ttl_average_ms: stats.ttl_average_ms,
+        databases,
+        bytes: stats.bytes,
+        unspillable_bytes,
+        locks: stats.keys.saturating_sub(values),
+        saved_bytes: stats.saved_bytes,
+        bytes_max: stats.bytes_max,
+        evictions: stats.evictions,
+        expirations: stats.expirations,
+        digest: format!("{digest:016x}"),
         log_bytes: progress.log_bytes,
         snapshot_index: progress.snapshot_index,
         follower_lag: progress.follower_lag,
@@ -186,23 +187,7 @@ impl StatusSource for Host {
         let controller = self.controller_replica();
         let mut all: Vec<_> = controller.iter().map(replica_status).collect();
         for (_, group) in self.registry.all() {
-            let Summary { stats, values, databases, unspillable_bytes, .. } =
-                group.replica().summary();
-            let status = replica_status(group.replica());
-            all.push(ReplicaStatus {
-                keys: stats.keys,
-                locks: stats.keys.saturating_sub(values),
-                keys_with_ttl: stats.keys_with_deadline,
-                ttl_average_ms: stats.ttl_average_ms,
-                databases,
-                bytes: stats.bytes,
-                unspillable_bytes,
-                saved_bytes: stats.saved_bytes,
-                bytes_max: stats.bytes_max,
-                evictions: stats.evictions,
-                expirations: stats.expirations,
-                ..status
-            });
+            all.push(replica_status(group.replica()));
         }
         all
     }

@@ -61,7 +61,7 @@ pub(super) struct Clients {
     /// disconnecting client is counted exactly once.
     departed: Mutex<DepartedClients>,
     started: Instant,
-    /// The node's mode, kept for `WAITAOF`: a status takes too long for a command that follows every write.
+    /// The node's mode. A status takes too long for a command that follows every write, as `WAITAOF` does.
     pub(super) durability: OnceLock<String>,
     /// Set before the first client connects, if the node has one.
     pub(super) unix_socket: OnceLock<Arc<SocketFile>>,

@@ -96,8 +96,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     ) -> Result<usize, RespValue> {
         let resp = self.resp;
         let (service, table) = (&*resp.front.service, resp.front.table());
-        let durability =
-            resp.clients.durability.get_or_init(|| service.status().durability).as_str();
+        let durability = resp.durability();
         let flushes = command.counts_disks && durability != "wal";
         if flushes {
             match durability {

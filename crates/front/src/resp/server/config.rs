@@ -63,9 +63,8 @@ pub(in crate::resp) fn configure_node(
 /// What Redis would say, where this cache has something like it.
 fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     let limits = &resp.front.limits;
-    let status = resp.front.service.status();
     let table = resp.front.table();
-    let (appendonly, appendfsync) = match status.durability.as_str() {
+    let (appendonly, appendfsync) = match resp.durability() {
         "wal" => ("yes", "always"),
         "wal-async" => ("yes", "everysec"),
         _ => ("no", "no"),
@@ -103,7 +102,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("loglevel", log_level().to_owned()),
         ("lua-time-limit", script_ms.to_string()),
         ("maxclients", limits.clients.connections_max.to_string()),
-        ("maxmemory", table.budget_of(status.node).to_string()),
+        ("maxmemory", table.budget_of(resp.node).to_string()),
         ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
         (KEYSPACE_EVENTS, table.keyspace_events.to_string()),
         (POP_DELIVERY, table.pop_delivery.to_string()),

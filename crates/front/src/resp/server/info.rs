@@ -191,7 +191,7 @@ fn clients(resp: &Resp, status: &NodeStatus) -> Fields {
 }
 
 pub(in crate::resp) fn cpu() -> Fields {
-    process::used().map_or_else(Vec::new, |used| {
+    process::cpu_used().map_or_else(Vec::new, |used| {
         fields! {
             used_cpu_sys: format!("{:.6}", used.system_seconds),
             used_cpu_user: format!("{:.6}", used.user_seconds),

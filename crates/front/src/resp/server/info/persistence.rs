@@ -12,13 +12,13 @@ use raftcache_service::metrics::{SaveHistory, StorageMetrics};
 use super::Fields;
 use crate::resp::shared::Resp;
 
-fn is_durable(status: &NodeStatus) -> bool {
-    status.durability.starts_with("wal")
+fn is_durable(resp: &Resp) -> bool {
+    resp.durability().starts_with("wal")
 }
 
 /// In `memory` durability no snapshot outlives the process, so none is a save.
-fn saves(resp: &Resp, status: &NodeStatus) -> SaveHistory {
-    match is_durable(status) {
+fn saves(resp: &Resp) -> SaveHistory {
+    match is_durable(resp) {
         true => resp.metrics.of::<StorageMetrics>().saves.history(),
         false => SaveHistory::default(),
     }
@@ -31,16 +31,16 @@ fn last_save_s(saves: &SaveHistory) -> u64 {
 
 /// `LASTSAVE`.
 pub(in crate::resp) fn last_save(resp: &Resp) -> RespValue {
-    RespValue::Integer(last_save_s(&saves(resp, &resp.front.service.status())).cast_signed())
+    RespValue::Integer(last_save_s(&saves(resp)).cast_signed())
 }
 
 pub(super) fn persistence(resp: &Resp, status: &NodeStatus) -> Fields {
-    let (storage, saves) = (resp.metrics.of::<StorageMetrics>(), saves(resp, status));
+    let (storage, saves) = (resp.metrics.of::<StorageMetrics>(), saves(resp));
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
     let outcome = |is_ok: bool| if is_ok { "ok" } else { "err" };
     let running = saves.running.first().map(|began| now() - *began);
     let shards = status.replicas.iter().filter(|replica| replica.group.shard().is_some());
-    let unsaved = shards.map(|replica| match is_durable(status) {
+    let unsaved = shards.map(|replica| match is_durable(resp) {
         true => replica.applied_index.saturating_sub(replica.snapshot_index),
         false => replica.applied_index,
     });
@@ -61,7 +61,7 @@ pub(super) fn persistence(resp: &Resp, status: &NodeStatus) -> Fields {
         rdb_current_bgsave_time_sec: seconds(running),
         rdb_saves: saves.saved,
         rdb_last_cow_size: 0,
-        aof_enabled: u8::from(is_durable(status)),
+        aof_enabled: u8::from(is_durable(resp)),
         aof_rewrite_in_progress: u8::from(running.is_some()),
         aof_rewrite_scheduled: 0,
         aof_last_rewrite_time_sec: seconds(saves.last_duration),
@@ -74,7 +74,7 @@ pub(super) fn persistence(resp: &Resp, status: &NodeStatus) -> Fields {
         module_fork_in_progress: 0,
         module_fork_last_cow_size: 0,
     };
-    if is_durable(status) {
+    if is_durable(resp) {
         let snapshots = storage.storage_snapshot_bytes.get();
         fields.extend(fields! {
             aof_current_size: snapshots + storage.storage_log_bytes.get(),
