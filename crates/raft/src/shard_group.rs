@@ -438,6 +438,9 @@ impl ShardGroup {
             && self.inner.replica.try_with_machine(Machine::walk_takes_long) == Some(true)
     }
 
+    /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is decided by a tick, so
+    /// that no later leader can show it again (INV-4). A key is due if the clock had passed its deadline when the barrier
+    /// ended: one tick is enough however many deadlines follow.
     async fn read_at_leader(
         &self,
         queries: &[Query],
@@ -446,23 +449,15 @@ impl ShardGroup {
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         self.check_leader()?;
+        let mut passed_ms = None;
         match carried.is_some_and(|carried| self.inner.replica.is_confirmed_by(carried)) {
             true => self.inner.carried_reads.inc_by(queries.len() as u64),
-            false => self.inner.barrier.pass(deadline).await?,
+            false => passed_ms = self.inner.barrier.pass(deadline).await?,
         }
-        self.read_applied(queries, late, deadline).await
-    }
-
-    /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is decided by a tick, so
-    /// that no later leader can show it again (INV-4). A key is due if the clock had passed its deadline when the read
-    /// began: one tick is enough however many deadlines follow.
-    async fn read_applied(
-        &self,
-        queries: &[Query],
-        late: &mut LateAnswers,
-        deadline: Instant,
-    ) -> Result<(Vec<Answer>, Freshness), Error> {
-        let began_ms = self.log_time_ms(deadline).await?;
+        let began_ms = match passed_ms {
+            Some(passed_ms) => passed_ms,
+            None => self.log_time_ms(deadline).await?,
+        };
         let mut _turn = None;
         loop {
             if self.inner.replica.is_busy() {

@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep_until};
@@ -47,6 +47,16 @@ impl Timers {
         })
     }
 
+    /// A timer that wakes `waker` at `deadline`, with no task that polls it. A task that has used up its budget with tokio
+    /// makes that early. Pass the timer to `release` afterwards.
+    pub fn wake_at(&self, deadline: Instant, waker: &Waker) -> Pin<Box<Sleep>> {
+        let mut timer = self.take(deadline);
+        if timer.as_mut().poll(&mut Context::from_waker(waker)).is_ready() {
+            waker.wake_by_ref();
+        }
+        timer
+    }
+
     fn take(&self, deadline: Instant) -> Pin<Box<Sleep>> {
         let idle = self.idle.own().lock().pop();
         let Some(mut timer) = idle else { return Box::pin(sleep_until(deadline)) };
@@ -54,7 +64,8 @@ impl Timers {
         timer
     }
 
-    fn release(&self, timer: Pin<Box<Sleep>>) {
+    /// Keeps `timer` for another deadline. It may still wake its last waker.
+    pub fn release(&self, timer: Pin<Box<Sleep>>) {
         let mut idle = self.idle.own().lock();
         if idle.len() < IDLE_MAX {
             idle.push(timer);

@@ -3,8 +3,15 @@
 //! Each barrier serves all queued reads, so no standing queue can form: a read waits for at most one barrier in
 //! progress and its own. Refusing reads by delay (`raftcache_core::time::queue_delay`) would make the others no faster,
 //! so only their number is limited. On a slow network, barriers overlap (`raftcache_core::time::round_pacing`).
+//!
+//! The reads of a barrier share its outcome and one timer. A read takes its own timer only if its deadline is near, or
+//! once the barrier is slow.
 
-use std::sync::Arc;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Wake, Waker};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -16,7 +23,8 @@ use raftcache_base::runtime::timers::Timers;
 use raftcache_base::trace::{self, Stage, WaitKind, micros};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, Reason, Resource};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
+use tokio::time::Sleep;
 
 use crate::apply::state_machine::StateMachine;
 use crate::local_shares::LocalShares;
@@ -25,28 +33,77 @@ use crate::replica::Replica;
 use crate::round_pacer::{NextRound, RoundPacer};
 use crate::settings::RaftSettings;
 
-struct QueuedRead {
-    queued_at: Instant,
-    /// When the barrier ended.
-    answer: oneshot::Sender<Result<Instant, Error>>,
+/// A barrier is slow this long after its first read was queued.
+const SLOW_AFTER: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy)]
+struct PassedBarrier {
+    ended: Instant,
+    /// Log time by the leader's clock at the end, if it had any.
+    now_ms: Option<u64>,
+}
+
+/// The state that the reads of one barrier watch.
+#[derive(Default)]
+struct SharedOutcome {
+    result: OnceLock<Result<PassedBarrier, Error>>,
+    /// The shared timer has expired.
+    is_slow: AtomicBool,
+    changed: Notify,
+}
+
+impl Wake for SharedOutcome {
+    fn wake(self: Arc<Self>) {
+        self.is_slow.store(true, Ordering::SeqCst);
+        self.changed.notify_waiters();
+    }
+}
+
+/// The reads of one barrier. Dropping it unanswered fails them with `Stopping`.
+struct QueuedReads {
+    count: usize,
+    first_queued_at: Instant,
+    /// The time of `timer`.
+    slow_at: Instant,
+    timer: Option<Pin<Box<Sleep>>>,
+    outcome: Arc<SharedOutcome>,
+}
+
+impl QueuedReads {
+    fn answer(&self, result: Result<PassedBarrier, Error>) {
+        self.outcome.result.get_or_init(|| result);
+        self.outcome.changed.notify_waiters();
+    }
+}
+
+impl Drop for QueuedReads {
+    fn drop(&mut self) {
+        if self.outcome.result.get().is_none() {
+            self.answer(Err(Reason::Stopping.into()));
+        }
+    }
 }
 
 /// Queue of reads that wait for a barrier.
 pub struct Barrier {
-    /// Held for moments.
-    waiting: Mutex<Vec<QueuedRead>>,
+    /// The reads of the next barrier. Held for moments.
+    waiting: Mutex<Option<QueuedReads>>,
+    /// Notified for the first read of a barrier.
     queued: Notify,
-    timers: Timers,
+    /// Apart from `read_timers`, so that the deadlines of each ascend.
+    shared_timers: Timers,
+    read_timers: Timers,
     limit: usize,
     pub(crate) shares: LocalShares,
     waited_seconds: Histogram,
     #[cfg(test)]
-    pub(crate) panic_next: std::sync::atomic::AtomicBool,
+    pub(crate) panic_next: AtomicBool,
 }
 
 impl std::fmt::Debug for Barrier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Barrier").field("waiting", &self.waiting.lock().len()).finish()
+        let waiting = self.waiting.lock().as_ref().map_or(0, |reads| reads.count);
+        f.debug_struct("Barrier").field("waiting", &waiting).finish()
     }
 }
 
@@ -57,45 +114,67 @@ impl Barrier {
         Barrier {
             waiting: Mutex::default(),
             queued: Notify::new(),
-            timers: Timers::default(),
+            shared_timers: Timers::default(),
+            read_timers: Timers::default(),
             limit: settings.queue_operations_max,
             shares: LocalShares::default(),
             waited_seconds,
             #[cfg(test)]
-            panic_next: std::sync::atomic::AtomicBool::new(false),
+            panic_next: AtomicBool::new(false),
         }
     }
 
     /// Waits for a barrier that begins after this call. At most `queue_operations_max` reads wait for each share.
-    pub async fn pass(&self, deadline: Instant) -> Result<(), Error> {
-        let (answer, rx) = oneshot::channel();
+    /// Returns log time by the leader's clock at the barrier's end, in milliseconds, if it had any.
+    pub async fn pass(&self, deadline: Instant) -> Result<Option<u64>, Error> {
         let queued_at = now();
-        {
-            let mut waiting = self.waiting.lock();
-            let limit = self.shares.scale(self.limit);
-            if waiting.len() >= limit {
-                return Err(Error::exhausted(Resource::ShardReads, limit));
+        let (outcome, slow_at) = self.join(queued_at)?;
+        let passed = loop {
+            let changed = pin!(outcome.changed.notified());
+            if let Some(result) = outcome.result.get() {
+                break result.as_ref();
             }
-            waiting.push(QueuedRead { queued_at, answer });
-        }
-        self.queued.notify_one();
-        let passed = match self.timers.timeout_at(deadline, rx).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_dropped)) => Err(Reason::Stopping.into()),
-            Err(_late) => Err(Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()),
+            if deadline > slow_at && !outcome.is_slow.load(Ordering::SeqCst) {
+                changed.await;
+            } else if self.read_timers.timeout_at(deadline, changed).await.is_err() {
+                trace::report_stage(queued_at, Stage::ReadBarrier);
+                return Err(Reason::ReadFailed { detail: "deadline passed".to_owned() }.into());
+            }
         };
-        let ended = passed.as_ref().map_or_else(|_| now(), |ended| *ended);
+        let ended = passed.map_or_else(|_| now(), |passed| passed.ended);
         trace::report(queued_at, WaitKind::Stage(Stage::ReadBarrier, ended));
-        passed.map(drop)
+        passed.map(|passed| passed.now_ms).map_err(Error::clone)
     }
 
-    fn take(&self, at: Instant) -> Vec<QueuedRead> {
-        let waiting = std::mem::take(&mut *self.waiting.lock());
-        // The first has waited longest; one sample a barrier is enough.
-        if let Some(first) = waiting.first() {
-            self.waited_seconds.observe((at - first.queued_at).as_secs_f64());
+    /// Adds a read to the next barrier. Returns its outcome, and the time of its timer.
+    fn join(&self, at: Instant) -> Result<(Arc<SharedOutcome>, Instant), Error> {
+        let mut waiting = self.waiting.lock();
+        if let Some(reads) = &mut *waiting {
+            let limit = self.shares.scale(self.limit);
+            if reads.count >= limit {
+                return Err(Error::exhausted(Resource::ShardReads, limit));
+            }
+            reads.count += 1;
+            return Ok((Arc::clone(&reads.outcome), reads.slow_at));
         }
-        waiting
+        let (outcome, slow_at) = (Arc::<SharedOutcome>::default(), at + SLOW_AFTER);
+        *waiting = Some(QueuedReads {
+            count: 1,
+            first_queued_at: at,
+            slow_at,
+            timer: Some(self.shared_timers.wake_at(slow_at, &Waker::from(Arc::clone(&outcome)))),
+            outcome: Arc::clone(&outcome),
+        });
+        drop(waiting);
+        self.queued.notify_one();
+        Ok((outcome, slow_at))
+    }
+
+    fn take(&self, at: Instant) -> Option<QueuedReads> {
+        let reads = self.waiting.lock().take()?;
+        // The first has waited longest; one sample a barrier is enough.
+        self.waited_seconds.observe((at - reads.first_queued_at).as_secs_f64());
+        Some(reads)
     }
 
     /// Serves the queue until dropped.
@@ -115,15 +194,12 @@ impl Barrier {
             // Lets ready tasks join this barrier, and sends the confirmations of all groups together.
             tokio::task::yield_now().await;
             began = now();
-            let waiting = self.take(began);
-            if waiting.is_empty() {
-                continue;
-            }
+            let Some(waiting) = self.take(began) else { continue };
             #[cfg(test)]
-            if self.panic_next.swap(false, std::sync::atomic::Ordering::SeqCst) {
+            if self.panic_next.swap(false, Ordering::SeqCst) {
                 panic!("injected");
             }
-            metrics.barrier_reads.observe(waiting.len() as f64);
+            metrics.barrier_reads.observe(waiting.count as f64);
             if !in_flight.is_empty() || pacer.rule.may_overlap(1) {
                 in_flight.push(self.serve(&replica, waiting, began));
             } else if let Some((_, round_us)) = self.serve(&replica, waiting, began).await {
@@ -145,7 +221,7 @@ impl Barrier {
                 0 => NextRound::Now,
                 count => pacer.next_round(count, newest_began),
             };
-            let has_reads = !self.waiting.lock().is_empty();
+            let has_reads = self.waiting.lock().is_some();
             if has_reads && next_round == NextRound::Now {
                 return;
             }
@@ -168,19 +244,60 @@ impl Barrier {
     async fn serve<M: StateMachine>(
         &self,
         replica: &Replica<M>,
-        mut reads: Vec<QueuedRead>,
+        mut reads: QueuedReads,
         began: Instant,
     ) -> Option<(Instant, u32)> {
         // Longer than openraft lets a read wait for its quorum (one lease).
         let timeout = replica.settings().election_max * 2;
-        let result = replica.confirm(began + timeout).await.map(|()| now());
-        if is_disabled(Safeguard::BarrierServesEarlierReads) {
-            reads.extend(self.take(now()));
+        let result = replica.confirm(began + timeout).await.map(|()| PassedBarrier {
+            ended: now(),
+            now_ms: replica.leader_term().and_then(|term| replica.clock().now_ms(term)),
+        });
+        reads.answer(result.clone());
+        if is_disabled(Safeguard::BarrierServesEarlierReads)
+            && let Some(later) = self.take(now())
+        {
+            later.answer(result.clone());
         }
-        for read in reads {
-            // A reader whose deadline passed is gone.
-            let _ = read.answer.send(result.clone());
+        if let Some(timer) = reads.timer.take() {
+            self.shared_timers.release(timer);
         }
-        result.ok().map(|ended| (began, micros(began, ended)))
+        result.ok().map(|passed| (began, micros(began, passed.ended)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::{join, join_all};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_read_of_a_slow_barrier_ends_at_its_own_deadline() {
+        let barrier = &Barrier::new(&RaftSettings::default(), &Metrics::new());
+        let (began, ms) = (now(), Duration::from_millis);
+        // Before, at and after the time of the shared timer. The last read is queued after it.
+        let reads = [(0, 5_000), (0, 10), (5, 250), (5, 251), (5, 900), (400, 600)];
+        let read = |(queued_ms, deadline_ms): (u64, u64)| async move {
+            sleep(ms(queued_ms)).await;
+            let error = barrier.pass(began + ms(deadline_ms)).await.unwrap_err();
+            assert!(matches!(error.reason, Reason::ReadFailed { .. }), "{error}");
+            assert_eq!(now() - began, ms(deadline_ms));
+        };
+        join_all(reads.map(read)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dropped_barrier_fails_only_its_own_reads() {
+        let barrier = Barrier::new(&RaftSettings::default(), &Metrics::new());
+        let deadline = now() + Duration::from_secs(5);
+        let (early, late) = join(barrier.pass(deadline), async {
+            drop(barrier.take(now()));
+            barrier.pass(deadline).await
+        })
+        .await;
+        assert_eq!(early.unwrap_err().reason, Reason::Stopping);
+        assert!(matches!(late.unwrap_err().reason, Reason::ReadFailed { .. }));
     }
 }

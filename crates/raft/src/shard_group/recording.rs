@@ -59,7 +59,7 @@ impl ShardGroup {
         if inner.replica.with_machine(Machine::feed_due_ms).is_some_and(|due_ms| due_ms <= now_ms) {
             inner.queue.want_tick();
         }
-        inner.barrier.pass(deadline).await
+        inner.barrier.pass(deadline).await.map(drop)
     }
 
     /// Sets the size of this replica's ring, and drops the oldest changes beyond it. Blocks during a long entry.
