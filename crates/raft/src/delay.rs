@@ -32,12 +32,11 @@ impl DelayWatch {
         DelayWatch { pure: QueueDelay::new(limits), epoch: now(), what, waited_seconds }
     }
 
-    /// `operations` that were queued at `queued` have been taken now.
+    /// `operations` that were queued at `queued` have been taken `at` the present time.
     ///
     /// # Errors
     /// `ResourceExhausted` if they waited too long in a standing queue. They must not be served.
-    pub fn take(&mut self, queued: Instant, operations: usize) -> Result<(), Error> {
-        let at = now();
+    pub fn take(&mut self, queued: Instant, at: Instant, operations: usize) -> Result<(), Error> {
         let waited = at.saturating_duration_since(queued);
         self.waited_seconds.observe(waited.as_secs_f64());
         let at_us = self.at_us(at);

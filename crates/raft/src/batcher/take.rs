@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use raftcache_base::runtime::clock::now;
 use raftcache_core::types::limits::BATCH_WORK_BYTES_MAX;
 use raftcache_core::types::{Error, Write};
 
@@ -22,12 +23,15 @@ impl Batcher {
     /// Takes at most so many units off the backlog, until the entry is full, skipping those whose caller left and
     /// refusing those that waited too long.
     pub(super) fn take_batch(&mut self, mut allowed: usize) -> Taken {
-        let (mut writes, mut taken, mut bytes, mut callers) =
-            (Vec::new(), 0, 0, Callers::default());
+        let (mut taken, mut bytes, mut callers) = (0, 0, Callers::default());
         let (mut has_scripts, mut form) = (false, EntryForm::Shared);
         let mut own_positions = 0;
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
+        let units = units_left.min(allowed).min(max.batch_operations_max);
+        let mut writes = Vec::with_capacity(units);
+        callers.waiting.reserve(units);
+        let at = now();
         while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {
             let wide = taken + next.positions > max.batch_operations_max;
             let large = bytes + next.bytes > max.batch_size_max || units_left == 0;
@@ -41,7 +45,7 @@ impl Batcher {
             let is_own = is_tick(&next.writes) || record_of(&next).is_some();
             let verdict = match is_own || next.form.has_assembly() {
                 true => Ok(()),
-                false => self.delay.take(self.gate.delayed_since(next.queued_at), next.positions),
+                false => self.delay.take(self.gate.delayed_since(next.queued_at), at, next.positions),
             };
             match verdict {
                 Ok(()) if next.claim.send() => {

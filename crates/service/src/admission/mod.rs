@@ -158,7 +158,7 @@ impl Admission {
         if self.in_flight.load(Ordering::Relaxed) < ADMISSION_DELAY_IN_FLIGHT_MIN {
             delay.idle();
         }
-        let verdict = delay.take(arrived, 1);
+        let verdict = delay.take(arrived, now(), 1);
         self.is_delayed.store(delay.is_above_target(), Ordering::Relaxed);
         verdict.inspect_err(|_| self.refused_delay.inc())
     }

@@ -409,7 +409,7 @@ fn take_frame(
         if !outgoing.claim.is_sent()
             && outgoing.reservation.is_none()
             && !outgoing.is_large
-            && let Err(error) = lane.delay.take(waits_since, 1)
+            && let Err(error) = lane.delay.take(waits_since, now(), 1)
         {
             refuse(outgoing, error);
             continue;
