@@ -45,7 +45,9 @@ impl Batcher {
             let is_own = is_tick(&next.writes) || record_of(&next).is_some();
             let verdict = match is_own || next.form.has_assembly() {
                 true => Ok(()),
-                false => self.delay.take(self.gate.delayed_since(next.queued_at), at, next.positions),
+                false => {
+                    self.delay.take(self.gate.delayed_since(next.queued_at), at, next.positions)
+                }
             };
             match verdict {
                 Ok(()) if next.claim.send() => {

@@ -179,21 +179,18 @@ impl<G: LocalGroup> Dispatcher<G> {
                     continue;
                 }
             };
-            let believed = at.local.as_ref().and_then(LocalGroup::leader);
             let target = self.target(&mut retry, &at);
             if let Some(last) = &mut last {
                 **last = target;
             }
             retry.before_attempt();
             let error = match self.attempt(&mut retry, &at, target).await {
-                Some(Ok(answer)) => {
+                Ok(answer) => {
                     retry.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
                     return Ok(answer);
                 }
-                Some(Err(error)) => error,
-                None => self.no_target_error(&at),
+                Err(error) => self.excuse_reconnect(&request.caller, error),
             };
-            let error = self.excuse_reconnect(&request.caller, error);
             retry.on_failure(&error);
             if self.leaves_shard(request, &error) {
                 break;
@@ -206,9 +203,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             match self.after_failure(&mut retry, &at, target, error) {
                 RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
                 RetryDecision::Follow(leader) => retry.hint = Some(leader),
-                RetryDecision::Pause => {
-                    Box::pin(self.pause(&mut retry, &at, target, believed)).await
-                }
+                RetryDecision::Pause => Box::pin(self.pause(&mut retry, &at, target)).await,
             }
             self.measures.retried.inc();
         }
@@ -226,91 +221,81 @@ impl<G: LocalGroup> Dispatcher<G> {
         self.router.to_leader(at, retry.avoid, turn, retry.doubt_local)
     }
 
-    /// Makes one attempt; `None` if there is no target.
+    /// Makes one attempt. The local replica serves it if its answer fits the reply budget.
     async fn attempt<'a>(
         &'a self,
         retry: &mut RetryState<'a, G>,
         at: &Located<G>,
         target: Target,
-    ) -> Option<Result<ShardAnswer, Error>> {
-        let operation = match target {
-            Target::Nowhere => return None,
-            Target::Local => retry.operation(&self.ids, self.options.local_ids),
-            Target::Remote(_) => retry.operation(&self.ids, true),
+    ) -> StepResult {
+        let local = match (target, &at.local) {
+            (Target::Local, Some(local)) => local,
+            // Boxed: an operation that is served here would carry its size.
+            (Target::Remote(node), _) => return Box::pin(self.forward(retry, at, node)).await,
+            (Target::Local | Target::Nowhere, _) => return Err(self.no_target_error(at)),
         };
-        let operation = match operation {
-            Ok(operation) => operation,
-            Err(error) => return Some(Err(error)),
-        };
-        let caller = retry.caller();
-        let answer = match (target, &at.local) {
-            (Target::Remote(node), _) => {
-                let to = (at.group, at.shard);
-                // Boxed: an operation that is served here would carry its size.
-                Box::pin(self.forwarder.call(node, to, operation, caller)).await
-            }
-            (_, Some(local)) => self.serve_here(local, operation, caller).await,
-            (_, None) => return None,
-        };
-        if let (Ok(_), Target::Remote(node)) = (&answer, target)
-            && at.local.as_ref().and_then(LocalGroup::leader).is_none()
-            // A follower can serve a bounded read that was meant for the leader.
-            && !retry.request.operation.consistency().is_some_and(Consistency::any_replica)
-        {
-            self.router.learn_leader(at.group, node);
-        }
-        Some(answer.and_then(ShardAnswer::into_result))
-    }
-
-    /// Serves one operation on the local replica, if its answer fits the reply budget.
-    async fn serve_here(
-        &self,
-        local: &G,
-        operation: ShardOp,
-        caller: &Caller,
-    ) -> Result<ShardAnswer, Error> {
-        let Caller { deadline, budget, .. } = caller;
+        let request = retry.request;
+        let (budget, deadline) = (&request.caller.budget, retry.caller().deadline);
         let none = || Error::from(Reason::Internal { detail: "one answer was due".to_owned() });
-        let answer = match operation {
+        let answer = match &request.operation {
             ShardOp::Write(write) => {
-                let reservation = self.reserve_reply(local, &write, caller).await?;
-                let replies = local.write(vec![write], *deadline).await?;
-                let reply = replies.into_iter().next().ok_or_else(none)?;
-                reservation.answered(reply.payload_bytes());
+                let request_id = retry.idempotency_key(&self.ids, self.options.local_ids)?;
+                let writes = vec![Write { request_id, command: write.command.clone() }];
+                let mut _reserved = None;
+                if reply_sizes::returns_value(write) && !reply_sizes::may_be_applied(&writes[0]) {
+                    let reserve = self.reserve_reply(local, &writes[0], retry.caller());
+                    _reserved = Some(Box::pin(reserve).await?);
+                }
+                let reply = local.write(writes, deadline).await?.pop().ok_or_else(none)?;
+                reply_sizes::written(budget, reply.payload_bytes());
                 ShardAnswer::Written(reply)
             }
             ShardOp::Read { query, consistency } => {
+                let (mut answers, freshness) =
+                    local.read(std::slice::from_ref(query), *consistency, deadline).await?;
                 let is_part = matches!(query, Query::GetRange(_));
-                let (answers, freshness) =
-                    local.read(std::slice::from_ref(&query), consistency, *deadline).await?;
-                let answer = answers.into_iter().next().ok_or_else(none)?;
-                let answer = reply_sizes::read(budget, answer, is_part)?;
+                let answer = reply_sizes::read(budget, answers.pop().ok_or_else(none)?, is_part)?;
                 ShardAnswer::Read { answer, freshness }
             }
             ShardOp::GetOrFill(ask) => {
-                let fill_answer = Box::pin(local.get_or_fill(&ask, *deadline)).await?;
+                let ask = Box::new(retry.with_wait_left(ask));
+                let fill_answer = Box::pin(local.get_or_fill(&ask, deadline)).await?;
                 reply_sizes::fill_answer(budget, &fill_answer)?;
                 ShardAnswer::Fill(Box::new(fill_answer))
             }
         };
         self.measures.answered(&answer);
-        Ok(answer)
+        answer.into_result()
     }
 
-    /// Reserves reply budget for a write before it is proposed.
+    /// Makes one attempt at another node.
+    async fn forward<'a>(
+        &'a self,
+        retry: &mut RetryState<'a, G>,
+        at: &Located<G>,
+        node: NodeId,
+    ) -> StepResult {
+        let operation = retry.operation(&self.ids)?;
+        let to = (at.group, at.shard);
+        let answer = self.forwarder.call(node, to, operation, retry.caller()).await?;
+        if at.local.as_ref().and_then(LocalGroup::leader).is_none()
+            // A follower can serve a bounded read that was meant for the leader.
+            && !retry.request.operation.consistency().is_some_and(Consistency::any_replica)
+        {
+            self.router.learn_leader(at.group, node);
+        }
+        answer.into_result()
+    }
+
+    /// Reserves reply budget for a write that returns a value, before it is proposed.
     async fn reserve_reply(
         &self,
         local: &G,
         write: &Write,
         caller: &Caller,
     ) -> Result<Reservation, Error> {
-        if !reply_sizes::returns_value(write) || reply_sizes::may_be_applied(write) {
-            return Reservation::new(&caller.budget, 0);
-        }
-        let lengths =
-            Box::pin(reply_sizes::lengths(local, std::slice::from_ref(write), caller.deadline))
-                .await;
-        let bytes = lengths.into_iter().sum();
+        let lengths = reply_sizes::lengths(local, std::slice::from_ref(write), caller.deadline);
+        let bytes = lengths.await.into_iter().sum();
         match reply_sizes::too_long(write, bytes, self.router.request_limits().reply_bytes) {
             Some(error) => Err(error),
             None => Reservation::new(&caller.budget, bytes),
@@ -408,22 +393,16 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Waits until another attempt makes sense, at most until the deadline.
-    async fn pause(
-        &self,
-        retry: &mut RetryState<'_, G>,
-        at: &Located<G>,
-        target: Target,
-        believed: Option<NodeId>,
-    ) {
+    async fn pause(&self, retry: &mut RetryState<'_, G>, at: &Located<G>, target: Target) {
         retry.without_quorum.clear();
         let began = now();
-        let leaderless = target == Target::Nowhere && at.local.is_some() && believed.is_none();
+        let leaderless = target == Target::Nowhere && at.local.is_some() && at.leader.is_none();
         let until = match leaderless && !retry.doubt_local {
             true => self.router.leaderless_until(),
             false => began + retry.attempts.pause(),
         };
         let until = until.min(retry.caller().deadline);
-        let changed = self.router.changed(Some(at), believed, at.seen, until).await;
+        let changed = self.router.changed(Some(at), at.leader, at.seen, until).await;
         trace::report_stage(began, Stage::Route);
         retry.doubt_local = !changed && (leaderless || retry.doubt_local);
     }
@@ -537,21 +516,22 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         any && !self.leader_only
     }
 
-    /// The operation as it is sent now. The id of a write stays the same through all attempts.
-    fn operation(&mut self, ids: &'a RequestIds, with_id: bool) -> Result<ShardOp, Error> {
+    /// The operation as it is sent to another node or the coordinator. The id of a write stays the same through all attempts.
+    fn operation(&mut self, ids: &'a RequestIds) -> Result<ShardOp, Error> {
         Ok(match &self.request.operation {
             ShardOp::Write(write) => {
                 let command = write.command.clone();
-                ShardOp::Write(Write { request_id: self.idempotency_key(ids, with_id)?, command })
+                ShardOp::Write(Write { request_id: self.idempotency_key(ids, true)?, command })
             }
-            ShardOp::GetOrFill(ask) => {
-                // Time spent waiting at a former leader counts.
-                let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-                let wait_ms = ask.wait_ms.saturating_sub(waited_ms);
-                ShardOp::GetOrFill(GetOrFill { wait_ms, ..ask.clone() })
-            }
+            ShardOp::GetOrFill(ask) => ShardOp::GetOrFill(self.with_wait_left(ask)),
             read @ ShardOp::Read { .. } => read.clone(),
         })
+    }
+
+    /// Shortens the wait of `ask` by the time spent at a former leader.
+    fn with_wait_left(&self, ask: &GetOrFill) -> GetOrFill {
+        let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        GetOrFill { wait_ms: ask.wait_ms.saturating_sub(waited_ms), ..ask.clone() }
     }
 
     /// The idempotency key to send a write with.

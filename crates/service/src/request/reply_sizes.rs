@@ -162,9 +162,7 @@ impl Reservation {
     /// Replaces the reservation by the real size of the answer, without checking the limits: the operation took
     /// effect.
     pub(crate) fn answered(self, bytes: usize) {
-        if bytes > 0 {
-            self.budget.force_reserve(bytes);
-        }
+        written(&self.budget, bytes);
     }
 }
 
@@ -173,6 +171,14 @@ impl Drop for Reservation {
         if self.bytes > 0 {
             self.budget.release(self.bytes);
         }
+    }
+}
+
+/// Charges the `bytes` of a write's reply, without checking the limits.
+#[inline]
+pub(crate) fn written(budget: &ReplyBudget, bytes: usize) {
+    if bytes > 0 {
+        budget.force_reserve(bytes);
     }
 }
 

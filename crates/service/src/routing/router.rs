@@ -51,6 +51,8 @@ pub(crate) struct Located<G> {
     pub(crate) group: GroupId,
     /// This node's replica, if it has one.
     pub(crate) local: Option<G>,
+    /// The leader that this replica knows.
+    pub(crate) leader: Option<NodeId>,
     /// The baseline for `Router::changed`.
     pub(crate) seen: RoutingVersion,
 }
@@ -142,7 +144,8 @@ impl<G: LocalGroup> Router<G> {
         };
         let group = GroupId::of_shard(shard);
         let (local, registry) = self.registry.get_with_change(group);
-        Ok(Located { shard, group, local, seen: RoutingVersion { epoch, registry } })
+        let leader = local.as_ref().and_then(LocalGroup::leader);
+        Ok(Located { shard, group, local, leader, seen: RoutingVersion { epoch, registry } })
     }
 
     /// The current baseline for `changed`.
@@ -176,7 +179,7 @@ impl<G: LocalGroup> Router<G> {
         doubt_local: bool,
     ) -> Target {
         let believed = match &at.local {
-            Some(local) => local.leader().or_else(|| self.relayed_leader(at.group)),
+            Some(_) => at.leader.or_else(|| self.relayed_leader(at.group)),
             // No local replica will learn of the next leader, so skip a cached leader that is disconnected.
             None => {
                 let known = self.leaders.read().get(&at.group).copied();

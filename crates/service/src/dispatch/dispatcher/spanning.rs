@@ -191,7 +191,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             Some(hint) => self.router.to_hint(&at, hint),
             None => self.router.to_leader(&at, None, misses, true),
         };
-        let write = as_write(retry.operation(&self.ids, true)?)?;
+        let write = as_write(retry.operation(&self.ids)?)?;
         let (caller, group) = (retry.caller(), at.group);
         let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
         let reservation = Reservation::new(&caller.budget, bytes)?;
