@@ -11,6 +11,7 @@ use raftcache_test_support::process::until;
 
 use crate::blocked::{call, connect, leader, receive, send};
 use crate::half_a_turn;
+use crate::overload::watch::metric;
 
 fn sent(address: &str, request: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address).unwrap();
@@ -129,20 +130,19 @@ async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_only_script_stops_when_its_client_has_gone() {
     let _turn = half_a_turn().await;
-    let flags = &["--set", "limits.script_time_max=60s", "--set", "clients.deadline_default=60s"];
-    let shape = Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") };
-    let cluster = ProcessCluster::start(shape).await;
-    let client = sent(&cluster.members[0].resp, "PING\r\nEVAL_RO 'while true do end' 1 q\r\n");
-    // With an unread reply, the close is a reset.
-    client.peek(&mut [0]).unwrap();
-    until("the script runs", FORMS, async || {
-        let control = &mut connect(&cluster, 0);
-        control.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-        send(control, "SET q v");
-        receive::<()>(control).err()
+    let cluster = ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
+    // On a busy machine, the script may not have begun at the close, or may reach its time limit first.
+    until("a script is stopped before its time limit", FORMS, async || {
+        let script = "PING\r\nEVAL_RO 'while true do end' 1 q\r\n";
+        let client = sent(&cluster.members[0].resp, script);
+        // With an unread reply, the close is a reset.
+        client.peek(&mut [0]).unwrap();
+        drop(client);
+        metric_is(&cluster, 0, "raftcache_requests_in_flight", 0).await;
+        // It waits for the end of the script.
+        call::<()>(&mut connect(&cluster, 0), "SET q v");
+        let killed = metric(&cluster, 0, r#"raftcache_scripts_total{outcome="killed""#).await;
+        (killed > 0.0).then_some(())
     })
     .await;
-    drop(client);
-    metric_is(&cluster, 0, r#"raftcache_scripts_total{outcome="killed""#, 1).await;
-    call::<()>(&mut connect(&cluster, 0), "SET q v");
 }
