@@ -82,7 +82,7 @@ impl RespConnection {
         let session = Session::new(registration, &resp.front);
         parser.follow(resp.front.limits.resp.command, &session.limits);
         let share = resp.budget.reservation();
-        let wire = Wire::new(socket, Arc::clone(&session.registration.client));
+        let wire = Wire::new(socket, Arc::clone(&session.registration.client), &resp.clients);
         RespConnection {
             resp,
             activity,

@@ -24,7 +24,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::{Database, RespValue};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use self::idle_timer::IdleTimer;
@@ -52,6 +52,8 @@ pub(super) struct Clients {
     pub(super) commands: AtomicU64,
     pub(super) rate: Rate,
     pub(super) pause: Pause,
+    /// One permit, for a long read whose client has either given up or half-closed late.
+    pub(super) doubtful_reads: Arc<Semaphore>,
     pub(super) monitors: Arc<Monitors>,
     /// parking_lot: held for one count or one report.
     pub(super) statistics: Mutex<InfoStatistics>,
@@ -265,6 +267,7 @@ impl Default for Clients {
             commands: AtomicU64::new(0),
             rate: Rate::default(),
             pause: Pause::default(),
+            doubtful_reads: Arc::new(Semaphore::new(1)),
             monitors: Arc::default(),
             statistics: Mutex::default(),
             samples: Mutex::default(),

@@ -69,9 +69,11 @@ async fn an_idle_connection_frees_its_buffers_and_a_busy_one_keeps_them() {
     served.await.unwrap();
 }
 
-/// Sends `first`, and `second` while that runs, and closes. Returns how long the connection went on, and its requests.
+/// Sends `first`, and `second` while that runs, and closes. Another doubtful read already runs on. Returns how long the
+/// connection went on, and its requests.
 async fn after_a_close(first: &str, second: &str) -> (Duration, usize) {
     let (resp, service) = front(FrontLimits::default());
+    let _other = Arc::clone(&resp.clients.doubtful_reads).try_acquire_owned().unwrap();
     service.table.lock().level = Level::COLLECTIONS;
     service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
     let (connection, mut client) = connect(resp, first).await;
@@ -119,14 +121,19 @@ async fn the_writes_before_a_close_still_run() {
 
 #[tokio::test(start_paused = true)]
 async fn a_half_closed_client_gets_the_reply_of_its_long_read() {
-    for delay in [Duration::ZERO, (HALF_CLOSE_LOOKS - 1) * LOOK_INTERVAL] {
+    let (early, late) = ((HALF_CLOSE_LOOKS - 1) * LOOK_INTERVAL, READ_TIME / 2);
+    for delay in [Duration::ZERO, early, late] {
         let (resp, service) = front(FrontLimits::default());
+        let doubtful = Arc::clone(&resp.clients.doubtful_reads);
         service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
         let (connection, mut client) = connect(resp, "PING\r\nKEYS *\r\n").await;
         let served = spawn("connection", connection.serve());
         sleep(delay).await;
         client.shutdown().await.unwrap();
+        sleep(3 * LOOK_INTERVAL).await;
+        assert_eq!(doubtful.available_permits(), usize::from(delay < late));
         served.await.unwrap();
+        assert_eq!(doubtful.available_permits(), 1);
         let mut replies = String::new();
         client.read_to_string(&mut replies).await.unwrap();
         assert_eq!(replies, "+PONG\r\n*0\r\n");

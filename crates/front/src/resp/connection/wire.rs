@@ -17,6 +17,7 @@ use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::input_backlog::InputBacklog;
@@ -24,7 +25,7 @@ use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
 use super::long_read::DepartureWatch;
 use super::push_feed::PushFeed;
 use super::reset_probe::ResetProbe;
-use crate::resp::clients::Client;
+use crate::resp::clients::{Client, Clients};
 use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::socket::connection::Connection;
 
@@ -35,6 +36,8 @@ pub(in crate::resp) struct Wire {
     socket: Connection,
     client: Arc<Client>,
     pub(super) presence: Arc<ClientPresence>,
+    /// See `Clients::doubtful_reads`.
+    pub(super) doubtful_reads: Arc<Semaphore>,
     /// Read and not yet parsed.
     pub(in crate::resp) input: InputBuffer,
     /// Follows `input`.
@@ -74,7 +77,7 @@ pub(in crate::resp) enum Event {
 }
 
 impl Wire {
-    pub(in crate::resp) fn new(socket: Connection, client: Arc<Client>) -> Self {
+    pub(in crate::resp) fn new(socket: Connection, client: Arc<Client>, clients: &Clients) -> Self {
         let held = socket.handle().0.replies().hold(0);
         let presence = Arc::clone(&socket.handle().0.replies().client);
         client.presence.get_or_init(|| Arc::clone(&presence));
@@ -82,6 +85,7 @@ impl Wire {
             socket,
             client,
             presence,
+            doubtful_reads: Arc::clone(&clients.doubtful_reads),
             input: InputBuffer::new(),
             backlog: None,
             backlog_budget: None,

@@ -63,7 +63,7 @@ impl RequestLength {
     }
 }
 
-/// The result of a read that was stopped. Only a client that has half-closed late gets it.
+/// The result of a read that was stopped. Only a client that has half-closed late, beside another such client, gets it.
 #[cold]
 pub(super) fn client_has_left() -> Error {
     Reason::ReadFailed { detail: "the client has ended its input".to_owned() }.into()
