@@ -62,6 +62,8 @@ pub(super) struct Connections<'a> {
     level_seen: Cell<Level>,
     /// The unacknowledged alarms of a lost majority that any node has shown.
     losses_seen: RefCell<BTreeMap<ShardId, Alarm>>,
+    /// How long a new connection waits for a node that has stalled.
+    ping_timeout: Duration,
     /// The node that took the last order.
     order_node: RefCell<Option<NodeConnection>>,
 }
@@ -84,8 +86,14 @@ impl<'a> Connections<'a> {
             epoch_seen,
             level_seen,
             losses_seen: RefCell::default(),
+            ping_timeout: target.timeout.max(PING_TIMEOUT_MIN),
             order_node: RefCell::default(),
         })
+    }
+
+    /// Lets the calls of later connections outlast a stall of this length. `first` still waits for no stalled node.
+    pub fn outlast_stalls(&mut self, time: Duration) {
+        self.ping_timeout = self.ping_timeout.max(time);
     }
 
     pub fn cluster_id(&self) -> &str {
@@ -227,7 +235,7 @@ impl<'a> Connections<'a> {
         let endpoint = endpoint
             .map_err(|error| innermost(&error))?
             .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(self.target.timeout.max(PING_TIMEOUT_MIN));
+            .keep_alive_timeout(self.ping_timeout);
         let channel = Channel::connect(&endpoint, &self.target.security, self.target.timeout)
             .await
             .map_err(|error| innermost(&error))?;

@@ -247,6 +247,10 @@ impl<'a, 'b, 'p> Backup<'a, 'b, 'p> {
 
     /// `hint` ends the error if no instant can be copied.
     async fn copy_all(&mut self, hint: &str) -> anyhow::Result<()> {
+        if !self.per_shard {
+            // A snapshot of the instant can be read only once, so a broken connection costs all parts.
+            self.connections.outlast_stalls(CHUNK_TIMEOUT);
+        }
         // A run that was interrupted while it verified has left all parts, of an earlier time.
         if !self.per_shard && self.directory.missing().is_empty() {
             self.directory.restart(SystemClock.wall_ms())?;
