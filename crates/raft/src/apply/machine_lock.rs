@@ -38,6 +38,8 @@ pub struct MachineLock<M> {
     published: Mutex<Option<(Option<LogId>, Summary)>>,
     /// Apply waits for `StateMachine::prebuild`, so the machine is readable but falls behind. Only a hint.
     pub(crate) is_prebuilding: AtomicBool,
+    /// The machine has deferred its indexes, or builds them now (`state_store::catch_up`). Only a hint.
+    pub(crate) lacks_indexes: AtomicBool,
     freed: Notify,
     /// Calls of `read` and `write` that found the machine busy.
     blocked: AtomicU64,
@@ -67,6 +69,7 @@ impl<M> MachineLock<M> {
             is_busy: AtomicBool::new(false),
             published: Mutex::default(),
             is_prebuilding: AtomicBool::new(false),
+            lacks_indexes: AtomicBool::new(false),
             freed: Notify::new(),
             blocked: AtomicU64::new(0),
             vacated_below: AtomicU64::new(0),

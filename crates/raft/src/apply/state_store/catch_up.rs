@@ -3,8 +3,10 @@
 //! It leaves scans to other replicas meanwhile. One sort at the end is cheaper than an insert for each key, the more so in a large shard.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::StateStore;
+use crate::apply::machine_lock::MachineLock;
 use crate::apply::replay_progress::ReplayProgress;
 use crate::apply::state_machine::StateMachine;
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
@@ -12,10 +14,18 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership};
 /// The indexes of a machine with at most these live bytes take about a millisecond.
 const BUILT_IN_PLACE_BYTES_MAX: u64 = 1 << 20;
 
+impl<M: StateMachine> MachineLock<M> {
+    /// Whether apply pauses for the indexes, now or at the end of the catch-up.
+    pub(crate) fn has_long_sort_ahead(&self) -> bool {
+        self.lacks_indexes.load(Ordering::Relaxed) && self.live_bytes() > BUILT_IN_PLACE_BYTES_MAX
+    }
+}
+
 impl<M: StateMachine> StateStore<M> {
     /// For a replica that starts, and will replay its log up to the index `committed`.
     pub(crate) fn with_replay(self, replay: &Arc<ReplayProgress>, committed: u64) -> Self {
         self.shared.write().machine.defer_indexes();
+        self.shared.lacks_indexes.store(true, Ordering::Relaxed);
         StateStore { replay: Arc::clone(replay), replay_end: Some(committed), ..self }
     }
 
@@ -42,6 +52,7 @@ impl<M: StateMachine> StateStore<M> {
             let _working = self.long_work.begin(self.key.group);
             self.shared.write_long(|state| state.machine.build_indexes()).await;
         }
+        self.shared.lacks_indexes.store(false, Ordering::Relaxed);
     }
 
     /// Builds the indexes of a snapshot's machine before it is installed, unless the catch-up goes on after it.
@@ -54,7 +65,9 @@ impl<M: StateMachine> StateStore<M> {
             machine.build_indexes();
             machine
         };
-        self.files.offload(build).await
+        let machine = self.files.offload(build).await;
+        self.shared.lacks_indexes.store(false, Ordering::Relaxed);
+        machine
     }
 }
 
@@ -92,7 +105,9 @@ mod tests {
     }
 
     fn is_deferred(store: &StateStore<Machine>) -> bool {
-        store.shared.read().machine.has_deferred_places()
+        let is_deferred = store.shared.read().machine.has_deferred_places();
+        assert_eq!(store.shared.lacks_indexes.load(Ordering::Relaxed), is_deferred);
+        is_deferred
     }
 
     /// Applies a membership in which replica 2 is a learner before index 4, and then a voter.

@@ -106,6 +106,24 @@ fn writer(groups: Vec<ShardGroup>, stop: CancellationToken) -> JoinHandle<Option
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_promoted_replica_is_no_successor_until_it_has_sorted_its_keys() {
+    let options = Options { wal: true, bytes_max: 64 << 20, ..Options::default() };
+    let mut cluster = Cluster::with(options).await;
+    let (node, leader) = cluster.leader(&[]).await;
+    for n in 0..200 {
+        put(&leader, &format!("k{n}"), &"v".repeat(8_000)).await.unwrap();
+    }
+    cluster.join(FOUR).await;
+    let promoted = cluster.groups[&FOUR].replica();
+    promoted.slow_long_entries(10_000);
+    drive(&cluster, &replacement(cluster.others(node)[0])).await;
+    let may_lead = || leader.replica().voters_behind().iter().any(|(id, _)| id.0 == FOUR.0);
+    cluster.until("it sorts, and says so", |_| promoted.is_busy() && !may_lead()).await;
+    cluster.until("it may lead", |_| may_lead()).await;
+    assert!(!promoted.is_busy());
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_of_three_is_replaced_under_writes() {
     for seed in SEEDS {
         for leaves in [1, 2, 3].map(NodeId) {
