@@ -24,7 +24,7 @@ use raftcache_core::types::commands::TransferRoute;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Error, RespValue, ShardId, Slot};
+use raftcache_core::types::{Error, Postponed, RespValue, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
 use raftcache_raft::scripts::context::{
     RERUNS_MAX, ScriptContext, interpreter_failed, script_thread,
@@ -313,6 +313,10 @@ impl ScriptEnvironment for BatchEnvironment {
 
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64) {
         self.scripts.on_finished(outcome, ran_us);
+    }
+
+    fn on_postponed(&self, cause: &Postponed) {
+        self.scripts.on_postponed(cause);
     }
 
     fn on_denied(&self, user: &str, denial: &Denial) {

@@ -13,7 +13,7 @@ use crate::shard::digest::fold;
 use crate::shard::machine::scripts::host::{EXCUSED_US_MAX, ScriptOutcome};
 use crate::types::commands::StopCause;
 use crate::types::limits::SCRIPT_BUSY_MS;
-use crate::types::{Command, Refusal, Reply, ShardId};
+use crate::types::{Command, Postponed, Refusal, Reply, ShardId};
 
 /// After so many passes, only a batch's first request gets more.
 const SHARED_PASSES_MAX: usize = 8;
@@ -64,6 +64,8 @@ struct BatchPass {
     is_at_last_request: bool,
     /// The arguments of `ScriptEnvironment::on_finished`.
     finished: Vec<(ScriptOutcome, u64)>,
+    /// The causes of the postponed items of sequences.
+    postponed: Vec<Postponed>,
 }
 
 #[derive(Default)]
@@ -158,6 +160,11 @@ impl<'a> Speculation<'a> {
             }
             _ => self.pass.finished.push((outcome, ran_us)),
         }
+    }
+
+    /// Takes the place of `ScriptEnvironment::on_postponed`. A discarded pass reports nothing.
+    pub(super) fn on_postponed(&mut self, cause: &Postponed) {
+        self.pass.postponed.push(cause.clone());
     }
 
     /// Begins a request or an item. Returns its seed, which is the same in all passes.
@@ -369,6 +376,7 @@ impl<'a> Speculation<'a> {
             let lookahead = &mut self.history.borrow_mut().lookahead;
             *lookahead = lookahead.and_then(|requests| requests.checked_mul(2));
         }
+        self.pass.postponed.iter().for_each(|cause| self.env.on_postponed(cause));
         for (outcome, ran_us) in self.pass.finished {
             self.env.on_finished(outcome, ran_us);
         }

@@ -252,4 +252,8 @@ impl<E: ShardSource + ScriptEnvironment> ItemRunner for EntryRun<'_, E> {
     fn ran_us(&self) -> u64 {
         self.now_us.saturating_sub(self.began_us)
     }
+
+    fn on_postponed(&mut self, cause: &Postponed) {
+        self.env.on_postponed(cause);
+    }
 }

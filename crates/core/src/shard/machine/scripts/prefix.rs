@@ -25,6 +25,9 @@ pub(in crate::shard::machine) trait ItemRunner {
 
     /// The time that all requests of the entry have taken so far.
     fn ran_us(&self) -> u64;
+
+    /// An item must run again, although its sequence gets a reply.
+    fn on_postponed(&mut self, cause: &Postponed);
 }
 
 /// Returns the reply of the sequence. This run replaces one that gave the reply `earlier`: a script that was killed there,
@@ -64,7 +67,10 @@ pub(in crate::shard::machine) fn run_prefix(
                 replies.resize(replies.len() + length, Reply::Refused(DOES_NOT_FIT));
             }
             Ok(Reply::Refused(refusal)) | Err(refusal) => {
-                end = end_at(refusal, is_first)?;
+                end = end_at(refusal.clone(), is_first)?;
+                if let Refusal::Postponed(cause) = &refusal {
+                    runner.on_postponed(cause);
+                }
                 break;
             }
             Ok(Reply::Transaction(steps)) => replies.extend(steps),
@@ -97,4 +103,46 @@ fn interrupted_item(reply: &Reply) -> Option<(usize, &Refusal)> {
     let Reply::Transaction(replies) = reply else { return None };
     let (end, prefix) = replies.split_last()?;
     Some((prefix.len(), interruption(end)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::TransactionStep;
+
+    /// Refuses every item, and keeps the causes that it is told.
+    struct Refusing(Refusal, Vec<Postponed>);
+
+    impl ItemRunner for Refusing {
+        fn run_item(&mut self, _: Command, _: usize) -> Result<Reply, Refusal> {
+            Err(self.0.clone())
+        }
+
+        fn is_full(&self) -> bool {
+            false
+        }
+
+        fn ran_us(&self) -> u64 {
+            0
+        }
+
+        fn on_postponed(&mut self, cause: &Postponed) {
+            self.1.push(cause.clone());
+        }
+    }
+
+    #[test]
+    fn a_postponed_item_is_reported_unless_its_whole_sequence_is_refused() {
+        let steps = vec![TransactionStep::Write(Command::Tick); 2];
+        let sequence = Transaction { steps, item_lengths: vec![1, 1], ..Transaction::default() };
+        for (refusal, reported) in [
+            (Refusal::Postponed(Postponed::ColdValue), vec![Postponed::ColdValue]),
+            (Refusal::Postponed(Postponed::Coordinator), Vec::new()),
+            (DOES_NOT_FIT, Vec::new()),
+        ] {
+            let mut runner = Refusing(refusal, Vec::new());
+            let result = run_prefix(&sequence, None, &mut runner);
+            assert_eq!(runner.1, reported, "{result:?}");
+        }
+    }
 }

@@ -98,4 +98,11 @@ impl ItemRunner for HeldItems<'_, '_> {
     fn ran_us(&self) -> u64 {
         self.links.env.now_us().saturating_sub(self.began_us + self.links.waited_us)
     }
+
+    fn on_postponed(&mut self, cause: &Postponed) {
+        match &mut self.links.speculation {
+            Some(speculation) => speculation.on_postponed(cause),
+            None => self.links.env.on_postponed(cause),
+        }
+    }
 }
