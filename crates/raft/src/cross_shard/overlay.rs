@@ -78,3 +78,31 @@ impl LocalOverlay {
         is_valid.then_some(answer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::Generation;
+
+    use super::*;
+    use crate::scripts::overlay_memory::OverlayReservation;
+    use crate::testing::kit::{Cluster, Options};
+
+    /// INV-8.
+    #[tokio::test(start_paused = true)]
+    async fn an_overlay_holds_memory_of_its_node_until_it_is_dropped() {
+        let cluster = Cluster::with(Options::default()).await;
+        let (_, leader) = cluster.leader(&[]).await;
+        let (replica, clock) = (leader.replica(), Default::default());
+        let held = Held { generation: Generation(0), term: 1, index: 1, stamp_ms: 0, clock };
+        let [first, same_batch, other_batch] = [1, 1, 2]
+            .map(|counter| LocalOverlay::new(replica.clone(), CommitId { seed: 1, counter }, &held));
+        let reserves = |overlay: &LocalOverlay| overlay.source.reserve_memory(48, 64);
+        assert!(reserves(&first) && reserves(&same_batch) && !reserves(&other_batch));
+        let (node, mut script) = (replica.long_work().overlays(), OverlayReservation::default());
+        assert!(!script.grow(node, 48, 64));
+        drop((first, same_batch));
+        assert!(script.grow(node, 48, 64) && !reserves(&other_batch));
+        drop(script);
+        assert!(reserves(&other_batch));
+    }
+}
