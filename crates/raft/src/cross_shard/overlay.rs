@@ -94,8 +94,9 @@ mod tests {
         let (_, leader) = cluster.leader(&[]).await;
         let (replica, clock) = (leader.replica(), Default::default());
         let held = Held { generation: Generation(0), term: 1, index: 1, stamp_ms: 0, clock };
-        let [first, same_batch, other_batch] = [1, 1, 2]
-            .map(|counter| LocalOverlay::new(replica.clone(), CommitId { seed: 1, counter }, &held));
+        let [first, same_batch, other_batch] = [1, 1, 2].map(|counter| {
+            LocalOverlay::new(replica.clone(), CommitId { seed: 1, counter }, &held)
+        });
         let reserves = |overlay: &LocalOverlay| overlay.source.reserve_memory(48, 64);
         assert!(reserves(&first) && reserves(&same_batch) && !reserves(&other_batch));
         let (node, mut script) = (replica.long_work().overlays(), OverlayReservation::default());
