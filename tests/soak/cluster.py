@@ -37,7 +37,8 @@ class SoakCluster(LocalCluster):
     def __init__(self, binary: Path, directory: Path, size_mib: int, kill_every_s: float) -> None:
         ports = (port for port in unused_ports() if port >= PORT_MIN)
         nodes = [Node(number, ports, directory, LISTENERS) for number in (1, 2, 3)]
-        flags = ["--expected-nodes=3", "--durability=wal", f"--maxmemory={size_mib}MiB", "--log-format=json"]
+        # Without a number of shards, the slots would gather, and no script would span shards.
+        flags = ["--expected-nodes=3", "--shards=6", "--durability=wal", f"--maxmemory={size_mib}MiB", "--log-format=json"]
         super().__init__(binary, nodes, flags, isolated=True)
         self.defaults = {}
         # Never killed, because a restart hides a leak.

@@ -1,7 +1,4 @@
-"""One step of each shape of load. Any key may be evicted between two commands.
-
-Most requests keep to one hash tag, or need no coordinator. Otherwise the slots would gather, and no script would span shards.
-"""
+"""One step of each shape of load. Any key may be evicted between two commands."""
 
 import json
 from contextlib import closing, suppress
