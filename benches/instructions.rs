@@ -24,7 +24,7 @@ const KEYS: usize = 256;
 const ROUNDS: usize = 20;
 const VALUE: &[u8] = &[b'v'; 64];
 /// Either way: a gain is written down too, or it could be lost again unseen.
-const TOLERANCE_PERCENT: usize = 10;
+const TOLERANCE_PERCENT: usize = 3;
 
 /// Name, instructions an operation, and one round.
 type Piece = (&'static str, usize, fn(&mut Machine, &Batch));

@@ -57,6 +57,24 @@ class Cost(NamedTuple):
     allocations: float
 
 
+class Command(NamedTuple):
+    key_prefix: bytes
+    arguments: tuple[bytes, ...]
+    reply: bytes
+    writes: bool
+
+
+VALUE_REPLY = b"$64\r\n%s\r\n" % VALUE
+COMMANDS = {
+    "SET": Command(b"key", (VALUE,), b"+OK\r\n", writes=True),
+    "GET": Command(b"key", (), VALUE_REPLY, writes=False),
+    "HGET": Command(b"map", (b"field",), VALUE_REPLY, writes=False),
+    # Only creates the hashes.
+    "HSET": Command(b"map", (b"field", VALUE), b":1\r\n", writes=True),
+}
+COUNTED = ("SET", "GET", "HGET")
+
+
 class Load(NamedTuple):
     connections: int
     depth: int
@@ -76,11 +94,12 @@ EXPECTED = {
     ("GET", "pipelined"): Cost(11_200, 1.2),
     ("SET", "unpipelined"): Cost(83_500, 12.4),
     ("GET", "unpipelined"): Cost(45_800, 8.6),
+    ("HGET", "unpipelined"): Cost(0, 0),
     ("SET", "forwarded"): Cost(90_800, 12.4),
     ("GET", "forwarded"): Cost(50_700, 10.3),
 }
 # Either way, so that a gain is recorded too.
-INSTRUCTIONS_TOLERANCE = 0.1
+INSTRUCTIONS_TOLERANCE = 0.03
 # Below one more allocation a command.
 ALLOCATIONS_TOLERANCE = 0.8
 
@@ -191,8 +210,8 @@ def receive(cluster: CountedCluster, connection: socket.socket, size: int) -> by
 
 
 def run_on_all_keys(cluster: CountedCluster, node: Node, connections: list[socket.socket], name: str, depth: int) -> None:
-    arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
-    keys = (b"key-%012d" % number for number in range(KEYS))
+    key_prefix, arguments, reply, writes = COMMANDS[name]
+    keys = (b"%s-%012d" % (key_prefix, number) for number in range(KEYS))
     for _ in range(KEYS // len(connections) // depth):
         # The node finds all commands at once, so the size of a batch does not depend on the scheduler.
         with paused([node]):
@@ -200,7 +219,7 @@ def run_on_all_keys(cluster: CountedCluster, node: Node, connections: list[socke
                 connection.sendall(b"".join(encode(name.encode(), next(keys), *arguments) for _ in range(depth)))
         cluster.until_idle()
         # A spare follower gets its entries by a timer.
-        if name == "SET":
+        if writes:
             cluster.step_clocks()
         for connection in connections:
             if (received := receive(cluster, connection, len(reply) * depth)) != reply * depth:
@@ -229,12 +248,17 @@ def measure(cluster: CountedCluster, node: Node, name: str, load: Load) -> tuple
         run_on_all_keys(cluster, node, connections, name, load.depth)
         cluster.control("zero")
         profiles = []
-        for _ in range(WRITE_COUNTS if name == "SET" else 1):
+        for _ in range(WRITE_COUNTS if COMMANDS[name].writes else 1):
             for _ in range(ROW_COMMANDS // KEYS):
                 run_on_all_keys(cluster, node, connections, name, load.depth)
             profiles.append(cluster.dump_counts())
     cost, profile = min((cost_of(profile, ROW_COMMANDS), profile) for profile in profiles)
     return cost, "".join(f"{count / ROW_COMMANDS:7.0f} {function}\n" for function, count in by_function(profile).most_common())
+
+
+def create_hashes(cluster: CountedCluster, leader: Node) -> None:
+    with socket.create_connection(("127.0.0.1", leader.port["resp"]), READY_S) as connection:
+        run_on_all_keys(cluster, leader, [connection], "HSET", LOADS["pipelined"].depth)
 
 
 def is_near(cost: Cost, expected: Cost) -> bool:
@@ -247,18 +271,20 @@ def main() -> None:
     parser.add_argument("binary")
     parser.add_argument("profiles", nargs="?", type=Path, help="a directory that receives a flat profile of each row")
     parser.add_argument("--check", action="store_true", help="fail if a command is off its expected cost")
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=LOADS, help="without --check, count only these")
     options = parser.parse_args()
-    rows = list(EXPECTED) if options.check else [(name, load) for load in LOADS for name in ("SET", "GET")]
+    rows = list(EXPECTED) if options.check else [(name, load) for load in options.loads for name in COUNTED]
     costs = {}
     with running_as(CountedCluster, options.binary, SETTINGS, READY_S) as cluster:
         leader = cluster.preferred_leader()
         by_role = {node is leader: node for node in cluster.nodes}
         cluster.stop_clocks()
+        create_hashes(cluster, leader)
         cluster.control("instrumentation", "on")
         for name, load in rows:
             cost, profile = measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load])
             costs[name, load] = cost
-            print(f"{name}, {load + ':':20} {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations", flush=True)
+            print(f"{f'{name}, {load}:':26} {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations", flush=True)
             if options.profiles:
                 options.profiles.mkdir(parents=True, exist_ok=True)
                 (options.profiles / f"{name}-{load}").write_text(profile)
