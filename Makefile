@@ -304,6 +304,11 @@ bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey
 	@$(SERVER)
 	exec tests/libraries/python.sh -m benches.compare.shapes --binary "$$binary" $(BENCH_FLAGS)
 
+.PHONY: bench-web
+bench-web: ## Measure a web request on a network of 1 ms, and the costliest reads, beside Valkey; wants haproxy
+	@$(SERVER)
+	exec python3 -B -m benches.compare.web --binary "$$binary" $(BENCH_FLAGS)
+
 bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows commands --shards 6 --seconds 1 $(BENCH_FLAGS)
@@ -338,7 +343,7 @@ bench-long: ## Like bench-compare, for the disk, tail latency, failover, many ke
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows long $(BENCH_FLAGS)
 
-bench-instructions: ## Count the instructions of GET and SET, in parts and from socket to socket; wants valgrind
+bench-instructions: ## Count the instructions of GET, SET and HGET, in parts and from socket to socket; wants valgrind
 	CARGO_INCREMENTAL=1 $(CARGO) test --workspace --locked --bench instructions
 	python3 -B benches/request_cost.py --check "$(or $(BINARY),$${CARGO_TARGET_DIR:-target}/debug/raftcache)"
 

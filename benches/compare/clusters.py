@@ -99,6 +99,7 @@ class Cluster:
 class Raftcache(Cluster):
     def __init__(
         self, parent, binary, reads="quorum", durability="memory", shards=6, settings=(), size=3, is_column=False, link=direct,
+        has_sentinels=False,
     ):
         super().__init__(parent)
         self.name = "raftcache"
@@ -106,7 +107,8 @@ class Raftcache(Cluster):
         self.is_column = is_column
         self.binary, self.reads, self.durability = binary, reads, durability
         self.shards, self.settings, self.size = shards, settings, size
-        self.ports = {listener: machine.free_ports(size) for listener in ("grpc", "http", "peer", "resp")}
+        listeners = ("grpc", "http", "peer", "resp", *(("sentinel", "resp_sentinel") if has_sentinels else ()))
+        self.ports = {listener: machine.free_ports(size) for listener in listeners}
         self.dialled = list(map(link, self.ports["peer"]))
 
     def with_binary(self, binary):
@@ -120,7 +122,7 @@ class Raftcache(Cluster):
             "--durability", self.durability, "--data-dir", self.directory / f"data{node}",
             "--expected-nodes", self.size, "--seeds", addresses(self.dialled),
             f"--set=advertise.peer=127.0.0.1:{self.dialled[node]}",
-            *(f"--{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
+            *(f"--set=listen.{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
             f"--set=runtime.worker_threads={WORKER_THREADS}",
             *([] if self.shards == "default" else [f"--set=cluster.shards={self.shards}"]),
             f"--set=cluster.linearizable_reads={self.reads}",

@@ -5,6 +5,8 @@ use crate::connection::{Connection, Request, strings};
 
 /// The string keys that exist at the start of a turn.
 pub const KEYS: usize = 200;
+/// The hashes of `Work::HashReads`. A spam filter reads about so many for one mail.
+pub const HASHES: usize = 1_200;
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 const VALUE_REPLY: &str = "$64\r\n0123456789abcdef";
 
@@ -50,9 +52,10 @@ pub enum Work {
     Watch,
     Pops,
     Scan,
+    HashReads,
 }
 
-pub const ALL: [Shape; 14] = [
+pub const ALL: [Shape; 16] = [
     fixed("scripts", "50 one-key scripts in a pipeline", 1, scripts),
     fixed("queue-scripts", "50 queue scripts in a pipeline", 1, queue_scripts),
     fixed("scripts-gets", "10 scripts among 90 `GET`s", 1, scripts_among_gets),
@@ -65,6 +68,8 @@ pub const ALL: [Shape; 14] = [
     fixed("job", "a job of three scripts", 16, job),
     shape("brpop", "a push to 50 `BRPOP`s on four keys", 8, Work::Pops),
     shape("scan", "`SCAN` without `COUNT`, 200 keys", 1, Work::Scan),
+    shape("hgets", "`MULTI` of 1,200 `HGET`s", 1, Work::HashReads),
+    fixed("web", "20 `GET`s and 2 `SET`s, one after the other", 3, web),
     fixed("set", "one `SET`", 8, |_, number| pipeline(number, 1, set)),
     fixed("get", "one `GET`", 8, |_, number| pipeline(number, 1, get)),
 ];
@@ -82,7 +87,7 @@ impl Shape {
         match self.work {
             Work::Fixed(encode) => encode(&Scripts::default(), 0).iter().any(|it| it.writes),
             Work::Watch | Work::Pops => true,
-            Work::Scan => false,
+            Work::Scan | Work::HashReads => false,
         }
     }
 }
@@ -184,6 +189,14 @@ fn multi(_: &Scripts, number: usize) -> Vec<Request> {
         format!("LPUSH queue {number}"),
     ];
     vec![Request::default().multi(&writes, "*4")]
+}
+
+fn web(_: &Scripts, number: usize) -> Vec<Request> {
+    let command = |key: usize| match key % 11 {
+        10 => set(Request::default(), key),
+        _ => get(Request::default(), key),
+    };
+    (number * 22..(number + 1) * 22).map(command).collect()
 }
 
 /// Each client adds a job before it takes one, so no list is empty when a script pops it.

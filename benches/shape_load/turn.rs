@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::connection::{Connection, Request, Server, TIMEOUT, strings};
-use crate::shapes::{self, KEYS, Shape, Work};
+use crate::shapes::{self, HASHES, KEYS, Shape, Work};
 use crate::{Result, or_exit};
 
 /// A client repeats this many operations, each with other keys.
@@ -38,6 +38,7 @@ pub fn run(shape: &Shape, server: Server, length: Duration) -> Result {
             }
         }
         Work::Pops => pops(shape, server, length, &mut control)?,
+        Work::HashReads => hash_reads(shape, server, length, &mut control)?,
     }
     Ok(())
 }
@@ -113,6 +114,25 @@ fn scan(connection: &mut Connection) -> Result<bool> {
         }
         request = Request::default().command(&["SCAN", cursor], "*2");
     }
+}
+
+/// Reads one field of each hash, in one transaction.
+fn hash_reads(shape: &Shape, server: Server, length: Duration, control: &mut Connection) -> Result {
+    let fill = |request: Request, key| request.write(&format!("HSET token:{key} count 1"), ":");
+    control.send(&(0..HASHES).fold(Request::default(), fill))?;
+    let read = |request: Request, key| request.read(&format!("HGET token:{key} count"), "+QUEUED");
+    let clients = (0..shape.clients).map(|_| {
+        let opened = Request::default().read("MULTI", "+OK");
+        let request = (0..HASHES).fold(opened, read).read("EXEC", "*");
+        move |connection: &mut Connection| {
+            if strings(connection.send(&request)?).count() != HASHES {
+                return Err("HGET missed a field".into());
+            }
+            Ok(true)
+        }
+    });
+    measure(server, length, clients)?;
+    Ok(())
 }
 
 fn balance(connection: &mut Connection) -> Result<u32> {

@@ -14,16 +14,18 @@ from collections.abc import Callable
 from functools import partial
 from importlib import metadata
 
-from .. import machine
+from .. import haproxy, machine
 from ..__main__ import path, positive
 from ..bench import Bench
 from ..clusters import WORKER_THREADS, version
 from ..shapes.workloads import LIBRARIES
-from . import beside_etcd, beside_valkey, key_memory, modules, pages
+from . import beside_etcd, beside_valkey, key_memory, modules, pages, web_request
 from .recorder import Recorder
 from .results import Part, Results
 
 PARTS: dict[str, Callable[[Recorder], None]] = {
+    "web": partial(web_request.record, measures=web_request.WEB.values()),
+    "read-costs": partial(web_request.record, measures=web_request.READS.values()),
     "modules": modules.rates,
     "wal-loopback": partial(beside_valkey.rates, durability="wal", round_trip_ms=0),
     "wal-1ms": partial(beside_valkey.rates, durability="wal", round_trip_ms=1),
@@ -53,7 +55,7 @@ def arguments() -> argparse.Namespace:
     mode = parser.add_mutually_exclusive_group().add_argument
     mode("--fresh", action="store_true", help="first discard the saved results of these parts")
     mode("--render", action="store_true", help="write the pages from the saved results, and measure nothing")
-    add("--turns", type=positive, default=3, dest="rounds", metavar="TURNS", help="of each side (3)")
+    add("--turns", type=positive, default=3, dest="rounds", metavar="TURNS", help="of each side; web and read-costs always have five of 3 s (3)")
     add("--seconds", type=positive, default=1, help="of a turn of single commands; latency takes twice as long (1)")
     add("--shape-seconds", type=float, default=0.4, help="of a turn of a shape; scales the libraries' jobs (0.4)")
     add("--keys", type=positive, default=100_000, help="key-memory takes ten times as many (100000)")
@@ -68,10 +70,10 @@ def arguments() -> argparse.Namespace:
 
 
 def conditions(options: argparse.Namespace) -> dict[str, str]:
-    if missing := [program for program in (str(options.binary), *PROGRAMS) if not shutil.which(program)]:
+    if missing := [program for program in (str(options.binary), haproxy.PROGRAM, *PROGRAMS) if not shutil.which(program)]:
         sys.exit(f"not found: {', '.join(missing)}; see benches/README.md")
     others = {
-        "Valkey": version("valkey-server"), "etcd": version("etcd"),
+        "Valkey": version("valkey-server"), "HAProxy": haproxy.version(), "etcd": version("etcd"),
         "BullMQ": metadata.version("bullmq"), "Sidekiq": version("sidekiq"), "rq": metadata.version("rq"),
     }
     return {

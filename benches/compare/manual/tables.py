@@ -7,6 +7,7 @@ from statistics import median
 from . import modules
 from .beside_valkey import ONE, SIX, VALKEY, WAITING
 from .results import Results, Row
+from .web_request import OURS
 
 NOT_MEASURED = "Not measured yet: run `make bench-manual`."
 BESIDE_VALKEY = {
@@ -60,6 +61,23 @@ def _beside_valkey(rows: dict[str, Row]) -> str:
         for title, row in rows.items()
     )
     return _table(["workload (clients)", *columns, "ratio"], body)
+
+
+def paired(corner: str, rows: dict[str, Row]) -> str:
+    """The ratio is the median of the turns' ratios, which a drift of the machine changes less than a ratio of medians."""
+    def cells(row: Row) -> list[str]:
+        ratios = [own / other for own, other in zip(row[OURS], row[VALKEY], strict=True)]
+        return [_median(row[OURS]), _median(row[VALKEY]), f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"]
+
+    return _table([corner, OURS, VALKEY, "ratio"], ([title, *cells(row)] for title, row in rows.items()))
+
+
+def web(rows: dict[str, Row]) -> str:
+    return paired("web requests a second", rows)
+
+
+def read_costs(rows: dict[str, Row]) -> str:
+    return paired("milliseconds", rows)
 
 
 def _modules(rows: dict[str, Row]) -> str:
@@ -135,6 +153,8 @@ def page(results: Results) -> dict[str, str]:
     documents = {title: row for title, row in results.part("modules").rows.items() if title == modules.DOCUMENT_MEMORY}
     blocks = {name: _beside_valkey(results.part(name).rows) for name in BESIDE_VALKEY} | {
         "conditions": _conditions(results),
+        "web": web(results.part("web").rows),
+        "read-costs": read_costs(results.part("read-costs").rows),
         "modules": _modules(results.part("modules").rows),
         "etcd": _plain("operations a second", results.part("etcd").rows),
         "latency": _latency(results.part("latency").rows),

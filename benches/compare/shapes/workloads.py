@@ -19,10 +19,12 @@ class Side:
     cluster: Cluster
     # Sends WAIT 1 with each request that writes.
     waits: bool = False
+    # The port of a proxy that the clients dial instead of the cluster's entry.
+    through: int | None = None
 
     @property
     def port(self) -> int:
-        return int(self.cluster.resp_ports()[self.cluster.entry])
+        return self.through or int(self.cluster.resp_ports()[self.cluster.entry])
 
     def entries(self) -> float:
         """The log entries that all shards have applied."""
