@@ -260,15 +260,28 @@ impl FrontEnd {
     /// The error of the check or the service; `DeadlineBeforePropose` if the deadline has passed;
     /// `ResourceExhausted` if the connection has too many operations in flight, or it or the node holds too many
     /// unsent reply bytes. A write is refused for these reasons before it starts, never after.
-    pub async fn run(
+    #[inline]
+    pub fn run(
         &self,
+        kind: OperationKind,
+        checked: Result<Checked, Error>,
+        call: RequestContext<'_>,
+        budget: &ReplyBudget,
+    ) -> impl Future<Output = Result<Response, Error>> {
+        self.run_from(now(), kind, checked, call, budget)
+    }
+
+    /// [`Self::run`] for a caller that has just read the clock.
+    pub(crate) async fn run_from(
+        &self,
+        started: Instant,
         kind: OperationKind,
         checked: Result<Checked, Error>,
         call: RequestContext<'_>,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         self.in_flight.inc();
-        let (started, operation) = (now(), checked.as_ref().ok().map(|(operation, _)| operation));
+        let operation = checked.as_ref().ok().map(|(operation, _)| operation);
         // An error of Redis carries no hint.
         let adapts_hint = !self.is_resp && !operation.is_some_and(keeps_short_hint);
         let mut running = Running {

@@ -77,6 +77,8 @@ pub struct Row {
     pub writes: bool,
     /// It has the flag `blocking`.
     pub blocks: bool,
+    /// It has the flag `fast`.
+    pub is_fast: bool,
     pub key_positions: KeyPositions,
     /// The reply to a call whose keys cannot be located, from the whole command line. No shard can run such a call.
     keys_error: fn(&Row, &[Bytes]) -> RespValue,
@@ -116,6 +118,7 @@ impl Row {
             flags: &[],
             writes: false,
             blocks: false,
+            is_fast: false,
             keys_error: |_, _| syntax_error(),
             key_positions: KeyPositions::None,
             access: &[],
@@ -169,6 +172,7 @@ impl Row {
         while at < flags.len() {
             self.writes |= matches!(flags[at].as_bytes(), b"write");
             self.blocks |= matches!(flags[at].as_bytes(), b"blocking");
+            self.is_fast |= matches!(flags[at].as_bytes(), b"fast");
             at += 1;
         }
         Row { flags, ..self }
@@ -471,8 +475,8 @@ impl Row {
         match (category, self.categories) {
             ("@write", _) => self.writes,
             ("@read", _) => self.has_flag("readonly") && self.group != "scripting",
-            ("@fast", _) => self.has_flag("fast"),
-            ("@slow", _) => !self.has_flag("fast"),
+            ("@fast", _) => self.is_fast,
+            ("@slow", _) => !self.is_fast,
             ("@admin" | "@dangerous", _) if self.has_flag("admin") => true,
             ("@blocking", _) => self.blocks,
             ("@pubsub", _) if self.has_flag("pubsub") => true,

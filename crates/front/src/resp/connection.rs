@@ -24,7 +24,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -33,15 +33,15 @@ use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
 use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX};
 use raftcache_service::BatchCost;
 
-use self::closing::Closing;
+use self::closing::{Closing, unless_closed};
 use self::ending::Exit;
 use self::parking::{BUSY_BATCHES, CloseWatches};
 use self::wire::{Event, Wire};
 use super::budget::ReservedBuffers;
 use super::clients::departure::ServicePermit;
 use super::clients::{BufferSizes, Client, Endpoints};
-use super::pipeline::Pipeline;
 use super::pipeline::reply_sink::ReplySink as _;
+use super::pipeline::{KEPT_COMMANDS_MAX, Pipeline, PipelineLists};
 use super::session::Session;
 use super::shared::Resp;
 use crate::heavy_polls;
@@ -117,11 +117,9 @@ impl RespConnection {
         self.session.registration.client.idle_timer.wake_on_expiry(&task);
         let at_once = self.service_permit.as_mut().and_then(|permit| permit.close_at_once.take());
         let end = {
-            let work = pin!(self.work_between_parkings());
-            match &at_once {
-                Some(token) => Closing::new(token).run(work).await,
-                None => Some(work.await),
-            }
+            let at_once = at_once.as_ref().map(|token| Closing::new(token, &task));
+            let work = pin!(self.work_between_parkings(&task));
+            unless_closed(work, || at_once.as_ref().is_some_and(Closing::is_cancelled)).await
         };
         self.service_permit = None;
         self.session.tracking = None;
@@ -144,17 +142,20 @@ impl RespConnection {
     async fn work(
         &mut self,
         client: &Client,
-        watches: &mut CloseWatches<'_>,
+        watches: &CloseWatches<'_>,
     ) -> io::Result<Option<Exit>> {
         let resp = Arc::clone(&self.resp);
         if let Some(end) = self.wait_for_capacity().await? {
             return Ok(Some(end));
         }
+        let (mut requests, mut lists) = (Vec::new(), PipelineLists::default());
+        // Nothing was waited for since `resumed`.
+        let mut has_answered = false;
         loop {
-            if client.closing.is_cancelled() {
+            if watches.closing.is_cancelled() {
                 return Ok(Some(self.exit_reason()));
             }
-            let (mut requests, mut broken) = self.parse();
+            let mut broken = self.parse(&mut requests);
             if requests.is_empty() {
                 if let Some(broken) = broken {
                     return Ok(Some(Exit::Refused(broken.reply())));
@@ -165,7 +166,7 @@ impl RespConnection {
                 {
                     return Ok(Some(exit));
                 }
-                self.before_read(partial);
+                self.before_read(partial, std::mem::take(&mut has_answered));
                 if self.should_park(client, partial) {
                     return Ok(None);
                 }
@@ -188,10 +189,12 @@ impl RespConnection {
                     broken = self.fill_batch(&mut requests).await;
                 }
             }
-            let end = self.answer(&resp, client, requests.into()).await?;
+            let mut batch = VecDeque::from(requests);
+            let end = self.answer(&resp, client, &watches.closing, &mut batch, &mut lists).await?;
             if end.is_some() {
                 return Ok(end);
             }
+            (requests, has_answered) = (Vec::from(batch), true);
             if let Some(broken) = broken {
                 return Ok(Some(Exit::Refused(broken.reply())));
             }
@@ -201,12 +204,15 @@ impl RespConnection {
         }
     }
 
-    /// Reports the connection's state before it waits for input. `partial`: a command has begun to arrive.
+    /// Reports the connection's state before it waits for input. `partial`: a command has begun to arrive. `has_answered`:
+    /// `resumed` is the present time.
     #[inline]
-    fn before_read(&mut self, partial: bool) {
+    fn before_read(&mut self, partial: bool, has_answered: bool) {
         if self.wire.output.is_empty() {
             self.session.has_unsent_pop = false;
-            self.set_busy(false);
+            if std::mem::take(&mut self.busy) {
+                self.activity.request_ended_at(if has_answered { self.resumed } else { now() });
+            }
         }
         if self.is_in_long_pipeline {
             if self.share.is_crowded() {
@@ -227,25 +233,27 @@ impl RespConnection {
         &mut self,
         resp: &Resp,
         client: &Client,
-        mut requests: VecDeque<Parsed>,
+        closing: &Closing<'_>,
+        requests: &mut VecDeque<Parsed>,
+        lists: &mut PipelineLists,
     ) -> io::Result<Option<Exit>> {
         let (clients, received) = (&resp.clients, now());
         self.session.registration.received(requests.len(), received);
         // The time, until something was waited for.
         let mut time = Some(received);
-        let from_blocking = self.wire.input.detach_blocking(&mut requests);
+        let from_blocking = self.wire.input.detach_blocking(requests);
         while let Some(first) = requests.front() {
-            let mut behind = VecDeque::new();
+            let mut behind = None;
             if clients.pause.is_on() && !client.closing.is_cancelled() {
                 time = None;
                 if !self.wait_out_pause(client, first).await {
                     return self.wire.check().map(|()| Some(Exit::Killed));
                 }
                 // During a pause, commands are checked one by one.
-                behind = requests.split_off(1);
+                behind = (requests.len() > 1).then(|| requests.split_off(1));
             } else if (1..requests.len()).contains(&from_blocking) {
                 // The memory of the earlier commands is released before the wait.
-                behind = requests.split_off(requests.len() - from_blocking);
+                behind = Some(requests.split_off(requests.len() - from_blocking));
             }
             if self.session.subscriptions.is_some() {
                 self.session.batch_permit = None;
@@ -255,27 +263,26 @@ impl RespConnection {
             if client.closing.is_cancelled() {
                 return Ok(Some(self.exit_reason()));
             }
-            self.wire.has_parsed_input = !behind.is_empty() || !self.parser.is_between_requests();
+            self.wire.has_parsed_input = behind.is_some() || !self.parser.is_between_requests();
             let (began, activity) = (time.take().unwrap_or_else(now), Some(&*self.activity));
             let waited = began.saturating_duration_since(self.activity.read_at().max(self.resumed));
             let (session, wire) = (&mut self.session, &mut self.wire);
-            Pipeline::new(resp, session, wire, activity, waited).run(&mut requests).await;
+            let mut pipeline = Pipeline::new(resp, session, wire, activity, waited);
+            pipeline.reuse(lists);
+            // Pinned, so that it is built in place: it takes kilobytes.
+            pin!(pipeline.run(requests)).await;
+            pipeline.end(lists);
             if self.session.publish_errors() && self.should_fail_over() {
                 return Ok(Some(Exit::Killed));
             }
             self.wire.check()?;
-            // In one write with the replies, so that a client finds them before it uses its cache again.
-            self.wire.put_invalidations();
-            self.follow_subscriptions();
-            self.activity.set_protected(self.session.no_evict);
-            requests.extend(behind);
-            if requests.len() == from_blocking {
-                requests.shrink_to_fit();
-                self.batch_bytes = requests.iter().map(Parsed::bytes).sum();
+            if let Some(behind) = behind {
+                requests.extend(behind);
             }
-            self.resumed = now();
-            self.session.usage.took(self.resumed - began);
-            client.update(|state| state.usage.take(&mut self.session.usage));
+            if requests.len() == from_blocking {
+                self.release_finished(requests);
+            }
+            self.after_run(client, began);
             if self.session.close_after_reply {
                 break;
             }
@@ -283,7 +290,7 @@ impl RespConnection {
                 self.session.batch_permit = None;
                 self.batch_bytes = 0;
                 self.wire.presence.set_in_doubt(false);
-                self.send_replies(client).await?;
+                poll_fn(|cx| Poll::Ready(self.send_replies(cx, closing))).await?;
             }
             if let Some(end) = self.wait_for_capacity().await? {
                 return Ok(Some(end));
@@ -292,15 +299,36 @@ impl RespConnection {
         Ok(None)
     }
 
+    /// Frees the memory of a batch, except that of its remaining `requests`.
+    #[inline]
+    fn release_finished(&mut self, requests: &mut VecDeque<Parsed>) {
+        if requests.capacity() > KEPT_COMMANDS_MAX {
+            requests.shrink_to_fit();
+        }
+        self.batch_bytes = match requests.is_empty() {
+            true => 0,
+            false => requests.iter().map(Parsed::bytes).sum(),
+        };
+    }
+
+    /// Publishes what the commands since `began` have changed and counted.
+    #[inline]
+    fn after_run(&mut self, client: &Client, began: Instant) {
+        // In one write with the replies, so that a client finds them before it uses its cache again.
+        self.wire.put_invalidations();
+        self.follow_subscriptions();
+        self.activity.set_protected(self.session.no_evict);
+        self.resumed = now();
+        let took = self.resumed - began;
+        client.update(|state| state.usage.take_batch(&mut self.session.usage, took));
+    }
+
     /// Starts to write, unless more replies are about to follow.
-    async fn send_replies(&mut self, client: &Client) -> io::Result<()> {
-        if !self.wire.input.is_empty()
-            || self.wire.output.is_empty()
-            || client.closing.is_cancelled()
-        {
+    fn send_replies(&mut self, cx: &mut Context<'_>, closing: &Closing<'_>) -> io::Result<()> {
+        if !self.wire.input.is_empty() || self.wire.output.is_empty() || closing.is_cancelled() {
             return Ok(());
         }
-        poll_fn(|cx| Poll::Ready(self.wire.write_now(cx))).await
+        self.wire.write_now(cx)
     }
 
     /// Waits until `CLIENT PAUSE` lets a command pass. Returns false if the client is gone.
@@ -349,12 +377,10 @@ impl RespConnection {
     }
 
     /// Parses a short batch of the complete commands in the input, up to the first protocol error.
-    fn parse(&mut self) -> (Vec<Parsed>, Option<ProtocolError>) {
-        let mut requests = Vec::new();
+    fn parse(&mut self, requests: &mut Vec<Parsed>) -> Option<ProtocolError> {
         self.batch_bytes = 0;
         let commands_max = self.resp.front.limits.resp.pipeline_commands_max;
-        let broken = self.parse_into(&mut requests, commands_max.min(BatchCost::SHORT_COMMANDS));
-        (requests, broken)
+        self.parse_into(requests, commands_max.min(BatchCost::SHORT_COMMANDS))
     }
 
     /// Adds the complete commands in the input to a batch, until the batch is full.
@@ -368,7 +394,10 @@ impl RespConnection {
         if input_bytes > 0 && self.session.follow_limits(&self.resp.front) {
             self.parser.follow(limits.resp.command, &self.session.limits);
         }
-        while requests.len() < commands_max && self.batch_bytes < TRANSACTION_BYTES_MAX {
+        while !self.wire.input.is_empty()
+            && requests.len() < commands_max
+            && self.batch_bytes < TRANSACTION_BYTES_MAX
+        {
             match self.parser.next(&mut self.wire.input.bytes) {
                 Ok(Some(request)) => {
                     if requests.is_empty() {
@@ -390,7 +419,9 @@ impl RespConnection {
     /// Waits until the connection may hold more.
     async fn wait_for_capacity(&mut self) -> io::Result<Option<Exit>> {
         let mut output_bytes_max = self.resp.front.limits.resp.output_size_max;
-        self.renew_login().await;
+        if !self.session.login.is_current(self.resp.front.service.auth()) {
+            self.renew_login().await;
+        }
         if self.session.login.is_stranger() {
             // Or a few strangers that read no replies would use up the reply budget of all users.
             output_bytes_max = output_bytes_max.min(UNAUTHENTICATED_BYTES_MAX);

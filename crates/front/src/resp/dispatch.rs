@@ -158,12 +158,12 @@ pub(super) fn context<'a>(resp: &Resp, session: &'a mut Session, writes: bool) -
         true => Consistency::Linearizable,
         false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
     };
-    Context {
-        limits: &session.limits,
-        now_ms: *session.burst.wall_ms.get_or_insert_with(|| resp.clock.wall_ms()),
-        consistency,
-        database: session.database,
-    }
+    // Only a time to live is checked against the clock.
+    let now_ms = match writes {
+        true => *session.burst.wall_ms.get_or_insert_with(|| resp.clock.wall_ms()),
+        false => 0,
+    };
+    Context { limits: &session.limits, now_ms, consistency, database: session.database }
 }
 
 /// The `context` for planning a command, with a copy of the session's limits, so that the session is not borrowed.

@@ -88,6 +88,16 @@ pub(super) struct Pipeline<'a, O> {
     behind_last_effect: usize,
 }
 
+/// A busy connection keeps the lists of a batch for the next one, if they have room for at most so many commands.
+pub(super) const KEPT_COMMANDS_MAX: usize = 4;
+
+/// The empty lists that a pipeline leaves to the next one, so that a short batch allocates none.
+#[derive(Default)]
+pub(super) struct PipelineLists {
+    steps: Vec<TransactionStep>,
+    queue: VecDeque<QueuedReply>,
+}
+
 /// The reply to a dispatched command, not yet encoded.
 struct QueuedReply {
     reply: PendingReply,
@@ -129,6 +139,24 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             span: ShardSpan::Needed,
             behind: 0,
             behind_last_effect: usize::MAX,
+        }
+    }
+
+    /// Takes the lists that `end` has left. Call it before `run`.
+    #[inline]
+    pub(super) fn reuse(&mut self, lists: &mut PipelineLists) {
+        std::mem::swap(&mut self.steps, &mut lists.steps);
+        std::mem::swap(&mut self.queue, &mut lists.queue);
+    }
+
+    /// Leaves the lists to the next pipeline, unless they are large (INV-8).
+    #[inline]
+    pub(super) fn end(mut self, lists: &mut PipelineLists) {
+        if self.steps.capacity().max(self.queue.capacity()) <= KEPT_COMMANDS_MAX
+            && self.steps.is_empty()
+            && self.queue.is_empty()
+        {
+            self.reuse(lists);
         }
     }
 

@@ -25,7 +25,7 @@ use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
 use super::statistics::ErrorCounts;
-use super::statistics::usage::Usage;
+use super::statistics::usage::BatchUsage;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 use super::transaction::phases::QueueOrder;
@@ -80,7 +80,7 @@ pub(super) struct Session {
     /// The table name of the command dispatched last; empty if it was refused.
     pub(super) command: &'static str,
     /// Command statistics not yet published to the client registry.
-    pub(super) usage: Usage,
+    pub(super) usage: BatchUsage,
     /// Error replies since `publish_errors`.
     pub(super) errors: ErrorCounts,
     /// The last command as `CLIENT LIST` shows it: also one that was refused.
@@ -239,7 +239,7 @@ impl Session {
             value_replies_max: VALUE_REPLIES_INITIAL,
             yields: false,
             command: "",
-            usage: Usage::default(),
+            usage: BatchUsage::default(),
             errors: ErrorCounts::default(),
             last_command: "",
             burst: Burst::default(),

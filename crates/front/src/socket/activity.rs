@@ -154,8 +154,7 @@ impl Activity {
 
     /// Microseconds since the connection was accepted.
     pub fn now_us(&self) -> u64 {
-        u64::try_from(now().saturating_duration_since(self.accepted).as_micros())
-            .unwrap_or(u64::MAX)
+        us(now().saturating_duration_since(self.accepted))
     }
 
     /// The instant `us` microseconds after the connection was accepted.
@@ -211,7 +210,11 @@ impl Activity {
 
     /// The response was handed over, or the request was cancelled.
     pub(crate) fn request_ended(&self) {
-        self.used_us.store(self.now_us(), Ordering::Relaxed);
+        self.request_ended_at(now());
+    }
+
+    pub(crate) fn request_ended_at(&self, at: Instant) {
+        self.used_us.store(us(at.saturating_duration_since(self.accepted)), Ordering::Relaxed);
         let before = self.requests.fetch_sub(1, Ordering::Relaxed);
         assert!(before > 0, "a request ended that had not begun");
     }

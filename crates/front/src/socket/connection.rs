@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt as _;
 use prometheus::{IntCounterVec, IntGauge};
@@ -13,6 +13,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
 use raftcache_client::shared::cork::Corked;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::task::coop;
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
@@ -29,6 +30,8 @@ pub struct Connection {
     /// Fires when the next verdict is due.
     timer: Pin<Box<Sleep>>,
     check_us: u64,
+    /// The task that both `timer` and a reclaim wake, so that its next wait for input registers with neither.
+    reader: Option<Waker>,
     /// Since when the socket has taken nothing of what was to be written.
     blocked_us: Option<u64>,
     /// Until the first byte: a stopping node waits for no first request.
@@ -62,6 +65,7 @@ impl Connection {
             activity,
             timer,
             check_us,
+            reader: None,
             blocked_us,
             silent,
             read_bytes_max: usize::MAX,
@@ -131,6 +135,7 @@ impl Connection {
 
     /// Ready when the connection is to be closed; otherwise the task is woken when it may be.
     fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
+        self.reader = None;
         loop {
             ready!(self.timer.as_mut().poll(cx));
             match self.activity.verdict(self.activity.now_us(), self.blocked_us) {
@@ -142,6 +147,8 @@ impl Connection {
 
     fn check_at(&mut self, check_us: u64) {
         self.check_us = check_us;
+        // A timer that has fired has forgotten its task.
+        self.reader = None;
         let at: Instant = self.activity.at(check_us);
         self.timer.as_mut().reset(at);
     }
@@ -170,6 +177,25 @@ impl Connection {
             }
             CloseReason::Stalled => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
         }
+    }
+
+    /// Enforces the time-outs and a reclaim while a read would block.
+    fn poll_read_blocked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.reader.as_ref().is_some_and(|reader| reader.will_wake(cx.waker()))
+            && !self.timer.is_elapsed()
+        {
+            return Poll::Pending;
+        }
+        self.activity.wake_on_reclaim(cx.waker());
+        if self.activity.is_reclaimed() {
+            return Poll::Ready(Ok(()));
+        }
+        let polled = self.poll_blocked(cx);
+        // A task that has used up its budget has not reached the timer.
+        if polled.is_pending() && coop::has_budget_remaining() {
+            self.reader = Some(cx.waker().clone());
+        }
+        polled
     }
 
     /// Notes whether the socket takes what is written.
@@ -244,11 +270,7 @@ impl AsyncRead for Connection {
             this.silent = None;
             return Poll::Ready(Ok(()));
         }
-        this.activity.wake_on_reclaim(cx.waker());
-        if this.activity.is_reclaimed() {
-            return Poll::Ready(Ok(()));
-        }
-        this.poll_blocked(cx)
+        this.poll_read_blocked(cx)
     }
 }
 

@@ -83,8 +83,8 @@ impl std::fmt::Debug for Plan {
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     pub limits: &'a Limits,
-    /// The wall clock in Unix milliseconds. It only decides whether Redis would refuse a deadline, or the deadline
-    /// has passed. Relative times stay relative to log time.
+    /// The wall clock in Unix milliseconds. It only decides whether Redis would refuse a time to live, so it may be 0
+    /// for a command without the flag `write`. Relative times stay relative to log time.
     pub now_ms: u64,
     pub consistency: Consistency,
     pub database: Database,

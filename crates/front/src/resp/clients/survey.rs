@@ -23,20 +23,26 @@ impl ClientTraffic {
     #[inline]
     pub(in crate::resp) fn on_read(&self, bytes: usize) {
         let [read_bytes, _, reads, _] = &self.0;
-        read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        reads.fetch_add(1, Ordering::Relaxed);
+        add(read_bytes, bytes as u64);
+        add(reads, 1);
     }
 
     #[inline]
     pub(in crate::resp) fn on_write(&self, bytes: usize) {
         let [_, written_bytes, _, writes] = &self.0;
-        written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        writes.fetch_add(1, Ordering::Relaxed);
+        add(written_bytes, bytes as u64);
+        add(writes, 1);
     }
 
     pub(super) fn added_to(&self, totals: TrafficTotals) -> TrafficTotals {
         std::array::from_fn(|at| totals[at] + self.0[at].load(Ordering::Relaxed))
     }
+}
+
+/// Only the connection writes its counters, so they need no locked instruction.
+#[inline]
+fn add(counter: &AtomicU64, more: u64) {
+    counter.store(counter.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
 }
 
 /// What disconnected clients have counted, and the last survey.

@@ -6,34 +6,37 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Waker;
 
 use super::RespConnection;
-use super::closing::Closing;
+use super::closing::{Closing, unless_closed};
 use super::ending::Exit;
 use super::wire::Event;
 use crate::resp::clients::Client;
-use crate::resp::statistics::usage::Usage;
+use crate::resp::statistics::usage::BatchUsage;
 
 /// A connection counts as busy after so many batches. A library's handshake has fewer, so new pools are parked at once.
 pub(super) const BUSY_BATCHES: u8 = 8;
 
 /// What ends a wait for input.
 pub(super) struct CloseWatches<'a> {
-    closing: Closing<'a>,
+    pub(super) closing: Closing<'a>,
     when_idle: Option<Closing<'a>>,
 }
 
 impl RespConnection {
-    pub(super) async fn work_between_parkings(&mut self) -> io::Result<Exit> {
+    pub(super) async fn work_between_parkings(&mut self, task: &Waker) -> io::Result<Exit> {
         let client = Arc::clone(&self.session.registration.client);
         let when_idle = self.service_permit.as_ref().map(|permit| permit.close_when_idle.clone());
-        let closing = Closing::new(&client.closing);
-        let mut watches = CloseWatches { closing, when_idle: when_idle.as_ref().map(Closing::new) };
+        let watches = CloseWatches {
+            closing: Closing::new(&client.closing, task),
+            when_idle: when_idle.as_ref().map(|token| Closing::new(token, task)),
+        };
         loop {
-            if let Some(exit) = self.wait_for_input(&mut watches, false).await? {
+            if let Some(exit) = self.wait_for_input(&watches, false).await? {
                 return Ok(exit);
             }
-            if let Some(exit) = Box::pin(self.work(&client, &mut watches)).await? {
+            if let Some(exit) = Box::pin(self.work(&client, &watches)).await? {
                 return Ok(exit);
             }
             self.park(&client);
@@ -61,7 +64,7 @@ impl RespConnection {
         }
         client.idle_timer.stop();
         self.wire.release_buffers();
-        self.session.usage = Usage::default();
+        self.session.usage = BatchUsage::default();
         self.session.registration.hand_over_usage();
         self.hold();
     }
@@ -69,22 +72,21 @@ impl RespConnection {
     /// Waits for the wire's next event. `partial`: a command has begun to arrive.
     pub(super) async fn wait_for_input(
         &mut self,
-        CloseWatches { closing, when_idle }: &mut CloseWatches<'_>,
+        watches: &CloseWatches<'_>,
         partial: bool,
     ) -> io::Result<Option<Exit>> {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
-        let event = match (&self.session.subscriptions, when_idle) {
-            (None, Some(when_idle)) if !partial && !self.busy => {
-                let next = pin!(self.wire.next(output_bytes_max));
-                match closing.run(pin!(when_idle.run(next))).await {
-                    Some(None) => return Ok(Some(Exit::Stopped)),
-                    event => event.flatten(),
-                }
-            }
-            (None, _) => closing.run(pin!(self.wire.next(output_bytes_max))).await,
-            _ => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
+        let is_subscriber = self.session.subscriptions.is_some();
+        let is_idle = !(partial || self.busy || is_subscriber);
+        let is_stopped =
+            || is_idle && watches.when_idle.as_ref().is_some_and(Closing::is_cancelled);
+        let is_closed = || watches.closing.is_cancelled() || is_stopped();
+        let event = match is_subscriber {
+            false => unless_closed(pin!(self.wire.next(output_bytes_max)), is_closed).await,
+            true => unless_closed(Box::pin(self.next_subscribed()).as_mut(), is_closed).await,
         };
         Ok(match event.transpose()? {
+            None if is_stopped() => Some(Exit::Stopped),
             None => Some(self.exit_reason()),
             Some(Event::End) => Some(Exit::Done),
             Some(Event::Read | Event::Drained) => None,

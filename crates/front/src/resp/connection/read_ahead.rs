@@ -78,7 +78,8 @@ mod tests {
     /// The commands of the first batch, which begins with `batch_bytes`.
     async fn first_batch(connection: &mut RespConnection, batch_bytes: usize) -> usize {
         connection.wire.next(usize::MAX).await.unwrap();
-        let (mut requests, _) = connection.parse();
+        let mut requests = Vec::new();
+        assert_eq!(connection.parse(&mut requests), None);
         connection.batch_bytes += batch_bytes;
         let broken = connection.fill_batch(&mut requests).await;
         assert_eq!(broken, None);

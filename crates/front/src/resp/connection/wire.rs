@@ -104,10 +104,14 @@ impl Wire {
 
     /// Waits for input, and writes replies meanwhile. Returns no input while more than `output_bytes_max` are
     /// unwritten (backpressure).
-    pub(in crate::resp) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
+    #[inline]
+    pub(in crate::resp) fn next(
+        &mut self,
+        output_bytes_max: usize,
+    ) -> impl Future<Output = io::Result<Event>> {
         let full = self.output.len() > output_bytes_max;
         let waited = !self.output.is_empty();
-        poll_fn(|cx| {
+        poll_fn(move |cx| {
             let wrote = self.poll_write_pushes(cx)?;
             if full {
                 let drained = wrote.is_ready() || self.output.len() <= output_bytes_max;
@@ -125,7 +129,6 @@ impl Wire {
                 read => read,
             }
         })
-        .await
     }
 
     /// Whether the connection has kept its buffers for long enough. Pushes give a parked one new buffers.
@@ -343,8 +346,9 @@ impl Wire {
     /// Writes the output, and refills an empty output with pushes. Only waits between replies use it.
     fn poll_write_pushes(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         let written = self.poll_write_invalidations(cx)?;
-        let Some(feed) = self.pushes.clone().filter(|_| written.is_ready()) else {
-            return Ok(written);
+        let feed = match &self.pushes {
+            Some(feed) if written.is_ready() => Arc::clone(feed),
+            _ => return Ok(written),
         };
         feed.queue.wake_on_push(cx.waker());
         if feed.put_some(feed.queue.waiting(), self) == 0 {

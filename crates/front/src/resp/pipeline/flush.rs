@@ -33,11 +33,14 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     /// Executes a batch without scripts and transactions.
     pub(super) async fn flush_commands(&mut self) {
-        if self.queue.len() == 1 && self.steps.len() == 1 && self.sink.len() == 0 {
+        if self.queue.len() == 1
+            && self.steps.len() == 1
+            && self.sink.len() == 0
+            && let Some(step) = self.steps.pop()
+        {
             // One step cannot be split, and no earlier reply can make room for a retry.
             let budget = self.reply_budget(self.session.limits.reads_reply_size_max).queueing();
-            let steps = std::mem::take(&mut self.steps);
-            let operation = self.join_steps(steps);
+            let operation = self.operation_of(step);
             let response = self.execute_until(operation, &mut None, &budget).await;
             let result = response.and_then(Response::into_shard);
             self.encode_first(&mut once(result.inspect_err(|error| budget.refused(error))));
@@ -192,15 +195,21 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     pub(super) fn join_steps(&self, mut steps: Vec<TransactionStep>) -> Operation {
+        if steps.len() == 1
+            && let Some(step) = steps.pop()
+        {
+            return self.operation_of(step);
+        }
         let consistency = self.reads.unwrap_or_default();
-        match (steps.pop(), steps.is_empty()) {
-            (Some(TransactionStep::Write(command)), true) => command.into(),
-            (Some(TransactionStep::Read(query)), true) => {
-                ShardOp::Read { query, consistency }.into()
-            }
-            (last, _) => {
-                steps.extend(last);
-                Operation::Multi(Multi { steps, consistency, ..Multi::default() })
+        Operation::Multi(Multi { steps, consistency, ..Multi::default() })
+    }
+
+    #[inline]
+    fn operation_of(&self, step: TransactionStep) -> Operation {
+        match step {
+            TransactionStep::Write(command) => command.into(),
+            TransactionStep::Read(query) => {
+                ShardOp::Read { query, consistency: self.reads.unwrap_or_default() }.into()
             }
         }
     }

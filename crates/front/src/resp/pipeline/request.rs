@@ -116,7 +116,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         let (kind, length) = (operation.kind(), RequestLength::of(&operation));
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
-        let mut call = RequestContext { authorization, client, continues, ..self.call() };
+        let started = now();
+        let mut call = RequestContext { authorization, client, continues, ..self.call_at(started) };
         call.deadline = *deadline.get_or_insert(call.deadline);
         self.session.written.record(&operation, call.span);
         if let Some(tracking) = &mut self.session.tracking {
@@ -129,7 +130,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         let result = {
             let budget = own.as_ref().unwrap_or(budget);
             // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
-            let mut run = pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+            let mut run =
+                pin!(self.resp.front.run_from(started, kind, Ok((operation, None)), call, budget));
             let permit = &mut self.session.batch_permit;
             let run = pin!(poll_fn(|cx| {
                 let polled = run.as_mut().poll(cx);
@@ -181,7 +183,11 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     pub(super) fn call(&self) -> RequestContext<'a> {
-        let at = now();
+        self.call_at(now())
+    }
+
+    #[inline]
+    fn call_at(&self, at: Instant) -> RequestContext<'a> {
         let arrived = at.checked_sub(self.waited).unwrap_or(at);
         let deadline = self.resp.front.deadline(arrived, None);
         RequestContext {

@@ -47,7 +47,7 @@ impl RequestLength {
     #[inline]
     fn of_query(query: &Query) -> Self {
         match query {
-            Query::Call(call) if row_of(call.id).is_some_and(|row| !row.has_flag("fast")) => {
+            Query::Call(call) if row_of(call.id).is_some_and(|row| !row.is_fast) => {
                 RequestLength::LongRead
             }
             _ => RequestLength::ShortRead,

@@ -51,19 +51,53 @@ impl Calls {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(in crate::resp) struct Usage {
     commands: Vec<(&'static str, Calls)>,
-    /// The time that blocking commands have waited since the last `took`.
+}
+
+/// What a batch has counted of one command. The fields are those of [`Calls`].
+#[derive(Debug, Default)]
+pub(in crate::resp) struct BatchCalls {
+    pub(in crate::resp) calls: u64,
+    pub(in crate::resp) rejected: u64,
+    pub(in crate::resp) failed: u64,
+}
+
+/// The commands of the running batch, whose time is not known yet.
+#[derive(Debug, Default)]
+pub(in crate::resp) struct BatchUsage {
+    commands: Vec<(&'static str, BatchCalls)>,
+    /// The time that its blocking commands have waited.
     excluded: Duration,
+}
+
+/// The counts of a command, by its name in the table.
+#[inline]
+fn counts_of<'a, T: Default>(
+    commands: &'a mut Vec<(&'static str, T)>,
+    command: &'static str,
+) -> &'a mut T {
+    let is_named = |name: &str| std::ptr::eq(name, command) || name == command;
+    let at = commands.iter().position(|(name, _)| is_named(name)).unwrap_or_else(|| {
+        commands.push((command, T::default()));
+        commands.len() - 1
+    });
+    &mut commands[at].1
+}
+
+impl BatchUsage {
+    pub(in crate::resp) fn of(&mut self, command: &'static str) -> &mut BatchCalls {
+        counts_of(&mut self.commands, command)
+    }
+
+    /// Leaves a wait out of the batch's time.
+    pub(in crate::resp) fn exclude(&mut self, waited: Duration) {
+        self.excluded += waited;
+    }
 }
 
 impl Usage {
     /// What is counted of a command, by its name in the table.
     pub(in crate::resp) fn of(&mut self, command: &'static str) -> &mut Calls {
-        let is_named = |name: &str| std::ptr::eq(name, command) || name == command;
-        let at = self.commands.iter().position(|(name, _)| is_named(name)).unwrap_or_else(|| {
-            self.commands.push((command, Calls::default()));
-            self.commands.len() - 1
-        });
-        &mut self.commands[at].1
+        counts_of(&mut self.commands, command)
     }
 
     /// The calls of all commands.
@@ -71,22 +105,20 @@ impl Usage {
         self.commands.iter().map(|(_, calls)| calls.calls).sum()
     }
 
-    /// Leaves a wait out of the next `took`.
-    pub(in crate::resp) fn exclude(&mut self, waited: Duration) {
-        self.excluded += waited;
-    }
-
-    /// Spreads `time` over the calls counted so far.
-    pub(in crate::resp) fn took(&mut self, time: Duration) {
-        let time = time.saturating_sub(std::mem::take(&mut self.excluded));
-        let calls = self.commands.iter().map(|(_, calls)| calls.calls).sum::<u64>().max(1);
-        let calls = u32::try_from(calls).unwrap_or(u32::MAX);
-        let each_us = (time / calls).as_micros();
+    /// Takes over what a batch counted, and leaves it empty. Its calls share `time` equally.
+    pub(in crate::resp) fn take_batch(&mut self, batch: &mut BatchUsage, time: Duration) {
+        let time = time.saturating_sub(std::mem::take(&mut batch.excluded));
+        let time_ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let calls = batch.commands.iter().map(|(_, own)| own.calls).sum::<u64>().max(1);
+        let each_us = time_ns / calls / 1_000;
         let bucket = (each_us.next_power_of_two().ilog2() as usize).min(BUCKETS - 1);
-        for (_, counted) in &mut self.commands {
-            counted.buckets[bucket] += counted.calls;
-            let own = u32::try_from(counted.calls).unwrap_or(u32::MAX);
-            counted.time += time * own / calls;
+        while let Some((name, own)) = batch.commands.pop() {
+            let counted = self.of(name);
+            counted.calls += own.calls;
+            counted.rejected += own.rejected;
+            counted.failed += own.failed;
+            counted.buckets[bucket] += own.calls;
+            counted.time += Duration::from_nanos(time_ns.saturating_mul(own.calls) / calls);
         }
     }
 
@@ -111,12 +143,13 @@ mod tests {
 
     #[test]
     fn commands_that_came_together_share_their_time() {
-        let mut usage = Usage::default();
-        usage.of("set").calls += 3;
-        usage.of("get").calls += 1;
-        usage.of("get").failed += 1;
-        usage.of("del").rejected += 1;
-        usage.took(Duration::from_micros(400));
+        let (mut usage, mut batch) = (Usage::default(), BatchUsage::default());
+        batch.of("set").calls += 3;
+        batch.of("get").calls += 1;
+        batch.of("get").failed += 1;
+        batch.of("del").rejected += 1;
+        batch.exclude(Duration::from_micros(100));
+        usage.take_batch(&mut batch, Duration::from_micros(500));
         let mut all = Usage::default();
         all.of("get").calls += 1;
         all.take(&mut usage);
@@ -139,11 +172,10 @@ mod tests {
 
     #[test]
     fn buckets_are_cumulative_and_include_their_bound() {
-        let (mut all, mut batch) = (Usage::default(), Usage::default());
+        let (mut all, mut batch) = (Usage::default(), BatchUsage::default());
         for us in [0, 3, 4, 5, 60_000_000] {
             batch.of("get").calls += 1;
-            batch.took(Duration::from_micros(us));
-            all.take(&mut batch);
+            all.take_batch(&mut batch, Duration::from_micros(us));
         }
         let buckets: Vec<_> = all.of("get").cumulative().collect();
         assert_eq!(buckets, [(1, 1), (4, 3), (8, 4), (1 << 20, 5)]);

@@ -11,7 +11,7 @@ use crate::metrics::FrontMetrics;
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 use crate::resp::statistics::InfoTotals;
-use crate::resp::statistics::usage::Usage;
+use crate::resp::statistics::usage::BatchUsage;
 
 /// The totals since the start, without the key events.
 fn totals(resp: &Resp) -> InfoTotals {
@@ -48,7 +48,7 @@ pub(in crate::resp) async fn reset_statistics(resp: &Resp, session: &mut Session
         .done("reset the node's statistics");
     session.publish_errors();
     resp.clients.reset_statistics(InfoTotals { cluster_events, node_events, ..totals(resp) });
-    session.usage = Usage::default();
+    session.usage = BatchUsage::default();
     session.usage.of("config|resetstat").calls = 1;
     RespValue::OK
 }
