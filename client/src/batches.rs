@@ -202,7 +202,7 @@ impl Client {
     }
 
     /// Runs a batch as one transaction, or not at all if a watch fails. The keys may belong to any shards. It is
-    /// faster if they share one `{hash tag}`.
+    /// faster if they share one `{hash tag}`. Reads without watches usually need no log entry.
     ///
     /// # Errors
     /// Fails as [`Client::set`] does, or with `cross_shard` if the keys belong to several shards of a cluster below level 3.
@@ -212,11 +212,13 @@ impl Client {
         let Some(slot) = steps.first().map(|step| step.slot).or(watched) else {
             return Ok(Transacted::Done(Vec::new()));
         };
-        let ticket = self.ticket()?;
+        // Under a request id, the node would log even reads.
+        let is_read = watches.is_empty() && !steps.iter().any(|step| step.writes);
+        let ticket = if is_read { None } else { Some(self.ticket()?) };
         let message = pb::BatchRequest {
             atomic: true,
             watches: watches.iter().map(Watch::message).collect(),
-            request_id: Some(ticket.id()),
+            request_id: ticket.as_ref().map(|ticket| ticket.id()),
             ..message(&steps, Consistency::Linearizable)
         };
         let mut known = Known::new(steps);
@@ -228,7 +230,11 @@ impl Client {
             Answer::Batch(reply) => known.take_all(reply.results, before).map(|()| None),
             _ => other_answer("a transaction"),
         };
-        let aborted = self.run(Task::write(Ask::Batch(message), slot), read).await?;
+        let task = match is_read {
+            true => Task::read(Ask::Batch(message), slot, Consistency::Linearizable),
+            false => Task::write(Ask::Batch(message), slot),
+        };
+        let aborted = self.run(task, read).await?;
         Ok(aborted.unwrap_or_else(|| Transacted::Done(known.end(None))))
     }
 

@@ -25,6 +25,8 @@ const CASES: &[&str] = &[
     "BITOP OR a b c @",
     "COPY @ b REPLACE",
     "MULTI;GET @;INCR {@}n;EXEC",
+    "MULTI;GET @;GET a;EXEC",
+    "CLIENT NO-TOUCH ON;MULTI;GET @;GETBIT @ 1;EXEC",
     "MULTI;BITCOUNT @;DEL a b c;EXEC",
     "EVAL return(redis.call('GET',KEYS[1])) 1 @",
     "EVAL return(redis.call('SETNX',KEYS[1],2)) 1 @",

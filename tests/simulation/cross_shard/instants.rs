@@ -51,14 +51,21 @@ async fn spread_keys(cluster: &Cluster) -> [String; 3] {
     shards.map(|of| keys().find(|key| table.owner(slot_of(key.as_bytes())) == Some(of)).unwrap())
 }
 
-async fn mget(cluster: &Cluster, node: u64, keys: &[String]) -> Vec<i64> {
+/// Reads with `MGET`, or with a transaction as a client sends it under `resp.cross_shard = "per-shard"`.
+async fn read_keys(
+    cluster: &Cluster,
+    node: u64,
+    keys: &[String],
+    is_transaction: bool,
+) -> Vec<i64> {
+    let line = format!("mget {}", keys.join(" "));
     let request = Request {
-        operation: pipeline(&format!("mget {}", keys.join(" "))),
+        operation: if is_transaction { transaction(&line) } else { pipeline(&line) },
         request_id: None,
         arrived: now(),
         deadline: soon(),
         extension_s: 0,
-        span: ShardSpan::Whole,
+        span: if is_transaction { ShardSpan::Needed } else { ShardSpan::Whole },
         trace: 0,
         budget: Default::default(),
     };
@@ -77,14 +84,15 @@ fn keys_at_rest_are_read_without_a_batch() {
         for value in 1..=3 {
             put(&cluster, 1, &keys[1], &value.to_string()).await.unwrap();
             for node in [1, 2, 3, 3] {
-                assert_eq!(mget(&cluster, node, &keys).await, [0, value, 0]);
+                assert_eq!(read_keys(&cluster, node, &keys, false).await, [0, value, 0]);
+                assert_eq!(read_keys(&cluster, node, &keys, true).await, [0, value, 0]);
             }
         }
     });
 }
 
 /// One client counts in two keys, the first one first. A distant node reads both.
-fn reads_show_instants() -> bool {
+fn reads_show_instants(is_transaction: bool) -> bool {
     simulate(Plan::steady(1, 3), async |cluster| {
         let keys = spread_keys(&cluster).await;
         let (writer, reader) = (leader(&cluster, 0).0, leader(&cluster, 2).0);
@@ -96,7 +104,7 @@ fn reads_show_instants() -> bool {
         };
         let reads = async {
             for _ in 0..40 {
-                let read = mget(&cluster, reader, &keys[..2]).await;
+                let read = read_keys(&cluster, reader, &keys[..2], is_transaction).await;
                 if !(0..=1).contains(&(read[0] - read[1])) {
                     return false;
                 }
@@ -113,9 +121,16 @@ fn reads_show_instants() -> bool {
 
 #[test]
 fn without_marks_a_read_shows_two_instants() {
-    assert!(reads_show_instants());
+    assert!(reads_show_instants(false));
     let _disabled = disable(Safeguard::BaselinesFirst);
-    assert!(!reads_show_instants());
+    assert!(!reads_show_instants(false));
+}
+
+#[test]
+fn without_baselines_a_transaction_of_reads_shows_two_instants() {
+    assert!(reads_show_instants(true));
+    let _disabled = disable(Safeguard::ReadTransactionsAtOnce);
+    assert!(!reads_show_instants(true));
 }
 
 async fn backed_up(cluster: &Cluster, backup: u64, shard: u16, key: &str) -> i64 {

@@ -139,7 +139,10 @@ fn transactions_are_strictly_serializable() {
         outcome
     });
     let answered = answered.into_inner();
-    assert!(answered.len() == 3 * FORMS.len() || seeds.len() == 1, "only {answered:?} succeeded");
+    assert!(
+        answered.len() == 3 * FORMS.len() + 1 || seeds.len() == 1,
+        "only {answered:?} succeeded"
+    );
 }
 
 #[test]

@@ -80,6 +80,12 @@ async fn perform(client: &mut Client, operation: Operation, may_retry: bool) -> 
     Some(Performed { span, response: None })
 }
 
+/// Whether a transaction ran as a read. A read inside a log entry shows no index.
+fn is_unlogged(response: &Response) -> bool {
+    let Response::Multi(steps) = response else { return false };
+    matches!(steps.first(), Some(Ok(ShardAnswer::Read { freshness, .. })) if freshness.index > 0)
+}
+
 /// Operations by their group of keys.
 struct Recorded<S>(Mutex<history::Keys<S>>);
 
@@ -140,7 +146,8 @@ pub struct Workloads {
     lists: Recorded<Transaction>,
     banks: Recorded<Step>,
     jobs: Recorded<JobStep>,
-    /// The forms in which a transaction on lists, a read of a bank and a transfer have succeeded.
+    /// The forms in which a transaction on lists, a read of a bank and a transfer have succeeded. A transaction that has
+    /// read a bank without a log entry counts once more.
     pub answered: Mutex<BTreeSet<(&'static str, Form)>>,
 }
 
@@ -245,6 +252,9 @@ impl Workloads {
         let Performed { span, response } = perform(client, operation, false).await?;
         self.banks.push(client, bank, span, Step::Read(values(response.as_ref()?).concat()));
         self.answered.lock().insert(("read", form));
+        if form == Form::Transaction && response.as_ref().is_some_and(is_unlogged) {
+            self.answered.lock().insert(("read without a log entry", form));
+        }
         response
     }
 

@@ -1,4 +1,4 @@
-//! INV-9: an `MGET` on one shard shows one state, also if it takes several rounds.
+//! INV-9: an `MGET` or a transaction of reads on one shard shows one state, also if it takes several rounds.
 
 use std::cell::Cell;
 
@@ -7,7 +7,7 @@ use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::{NodeId, ShardId};
 use tokio::time::sleep;
 
-use super::redis_client::{RedisClient, RedisPort};
+use super::redis_client::{RedisClient, RedisPort, multi};
 use super::waiting::{Verdict, needs};
 use super::{FOLLOWER, LEADER, ROUND, fixed_delay, gather_leaders};
 use crate::cluster::Cluster;
@@ -23,6 +23,8 @@ struct Reader {
     padding_bytes: usize,
     /// The nodes lose their connection during each read.
     loses_link: bool,
+    /// A transaction of `GET`s takes the place of the `MGET`.
+    is_transaction: bool,
 }
 
 impl Reader {
@@ -40,8 +42,11 @@ impl Reader {
         let reads = async {
             let node = if self.is_at_leader { LEADER } else { FOLLOWER };
             let mut client = RedisClient::connect_at(cluster, node, &self.port).unwrap();
-            let lines =
-                [self.before.clone(), vec![format!("MGET {}", self.keys.join(" "))]].concat();
+            let read = match self.is_transaction {
+                true => multi(self.keys.iter().map(|key| format!("GET {key}"))),
+                false => vec![format!("MGET {}", self.keys.join(" "))],
+            };
+            let lines = [self.before.clone(), read].concat();
             let mut verdict = Ok(());
             for _ in 0..10 {
                 sleep(ROUND * 10).await;
@@ -96,6 +101,17 @@ fn without_a_whole_retry_an_mget_above_the_reply_budget_sees_half_of_an_mset() {
                 ..Reader::default()
             };
             reader.port.limits.resp.output_size_max = 250_000;
+            reader.run(cluster).await
+        });
+    }
+}
+
+#[test]
+fn without_baselines_a_transaction_of_several_rounds_sees_half_of_an_mset() {
+    for (count, loses_link) in [(2, true), (ORDINARY_ENTRY_STEPS_MAX + 1, false)] {
+        needs(Safeguard::CommandReadsAtOnce, "half", &fixed_delay(1), async |cluster| {
+            let keys = Vec::from_iter((0..count).map(|at| format!("k{at}")));
+            let reader = Reader { keys, loses_link, is_transaction: true, ..Reader::default() };
             reader.run(cluster).await
         });
     }

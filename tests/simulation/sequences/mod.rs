@@ -9,6 +9,7 @@ mod checker;
 mod faults;
 mod giving_up;
 mod items;
+mod read_transactions;
 pub mod redis_client;
 mod rounds;
 mod rules;

@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::now;
 use tokio::time::sleep;
 
 use super::redis_client::{RedisClient, eval, multi};
-use super::{LEADER, ROUND, fixed_delay, gather_leaders, ms};
+use super::{FOLLOWER, LEADER, ROUND, fixed_delay, gather_leaders, ms};
 use crate::cluster::Cluster;
 use crate::run::simulate;
 
@@ -37,6 +37,9 @@ enum Shape {
     WatchedTransaction,
     Job,
     PushToWaiters,
+    Mget,
+    ReadTransaction,
+    ReadTransactions,
 }
 
 /// The most rounds and the most entries, each on one shard and on six. A batch takes two entries on each of its shards.
@@ -90,6 +93,13 @@ fn pipelines(shape: Shape) -> Vec<Vec<String>> {
             vec![vec![add_job(0)], vec![move_job("waiting active")], vec![move_job("active done")]]
         }
         Shape::PushToWaiters => vec![vec!["LPUSH queue:2 job".to_owned()]],
+        Shape::Mget => {
+            vec![vec![format!("MGET{}", String::from_iter((0..10).map(|at| format!(" key:{at}"))))]]
+        }
+        Shape::ReadTransaction => vec![multi((0..10).map(get))],
+        Shape::ReadTransactions => {
+            vec![(0..25).flat_map(|at| multi([get(at), get(at + 25)])).collect()]
+        }
         Shape::Scan => unreachable!("each call depends on the last reply"),
     }
 }
@@ -170,4 +180,26 @@ fn shapes_meet_their_targets_on_one_shard() {
 #[test]
 fn shapes_meet_their_targets_on_six_shards() {
     meets_targets(6);
+}
+
+/// The leaders of the six shards stay spread.
+#[test]
+fn transactions_of_reads_take_the_rounds_of_mget_and_no_entry() {
+    for shards in [1, 6] {
+        simulate(fixed_delay(shards), async |cluster| {
+            if shards == 1 {
+                gather_leaders(&cluster).await;
+            }
+            let sets = Vec::from_iter((0..50).map(|at| format!("SET key:{at} 1")));
+            RedisClient::to(&cluster, LEADER).must(&sets).await;
+            for node in [LEADER, FOLLOWER] {
+                let mut client = RedisClient::to(&cluster, node);
+                let (rounds, _) = measure(&cluster, &mut client, Shape::Mget).await;
+                for shape in [Shape::ReadTransaction, Shape::ReadTransactions] {
+                    let found = measure(&cluster, &mut client, shape).await;
+                    assert_eq!(found, (rounds, 0), "{shape:?}, {shards} shards, node {node}");
+                }
+            }
+        });
+    }
 }

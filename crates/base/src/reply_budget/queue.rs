@@ -87,6 +87,13 @@ impl ReplyBudget {
         self.held.as_ref().is_some_and(|held| held.grant.missing_bytes.load(Relaxed) > 0)
     }
 
+    /// Forgets the values that did not fit, before an attempt that measures them again.
+    pub fn forget_missing(&self) {
+        if let Some(held) = &self.held {
+            held.grant.missing_bytes.store(0, Relaxed);
+        }
+    }
+
     /// Waits until the reply may grow to `bytes`. Cancel safe.
     pub async fn wait_for(&self, bytes: usize) {
         let Some(held) = &self.held else { return };

@@ -251,8 +251,8 @@ const CLIENT: &[Row] = &[
     Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
         .note("As in Redis 7.2, from level 3 on. A read in a log entry still counts as a use, because the entry does \
-            not carry this mode: in a transaction, a script, or an `MGET` or `EXISTS` over shards that writes \
-            interrupt. Reads are confirmed by a quorum, also after `READONLY`."),
+            not carry this mode: in a script, in a transaction that writes or watches, or in an `MGET`, `EXISTS` or \
+            transaction that writes interrupt. Reads are confirmed by a quorum, also after `READONLY`."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Stop processing commands from clients for some time")
         .note("Does not block `UNPAUSE`, gRPC clients, HTTP clients or the clients of other nodes."),

@@ -136,6 +136,14 @@ pub enum Safeguard {
     ReadsInOrder,
     /// The reads of one command start over if they take several rounds.
     CommandReadsAtOnce,
+    /// A transaction runs as a read only if it watches no key.
+    ReadTransactionsUnwatched,
+    /// A transaction that runs as a read shows one point in time, whatever `resp.cross_shard` says.
+    ReadTransactionsAtOnce,
+    /// A transaction that runs as a read is linearizable, whatever its connection allows for other reads.
+    ReadTransactionsAtLeader,
+    /// The refusal of one read fails its whole transaction.
+    ReadTransactionsFailWhole,
     /// A follower returns its copy of a hot key only if the leader has the same version.
     CopyVersion,
     /// A shard with a prepared batch grants no hold before that batch is overdue.

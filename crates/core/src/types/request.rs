@@ -52,7 +52,8 @@ pub enum ShardSpan {
 pub struct Multi {
     pub steps: Vec<TransactionStep>,
     pub kind: MultiKind,
-    /// Consistency of a pipeline's reads on shards that it does not write to; all other reads are linearizable.
+    /// Consistency of the reads that need no log entry: those of a pipeline on shards that it does not write to, and those
+    /// of a transaction that only reads. The service never lets a follower answer the latter.
     pub consistency: Consistency,
 }
 
@@ -94,7 +95,7 @@ impl Multi {
         Multi { steps, kind: MultiKind::Sequence { item_lengths }, ..Multi::default() }
     }
 
-    /// Whether the service may split the request. Otherwise it is one write.
+    /// Whether the service may split the request. Otherwise it takes effect at one point in time.
     #[inline]
     pub fn is_pipeline(&self) -> bool {
         matches!(self.kind, MultiKind::Pipeline { .. })

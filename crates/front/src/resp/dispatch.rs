@@ -17,7 +17,7 @@ use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Consistency, NamedLimit};
 
 use super::action::Action;
-use super::session::{Session, detach};
+use super::session::{Session, detach_all};
 use super::shared::{Resp, RespPortKind};
 use super::transaction::phases::{ExecPhase, QueueOrder};
 use super::{master_scan, monitors, redirect, server};
@@ -261,7 +261,7 @@ pub(super) fn may_become_step(resp: &Resp, session: &Session, command: &Row) -> 
 fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Bytes]) -> Action {
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
     // The plan is kept too, so it must not share the read buffer either.
-    let detached = Vec::from_iter(args.iter().cloned().map(detach));
+    let detached = detach_all(args);
     let plan = command.plan(&detached, &context(resp, session, command.writes));
     let runs_alone = matches!(plan, Ok(Plan::Operation { .. } | Plan::Procedure(_)))
         && QueueOrder::default().phase(0, command) == ExecPhase::Commit

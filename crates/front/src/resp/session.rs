@@ -134,6 +134,10 @@ impl MultiState {
     pub(super) fn rows(&self) -> impl Iterator<Item = &'static Row> {
         self.requests.iter().map(|(row, _)| *row)
     }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.rows().any(|row| row.writes)
+    }
 }
 
 /// Memory of a plan for each argument of its command, besides a copy of that argument.
@@ -171,9 +175,18 @@ impl QueuedPlans {
 /// Arguments below this are copied when they are kept, bytes.
 const OWNED_BYTES_MAX: usize = 16 * 1024;
 
-/// Copies a short argument that is kept, so that it does not pin the whole read buffer.
-pub(super) fn detach(argument: Bytes) -> Bytes {
-    if argument.len() < OWNED_BYTES_MAX { Bytes::copy_from_slice(&argument) } else { argument }
+/// Copies the short arguments of a command that is kept, so that they do not pin the whole read buffer. They share one
+/// allocation.
+pub(super) fn detach_all(args: &[Bytes]) -> Vec<Bytes> {
+    let is_short = |argument: &Bytes| argument.len() < OWNED_BYTES_MAX;
+    let short = || args.iter().filter(|argument| is_short(argument));
+    let mut copy = Vec::<u8>::with_capacity(short().map(Bytes::len).sum());
+    short().for_each(|argument| copy.extend_from_slice(argument));
+    let mut copy = Bytes::from(copy);
+    Vec::from_iter(args.iter().map(|argument| match is_short(argument) {
+        true => copy.split_to(argument.len()),
+        false => argument.clone(),
+    }))
 }
 
 /// Which replies the client wants (`CLIENT REPLY`).

@@ -122,7 +122,8 @@ impl Exec {
         let queue = session.queue.as_ref().filter(|it| !it.dirty && !session.watches.is_empty())?;
         let mut phases = queue.rows().enumerate().map(|(place, row)| queue.order.phase(place, row));
         phases.find(|phase| *phase == ExecPhase::BeforeCommit)?;
-        let operation = atomic_request(resp, Vec::new(), session.watches.clone().into_watches()?);
+        let watches = session.watches.clone().into_watches()?;
+        let operation = atomic_request(resp, Vec::new(), watches, Consistency::Linearizable);
         Some(Box::new(Exec { operation, ..Exec::default() }))
     }
 
@@ -143,6 +144,8 @@ impl Exec {
         let mut late = Vec::new();
         let reads_shard_clock = reads_shard_clock(resp, session, &queue.requests);
         let database = session.database;
+        let writes = queue.has_writes();
+        let reads = dispatch::context(resp, session, writes).consistency;
         for ((row, args), kept) in queue.requests.into_iter().zip(queue.plans.by_place()) {
             let place = commands.len();
             if queue.order.phase(place, row) == ExecPhase::AfterCommit {
@@ -184,7 +187,7 @@ impl Exec {
             monitors::show(resp, session, exec, &["EXEC".into()]);
         }
         session.publish_queued();
-        let operation = atomic_request(resp, steps, watches);
+        let operation = atomic_request(resp, steps, watches, reads);
         Ok(Exec { operation, commands, messages, publishers, node_time, late })
     }
 
@@ -275,6 +278,7 @@ fn atomic_request(
     resp: &Resp,
     steps: Vec<TransactionStep>,
     mut watches: Vec<Watch>,
+    consistency: Consistency,
 ) -> Option<Operation> {
     if steps.is_empty() && watches.is_empty() {
         return None;
@@ -282,7 +286,7 @@ fn atomic_request(
     if !watches.is_empty() && resp.front.table().level.has_early_aborts() {
         watches.iter_mut().for_each(|watch| watch.is_observed = true);
     }
-    Some(Operation::Multi(Multi::transaction(watches, steps)))
+    Some(Operation::Multi(Multi { consistency, ..Multi::transaction(watches, steps) }))
 }
 
 fn is_time(row: &Row) -> bool {

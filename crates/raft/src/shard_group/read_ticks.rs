@@ -10,11 +10,9 @@ use raftcache_core::types::{Command, Error, Reason, Write};
 
 use super::{ShardGroup, late};
 
-/// At most one tick entry in this time, however many reads meet a due key.
-const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// The least time between tick entries if hash fields have deadlines. A key is due once, but `HLEN` can meet another
-/// due field with every read.
-const FIELD_TICK_INTERVAL: Duration = Duration::from_millis(2);
+/// At most one tick entry in this time, however many reads meet a due key. It is short, because a read sleeps for it, and
+/// `DBSIZE` or `HLEN` can meet another deadline every time.
+const TICK_INTERVAL: Duration = Duration::from_millis(2);
 
 impl ShardGroup {
     /// Log time by the leader's clock now, milliseconds. Just after an election it waits until a majority has reported
@@ -51,11 +49,7 @@ impl ShardGroup {
             return Ok(());
         }
         if let Some(last) = *ticked {
-            let interval = match inner.replica.try_with_machine(Machine::has_field_deadlines) {
-                Some(true) => FIELD_TICK_INTERVAL,
-                _ => TICK_INTERVAL,
-            };
-            tokio::time::sleep_until((last + interval).min(deadline)).await;
+            tokio::time::sleep_until((last + TICK_INTERVAL).min(deadline)).await;
         }
         *ticked = Some(now());
         let tick = Write { request_id: None, command: Command::Tick };

@@ -73,7 +73,7 @@ async fn what_waited_too_long_is_refused_and_was_not_applied() {
 }
 
 /// A tick that is refused would cost every read its answer that met a deadline, although it is at most
-/// one entry in 50 ms.
+/// one entry in 2 ms.
 #[tokio::test(start_paused = true)]
 async fn a_read_of_a_due_key_is_served_while_the_queue_stands() {
     let cluster = Cluster::start(narrow(), 1 << 20).await;

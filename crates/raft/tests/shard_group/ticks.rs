@@ -1,4 +1,4 @@
-//! Ticks: at most one log entry in 50 ms however many reads meet due keys; one in 10 s while something has a
+//! Ticks: at most one log entry in 2 ms however many reads meet due keys; one in 10 s while something has a
 //! deadline, and none for those who read it.
 
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn readers_make_no_entries_while_nothing_is_due() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_tick_in_50_ms_for_all_readers() {
+async fn one_tick_in_2_ms_for_all_readers() {
     let cluster = Cluster::with(Options::bare(5, 8 << 20)).await;
     let (_, leader) = cluster.leader(&[]).await;
     // A key comes due every 2 ms for two seconds, so that nearly every read meets a due one.
@@ -45,7 +45,7 @@ async fn one_tick_in_50_ms_for_all_readers() {
         .map(|(i, key)| set(key.clone(), "v", Expiry::AfterMs(1_000 + 2 * i as u64)));
     leader.write(writes.collect(), within(5)).await.unwrap();
     let (began, before) = (now(), leader.replica().progress().last_index);
-    let readers: Vec<_> = (0..32)
+    let readers: Vec<_> = (0..8)
         .map(|_| {
             let (leader, keys) = (leader.clone(), keys.clone());
             task::spawn("reader", async move {
@@ -68,5 +68,22 @@ async fn one_tick_in_50_ms_for_all_readers() {
     let entries = leader.replica().progress().last_index - before;
     println!("seed 5: {reads} reads, {entries} log entries in {} ms", took.as_millis());
     assert!(entries >= 10, "the deadlines needed ticks");
-    assert!(u128::from(entries) <= took.as_millis() / 50 + 1, "at most one in 50 ms");
+    assert!(u128::from(entries) <= took.as_millis() / 2 + 1, "at most one in 2 ms");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_has_just_expired_is_read_without_a_long_sleep() {
+    let cluster = Cluster::with(Options::bare(5, 8 << 20)).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    let keys = [Bytes::from("key")];
+    for _ in 0..10 {
+        leader
+            .write(vec![set(keys[0].clone(), "v", Expiry::AfterMs(10))], within(5))
+            .await
+            .unwrap();
+        tokio::time::sleep(Duration::from_millis(12)).await;
+        let began = now();
+        assert!(read(&leader, &keys, Consistency::Linearizable).await.unwrap()[0].is_none());
+        assert!(now() - began <= Duration::from_millis(20), "{:?}", now() - began);
+    }
 }

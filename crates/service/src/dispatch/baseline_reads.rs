@@ -263,6 +263,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         };
         match self.run_spanning(&request).await? {
             ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
+                // Each gets the overhead that a read is charged, and that `discard` releases.
+                replies.iter().for_each(|_| caller.budget.force_reserve(0));
                 Ok(replies.into_iter().map(result_of_step).collect())
             }
             _ => Err(ShardAnswer::mismatch()),

@@ -12,7 +12,8 @@
 //!    pop's reply reaches nobody, the node puts its elements back (`abandoned_pops`).
 //!
 //! Reads can share work. A request's reads on one shard run in rounds (`shard_reads`), and so can the reads of a hot
-//! key (`hot_reads`). A read of several shards usually needs no coordinator (`baseline_reads`).
+//! key (`hot_reads`). A read of several shards usually needs no coordinator (`baseline_reads`). A transaction
+//! that only reads takes the same ways (`multi::read_only`).
 
 pub(crate) mod abandoned_pops;
 pub(crate) mod acknowledger;

@@ -1,6 +1,7 @@
 //! Several operations as one request: split by shard, or one transaction.
 
 mod atomic;
+mod read_only;
 mod runs;
 
 use std::iter::repeat;
@@ -40,7 +41,12 @@ impl<G: LocalGroup> Dispatcher<G> {
         let Multi { steps, kind: MultiKind::Pipeline { command_ranges }, consistency } = multi
         else {
             self.limit_steps(hot, &multi.steps)?;
-            // Boxed: every pipeline would carry its size.
+            // Boxed: every pipeline would carry their size.
+            if self.runs_as_read(&multi, &caller)
+                && let Some(results) = Box::pin(self.read_only(&table, &multi, &caller)).await?
+            {
+                return Ok(Response::Multi(results));
+            }
             return Box::pin(self.atomic(multi.into_transaction(), caller)).await;
         };
         let reads_bytes_max =

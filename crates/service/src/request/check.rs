@@ -2,6 +2,7 @@
 
 use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::check_scan;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits, invalid};
 use raftcache_core::types::compression::Codec;
@@ -96,6 +97,9 @@ pub(crate) fn compress(
 /// Turns linearizable reads into lease reads if this node uses them. Otherwise they use the read index.
 /// Unconfirmed reads are linearizable ones until the routing table's `level` has them.
 pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation: &mut Operation) {
+    if let Operation::Multi(multi) = operation {
+        keep_transaction_linearizable(multi);
+    }
     if reads == LinearizableReads::Quorum && level.has_unconfirmed_reads() {
         return;
     }
@@ -113,6 +117,14 @@ pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation
     }
     if *consistency == Consistency::Linearizable && reads != LinearizableReads::Quorum {
         *consistency = Consistency::Lease;
+    }
+}
+
+/// A transaction that only reads is linearizable too, whatever its caller allows for other reads (INV-9).
+fn keep_transaction_linearizable(multi: &mut Multi) {
+    let is_weak = multi.consistency.any_replica() || multi.consistency == Consistency::Unconfirmed;
+    if is_weak && !multi.is_pipeline() && !is_disabled(Safeguard::ReadTransactionsAtLeader) {
+        multi.consistency = Consistency::Linearizable;
     }
 }
 

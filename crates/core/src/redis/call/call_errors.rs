@@ -30,6 +30,13 @@ pub fn unpack(packed: &PackedResp) -> RespValue {
     }
 }
 
+/// Whether the reply of a call says that it has exceeded a limit.
+#[inline]
+pub fn is_over_limit(packed: &PackedResp) -> bool {
+    packed.is_error()
+        && matches!(unpack(packed), RespValue::Error(text) if text.exceeded_limit().is_some())
+}
+
 #[cold]
 fn with_kind(text: ErrorText) -> RespValue {
     let known = PREFIXES.iter().find(|(prefix, _)| text.starts_with(prefix));

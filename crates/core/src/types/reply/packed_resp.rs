@@ -10,6 +10,7 @@ use crate::types::wire::{self, get_bytes, get_u8, get_u64, get_varint, put_bytes
 use crate::types::{FlatReply, RespValue};
 
 const WHAT: &str = "RESP value";
+const ERROR_TAG: u8 = 2;
 
 /// Longest encoding that needs no allocation. Locks and rate limiters reply with less, so their replies do not count
 /// against the values that a group remembers.
@@ -69,6 +70,12 @@ impl PackedResp {
         // The deepest JSON value lies within the arrays of paths and of matches, and holds a scalar.
         unpack(&mut input, REPLY_DEPTH_MAX + 3)
             .unwrap_or_else(|error| RespValue::error(format!("UNKNOWN internal: {error}")))
+    }
+
+    /// Whether the value is an error reply.
+    #[inline]
+    pub fn is_error(&self) -> bool {
+        self.encoded().first() == Some(&ERROR_TAG)
     }
 
     /// Bytes held besides the size of the struct.
@@ -134,7 +141,7 @@ fn pack(value: &RespValue, out: &mut impl BufMut) {
     match value {
         RespValue::Simple(text) => string(1, text.as_bytes()),
         RespValue::Status(text) => string(1, text),
-        RespValue::Error(text) => string(2, text.as_bytes()),
+        RespValue::Error(text) => string(ERROR_TAG, text.as_bytes()),
         RespValue::Bulk(bytes) => string(3, bytes),
         RespValue::BigNumber(digits) => string(4, digits),
         RespValue::Verbatim(format, text) => {
@@ -203,7 +210,7 @@ fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error
     };
     Ok(match get_u8(input, WHAT)? {
         1 => RespValue::Status(get_bytes(input, WHAT)?),
-        2 => RespValue::error(String::from_utf8_lossy(&get_bytes(input, WHAT)?)),
+        ERROR_TAG => RespValue::error(String::from_utf8_lossy(&get_bytes(input, WHAT)?)),
         3 => RespValue::Bulk(get_bytes(input, WHAT)?),
         4 => RespValue::BigNumber(get_bytes(input, WHAT)?),
         5 => {

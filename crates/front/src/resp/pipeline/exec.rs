@@ -61,6 +61,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let keeps_session = self.session.watches.is_empty() && queue.rows().all(may_be_deferred);
         (keeps_session || is_disabled(Safeguard::SessionChangesRunAlone))
             && self.session.held_bytes() <= HEAVY_BYTES_MIN
+            // The reads of a sequence count as uses of their keys.
+            && (!self.session.no_touch || queue.has_writes())
             // `NOLOOP` pairs writes with their replies, and a transaction that fails has none.
             && self.session.tracking.as_ref().is_none_or(|tracking| !tracking.options.no_loop)
     }

@@ -45,10 +45,6 @@ impl Machine {
         self.expired_fields
     }
 
-    pub fn has_field_deadlines(&self) -> bool {
-        !self.deadlines.hashes().is_empty()
-    }
-
     /// Whether expired fields wait to be reaped. A follower leaves that to its source.
     #[inline]
     pub fn has_fields_to_reap(&self) -> bool {
