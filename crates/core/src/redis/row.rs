@@ -81,7 +81,7 @@ pub struct Row {
     pub is_fast: bool,
     pub key_positions: KeyPositions,
     /// The reply to a call whose keys cannot be located, from the whole command line. No shard can run such a call.
-    keys_error: fn(&Row, &[Bytes]) -> RespValue,
+    pub(super) keys_error: fn(&Row, &[Bytes]) -> RespValue,
     /// For the first key, the second, and so on; the last stands for all further keys.
     pub access: &'static [KeyAccess],
     /// The access of one call, where it depends on the arguments.
@@ -395,9 +395,6 @@ impl Row {
     pub fn plan(&'static self, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
         match &self.run {
             Run::Typed(plan) => plan(self, args, context),
-            Run::Call(_) if self.key_indices(args).next().is_none() => {
-                Err((self.keys_error)(self, args))
-            }
             Run::Call(call) => call::plan(self, call, args, context),
             Run::Server(_) => {
                 Err(RespValue::error(format!("ERR '{}' needs a Redis connection", self.name)))

@@ -4,6 +4,8 @@
 //! turn (`admission`). It executes them as one batch ([`super::pipeline`]) while it writes earlier replies. It runs no
 //! more once `resp.output_size_max` bytes of replies are unsent, and only buffers further input (`input_backlog`).
 //! The loop ends while the connection is idle (`parking`).
+//!
+//! Each `async fn` that every request awaits is `#[inline]`. Otherwise a dev build copies its whole future twice.
 
 mod admission;
 mod closing;
@@ -229,6 +231,7 @@ impl RespConnection {
     }
 
     /// Executes a batch of commands.
+    #[inline]
     async fn answer(
         &mut self,
         resp: &Resp,
@@ -269,8 +272,7 @@ impl RespConnection {
             let (session, wire) = (&mut self.session, &mut self.wire);
             let mut pipeline = Pipeline::new(resp, session, wire, activity, waited);
             pipeline.reuse(lists);
-            // Pinned, so that it is built in place: it takes kilobytes.
-            pin!(pipeline.run(requests)).await;
+            pipeline.run(requests).await;
             pipeline.end(lists);
             if self.session.publish_errors() && self.should_fail_over() {
                 return Ok(Some(Exit::Killed));
@@ -324,6 +326,7 @@ impl RespConnection {
     }
 
     /// Starts to write, unless more replies are about to follow.
+    #[inline]
     fn send_replies(&mut self, cx: &mut Context<'_>, closing: &Closing<'_>) -> io::Result<()> {
         if !self.wire.input.is_empty() || self.wire.output.is_empty() || closing.is_cancelled() {
             return Ok(());
@@ -346,6 +349,7 @@ impl RespConnection {
     }
 
     /// Tells the wire and the time-outs whether the connection receives pushes.
+    #[inline]
     fn follow_subscriptions(&mut self) {
         self.wire.pushes = self.session.subscriptions.as_ref().map(|it| Arc::clone(&it.feed));
         self.activity.set_subscribed(self.wire.pushes.is_some());
@@ -377,6 +381,7 @@ impl RespConnection {
     }
 
     /// Parses a short batch of the complete commands in the input, up to the first protocol error.
+    #[inline]
     fn parse(&mut self, requests: &mut Vec<Parsed>) -> Option<ProtocolError> {
         self.batch_bytes = 0;
         let commands_max = self.resp.front.limits.resp.pipeline_commands_max;
@@ -417,6 +422,7 @@ impl RespConnection {
     }
 
     /// Waits until the connection may hold more.
+    #[inline]
     async fn wait_for_capacity(&mut self) -> io::Result<Option<Exit>> {
         let mut output_bytes_max = self.resp.front.limits.resp.output_size_max;
         if !self.session.login.is_current(self.resp.front.service.auth()) {
@@ -480,6 +486,7 @@ impl RespConnection {
         self.share.hold(bytes)
     }
 
+    #[inline]
     fn set_busy(&mut self, busy: bool) {
         if busy != self.busy {
             self.busy = busy;

@@ -40,6 +40,7 @@ impl Login {
         }
     }
 
+    #[inline]
     pub(super) fn user(&self) -> Option<&User> {
         self.user.as_ref().ok()?.as_deref()
     }
@@ -49,6 +50,7 @@ impl Login {
         self.users_version
     }
 
+    #[inline]
     pub(super) fn is_stranger(&self) -> bool {
         self.user.is_err()
     }

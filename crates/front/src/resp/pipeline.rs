@@ -113,6 +113,7 @@ struct QueuedReply {
 }
 
 impl<'a, O: ReplySink> Pipeline<'a, O> {
+    #[inline]
     pub(super) fn new(
         resp: &'a Resp,
         session: &'a mut Session,
@@ -162,6 +163,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
 
     /// Executes the commands in order. Returns early if the output must drain first, or a command may have paused
     /// the others.
+    #[inline]
     pub(super) async fn run(&mut self, requests: &mut VecDeque<Parsed>) {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
         let auth = self.resp.front.service.auth();
@@ -233,6 +235,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         }
     }
 
+    #[inline]
     async fn perform(&mut self, action: Action, requests: &mut VecDeque<Parsed>) {
         if may_have_effect(&action) {
             self.behind_last_effect = self.behind;
@@ -374,6 +377,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
+    #[inline]
     async fn plan(&mut self, plan: Plan, consistency: Consistency) -> PendingReply {
         // A request has one read consistency, so the batch is flushed before a read with another.
         while !self.try_join(plan.steps(), consistency) {

@@ -202,6 +202,7 @@ pub(super) enum ReplyMode {
 
 impl Session {
     /// Bytes of what is queued and watched.
+    #[inline]
     pub(super) fn held_bytes(&self) -> usize {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes + queue.plans.bytes);
         queued + self.watches.bytes()
@@ -304,6 +305,7 @@ impl Session {
     }
 
     /// In RESP2 a client cannot tell a reply from a message, so a subscriber has only a few commands.
+    #[inline]
     pub(super) fn is_in_subscribed_mode(&self) -> bool {
         self.subscriptions.as_deref().is_some_and(Subscriptions::has_names)
             && self.protocol == Protocol::Resp2
@@ -337,6 +339,7 @@ impl Session {
     }
 
     /// Whether the client gets `MOVED` for keys that another node leads.
+    #[inline]
     pub(super) fn is_redirected(&self) -> bool {
         match self.redirect {
             Redirect::Moved => true,
@@ -397,6 +400,7 @@ impl Session {
     }
 
     /// Starts a command. Returns true if its reply is suppressed.
+    #[inline]
     pub(super) fn begin(&mut self) -> bool {
         if self.replies == ReplyMode::SkipNext {
             self.replies = ReplyMode::Skip;
@@ -405,6 +409,7 @@ impl Session {
     }
 
     /// Whether `CLIENT REPLY` suppresses the current command's reply.
+    #[inline]
     pub(super) fn is_silent(&self) -> bool {
         self.replies != ReplyMode::All
     }
@@ -415,6 +420,7 @@ impl Session {
     }
 
     /// Ends the current command.
+    #[inline]
     pub(super) fn end(&mut self) {
         if let Some(tracking) = &mut self.tracking {
             tracking.is_caching_set &=

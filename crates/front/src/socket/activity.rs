@@ -184,6 +184,7 @@ impl Activity {
     }
 
     /// Records whether the input ends inside a request.
+    #[inline]
     pub(crate) fn set_partial_request(&self, half: bool) {
         match half {
             true if self.partial_us.load(Ordering::Relaxed) == 0 => {
@@ -194,15 +195,18 @@ impl Activity {
         }
     }
 
+    #[inline]
     pub(crate) fn set_subscribed(&self, subscribed: bool) {
         self.subscribed.store(subscribed, Ordering::Relaxed);
     }
 
+    #[inline]
     pub(crate) fn set_protected(&self, protected: bool) {
         self.protected.store(protected, Ordering::Relaxed);
     }
 
     /// A request begins.
+    #[inline]
     pub(crate) fn request_began(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.greeted.store(true, Ordering::Relaxed);
@@ -256,6 +260,7 @@ impl Activity {
         self.reader.wake();
     }
 
+    #[inline]
     pub(super) fn is_reclaimed(&self) -> bool {
         self.reclaimed.load(Ordering::Acquire)
     }
@@ -266,6 +271,7 @@ impl Activity {
     }
 
     /// The connection's share of the reply budget.
+    #[inline]
     pub fn replies(&self) -> &Arc<ConnectionReplyBudget> {
         &self.replies
     }

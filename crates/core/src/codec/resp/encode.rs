@@ -57,20 +57,24 @@ pub struct Output {
 }
 
 impl Output {
+    #[inline]
     pub fn len(&self) -> usize {
         self.bytes
     }
 
     /// Written bytes that are not freed yet.
+    #[inline]
     pub fn retained_bytes(&self) -> usize {
         self.first_written
     }
 
     /// Bytes of memory held: pending and retained output, and the spare capacity of the open buffer.
+    #[inline]
     pub fn held_bytes(&self) -> usize {
         self.bytes + self.first_written + self.tail.capacity() - self.tail.len()
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
@@ -117,6 +121,7 @@ impl Output {
     }
 
     /// The pending output, if it is all in the open buffer.
+    #[inline]
     pub fn contiguous(&self) -> Option<&[u8]> {
         self.pieces.is_empty().then_some(&self.tail)
     }

@@ -179,6 +179,7 @@ impl Parser {
     }
 
     /// The length of the argument that is arriving, or 0.
+    #[inline]
     pub fn awaited_bytes(&self) -> usize {
         self.length.unwrap_or(0)
     }
@@ -197,6 +198,7 @@ impl Parser {
     }
 
     /// Bytes that the current request holds outside the input buffer.
+    #[inline]
     pub fn held_bytes(&self) -> usize {
         // The next argument's announced length is not held yet: its bytes so far are in the input buffer.
         let announced = self.length.unwrap_or(0);
@@ -213,6 +215,7 @@ impl Parser {
     }
 
     /// Whether the parser is between requests, with no array partly read.
+    #[inline]
     pub fn is_between_requests(&self) -> bool {
         self.missing == 0
     }

@@ -390,11 +390,17 @@ pub(super) fn plan(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     let (mut keys, mut others) = (Vec::new(), Vec::new());
-    let mut key_indices = row.key_indices(args).peekable();
+    let mut key_indices = row.key_indices(args);
+    let mut next_key = key_indices.next();
+    if next_key.is_none() {
+        return Err((row.keys_error)(row, args));
+    }
     for (at, arg) in args.iter().enumerate().skip(1) {
-        match key_indices.next_if_eq(&at) {
-            Some(_) => keys.push(key(arg, context)?),
-            None => others.push(arg.clone()),
+        if next_key == Some(at) {
+            keys.push(key(arg, context)?);
+            next_key = key_indices.next();
+        } else {
+            others.push(arg.clone());
         }
     }
     if let KeyPositions::SourceAndStore(_) = row.key_positions {

@@ -151,7 +151,7 @@ impl Plan {
     /// Checks the limits of a step, and plans it. For a step whose limits were not checked while it was parsed.
     pub(super) fn checked(
         step: TransactionStep,
-        render: fn(Result<ShardAnswer, Error>) -> RespValue,
+        render: impl FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send + 'static,
         context: &Context<'_>,
     ) -> Result<Plan, RespValue> {
         let checked = match &step {

@@ -145,7 +145,10 @@ pub fn run(script: Box<Script>, context: &Context<'_>) -> Result<Plan, RespValue
     // A command that runs as a script does not choose its errors.
     let is_command = script.is_command();
     let step = TransactionStep::Write(Command::Script(script));
-    Plan::checked(step, if is_command { render::resp } else { render::script }, context)
+    match is_command {
+        true => Plan::checked(step, render::resp, context),
+        false => Plan::checked(step, render::script, context),
+    }
 }
 
 /// A command that has no steps, such as `KEYS` or `MSETNX`, as one step of a transaction. It runs as in a script.

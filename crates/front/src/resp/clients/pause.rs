@@ -103,6 +103,7 @@ impl Pause {
     }
 
     /// Whether a pause may be active. The commands of a batch are then checked one by one.
+    #[inline]
     pub(in crate::resp) fn is_on(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }

@@ -51,6 +51,7 @@ impl RespConnection {
     }
 
     /// Takes the permit of a batch. A closing connection may get none.
+    #[inline]
     pub(super) async fn admit_batch(&mut self, resp: &Resp, cost: BatchCost) -> io::Result<()> {
         let client = &self.session.registration.client;
         if cost >= BatchCost::UNKNOWN && !std::mem::replace(&mut self.is_in_long_pipeline, true) {
@@ -81,6 +82,7 @@ impl RespConnection {
     }
 
     /// Adds the further commands that have arrived to an admitted batch, up to the first protocol error.
+    #[inline]
     pub(super) async fn fill_batch(&mut self, requests: &mut Vec<Parsed>) -> Option<ProtocolError> {
         if !self.may_continue(requests) {
             return None;
@@ -101,6 +103,7 @@ impl RespConnection {
 
     /// Waits until a partial command or an open transaction may grow. Ends the connection of a client that begins a long
     /// command before it has authenticated.
+    #[inline]
     pub(super) async fn admit_partial(&mut self, resp: &Resp) -> io::Result<Option<Exit>> {
         if self.parser.announced_bytes().max(self.wire.input.len()) > UNAUTHENTICATED_BYTES_MAX {
             self.renew_login().await;

@@ -39,14 +39,17 @@ impl InputBuffer {
         }
     }
 
+    #[inline]
     pub(in crate::resp) fn len(&self) -> usize {
         self.bytes.len()
     }
 
+    #[inline]
     pub(in crate::resp) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
+    #[inline]
     pub(super) fn allocated_bytes(&self) -> usize {
         self.allocated
     }
@@ -76,6 +79,7 @@ impl InputBuffer {
     }
 
     /// A read has taken `read` of `room` bytes.
+    #[inline]
     pub(super) fn on_read(&mut self, read: usize, room: usize) {
         (self.was_filled, self.is_released) = (read == room, false);
         if self.was_filled {
@@ -86,6 +90,7 @@ impl InputBuffer {
     }
 
     /// Frees a large buffer that is mostly unused. Call it before a wait.
+    #[inline]
     pub(in crate::resp) fn shrink(&mut self) {
         let kept = if self.is_released { 0 } else { READ_BYTES_MIN };
         if self.allocated > kept.max(4 * self.len()) && self.awaited == 0 {

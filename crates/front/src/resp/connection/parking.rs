@@ -70,6 +70,7 @@ impl RespConnection {
     }
 
     /// Waits for the wire's next event. `partial`: a command has begun to arrive.
+    #[inline]
     pub(super) async fn wait_for_input(
         &mut self,
         watches: &CloseWatches<'_>,

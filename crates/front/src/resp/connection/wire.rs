@@ -175,6 +175,7 @@ impl Wire {
     }
 
     /// Fails if the client went away while something was worked on.
+    #[inline]
     pub(in crate::resp) fn check(&mut self) -> io::Result<()> {
         self.failed.take().map_or(Ok(()), Err)
     }
@@ -447,10 +448,12 @@ impl Drop for UnwrittenPops {
 }
 
 impl ReplySink for Wire {
+    #[inline]
     fn len(&self) -> usize {
         self.output.len()
     }
 
+    #[inline]
     fn put(&mut self, value: RespValue, protocol: Protocol) {
         self.output.put(value, protocol);
     }
@@ -459,6 +462,7 @@ impl ReplySink for Wire {
         self.output.put_push(body, protocol);
     }
 
+    #[inline]
     fn charge(&self) {
         self.held.resize(match self.pushed_bytes {
             0 => self.output.len() + self.output.retained_bytes(),
@@ -474,6 +478,7 @@ impl ReplySink for Wire {
         poll_fn(|cx| self.poll_during(cx, work.as_mut())).await
     }
 
+    #[inline]
     async fn unless_gone<F: Future + Send>(
         &mut self,
         mut work: Pin<&mut F>,

@@ -22,6 +22,7 @@ use crate::resp::redirect::is_cluster_client;
 
 impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batch and encodes the replies.
+    #[inline]
     pub(super) async fn flush(&mut self) {
         self.session.end_burst();
         if !self.items.is_empty() {
@@ -32,6 +33,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     /// Executes a batch without scripts and transactions.
+    #[inline]
     pub(super) async fn flush_commands(&mut self) {
         if self.queue.len() == 1
             && self.steps.len() == 1
@@ -53,6 +55,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     /// Each part gets a new deadline unless it continues a command, so a command has one deadline however many parts it
     /// takes.
+    #[inline]
     async fn flush_parts(&mut self) {
         let steps = std::mem::take(&mut self.steps);
         let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));

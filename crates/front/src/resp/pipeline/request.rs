@@ -90,6 +90,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
+    #[inline]
     pub(super) async fn execute(&mut self, mut operation: Operation) -> Result<Response, Error> {
         let mut retry = (self.sink.len() > 0).then(|| operation.clone());
         loop {
@@ -105,6 +106,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     /// Sets `deadline` if there is none yet.
+    #[inline]
     pub(super) async fn execute_until(
         &mut self,
         operation: Operation,
