@@ -10,6 +10,8 @@ mod docs;
 mod folders;
 pub mod generated;
 #[cfg(test)]
+mod grpc_reference;
+#[cfg(test)]
 mod manifests;
 #[cfg(all(test, target_os = "linux"))]
 mod packages;

@@ -44,7 +44,7 @@ section! {
         /// What is atomic over several shards, besides transactions, scripts and commands such as `RENAME`. `per-shard`
         /// adds nothing, and is the fastest. `atomic` adds `MSET`, `MGET`, `DEL`, `EXISTS` and flushes, in all protocols,
         /// and keeps the order of pipelines that write a collection. `ordered` keeps the order of all pipelines. `auto`
-        /// is `atomic`, but `per-shard` in a cluster with shards from an older release.
+        /// is `atomic`, but `per-shard` in a cluster with shards from level 1 or 2.
         /// Allowed: `auto`, `per-shard`, `atomic`, `ordered`.
         cross_shard: CrossShardMode = CrossShardMode::Auto;
         /// Maximum age of a read after `READONLY`. The bound holds if the nodes' clock rates agree within 0.1 %. A

@@ -131,7 +131,12 @@ impl Renderer {
             !allowed.is_empty(),
             "{key}: it has a range, or its comment ends in \"Allowed: ...\""
         );
-        format!("| `{key}`{} | `{default}` | {allowed} | {meaning} |\n", self.flags(key))
+        let default = match key {
+            // Writing the number is not the same as leaving it out.
+            "cluster.shards" => format!("not set: {default} shards, whose slots may gather"),
+            _ => format!("`{default}`"),
+        };
+        format!("| `{key}`{} | {default} | {allowed} | {meaning} |\n", self.flags(key))
     }
 
     /// The table of a section's own keys, then its subsections.
@@ -170,7 +175,6 @@ fn fixed_limits() -> String {
         ("Lifetime of an unused session, in log time", ms(limits::SESSION_IDLE_MS_MAX)),
         ("Most that one log entry adds to a session's age", ms(limits::AGE_STEP_MS_MAX)),
         ("Writes that a node can retry at once; it refuses more", "2048 sessions of 64".to_owned()),
-        ("Large values that one transaction can touch", bytes(limits::TRANSACTION_WORK_BYTES_MAX)),
         ("Message between nodes", bytes(limits::FRAME_BYTES_MAX)),
         ("Log entries in one message", bytes(limits::APPEND_BYTES_MAX)),
         ("Snapshot chunk", bytes(limits::SNAPSHOT_CHUNK_BYTES)),

@@ -1,0 +1,126 @@
+//! Renders `docs/reference/grpc.md` from `proto/cache.proto`.
+
+use crate::generated::assert_current;
+use crate::pages::read;
+
+const INTRODUCTION: &str = r#"# gRPC
+
+Every node serves gRPC on `listen.grpc` (8080, 8082 and 8084 with `make run`), and takes any request for any key. Generate a client
+from [`cache.proto`](../../proto/cache.proto), or use the [Rust client](rust-client.md).
+
+## Call a method with grpcurl
+
+The nodes serve reflection, so [grpcurl](https://github.com/fullstorydev/grpcurl) needs no proto file:
+
+```sh
+grpcurl -plaintext localhost:8080 list
+grpcurl -plaintext localhost:8080 describe cache.SetRequest
+grpcurl -plaintext -d '{"key": "a", "value": "1", "ttl": {"seconds": 60}}' localhost:8080 cache.CacheService/Set
+grpcurl -plaintext -d '{"key": "a"}' localhost:8082 cache.CacheService/Get
+```
+
+- grpcurl leaves out fields that are false, 0 or empty, unless you pass `-emit-defaults`. So an absent key has no `found`.
+- A key or value is text, or bytes in the field that ends in `_bytes`. Both forms name the same key. In JSON, bytes are base64.
+- With [TLS and users](../operate/security.md), replace `-plaintext` by `-cacert ca.crt`, and add `-H "authorization: Basic ..."`.
+- The nodes also serve `grpc.health.v1`, and `cache.CacheService` under the name `pb.CacheService`.
+
+## Metadata
+
+| key | in | meaning |
+| --- | --- | --- |
+| `authorization` | request | `Basic`, then `user:password` in base64. See [users](../operate/security.md#authenticate). |
+| `grpc-timeout` | request | The deadline. The default is `clients.deadline_default`. |
+| `raftcache-reply-max` | unary request | The largest reply that the client takes, in bytes. The default is 4 MiB. |
+| `traceparent` | request | The caller's [trace](../operate/tracing.md). |
+| `raftcache-receipt` | response, then request | [Acknowledges a pop](call.md#acknowledge-a-pop). |
+| `raftcache-epoch` | response, error | The version of the node's routing table. A client that routes calls `Routing` when it grows. |
+| `raftcache-outcome`, `raftcache-reason` | error | See [errors](#handle-an-error). |
+| `retry-after-ms` | error | How long to wait before a retry. |
+
+A request above 4 MiB must be a unary call without compression.
+
+## Retry with a request id
+
+Give each write a [`RequestId`](#requestid): 16 random bytes for the client, and a number for the write. If the reply is lost, send
+the same request to any node. The shard applies it once, and returns the first reply. Both of these calls return the value 1:
+
+```sh
+grpcurl -plaintext -d '{"key": "n", "delta": 1, "request_id": {"session": "q83vEjRWeJCrze8SNFZ4kA==", "sequence": 1}}' localhost:8080 cache.CacheService/Increment
+grpcurl -plaintext -d '{"key": "n", "delta": 1, "request_id": {"session": "q83vEjRWeJCrze8SNFZ4kA==", "sequence": 1}}' localhost:8082 cache.CacheService/Increment
+```
+
+## Handle an error
+
+An error is a gRPC status. Its `grpc-status-details-bin` holds a `google.rpc.Status` with one [`ErrorDetail`](#errordetail).
+[Errors](errors.md) lists the reasons and their status codes. A condition that did not hold is a normal reply.
+
+| outcome | the write | retry |
+| --- | --- | --- |
+| `REJECTED` | was not applied | if `retryable` is true |
+| `UNKNOWN`, or a status without a detail | may have been applied | only with the same request id |
+"#;
+
+const COLUMNS: &str = "| method | request | response | description |\n| --- | --- | --- | --- |\n";
+
+/// The services, messages and enums of the top level: the name of each, and its text from its comment on.
+fn definitions(proto: &str) -> Vec<(String, String)> {
+    let (_, body) = proto.split_once("\npackage cache;\n").expect("the package");
+    let mut found = Vec::new();
+    let mut text = String::new();
+    for line in body.split_inclusive('\n') {
+        text.push_str(line);
+        if !line.starts_with([' ', '/']) && line.trim_end().ends_with('}') {
+            let header = text.lines().find(|line| line.starts_with(char::is_alphabetic));
+            let name = header.and_then(|header| header.split(' ').nth(1)).expect("a name");
+            found.push((name.to_owned(), text.trim().to_owned()));
+            text.clear();
+        }
+    }
+    found
+}
+
+/// Links `Name` or `stream Name` to the section of that message.
+fn message_link(message: &str) -> String {
+    let name = message.trim_start_matches("stream ");
+    let stream = if name == message { "" } else { "stream of " };
+    format!("{stream}[`{name}`](#{})", name.to_lowercase())
+}
+
+/// A row for each method of a service. Empty for a message or an enum.
+fn method_rows(definition: &str) -> String {
+    let mut rows = String::new();
+    let mut comment = Vec::new();
+    for line in definition.lines() {
+        if let Some(text) = line.strip_prefix("  // ") {
+            comment.push(text);
+        } else if let Some(signature) = line.strip_prefix("  rpc ") {
+            let parts: Vec<&str> = signature.split(['(', ')']).collect();
+            let (name, request, response) =
+                (parts[0], message_link(parts[1]), message_link(parts[3]));
+            assert!(!comment.is_empty(), "{name}: its comment says what it does");
+            rows += &format!("| `{name}` | {request} | {response} | {} |\n", comment.join(" "));
+            comment.clear();
+        }
+    }
+    rows
+}
+
+#[test]
+fn grpc_reference_is_current() {
+    let proto = read("proto/cache.proto");
+    let mut page = INTRODUCTION.to_owned();
+    let mut messages = Vec::new();
+    for (name, text) in definitions(&proto) {
+        let rows = method_rows(&text);
+        if rows.is_empty() {
+            messages.push(format!("\n### {name}\n\n```protobuf\n{text}\n```\n"));
+        } else {
+            page += &format!("\n## Methods of cache.{name}\n\n{COLUMNS}{rows}");
+        }
+    }
+    let methods = proto.lines().filter(|line| line.trim_start().starts_with("rpc ")).count();
+    assert_eq!(page.matches("Request`](#").count(), methods, "a row for each method");
+    messages.sort();
+    page += &format!("\n## Messages\n{}", messages.concat());
+    assert_current("docs/reference/grpc.md", &page);
+}
