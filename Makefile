@@ -188,7 +188,7 @@ test-seeds: ## Simulate SEEDS seeds from FIRST on, keep a ledger, and go on wher
 
 # Quickly built; `make test-partition PROFILE=release` tests what users run.
 test-partition: PROFILE = dev
-test-partition: ## Cut off, stop and kill nodes while clients work, then check what those saw: docs/internals/testing.md
+test-partition: ## Cut off, stop and kill nodes while clients work, then check what those saw: docs/guide/fault-tests.md
 	@$(PROGRAMS)
 	$(call with,COMPOSE MAKE NODES PARTITION_ON PARTITION_PORT PARTITION_TIME RUN_DIR WITH_TLS) \
 	  exec jepsen-like/partition.sh "$$binary" "$$jepsen"
@@ -246,11 +246,14 @@ test-kubernetes: ## Install, scale and roll the chart on a real Kubernetes (SCEN
 	exec tests/kubernetes/run.sh "$$binary" $(SCENARIOS)
 
 ##@ Generate files
-.PHONY: docs dashboards manifests
+.PHONY: docs site dashboards manifests
 
 docs: ## Write the generated pages of docs/reference, and add new names to the lists of what is offered
 	GENERATE=1 $(CARGO_TEST) --lib --bins reference_is_current
 	OFFERED=add $(CARGO_TEST) --test protocols offered::
+
+site: ## Build the manual as a site with search, and check its links; wants mdbook
+	@python3 -B scripts/build_site.py "$${CARGO_TARGET_DIR:-target}/site"
 
 dashboards: ## Write the Grafana dashboards from deploy/grafana/panels
 	@python3 deploy/grafana/generate.py

@@ -1,4 +1,4 @@
-//! What clients did and saw, and which faults there were: one JSON object a line. `docs/internals/testing.md`
+//! What clients did and saw, and which faults there were: one JSON object a line. `docs/guide/fault-tests.md`
 //! describes the format.
 
 use std::collections::BTreeMap;

@@ -22,7 +22,7 @@
 //! history      operations and faults, one JSON object a line
 //! ```
 //!
-//! `docs/internals/testing.md` tells how to use it and what a history looks like.
+//! `docs/guide/fault-tests.md` tells how to use it and what a history looks like.
 #![forbid(unsafe_code)]
 
 pub mod binary;

@@ -1,4 +1,4 @@
-//! `raftcache-jepsen`: see `docs/internals/testing.md`.
+//! `raftcache-jepsen`: see `docs/guide/fault-tests.md`.
 #![forbid(unsafe_code)]
 
 use std::cmp::Reverse;
@@ -52,7 +52,7 @@ enum Command {
     },
     /// Check a history, whoever wrote it.
     Check {
-        /// One JSON object a line; docs/internals/testing.md describes them.
+        /// One JSON object a line; docs/guide/fault-tests.md describes them.
         history: PathBuf,
         /// Longest search for an order, for each workload.
         #[arg(long, default_value = "60s", value_parser = duration)]

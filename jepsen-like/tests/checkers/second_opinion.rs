@@ -12,7 +12,7 @@ use raftcache_jepsen::workloads::Kind;
 use serde_json::{Value, json};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-/// What one key of a workload is to its callers. Operations and answers are those of `docs/internals/testing.md`.
+/// What one key of a workload is to its callers. Operations and answers are those of `docs/guide/fault-tests.md`.
 #[derive(Clone, Debug)]
 enum Object {
     Register(Value),
