@@ -22,6 +22,7 @@ use raftcache_controller::formation::founders::MemoryFounders;
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable, ShardPlacement};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId, Write};
+use raftcache_front::resp::in_memory::run_sentinel;
 use raftcache_node::config::{self, Addresses, Config};
 use raftcache_node::{Environment, Node};
 use raftcache_raft::metrics::RaftMetrics;
@@ -255,6 +256,17 @@ impl Cluster {
             node: Mutex::new(Some(node)),
         };
         assert!(self.lives.lock().insert(id, Arc::new(life)).is_none(), "n{id} runs already");
+    }
+
+    /// Makes the node a Sentinel until it crashes.
+    pub fn start_sentinel(&self, id: u64) {
+        let (life, config) = (self.life(id).expect("it runs"), self.config(id));
+        let node = life.node.lock();
+        let node = node.as_ref().expect("it runs");
+        let (monitor, metrics) = (node.sentinel_monitor(&config, None), Arc::clone(node.metrics()));
+        let run =
+            run_sentinel(monitor, life.service.clone(), NodeId(id), metrics, life.dead.clone());
+        drop(task::spawn("sentinel monitor", run));
     }
 
     fn environment(&self, id: u64) -> (Environment, Arc<AtomicBool>) {

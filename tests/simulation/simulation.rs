@@ -40,6 +40,7 @@ mod lifetimes;
 mod lists;
 mod locks;
 mod long_work;
+mod masters;
 mod mitigation;
 mod model;
 mod mutants;

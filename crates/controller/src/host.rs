@@ -1,6 +1,7 @@
 //! The interfaces through which the controller runs replicas on its node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -10,6 +11,7 @@ use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::types::{Error, LogKey, NodeId, ReplicaId};
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::replica::members;
+use raftcache_service::hot_keys::HotView;
 
 use crate::leaders::balance::Leadership;
 
@@ -96,6 +98,16 @@ pub trait ReplicaHost: Send + Sync + 'static {
 
     /// Groups led from here, the controller's among them.
     fn leading(&self) -> BTreeMap<LogKey, Leadership>;
+
+    /// The node that Sentinels and load balancers send their clients to. `None` also if the cluster has neither.
+    fn master(&self) -> Option<NodeId> {
+        None
+    }
+
+    /// The recent load of all nodes.
+    fn hot_view(&self) -> Arc<HotView> {
+        Arc::default()
+    }
 
     /// Transfers the leadership of the replica's group to another replica.
     fn hand_over(

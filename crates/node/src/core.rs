@@ -159,7 +159,8 @@ impl Node {
         Arc::clone(&self.handler)
     }
 
-    pub(crate) fn sentinel_monitor(
+    /// The front end for Redis clients runs it.
+    pub fn sentinel_monitor(
         &self,
         config: &Config,
         auth: Option<Authenticator>,
@@ -375,7 +376,7 @@ async fn make_host(
     registry: &Registry<ShardGroup>,
     cancel: &CancellationToken,
 ) -> anyhow::Result<Host> {
-    let node = NodeId(config.node.id);
+    let (node, shortened) = (NodeId(config.node.id), LostReplicas::default());
     let heartbeats = Heartbeats::start(config.raft.heartbeat, cancel.clone());
     let (storage, stocked) = (Arc::clone(&environment.storage), Arc::clone(&environment.storage));
     let (disk, dir) = (Arc::clone(&storage.disk), storage.data_dir.clone());
@@ -390,7 +391,6 @@ async fn make_host(
     });
     let (shard_files, control_files, started, shortened_on_disk, fatal_entries) = opened.await?;
     let (tier, log_tier) = spill_storage::open(config, environment, cancel).await?;
-    let shortened = LostReplicas::default();
     for key in shortened_on_disk.keys() {
         shortened.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
     }
@@ -430,6 +430,7 @@ async fn make_host(
         table: std::sync::OnceLock::new(),
         join_state: std::sync::OnceLock::new(),
         broker: std::sync::OnceLock::new(),
+        hot_keys: std::sync::OnceLock::new(),
         participants: std::sync::OnceLock::new(),
         log_tier,
         residency: tier.clone().map(|log| {

@@ -74,6 +74,7 @@ pub(crate) fn connect_service(host: &Host, service: &SharedService, controller: 
     if let Some(broker) = service.broker() {
         host.broker.get_or_init(|| Arc::clone(broker));
     }
+    host.hot_keys.get_or_init(|| Arc::clone(service.hot_keys()));
     host.participants.get_or_init(|| service.coordinator().participants());
     service.coordinator().start(controller.table(), host.shard_files.is_simulated());
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use raftcache_admin_model::{GatherAdvice, LoadProgress};
 use raftcache_base::diagnostics::finding::Finding;
@@ -16,7 +16,7 @@ use raftcache_service::{
 
 use crate::above_quota;
 use crate::config::Addresses;
-use crate::doctor::Checkup;
+use crate::doctor::{Checkup, round_trips};
 use crate::guards::memory_check;
 use crate::host::Host;
 
@@ -158,9 +158,20 @@ impl StatusSource for NodeStatusSource {
         open.map(|(key, addr)| (key.to_owned(), addr.clone())).collect()
     }
 
+    fn is_master(&self) -> bool {
+        self.host.sentinel.on_master_check() == Some(self.host.node)
+    }
+
     fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
         let table = Arc::clone(&self.controller.table().borrow());
-        self.checkup.clone().run(table.budget_of(self.host.node)).boxed()
+        let machine = self.checkup.clone().run(table.budget_of(self.host.node));
+        let host = Arc::clone(&self.host);
+        Box::pin(async move {
+            let (mut findings, of_clients) =
+                join(machine, round_trips::examine(&host, &table)).await;
+            findings.extend(of_clients);
+            findings
+        })
     }
 
     fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {

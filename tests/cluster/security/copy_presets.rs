@@ -42,7 +42,7 @@ async fn allowed_rpcs(node: &Member, user: &str) -> String {
 
 async fn walk_routes(node: &Member, user: &str) {
     let document: Value = serde_json::from_str(OPENAPI).unwrap();
-    let public = ["/", "/health", "/live", "/ready", "/openapi.json"];
+    let public = ["/", "/health", "/live", "/ready", "/master", "/openapi.json"];
     for (path, item) in document["paths"].as_object().unwrap() {
         if public.contains(&path.as_str()) || path.starts_with("/console") {
             continue;

@@ -246,6 +246,8 @@ async fn walk_routes(node: &Member) {
             );
             let expected = match (method.as_str(), path.as_str()) {
                 (_, "/health" | "/live" | "/ready" | "/console" | "/console/app.js") => (200, 200),
+                (_, "/master") if stranger.0 == 503 => (503, 503),
+                (_, "/master") => (200, 200),
                 ("HEAD", "/watch") => (401, 200),
                 (_, "/" | "/console/") => (307, 307),
                 ("GET" | "HEAD", "/cache/batch") => (401, 404),

@@ -1,5 +1,5 @@
 //! The HTTP front end: over one real node, and through
-//! nginx over three processes. Every call that is made here is held to `docs/openapi.json`.
+//! nginx and HAProxy over three processes. Every call that is made here is held to `docs/openapi.json`.
 
 mod alarms;
 mod batch;
@@ -9,6 +9,7 @@ mod conditions;
 mod documents;
 mod event_stream;
 mod generic_calls;
+mod haproxy;
 mod hot_key_routes;
 mod idempotency;
 mod key_lists;

@@ -12,6 +12,7 @@ pub async fn all(node: &OneNode) {
         "/health",
         "/live",
         "/ready",
+        "/master",
         "/metrics",
         "/status",
         "/openapi.json",

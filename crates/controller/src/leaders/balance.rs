@@ -1,5 +1,5 @@
-//! Leader balance: transfers each leadership to the replica that the table prefers. Transfers are paced, except those
-//! that an operator asks for. Pure.
+//! Leader balance: transfers each leadership to the replica that the table prefers, or that `stand_ins` names.
+//! Transfers are paced, except those that an operator asks for. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,9 +7,14 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
+use raftcache_service::hot_keys::HotView;
+
+use crate::leaders::stand_ins::StandIns;
 
 /// A leadership must have lasted this long before it is transferred, to avoid flapping.
 const STABLE: Duration = Duration::from_secs(10);
+/// The same for a transfer to the master. By then the Sentinels have named it, and its clients have reconnected.
+const STABLE_FOR_MASTER: Duration = Duration::from_secs(2);
 /// Pause between two leadership transfers of this node.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 
@@ -34,11 +39,23 @@ pub struct Balancer {
     preferred: BTreeMap<LogKey, ReplicaId>,
     /// Groups whose preferred leader has changed.
     changed: BTreeSet<LogKey>,
+    stand_ins: StandIns,
 }
 
 impl Balancer {
+    /// Notes where the clients are, for the next `pick`. Without this call, only the table counts.
+    pub fn observe_clients(
+        &mut self,
+        now: Instant,
+        table: &RoutingTable,
+        view: &HotView,
+        master: Option<NodeId>,
+    ) {
+        self.stand_ins.observe(now, table, view, master);
+    }
+
     /// The next transfer that is due, as (local replica, new leader). The caller performs it. The next one is due after
-    /// a pause, unless this node is in maintenance or the preferred leader has changed.
+    /// a pause, unless this node is in maintenance, the preferred leader has changed, or the transfer goes to the master.
     pub fn pick(
         &mut self,
         now: Instant,
@@ -46,29 +63,42 @@ impl Balancer {
         leading: &BTreeMap<LogKey, Leadership>,
     ) -> Option<(LogKey, ReplicaId)> {
         self.update_preferred(table, leading);
+        self.stand_ins.update(table, &leading.keys().copied().collect());
         self.since.retain(|key, (term, _)| leading.get(key).is_some_and(|l| l.term == *term));
         for (key, leadership) in leading {
             self.since.entry(*key).or_insert((leadership.term, now));
         }
         let is_paused = self.last.is_some_and(|last| now < last + TRANSFER_PAUSE);
-        let stable = |key: &LogKey| self.since.get(key).is_some_and(|(_, at)| now >= *at + STABLE);
+        let has_lasted = |key: &LogKey, time: Duration| {
+            self.since.get(key).is_some_and(|(_, at)| now >= *at + time)
+        };
         let is_urgent = |key: &LogKey| {
             let here = node_of(table, *key);
             self.changed.contains(key) || here.is_some_and(|node| table.maintenance.contains(&node))
         };
-        let may = |key: &LogKey| {
-            is_urgent(key) || (!is_paused && stable(key) && !leading[key].is_copying)
-        };
-        let due = leading.iter().filter(|(key, _)| may(key)).find_map(|(key, leadership)| {
-            let preferred = *self.preferred.get(key)?;
-            let wanted = preferred != key.replica && leadership.caught_up.contains(&preferred);
-            wanted.then_some((*key, preferred))
+        let (key, to, is_stand_in) = leading.iter().find_map(|(key, leadership)| {
+            let is_caught_up = |replica: &ReplicaId| leadership.caught_up.contains(replica);
+            let stand_in = self.stand_ins.target(table, *key, &leadership.unheard);
+            let stand_in = stand_in.filter(|to| *to == key.replica || is_caught_up(to));
+            let to = stand_in.or(self.preferred.get(key).copied())?;
+            let is_due = match stand_in {
+                Some(_) => {
+                    has_lasted(key, STABLE_FOR_MASTER) && !self.stand_ins.is_cooling(key.group)
+                }
+                None => has_lasted(key, STABLE) && !is_paused,
+            };
+            let may = is_urgent(key) || (is_due && !leadership.is_copying);
+            let is_wanted = to != key.replica && is_caught_up(&to);
+            (may && is_wanted).then_some((*key, to, stand_in.is_some()))
         })?;
+        if is_stand_in {
+            self.stand_ins.on_transfer(key.group, now);
+        }
         // A failed transfer is retried only after another `STABLE`.
-        self.since.remove(&due.0);
-        self.changed.remove(&due.0);
+        self.since.remove(&key);
+        self.changed.remove(&key);
         self.last = Some(now);
-        Some(due)
+        Some((key, to))
     }
 
     /// Records each group's preferred leader, and where it has changed.
@@ -113,8 +143,10 @@ fn preferred(table: &RoutingTable, key: LogKey) -> Option<ReplicaId> {
 mod tests {
     use raftcache_base::runtime::clock;
     use raftcache_core::cluster::resize::Resize;
-    use raftcache_core::cluster::table::{Replacing, ShardPlacement};
-    use raftcache_core::types::{Generation, NodeId, ShardId};
+    use raftcache_core::cluster::table::{NodeInfo, Replacing, ShardPlacement};
+    use raftcache_core::testing::mutant::{Safeguard, disable};
+    use raftcache_core::types::{Generation, Level, NodeId, ShardId};
+    use raftcache_service::hot_keys::NodeActivity;
 
     use super::*;
 
@@ -203,6 +235,106 @@ mod tests {
             balancer.pick(start + STABLE, &table, &leading),
             Some((key(0, 2), ReplicaId(3)))
         );
+    }
+
+    /// Node 3 leads shard 0 of two, and node 1 is preferred but silent. Node 2 is the master.
+    struct Failover {
+        table: RoutingTable,
+        view: HotView,
+        leadership: Leadership,
+        balancer: Balancer,
+        time: Instant,
+    }
+
+    impl Failover {
+        fn new() -> Self {
+            let info = NodeInfo { store_id: 1, ..NodeInfo::default() };
+            let table = RoutingTable {
+                level: Level::MAX,
+                nodes: (1..=3).map(|id| (NodeId(id), info.clone())).collect(),
+                ..table(2)
+            };
+            let nodes = (1..=3).map(|id| (NodeId(id), NodeActivity::default())).collect();
+            let view = HotView { nodes, ..HotView::default() };
+            let leadership =
+                Leadership { unheard: vec![ReplicaId(1)], ..leads(key(0, 3), 1, &[2]).1 };
+            Failover { table, view, leadership, balancer: Balancer::default(), time: clock::now() }
+        }
+
+        /// Node 1 has returned, and `node` gets 20 operations a second.
+        fn with_clients_at(node: u64) -> Self {
+            let mut scene = Failover { leadership: leads(key(0, 3), 1, &[1, 2]).1, ..Self::new() };
+            scene.node(node).spans.operations = 20;
+            scene
+        }
+
+        fn node(&mut self, id: u64) -> &mut NodeActivity {
+            self.view.nodes.entry(NodeId(id)).or_default()
+        }
+
+        /// Returns the transfers as (second, new leader). None of them succeeds.
+        fn run(&mut self, seconds: u64) -> Vec<(u64, u64)> {
+            let leading = BTreeMap::from([(key(0, 3), self.leadership.clone())]);
+            let mut transfers = Vec::new();
+            for second in 0..seconds {
+                self.balancer.observe_clients(self.time, &self.table, &self.view, Some(NodeId(2)));
+                let due = self.balancer.pick(self.time, &self.table, &leading);
+                transfers.extend(due.map(|(_, to)| (second, to.0)));
+                self.time += Duration::from_secs(1);
+            }
+            transfers
+        }
+    }
+
+    #[test]
+    fn a_stand_in_goes_to_the_master_and_cools_down() {
+        assert_eq!(Failover::new().run(60), [(2, 2), (32, 2)]);
+        assert_eq!(Failover::with_clients_at(2).run(30), [(2, 2)], "after a quick restart");
+    }
+
+    #[test]
+    fn without_the_cool_down_a_stand_in_is_passed_on_again_and_again() {
+        let _disabled = disable(Safeguard::LeaderCooldown);
+        assert_eq!(Failover::new().run(60).len(), 20);
+    }
+
+    #[test]
+    fn a_stand_in_stays_with_its_clients_until_they_have_long_left() {
+        let mut scene = Failover::with_clients_at(3);
+        assert_eq!(scene.run(600), []);
+        scene.node(3).spans.operations = 0;
+        assert_eq!(scene.run(35), [(29, 1)]);
+    }
+
+    #[test]
+    fn operators_overload_and_routing_clients_send_a_stand_in_back() {
+        let obstacles: [fn(&mut Failover); 6] = [
+            |it| it.table.level = Level::FOUR,
+            |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
+            |it| it.table.balancing.keeps_leaders_spread = true,
+            |it| it.view.nodes.values_mut().for_each(|of| of.process.cpu_percent = 90),
+            |it| it.node(1).process.has_routing_clients = true,
+            |it| it.node(1).spans.operations = 11,
+        ];
+        for (at, obstacle) in obstacles.into_iter().enumerate() {
+            for node in [2, 3] {
+                let mut scene = Failover::with_clients_at(node);
+                obstacle(&mut scene);
+                assert_eq!(scene.run(15), [(10, 1)], "obstacle {at}, node {node}");
+            }
+        }
+    }
+
+    #[test]
+    fn clients_hold_no_leader_that_the_controller_moves() {
+        let mut scene = Failover::with_clients_at(3);
+        let swap = |it: &mut Failover| {
+            it.table.shards.get_mut(&ShardId(0)).unwrap().replicas.swap(0, 2);
+        };
+        swap(&mut scene);
+        assert_eq!(scene.run(15), []);
+        swap(&mut scene);
+        assert_eq!(scene.run(15), [(0, 1), (11, 1)]);
     }
 
     /// Somebody waits for it: neither for the leadership to be stable nor for a pause.

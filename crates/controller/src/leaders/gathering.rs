@@ -12,6 +12,10 @@ use raftcache_service::hot_keys::{HotView, NodeActivity};
 const READINGS: u32 = 10;
 /// Operations a second that its clients must send, over all shards.
 const RATE_MIN: u64 = 500;
+/// The same for the `main_node`, whose operations are counted, not sampled. A steady 20 passes in every reading.
+const MAIN_RATE_MIN: u64 = 18;
+/// The weight that a reading keeps at the next one.
+const DECAY: f64 = 0.9;
 /// The share of a shard's operations that attracts its leader, and the share that holds it.
 const ATTRACTING_SHARE: f64 = 2.0 / 3.0;
 const HOLDING_SHARE: f64 = 0.5;
@@ -19,12 +23,27 @@ const HOLDING_SHARE: f64 = 0.5;
 const COORDINATED_SHARE: f64 = 0.1;
 /// The CPU use from which a node attracts no leader, and from which it holds none.
 const BUSY_PERCENT: u16 = 80;
-const OVERLOADED_PERCENT: u16 = 90;
+pub(super) const OVERLOADED_PERCENT: u16 = 90;
+
+/// A node's claim to the leader of one shard.
+#[derive(Clone, Copy, Default)]
+struct Attraction {
+    node: NodeId,
+    readings: u32,
+    /// The shard's rate at the node and in total, added up over the readings. At a low rate, most readings have no sample.
+    own: f64,
+    all: f64,
+}
+
+impl Attraction {
+    fn is_proven(self) -> bool {
+        self.readings == READINGS && self.own > 0.0 && self.own / self.all >= ATTRACTING_SHARE
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct LeaderGatherer {
-    /// The node that attracts each shard, and for how many readings it has.
-    attracted: BTreeMap<ShardId, (NodeId, u32)>,
+    attracted: BTreeMap<ShardId, Attraction>,
     /// The target of each shard's last move.
     gathered: BTreeMap<ShardId, NodeId>,
 }
@@ -42,21 +61,29 @@ impl LeaderGatherer {
         may_move: impl Fn(ShardId) -> bool,
     ) -> Option<(ShardId, NodeId, NodeId)> {
         let (earlier, mut due) = (std::mem::take(&mut self.attracted), None);
-        for (&to, of) in view.nodes.iter().filter(|(node, of)| wants_leaders(table, **node, of)) {
-            for &shard in
-                of.shards.keys().filter(|shard| share(view, of, **shard) >= ATTRACTING_SHARE)
-            {
-                let first = table.shards.get(&shard).and_then(|of| of.replicas.first());
-                let Some(from) = first.map(|placed| placed.node) else { continue };
-                if !table.may_gather_leader(shard, from, to) {
-                    continue;
-                }
-                let before = earlier.get(&shard).filter(|(node, _)| *node == to);
-                let readings = READINGS.min(1 + before.map_or(0, |(_, readings)| *readings));
-                self.attracted.insert(shard, (to, readings));
-                if readings == READINGS && may_move(shard) {
-                    due.get_or_insert((shard, from, to));
-                }
+        let nodes = view.nodes.iter().map(|(node, of)| (*node, of));
+        let willing =
+            Vec::from_iter(nodes.filter(|(node, of)| wants_leaders(table, view, *node, of)));
+        let main = main_node(table, view);
+        let main = willing.iter().find(|(node, _)| Some(*node) == main);
+        for (&shard, placement) in &table.shards {
+            let sampled = willing.iter().find(|(_, of)| share(view, of, shard) >= ATTRACTING_SHARE);
+            let Some(&(to, of)) = sampled.or(main) else { continue };
+            let Some(from) = placement.replicas.first().map(|placed| placed.node) else { continue };
+            if !table.may_gather_leader(shard, from, to) {
+                continue;
+            }
+            let before = earlier.get(&shard).copied().filter(|before| before.node == to);
+            let before = before.unwrap_or_default();
+            let attraction = Attraction {
+                node: to,
+                readings: READINGS.min(before.readings + 1),
+                own: DECAY * before.own + rate_of(&of.shards, shard),
+                all: DECAY * before.all + rate_of(&view.shards, shard),
+            };
+            self.attracted.insert(shard, attraction);
+            if attraction.is_proven() && may_move(shard) {
+                due.get_or_insert((shard, from, to));
             }
         }
         self.gathered.retain(|shard, _| table.shards.contains_key(shard));
@@ -100,7 +127,7 @@ pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Optio
     let leader = placement.replicas.first()?.node;
     // Leaders that went to a coordinator that is about to move would stay behind until they have cooled down.
     let attracts = |(node, of): &(&NodeId, &NodeActivity)| {
-        wants_leaders(table, **node, of)
+        wants_leaders(table, view, **node, of)
             && share(view, of, lowest) >= ATTRACTING_SHARE
             && table.may_gather_leader(lowest, leader, **node)
     };
@@ -125,17 +152,31 @@ pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Optio
     Some(HotView { nodes, shards, ..HotView::default() })
 }
 
+/// The node that receives two thirds of all operations, unless they are very few.
+pub(super) fn main_node(table: &RoutingTable, view: &HotView) -> Option<NodeId> {
+    let all = view.nodes.values().map(|of| of.spans.operations).fold(0, u64::saturating_add);
+    let (node, of) = view.nodes.iter().max_by_key(|(_, of)| of.spans.operations)?;
+    let own = of.spans.operations;
+    // Below that level, the peers report no counts.
+    let is_counted = table.level.has_slot_gathering();
+    (is_counted && own >= MAIN_RATE_MIN && own as f64 / all as f64 >= ATTRACTING_SHARE)
+        .then_some(*node)
+}
+
 /// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.
-fn wants_leaders(table: &RoutingTable, node: NodeId, of: &NodeActivity) -> bool {
+fn wants_leaders(table: &RoutingTable, view: &HotView, node: NodeId, of: &NodeActivity) -> bool {
     let own = table.preferred_on(node).filter_map(|shard| of.shards.get(&shard).copied());
     let foreign = of.operations() - own.fold(0, u64::saturating_add);
-    of.operations() >= RATE_MIN
+    (of.operations() >= RATE_MIN || main_node(table, view) == Some(node))
         && of.mix.follower_reads <= foreign / 2
         && of.process.cpu_percent < BUSY_PERCENT
 }
 
 /// The share of a shard's operations that one node receives.
 fn share(view: &HotView, of: &NodeActivity, shard: ShardId) -> f64 {
-    let rate = |rates: &BTreeMap<ShardId, u64>| rates.get(&shard).copied().unwrap_or(0) as f64;
-    rate(&of.shards) / rate(&view.shards).max(1.0)
+    rate_of(&of.shards, shard) / rate_of(&view.shards, shard).max(1.0)
+}
+
+fn rate_of(rates: &BTreeMap<ShardId, u64>, shard: ShardId) -> f64 {
+    rates.get(&shard).copied().unwrap_or(0) as f64
 }

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, LeaderShift, Reconfigure};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::hot_keys::{HotKeys, HotView};
 use raftcache_service::metrics::balance_metrics::BalanceMetrics;
@@ -134,7 +135,8 @@ impl LoadSpreader {
         }
         let coordinated = through_coordinator(table, view);
         let view = coordinated.as_ref().unwrap_or(view);
-        self.cooling_until.retain(|_, until| now < *until);
+        self.cooling_until
+            .retain(|_, until| now < *until && !is_disabled(Safeguard::LeaderCooldown));
         self.held_until.retain(|_, until| now < *until);
         for &node in table.nodes.keys() {
             let held = table
@@ -253,6 +255,7 @@ impl<'a> WindowLoad<'a> {
 mod tests {
     use raftcache_base::runtime::random::Random;
     use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
+    use raftcache_core::testing::mutant::disable;
     use raftcache_core::types::Level;
     use raftcache_core::types::{Generation, ReplicaId};
     use raftcache_service::hot_keys::NodeActivity;
@@ -361,6 +364,52 @@ mod tests {
             obstacle(&mut scene);
             assert_eq!(scene.run(600, &[1_000; 6]), [], "{at}");
         }
+    }
+
+    /// Nodes 0 to 2 get so many operations a second. Only every fourth reading has a sample: one of shard 0, at `sampled`.
+    fn run_quietly(scene: &mut Scene, seconds: u64, counts: [u64; 3], sampled: u64) -> usize {
+        scene.table.level = Level::FOUR;
+        let mut moves = 0;
+        for reading in 0..seconds / READING_INTERVAL.as_secs() {
+            let rate = if reading.is_multiple_of(4) { 21 } else { 0 };
+            for (id, count) in (0..).zip(counts) {
+                let of = scene.view.nodes.entry(NodeId(id)).or_default();
+                of.spans.operations = count;
+                of.shards = [(ShardId(0), if id == sampled { rate } else { 0 })].into();
+            }
+            moves += scene.run(3, &[rate]).len();
+        }
+        moves
+    }
+
+    #[test]
+    fn two_thirds_of_few_operations_attract_the_leaders_that_they_use() {
+        let mut scene = Scene::new(6);
+        assert_eq!(run_quietly(&mut scene, 600, [0, 10, 0], 1), 0, "too few");
+        assert_eq!(run_quietly(&mut scene, 600, [10, 20, 10], 1), 0, "only half");
+        assert_eq!(run_quietly(&mut scene, 600, [0, 20, 10], 2), 0, "another node's shard");
+        assert_eq!(run_quietly(&mut scene, 3, [0, 0, 0], 1), 0);
+        assert_eq!(run_quietly(&mut scene, 27, [5, 20, 5], 1), 0);
+        assert_eq!(run_quietly(&mut scene, 600, [5, 20, 5], 1), 1);
+        assert_eq!(scene.table.shards[&ShardId(0)].replicas[0].node, NodeId(1));
+    }
+
+    /// The moves in ten minutes, while the clients change their node every minute.
+    fn moves_for_restless_clients() -> usize {
+        let mut scene = Scene::new(1);
+        let minutes = [([0, 20, 0], 1), ([0, 0, 20], 2)].into_iter().cycle().take(10);
+        minutes.map(|(counts, node)| run_quietly(&mut scene, 60, counts, node)).sum()
+    }
+
+    #[test]
+    fn restless_clients_move_a_leader_once_in_ten_minutes() {
+        assert_eq!(moves_for_restless_clients(), 1);
+    }
+
+    #[test]
+    fn without_the_cool_down_a_leader_follows_restless_clients() {
+        let _disabled = disable(Safeguard::LeaderCooldown);
+        assert_eq!(moves_for_restless_clients(), 10);
     }
 
     /// Each of `nodes` sends as many operations, and all of them span shards. Shard 5 has only undeclared keys.

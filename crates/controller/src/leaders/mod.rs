@@ -2,8 +2,10 @@
 //!
 //! The routing table names a preferred leader for each shard. The controller's leader moves that preference to the node
 //! of the shard's plain clients, which saves the forwarding (`gathering.rs`). It spreads the other preferences by load
-//! (`load.rs`). Each node then transfers its leaderships to the preferred replicas (`balance.rs`).
+//! (`load.rs`). Each node then transfers its leaderships to the preferred replicas (`balance.rs`). After a fault,
+//! it may keep them with the clients instead (`stand_ins.rs`).
 
 pub mod balance;
 mod gathering;
 pub mod load;
+mod stand_ins;

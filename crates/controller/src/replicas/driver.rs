@@ -394,6 +394,9 @@ impl Driver {
     }
 
     async fn balance(&mut self, table: &RoutingTable) {
+        if self.controller.inner.settings.cluster.spread_by_load {
+            self.balancer.observe_clients(now(), table, &self.host.hot_view(), self.host.master());
+        }
         let due = self.balancer.pick(now(), table, &self.host.leading());
         let Some((key, to)) = due else { return };
         match self.host.hand_over(key, to, now() + TRANSFER_TIMEOUT).await {

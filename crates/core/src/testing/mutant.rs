@@ -12,6 +12,16 @@ pub enum Safeguard {
     CheckQuorum,
     /// A node that lags far behind a majority hands its leaderships over.
     SlowNodeYields,
+    /// The Sentinels name a master without waiting until it is a preferred leader.
+    MasterNamedAtOnce,
+    /// While its preferred leader is away, a shard is led by the master.
+    MasterLeads,
+    /// A leader at the node of most operations does not go back to a preferred replica that returns.
+    LeaderStaysWithClients,
+    /// A leader that an operator chose goes back to its node, wherever the clients are.
+    ChosenLeaderReturns,
+    /// A leader that has moved for its clients does not move again soon.
+    LeaderCooldown,
     /// A node is slow only in comparison with its peers.
     SlowByComparison,
     /// A replica whose disk holds up a vote stops naming the old leader, and releases its callers.

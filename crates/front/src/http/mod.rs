@@ -92,6 +92,7 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         .route("/health", get(pages::health))
         .route("/live", get(pages::health))
         .route("/ready", get(pages::ready))
+        .route("/master", get(pages::master))
         .route("/metrics", get(pages::metrics_text))
         .route("/status", get(pages::status))
         .route("/", get(console::redirect))

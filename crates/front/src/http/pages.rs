@@ -1,4 +1,4 @@
-//! The HTTP admin pages: `/health` and its alias `/live`, `/ready`, `/metrics`, `/status`.
+//! The HTTP admin pages: `/health` and its alias `/live`, `/ready`, `/master`, `/metrics`, `/status`.
 
 use std::time::Duration;
 
@@ -58,6 +58,13 @@ pub(super) async fn ready(State(http): Shared, head: Parts) -> Response {
         warnings: status.warnings,
     };
     (code, Json(page)).into_response()
+}
+
+/// 200 at the master and 503 elsewhere, so that a load balancer sends all clients to one node.
+pub(super) async fn master(State(http): Shared) -> Response {
+    let is_master = http.admin.is_master();
+    let code = if is_master { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (code, Json(json!({ "master": is_master }))).into_response()
 }
 
 pub(super) async fn metrics_text(State(http): Shared) -> Response {

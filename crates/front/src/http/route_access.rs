@@ -13,7 +13,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
     Some(match path {
         _ if path.starts_with("/cache/") => Category::Data,
         "/cache" | "/call" | "/keys" | "/keys/inspect" | "/watch" => Category::Data,
-        "/health" | "/live" | "/ready" => Category::Probe,
+        "/health" | "/live" | "/ready" | "/master" => Category::Probe,
         "/" | "/console" => Category::Probe,
         _ if path.starts_with("/console/") => Category::Probe,
         "/openapi.json" => Category::Connection,

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::connection::RespConnection;
+use super::sentinel::SentinelMonitor;
 use super::shared::{Resp, RespPortKind};
 use crate::FrontLimits;
 use crate::front_end::FrontEnd;
@@ -30,7 +31,30 @@ pub fn serve(
 ) -> BoxFuture<'static, ()> {
     let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let socket = accept(stream, peer.ip(), &limits.clients, &metrics);
-    let resp = Resp {
+    let resp = plain_port(service, limits, node, metrics);
+    RespConnection::new(Arc::new(resp), socket, peer).serve()
+}
+
+/// Runs `monitor` until `cancel`, as on a node with both ports for Sentinel clients.
+pub fn run_sentinel(
+    monitor: SentinelMonitor,
+    service: Arc<dyn Execute>,
+    node: NodeId,
+    metrics: Arc<Metrics>,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let (sentinel, limits) = (Arc::clone(&monitor.sentinel), FrontLimits::default());
+    let resp = Resp { sentinel, cancel, ..plain_port(service, limits, node, metrics) };
+    Box::pin(monitor.start(Arc::new(resp), [Some(27101), Some(27001)]))
+}
+
+fn plain_port(
+    service: Arc<dyn Execute>,
+    limits: FrontLimits,
+    node: NodeId,
+    metrics: Arc<Metrics>,
+) -> Resp {
+    Resp {
         front: FrontEnd::new("resp", service, limits, &metrics),
         node,
         clients: Arc::default(),
@@ -43,6 +67,5 @@ pub fn serve(
         scan_passes: Arc::default(),
         kind: RespPortKind::Plain,
         cancel: CancellationToken::new(),
-    };
-    RespConnection::new(Arc::new(resp), socket, peer).serve()
+    }
 }

@@ -1,9 +1,10 @@
 //! The checks of `raftcache doctor` on a node's own machine. They are the same before its start and while it runs.
 //!
 //! This file checks open files, the listen backlog, memory, the clock and certificates. `disk.rs` checks the data
-//! directory, and `tier.rs` the disk tier.
+//! directory, and `tier.rs` the disk tier. On a running node, `round_trips.rs` checks what its clients wait for.
 
 mod disk;
+pub(crate) mod round_trips;
 mod tier;
 
 use std::fs::read_to_string;

@@ -42,6 +42,7 @@ use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
 use raftcache_service::Registry;
+use raftcache_service::hot_keys::HotKeys;
 use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::health::{NodeStorage, Reporter};
 use raftcache_storage::identity;
@@ -116,6 +117,7 @@ pub struct Host {
     pub(crate) join_state: OnceLock<watch::Receiver<JoinState>>,
     /// Set once, before the first shard starts.
     pub(crate) broker: OnceLock<Arc<Broker>>,
+    pub(crate) hot_keys: OnceLock<Arc<HotKeys>>,
     /// For the recovery of cross-shard batches.
     pub(crate) participants: OnceLock<Weak<dyn Participants>>,
 }

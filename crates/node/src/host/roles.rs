@@ -15,6 +15,7 @@ use raftcache_raft::apply::state_machine::StateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::replica::{Replica, StartError, members};
 use raftcache_raft::replication::lost_replicas::LostReplica;
+use raftcache_service::hot_keys::HotView;
 
 use crate::host::{Host, disk_failed};
 
@@ -127,6 +128,14 @@ impl ReplicaHost for Host {
         let controller = self.controller_replica().and_then(|replica| leadership(&replica));
         let groups = self.registry.all().into_iter();
         groups.filter_map(|(_, group)| leadership(group.replica())).chain(controller).collect()
+    }
+
+    fn master(&self) -> Option<NodeId> {
+        self.sentinel.followed_master()
+    }
+
+    fn hot_view(&self) -> Arc<HotView> {
+        self.hot_keys.get().map(|hot_keys| hot_keys.view()).unwrap_or_default()
     }
 
     fn hand_over(

@@ -121,6 +121,9 @@ pub trait Admin: Execute {
     /// The open Redis and Sentinel ports of this node: the key in `advertise`, and the address.
     fn redis_addrs(&self) -> Vec<(String, String)>;
 
+    /// Answers a load balancer's check: whether this node names itself as the master.
+    fn is_master(&self) -> bool;
+
     /// Runs the checks of `raftcache doctor` on this machine.
     async fn examine(&self) -> Vec<Finding>;
 

@@ -167,6 +167,10 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.dispatcher.status.redis_addrs()
     }
 
+    fn is_master(&self) -> bool {
+        self.inner.dispatcher.status.is_master()
+    }
+
     async fn examine(&self) -> Vec<Finding> {
         self.inner.dispatcher.status.examine().await
     }

@@ -108,6 +108,11 @@ impl HotKeys {
         Arc::clone(&self.view.read())
     }
 
+    /// The operations of this node's clients since its start.
+    pub fn operations(&self) -> u64 {
+        self.sampler.operations()
+    }
+
     /// Goes into the next reports.
     pub fn set_process_load(&self, load: ProcessLoad) {
         *self.process.write() = load;

@@ -116,6 +116,10 @@ impl KeySampler {
         SampledRequest { sampler: self, stride, samples }
     }
 
+    pub(super) fn operations(&self) -> u64 {
+        self.seen.load(Ordering::Relaxed)
+    }
+
     /// Returns the counts since the last call.
     pub(super) fn end_period(&self, config: &HotKeyConfig) -> LoadReport {
         let mut period = self.period.lock();

@@ -121,6 +121,11 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See `Admin::is_master`.
+    fn is_master(&self) -> bool {
+        false
+    }
+
     /// Runs the checks of `raftcache doctor` on this machine.
     fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
         std::future::ready(Vec::new()).boxed()

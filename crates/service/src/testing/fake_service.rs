@@ -357,6 +357,10 @@ impl<T: FakeService> Admin for T {
         Vec::new()
     }
 
+    fn is_master(&self) -> bool {
+        false
+    }
+
     async fn examine(&self) -> Vec<Finding> {
         Vec::new()
     }

@@ -57,6 +57,10 @@ pub struct Sentinel {
     chosen_nodes: Mutex<BTreeSet<NodeId>>,
     /// Some node has chosen this one, so Sentinel clients may be connected.
     was_master: AtomicBool,
+    /// The master of the Sentinel port if the cluster has one, and otherwise of the plain port.
+    master: Mutex<Option<NodeId>>,
+    /// Clients may be sent to `master`: by a Sentinel, or by a load balancer that checks this node.
+    is_followed: AtomicBool,
     pub(super) port: SentinelPortState,
 }
 
@@ -65,6 +69,27 @@ impl Sentinel {
         let names = options.master_names.split(',').map(str::trim).filter(|name| !name.is_empty());
         let listed_names = names.map(|name| Bytes::from(name.to_owned())).collect();
         Sentinel { listed_names, ..Sentinel::default() }
+    }
+
+    /// The master, if clients may be sent to it. Leaders that stand in for others then move there.
+    pub fn followed_master(&self) -> Option<NodeId> {
+        let master = *self.master.lock();
+        master.filter(|_| self.is_followed.load(Ordering::Relaxed))
+    }
+
+    /// The master, for a load balancer. Anybody may ask, so this causes none of the closing that Sentinel clients need.
+    pub fn on_master_check(&self) -> Option<NodeId> {
+        self.is_followed.store(true, Ordering::Relaxed);
+        *self.master.lock()
+    }
+
+    /// Publishes the choice of the Sentinel port if this node `has_view`, and otherwise `of_plain_port`.
+    fn set_master(&self, has_view: bool, of_plain_port: Option<NodeId>) {
+        let view = self.port.view();
+        let master = if has_view { view.master().map(|master| master.id) } else { of_plain_port };
+        *self.master.lock() = master;
+        let has_clients = has_view || self.is_used.load(Ordering::Relaxed);
+        self.is_followed.fetch_or(has_clients, Ordering::Relaxed);
     }
 
     /// Serves a peer's `FrameKind::Sentinel`.

@@ -108,7 +108,9 @@ impl SentinelMonitor {
             }
             had_quorum = has_quorum;
             let reports = live_reports(&resp);
-            if let Some(node) = choose_master(resp.node, &reports, &table) {
+            let master = choose_master(resp.node, &reports, &table);
+            self.sentinel.set_master(updates_view, master);
+            if let Some(node) = master {
                 if report.is_used {
                     let mut chosen = self.sentinel.chosen_nodes.lock();
                     chosen.retain(|earlier| table.nodes.contains_key(earlier));

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,10 @@ pub(super) fn best_node(
         let stays = !table.draining.contains(node) && !table.maintenance.contains(node);
         (*fitness, stays, votes, led, Reverse(*node))
     });
-    best.map(|(node, ..)| *node)
+    // The leaders come to the master later. Until then it forwards.
+    best.map(|(node, ..)| *node).filter(|node| {
+        !is_disabled(Safeguard::MasterNamedAtOnce) || table.preferred_on(*node).next().is_some()
+    })
 }
 
 /// What the Sentinel port needs of a node. It follows the host and a zero byte, as JSON.
