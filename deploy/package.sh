@@ -32,6 +32,7 @@ stage_common() {
   "$binary" completions zsh > "$share/zsh/site-functions/_raftcache"
   install -D -m 644 -t "$prefix/lib/systemd/system" "$static"/*.{service,timer}
   install -D -m 644 -t "$share/doc/raftcache" "$repository/README.md"
+  install -D -m 644 -t "$share/doc/raftcache/examples" "$repository/deploy/haproxy.cfg"
   "$repository/deploy/licences.sh" "$share/doc/raftcache"
 }
 

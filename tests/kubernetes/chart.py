@@ -20,6 +20,7 @@ REFUSALS = {
     f"{BACKUP},backup.keep=0": "keep",
     "replicas=5": "replicas",
     "durability=disk": "durability",
+    "service.trafficDistribution=near": "trafficDistribution",
     "cluster.replicas=2": "replicas",
     "resources.limits.memory=512m": "memory",
     "resources.limits.memory=128Mi": "at least 256Mi",
@@ -102,6 +103,12 @@ class Chart(unittest.TestCase):
         for values, message in REFUSALS.items():
             done = call(*template(values))
             self.assertTrue(done.returncode and message in done.stderr, f"{values}: {done.stderr}")
+
+    def test_only_the_service_of_clients_prefers_their_zone(self) -> None:
+        near = output(*template("service.trafficDistribution=PreferClose"))
+        line = "  trafficDistribution: PreferClose\n"
+        self.assertEqual(near.count(line), 1)
+        self.assertEqual(near.replace(f"  type: ClusterIP\n{line}", "  type: ClusterIP\n"), output(*template("ipv6=false")))
 
     def test_scaling_restarts_no_pod(self):
         three, five = (output(*template(f"replicaCount={count}")) for count in (3, 5))

@@ -88,6 +88,8 @@ podAntiAffinity: soft
 service:
   type: ClusterIP
   annotations: {}
+  # PreferClose sends clients to a node in their own zone, from Kubernetes 1.31 on. Empty: to any node.
+  trafficDistribution: ""
 clusterDomain: cluster.local
 # Listen on IPv6 as well.
 ipv6: false
