@@ -194,6 +194,10 @@ impl<G: LocalGroup> Admin for Service<G> {
 
 #[async_trait]
 impl<G: LocalGroup> Configure for Service<G> {
+    fn linearizable_reads(&self) -> LinearizableReads {
+        self.inner.dispatcher.router.reads()
+    }
+
     fn set_linearizable_reads(&self, reads: LinearizableReads) {
         self.inner.dispatcher.router.set_reads(reads);
     }

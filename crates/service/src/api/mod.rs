@@ -240,6 +240,9 @@ pub trait LibraryStore: Send + Sync {
 /// The settings that `CONFIG SET` changes.
 #[async_trait]
 pub trait Configure: Send + Sync {
+    /// `cluster.linearizable_reads` as this node uses it now.
+    fn linearizable_reads(&self) -> LinearizableReads;
+
     /// Changes `cluster.linearizable_reads` of this node, until it restarts.
     fn set_linearizable_reads(&self, reads: LinearizableReads);
 

@@ -243,6 +243,10 @@ impl<T: FakeService> LibraryStore for T {
 
 #[async_trait]
 impl<T: FakeService> Configure for T {
+    fn linearizable_reads(&self) -> LinearizableReads {
+        LinearizableReads::Quorum
+    }
+
     fn set_linearizable_reads(&self, _: LinearizableReads) {}
 
     async fn change_eviction(

@@ -98,7 +98,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("latency-monitor-threshold", "0".to_owned()),
         ("latency-tracking", "yes".to_owned()),
         ("latency-tracking-info-percentiles", "50 99 99.9".to_owned()),
-        (LINEARIZABLE_READS, status.linearizable_reads.unwrap_or_default().to_string()),
+        (LINEARIZABLE_READS, resp.front.service.linearizable_reads().to_string()),
         ("loglevel", log_level().to_owned()),
         ("lua-time-limit", script_ms.to_string()),
         ("maxclients", limits.clients.connections_max.to_string()),
