@@ -1,13 +1,20 @@
 //! The pages for operators.
 
+use std::time::Duration;
+
 use raftcache_front::http::OPENAPI;
 use raftcache_front::testing::caller::Caller;
+use raftcache_test_support::process::until;
 use serde_json::{Value, json};
 
 use crate::http::node::OneNode;
 
 pub async fn all(node: &OneNode) {
     let http = &node.http;
+    until("the node names itself as the master", Duration::from_secs(60), async || {
+        (http.get("/master").await.status == 200).then_some(())
+    })
+    .await;
     for path in [
         "/health",
         "/live",

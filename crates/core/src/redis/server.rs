@@ -363,7 +363,7 @@ const CONFIG: &[Row] = &[
         .note("The counters of `/metrics` keep growing, as Prometheus requires."),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Set configuration parameters to the given values")
-        .note("Changes [six settings](redis-tools.md#use-config-set). The others accept only their current value, \
+        .note("Changes [some settings](redis-tools.md#use-config-set). The others accept only their current value, \
             because a node reads them from its configuration at the start."),
 ];
 
