@@ -292,8 +292,9 @@ impl Parser {
             if input.len() < length + 2 {
                 return Ok(None);
             }
-            self.arguments.push(input.split_to(length).freeze());
-            input.advance(2);
+            let mut argument = input.split_to(length + 2);
+            argument.truncate(length);
+            self.arguments.push(argument.freeze());
             self.length = None;
             self.missing -= 1;
         }

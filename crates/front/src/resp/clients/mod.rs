@@ -225,6 +225,8 @@ pub(super) struct ClientState {
 pub(super) struct Registration {
     clients: Arc<Clients>,
     pub(super) client: Arc<Client>,
+    /// Milliseconds from `Clients::started` to `Client::since`.
+    since_ms: u64,
 }
 
 /// The `TYPE` of `CLIENT LIST` and `CLIENT KILL`.
@@ -291,7 +293,8 @@ impl Clients {
         let unix_socket = self.unix_socket.get().filter(|_| endpoints.peer == UNIX_PEER).cloned();
         let client = Arc::new(Client::new(id, endpoints, unix_socket, stop.child_token()));
         self.by_id.lock().insert(id, Arc::clone(&client));
-        Registration { clients: Arc::clone(self), client }
+        let since_ms = millis(client.since - self.started);
+        Registration { clients: Arc::clone(self), client, since_ms }
     }
 
     pub(super) fn find(&self, id: u64) -> Option<Arc<Client>> {
@@ -499,8 +502,9 @@ impl Client {
 impl Registration {
     /// Records that commands arrived `at` this time: resets the client's idle time, and feeds the rate.
     pub(super) fn received(&self, commands: usize, at: Instant) {
-        self.client.active_ms.store(millis(at - self.client.since), Ordering::Relaxed);
-        self.clients.rate.add(commands, millis(at - self.clients.started));
+        let at_ms = millis(at - self.clients.started);
+        self.client.active_ms.store(at_ms.saturating_sub(self.since_ms), Ordering::Relaxed);
+        self.clients.rate.add(commands, at_ms);
     }
 
     /// Moves these counts to `INFO errorstats`.

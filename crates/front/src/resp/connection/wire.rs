@@ -314,7 +314,12 @@ impl Wire {
     }
 
     /// Ready when nothing waits to be written.
+    #[inline]
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        // The write that emptied the output has also released its charge, and confirmed its pops.
+        if self.output.is_empty() && !self.dirty && self.put_pops == 0 {
+            return Ok(Poll::Ready(()));
+        }
         let written = self.poll_write_output(cx);
         self.charge();
         written
@@ -325,12 +330,17 @@ impl Wire {
     pub(super) fn put_invalidations(&mut self) -> bool {
         let has_any = self.client.invalidations.has_any();
         if has_any {
-            let (protocol, is_subscriber) = self.client.push_mode();
-            let batch = self.client.invalidations.take();
-            batch.render(protocol, is_subscriber, |push| self.output.put(push, protocol));
-            self.charge();
+            self.render_invalidations();
         }
         has_any
+    }
+
+    #[inline(never)]
+    fn render_invalidations(&mut self) {
+        let (protocol, is_subscriber) = self.client.push_mode();
+        let batch = self.client.invalidations.take();
+        batch.render(protocol, is_subscriber, |push| self.output.put(push, protocol));
+        self.charge();
     }
 
     /// Writes the output, and refills an empty output with invalidations. They do not wait for a slow command.
