@@ -231,6 +231,11 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 self.enqueue(PendingReply::One(render));
                 None
             }
+            // Such as `QUEUED`, which each command of a transaction gets.
+            Action::Reply(status @ RespValue::Simple(_)) => {
+                self.enqueue(PendingReply::Ready(status));
+                None
+            }
             action => Some(Box::new(action)),
         }
     }
