@@ -383,7 +383,10 @@ impl Session {
         if new.reply.weight() > 0 {
             self.heavy.insert(new.name(), retention.into());
         }
-        self.replies.insert(at, new);
+        match at == self.replies.len() {
+            true => self.replies.push_back(new),
+            false => self.replies.insert(at, new),
+        }
         true
     }
 

@@ -357,7 +357,9 @@ impl Sessions {
             totals.add_known(id, remembered, reply, session.retention(name));
         }
         totals.bytes += session.bytes();
-        self.trim_heavy(now.age_ms);
+        if totals.heavy_bytes > 0 {
+            self.trim_heavy(now.age_ms);
+        }
     }
 
     fn trim_heavy(&mut self, age_ms: u64) {
