@@ -27,6 +27,8 @@ TURNS = 5
 SECONDS = 3
 ROUND_TRIP_MS = 1
 AFTER_RESTART_S = 60
+# How long the load runs at most before the turns, until the master of a new cluster leads.
+SETTLE_S = 15
 TTL_MS = 5
 # Log time and the client's clock round differently.
 EXPIRED_FOR_MS = 2
@@ -55,6 +57,10 @@ def _master(cluster: Raftcache) -> int:
     return masters()[0]
 
 
+def _master_leads(cluster: Raftcache) -> bool:
+    return bool(cluster.led()[_master(cluster)])
+
+
 def _kill_master(cluster: Raftcache, balancer: Haproxy) -> None:
     """Starts it again once the others take writes."""
     node = _master(cluster)
@@ -75,14 +81,17 @@ def _web(bench: Bench, *, has_leases: bool, kills: bool = False) -> Row:
     ours = Side(OURS, cluster, through=link(balancer.port))
     primary = bench.start(Primary(directory, is_durable=True, link=link))
     peer = Side(VALKEY, primary, through=link(bench.start(Haproxy.spreading(directory, primary.resp_ports())).port))
+    settled = time.monotonic() + SETTLE_S
+    while has_leases and not _master_leads(cluster) and time.monotonic() < settled:
+        shape.run(ours, 1)
     if kills:
         shape.run(ours, seconds)
         _kill_master(cluster, balancer)
         # With its warm-up, a turn is a fifth longer.
         shape.run(ours, AFTER_RESTART_S / 1.2)
     row = in_turns(bench, lambda: shape.run(ours, seconds).per_second, lambda: shape.run(peer, seconds).per_second)
-    if has_leases and not cluster.led()[master := _master(cluster)]:
-        print(f"  node {master + 1} is the master, but does not lead", flush=True)
+    if has_leases and not _master_leads(cluster):
+        print("  the master does not lead", flush=True)
     return row
 
 
@@ -99,7 +108,7 @@ def _transaction_cpu_ms(bench: Bench, cluster: Cluster) -> float:
 
 
 def _expired_get_ms(bench: Bench, cluster: Cluster) -> float:
-    """The median of a turn. No write follows the SET, so none has advanced log time."""
+    """The median of a turn. No write follows the SET, so none has advanced log time. One key keeps all ticks in one shard."""
     times_ms: list[float] = []
     end = time.monotonic() + bench.options.seconds / 3
     with closing(connect(cluster.resp_ports()[0])) as connection, connection.makefile("rb") as replies:
@@ -110,11 +119,10 @@ def _expired_get_ms(bench: Bench, cluster: Cluster) -> float:
                 raise RuntimeError(f"{words[0].decode()} got {reply!r}")
 
         while not times_ms or time.monotonic() < end:
-            key = b"expiring:%d" % len(times_ms)
-            ask(b"+OK\r\n", b"SET", key, b"value", b"PX", b"%d" % TTL_MS)
+            ask(b"+OK\r\n", b"SET", b"expiring", b"value", b"PX", b"%d" % TTL_MS)
             time.sleep((TTL_MS + EXPIRED_FOR_MS) / 1000)
             began = time.perf_counter()
-            ask(b"$-1\r\n", b"GET", key)
+            ask(b"$-1\r\n", b"GET", b"expiring")
             times_ms.append((time.perf_counter() - began) * 1000)
     return median(times_ms)
 
