@@ -237,6 +237,7 @@ impl ShardGroup {
     /// Proposes writes, in order, in one entry with whatever else is queued. Only on the leader,
     /// otherwise `NotLeader` with a hint. One reply for each write. Scripts run before the others, and a write that needs
     /// a long entry after them: steps that depend on their order belong in one transaction.
+    #[inline]
     pub async fn write(
         &self,
         mut writes: Vec<Write>,
@@ -329,6 +330,7 @@ impl ShardGroup {
     }
 
     /// Reads keys at a consistency. Only `Bounded` and `Stale` are served by a follower.
+    #[inline]
     pub async fn read(
         &self,
         queries: impl AsRef<[Query]>,
@@ -358,6 +360,7 @@ impl ShardGroup {
 
     /// Reads keys as `read_lazily` does. `carried` is the `Replica::confirmation` that the reads' origin took after
     /// they began.
+    #[inline]
     pub async fn read_carrying(
         &self,
         queries: &[Query],
@@ -441,6 +444,7 @@ impl ShardGroup {
     /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is decided by a tick, so
     /// that no later leader can show it again (INV-4). A key is due if the clock had passed its deadline when the barrier
     /// ended: one tick is enough however many deadlines follow.
+    #[inline]
     async fn read_at_leader(
         &self,
         queries: &[Query],

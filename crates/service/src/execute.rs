@@ -510,6 +510,7 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// Executes a request under these limits and defaults, and mitigates these hot keys.
+    #[inline]
     pub(crate) async fn execute_with(
         &self,
         mut request: Request,

@@ -126,6 +126,7 @@ impl Barrier {
 
     /// Waits for a barrier that begins after this call. At most `queue_operations_max` reads wait for each share.
     /// Returns log time by the leader's clock at the barrier's end, in milliseconds, if it had any.
+    #[inline]
     pub async fn pass(&self, deadline: Instant) -> Result<Option<u64>, Error> {
         let queued_at = now();
         let (outcome, slow_at) = self.join(queued_at)?;

@@ -151,6 +151,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Runs a shard request to its end or its deadline. Sets `last` to the target of the last attempt.
+    #[inline]
     pub(crate) async fn run_noting_target(
         &self,
         request: &ShardRequest,
@@ -222,6 +223,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Makes one attempt. The local replica serves it if its answer fits the reply budget.
+    #[inline]
     async fn attempt<'a>(
         &'a self,
         retry: &mut RetryState<'a, G>,
