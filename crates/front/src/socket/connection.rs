@@ -308,3 +308,103 @@ impl AsyncWrite for Connection {
         self.written(cx, closed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Wake;
+    use std::time::Duration;
+
+    use raftcache_base::metrics::Metrics;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::front_limits::ClientLimits;
+    use crate::socket::listen::Listener;
+
+    const AFTER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(11);
+    const AFTER_IDLE_TIMEOUT: Duration = Duration::from_secs(601);
+
+    struct WakeFlag(AtomicBool);
+
+    impl Wake for WakeFlag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// A task that is polled by hand.
+    struct Reader {
+        flag: Arc<WakeFlag>,
+        waker: Waker,
+    }
+
+    impl Reader {
+        fn new() -> Self {
+            let flag = Arc::new(WakeFlag(AtomicBool::new(false)));
+            Reader { waker: Waker::from(Arc::clone(&flag)), flag }
+        }
+
+        fn finds_end(&self, connection: &mut Connection) -> bool {
+            self.flag.0.store(false, Ordering::Relaxed);
+            let (mut cx, mut byte) = (Context::from_waker(&self.waker), [0]);
+            let read = Pin::new(connection).poll_read(&mut cx, &mut ReadBuf::new(&mut byte));
+            matches!(read, Poll::Ready(Ok(())))
+        }
+
+        fn is_woken(&self) -> bool {
+            self.flag.0.load(Ordering::Relaxed)
+        }
+    }
+
+    /// A connection whose client sends nothing.
+    async fn connect() -> (Connection, TcpStream) {
+        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+        let (limits, cancel) = (ClientLimits::default(), CancellationToken::new());
+        let mut listener = Listener::new(port.into(), "http", None, limits, &Metrics::new(), cancel);
+        (listener.next().await.0, client)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reclaim_and_a_time_out_wake_the_task_that_read_last() {
+        for is_reclaimed in [true, false] {
+            let (mut connection, _client) = connect().await;
+            let (first, last) = (Reader::new(), Reader::new());
+            for reader in [&first, &first, &last, &last] {
+                assert!(!reader.finds_end(&mut connection));
+            }
+            match is_reclaimed {
+                true => connection.activity.reclaim(),
+                false => sleep(AFTER_HANDSHAKE_TIMEOUT).await,
+            }
+            assert!(last.is_woken() && last.finds_end(&mut connection), "{is_reclaimed}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timer_that_has_fired_wakes_its_reader_again() {
+        let ((mut connection, _client), reader) = (connect().await, Reader::new());
+        assert!(!reader.finds_end(&mut connection));
+        connection.activity.request_began();
+        sleep(AFTER_HANDSHAKE_TIMEOUT).await;
+        assert!(reader.is_woken() && !reader.finds_end(&mut connection));
+        connection.activity.request_ended();
+        sleep(AFTER_IDLE_TIMEOUT).await;
+        assert!(reader.is_woken() && reader.finds_end(&mut connection));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_had_used_up_its_budget_still_times_out() {
+        let ((mut connection, _client), reader) = (connect().await, Reader::new());
+        while coop::has_budget_remaining() {
+            coop::consume_budget().await;
+        }
+        assert!(!reader.finds_end(&mut connection));
+        tokio::task::yield_now().await;
+        assert!(!reader.finds_end(&mut connection));
+        sleep(AFTER_HANDSHAKE_TIMEOUT).await;
+        assert!(reader.is_woken() && reader.finds_end(&mut connection));
+    }
+}
