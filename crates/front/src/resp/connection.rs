@@ -281,7 +281,7 @@ impl RespConnection {
             if let Some(behind) = behind {
                 requests.extend(behind);
             }
-            if requests.len() == from_blocking {
+            if requests.is_empty() || requests.len() == from_blocking {
                 self.release_finished(requests);
             }
             self.after_run(client, began);

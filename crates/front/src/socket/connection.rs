@@ -363,7 +363,8 @@ mod tests {
         let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
         let (limits, cancel) = (ClientLimits::default(), CancellationToken::new());
-        let mut listener = Listener::new(port.into(), "http", None, limits, &Metrics::new(), cancel);
+        let mut listener =
+            Listener::new(port.into(), "http", None, limits, &Metrics::new(), cancel);
         (listener.next().await.0, client)
     }
 
