@@ -1,6 +1,5 @@
 //! Serves the Raft frames of peers, behind the restart guard and the check of the digest.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -236,13 +235,7 @@ impl<M: StateMachine> Replica<M> {
         let applied = self.applied_index();
         committed.min(self.inner.log.last_index()).saturating_sub(applied) > BEHIND_MAX
             // A learner sorts only after its promotion, which must not wait for that.
-            || (self.inner.machine.has_long_sort_ahead() && self.is_voter())
-    }
-
-    fn is_voter(&self) -> bool {
-        let members =
-            Arc::clone(&self.inner.raft.server_metrics().borrow_watched().membership_config);
-        members.voter_ids().any(|id| id == self.inner.key.replica)
+            || (self.inner.machine.has_long_sort_ahead() && self.votes())
     }
 
     /// INV-3 is broken: stop this replica rather than serve state that differs from the leader's.
