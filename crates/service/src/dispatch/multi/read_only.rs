@@ -1,5 +1,5 @@
 //! Runs a transaction that only reads as `MGET` runs: at one point in time, and usually without a log entry
-//! (docs/adr/0077-read-only-transactions.md).
+//! (docs/adr/0075-read-only-transactions.md).
 
 use std::sync::Arc;
 
