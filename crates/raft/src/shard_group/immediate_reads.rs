@@ -13,6 +13,7 @@ use crate::metrics::RaftMetrics;
 use crate::reads::late_answers::LateAnswers;
 
 /// The series of `RaftMetrics::lease_reads`, which spares each read the look-up of its label.
+#[derive(Debug)]
 pub(super) struct LeaseCounters {
     served: IntCounter,
     fallbacks: IntCounter,
