@@ -203,6 +203,7 @@ fn size_and_load_spread_the_slots_once_few_requests_span_them() {
         scene.leader().spans.multi_slot_scripts = 0;
         assert_eq!(decisions(&mut scene, bytes), [(300, Layout(Spread(reason)))]);
         assert!(scene.machine.table().slots == spanning().machine.table().slots);
+        scene.leader().spans.coordinated = 1_000;
         scene.leader().writes = SPANNING_WRITES;
         assert_eq!(decisions(&mut scene, 0), [(300, Layout(Gather))]);
     }
