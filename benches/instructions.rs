@@ -30,15 +30,15 @@ const TOLERANCE_PERCENT: usize = 3;
 type Piece = (&'static str, usize, fn(&mut Machine, &Batch));
 
 const PIECES: [Piece; 5] = [
-    ("parse a SET", 1_307, |_, _| {
+    ("parse a SET", 1_257, |_, _| {
         let one = [b"*3\r\n$3\r\nSET\r\n$8\r\nkey-0001\r\n$64\r\n", VALUE, b"\r\n"].concat();
         let mut input = BytesMut::from(&one.repeat(KEYS)[..]);
         let mut parser = Parser::new(ParserLimits::default());
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
     ("encode a set for the log", 851, |_, batch| drop(black_box(encode_batch(batch)))),
-    ("apply a set", 3_318, |machine, batch| machine.apply(batch, &mut Vec::new())),
-    ("look a key up", 1_033, |machine, batch| {
+    ("apply a set", 3_340, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("look a key up", 1_043, |machine, batch| {
         for key in batch.writes.iter().filter_map(|write| write.command.key()) {
             black_box(machine.get(key, 0));
         }

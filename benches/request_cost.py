@@ -90,13 +90,13 @@ LOADS = {
 }
 # Rust 1.95 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(42_000, 4.1),
-    ("GET", "pipelined"): Cost(11_200, 1.2),
-    ("SET", "unpipelined"): Cost(83_500, 12.4),
-    ("GET", "unpipelined"): Cost(45_800, 8.6),
-    ("HGET", "unpipelined"): Cost(0, 0),
-    ("SET", "forwarded"): Cost(90_800, 12.4),
-    ("GET", "forwarded"): Cost(50_700, 10.3),
+    ("SET", "pipelined"): Cost(42_800, 4.2),
+    ("GET", "pipelined"): Cost(10_900, 1.2),
+    ("SET", "unpipelined"): Cost(75_800, 9.2),
+    ("GET", "unpipelined"): Cost(34_200, 4.5),
+    ("HGET", "unpipelined"): Cost(41_400, 11.5),
+    ("SET", "forwarded"): Cost(84_200, 9.4),
+    ("GET", "forwarded"): Cost(41_800, 7.3),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.03
