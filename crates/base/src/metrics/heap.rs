@@ -9,6 +9,7 @@ use prometheus::{IntCounter, IntGauge};
 use raftcache_core::collection::RelocationCounts;
 
 use super::Section;
+use super::process::status_field;
 use crate::metric_set;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
@@ -30,11 +31,7 @@ pub fn resident_bytes() -> Option<u64> {
 }
 
 fn parse_resident_bytes(status: &str) -> Option<u64> {
-    let field = |name: &str| {
-        let value = status.lines().find_map(|line| line.strip_prefix(name))?;
-        value.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    Some((field("RssAnon:")? + field("RssShmem:")?) * 1024)
+    Some((status_field(status, "RssAnon:")? + status_field(status, "RssShmem:")?) * 1024)
 }
 
 /// What the passes have done since the start.

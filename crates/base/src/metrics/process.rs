@@ -34,7 +34,7 @@ pub static CONFIG_FILE: OnceLock<PathBuf> = OnceLock::new();
 /// The resident memory before any data was loaded; 0 if unknown. The first call records it.
 pub fn startup_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
-    *BYTES.get_or_init(|| resident_bytes().unwrap_or(0))
+    *BYTES.get_or_init(|| resident_with_files_bytes().unwrap_or(0))
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -63,11 +63,15 @@ pub fn cpu_used() -> Option<CpuUsage> {
 }
 
 /// The resident memory of this process, with mapped files; `None` without Linux's `/proc`.
-pub fn resident_bytes() -> Option<u64> {
+pub fn resident_with_files_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
-    Some(resident_kib * 1024)
+    Some(status_field(&status, "VmRSS:")? * 1024)
+}
+
+/// The number after `name` in the text of `/proc/self/status`. Sizes are in KiB.
+pub(super) fn status_field(status: &str, name: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(name))?;
+    value.split_whitespace().next()?.parse().ok()
 }
 
 /// Name, unit and meaning.
@@ -97,10 +101,7 @@ pub(super) fn described() -> impl Iterator<Item = MetricDescriptor> {
 /// The current values. Metrics that the kernel does not provide are omitted.
 pub fn gather() -> Vec<MetricFamily> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let field = |name: &str| {
-        let value = status.lines().find_map(|line| line.strip_prefix(name))?;
-        value.split_whitespace().next()?.parse::<f64>().ok()
-    };
+    let field = |name: &str| status_field(&status, name).map(|value| value as f64);
     let bytes = |name: &str| field(name).map(|kib| kib * 1024.0);
     let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
     let files_max = getrlimit(Resource::Nofile).current.map(|files| files as f64);
@@ -141,7 +142,7 @@ mod tests {
             sum = (0..100_000).fold(sum, |sum, n: u64| sum.wrapping_mul(31).wrapping_add(n));
         }
         std::hint::black_box(sum);
-        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+        assert!(resident_with_files_bytes().is_some_and(|bytes| bytes > 1 << 20));
         let used = cpu_used().expect("Linux");
         let seconds = used.user_seconds + used.system_seconds;
         let counted = processor_seconds().get();

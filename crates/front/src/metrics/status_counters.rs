@@ -43,7 +43,7 @@ pub fn read(metrics: &Metrics) -> NodeCounters {
         misses: metrics.of::<ServiceMetrics>().misses.get(),
         evictions: metrics.of::<RaftMetrics>().leader_evictions.get(),
         connections: connections.sum(),
-        resident_bytes: process::resident_bytes(),
+        resident_bytes: process::resident_with_files_bytes(),
         ..NodeCounters::default()
     }
 }

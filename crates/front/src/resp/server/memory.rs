@@ -56,7 +56,7 @@ fn report(resp: &Resp, command: &Row) -> RespValue {
             "This node holds {keys} keys in {used} of {max}. `raftcache doctor` checks the whole cluster.\n"
         ));
     }
-    let resident = process::resident_bytes();
+    let resident = process::resident_with_files_bytes();
     let allocated = heap::allocated_bytes().or(resident);
     let fragmented = resident.zip(allocated).map(|(all, live)| all.saturating_sub(live));
     let fields = [

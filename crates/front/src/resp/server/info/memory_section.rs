@@ -26,7 +26,7 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
     let (table, service) = (resp.front.table(), resp.metrics.of::<ServiceMetrics>());
     let used: u64 = status.replicas.iter().map(|replica| replica.bytes).sum();
     let peak = resp.clients.samples.lock().raise_peak(used);
-    let resident = process::resident_bytes().unwrap_or(0);
+    let resident = process::resident_with_files_bytes().unwrap_or(0);
     let max = table.budget_of(status.node);
     let lua = resp.metrics.budgets.scripts.idle_bytes() as u64;
     let scripts = service.scripts_cached_bytes.get().cast_unsigned();
