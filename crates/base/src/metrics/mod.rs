@@ -173,3 +173,8 @@ impl Metrics {
         self.registrar.described.lock().iter().cloned().chain(process::described()).collect()
     }
 }
+
+/// The share of `part` in `whole`, rounded down. At most 100, because two counters may disagree.
+pub fn percent_of(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100) / whole.max(part).max(1)
+}

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use raftcache_base::metrics::percent_of;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::quota_policy::CacheLimit;
 use raftcache_core::cluster::slot_layout::{LayoutChange, LayoutReason};
@@ -265,11 +266,6 @@ fn spanning_percent(table: &RoutingTable, view: &HotView) -> Option<u64> {
     let coordinated = sum(view, |of| of.spans.coordinated);
     let percent = percent_of(coordinated, sum(view, |of| of.spans.operations));
     (coordinated >= OPERATIONS_RATE_MIN && percent >= OPERATIONS_PERCENT_MIN).then_some(percent)
-}
-
-/// At most 100.
-fn percent_of(part: u64, whole: u64) -> u64 {
-    part.saturating_mul(100) / whole.max(part).max(1)
 }
 
 /// Keys without a hash tag follow the number of slots, so a shard's excess over the sparsest shard may all be in one slot.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::metrics::percent_of;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::table::RoutingTable;
@@ -88,8 +89,8 @@ fn judge(counts: OperationCounts, round_trip: Duration) -> Option<Finding> {
         return None;
     }
     // Retries and the reads of other nodes' clients count too.
-    let forwarded = (100 * counts.forwarded / counts.all).min(100);
-    let confirmed = (100 * counts.confirmed / counts.all).min(100 - forwarded);
+    let forwarded = percent_of(counts.forwarded, counts.all);
+    let confirmed = percent_of(counts.confirmed, counts.all).min(100 - forwarded);
     let round_trip_ms = round_trip.as_secs_f64() * 1e3;
     let message = format!(
         "{forwarded} % of the operations are forwarded, and {confirmed} % are reads that a majority confirms; the \
