@@ -37,7 +37,7 @@ use raftcache_service::BatchCost;
 
 use self::closing::{Closing, unless_closed};
 use self::ending::Exit;
-use self::parking::{BUSY_BATCHES, CloseWatches};
+use self::parking::{BUSY_BATCH_TIME, BUSY_BATCHES, CloseWatches};
 use self::wire::{Event, Wire};
 use super::budget::ReservedBuffers;
 use super::clients::departure::ServicePermit;
@@ -322,6 +322,9 @@ impl RespConnection {
         self.activity.set_protected(self.session.no_evict);
         self.resumed = now();
         let took = self.resumed - began;
+        if self.batches_until_busy > 0 && took >= BUSY_BATCH_TIME {
+            self.batches_until_busy = 0;
+        }
         client.update(|state| state.usage.take_batch(&mut self.session.usage, took));
     }
 

@@ -7,6 +7,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use super::RespConnection;
 use super::closing::{Closing, unless_closed};
@@ -17,6 +18,8 @@ use crate::resp::statistics::usage::BatchUsage;
 
 /// A connection counts as busy after so many batches. A library's handshake has fewer, so new pools are parked at once.
 pub(super) const BUSY_BATCHES: u8 = 8;
+/// One batch of this length also makes it busy: a worker repeats its blocking command at once.
+pub(super) const BUSY_BATCH_TIME: Duration = Duration::from_secs(1);
 
 /// What ends a wait for input.
 pub(super) struct CloseWatches<'a> {

@@ -69,6 +69,24 @@ async fn an_idle_connection_frees_its_buffers_and_a_busy_one_keeps_them() {
     served.await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_connection_keeps_its_buffers_after_one_long_command() {
+    let (resp, service) = front(FrontLimits::default());
+    let clients = Arc::clone(&resp.clients);
+    service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
+    let (connection, mut client) = connect(resp, "KEYS *\r\n").await;
+    let served = spawn("connection", connection.serve());
+    client.read_exact(&mut [0; 4]).await.unwrap();
+    for is_parked in [false, false, true] {
+        sleep(TICK).await;
+        let line = clients.list(|_| true);
+        assert_eq!(line.contains(" qbuf-free=0 ") && line.contains(" rbs=0 "), is_parked, "{line}");
+        clients.sweep_idle_timers();
+    }
+    client.shutdown().await.unwrap();
+    served.await.unwrap();
+}
+
 /// Sends `first`, and `second` while that runs, and closes. Another doubtful read already runs on. Returns how long the
 /// connection went on, and its requests.
 async fn after_a_close(first: &str, second: &str) -> (Duration, usize) {
