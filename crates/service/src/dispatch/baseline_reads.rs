@@ -3,23 +3,29 @@
 //! A *baseline* is a log index that a shard had applied before a round of reads began. If no key has changed since its
 //! shard's baseline, all had their values at that beginning. Half a batch cannot show: once one shard has finished it,
 //! the others have prepared it, and the round waits for their locks.
+//!
+//! An expiry is a change only once the shard's log has passed the deadline, and a check does not make it do so. A round
+//! that keeps earlier results therefore *probes* the keys that may be due by now. Otherwise a key would outlive the keys
+//! of other shards that have the same deadline.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use raftcache_base::reply_budget::is_over_budget;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::hash_key;
-use raftcache_core::shard::machine::version_epoch;
+use raftcache_core::shard::machine::{TTL_LAG_MS_MAX, version_epoch};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::LastChange;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, Freshness, Query, Reply, ShardAnswer, ShardId,
-    Transaction, TransactionStep,
+    Answer, Command, Consistency, Error, Freshness, GetRange, Query, Reason, Reply, ShardAnswer,
+    ShardId, Transaction, TransactionStep,
 };
 
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
@@ -33,6 +39,8 @@ use crate::routing::router::Route;
 const ROUNDS_MAX: usize = 3;
 /// Keys of one `LastChange`.
 const CHECKED_KEYS_MAX: usize = 4 * 1024;
+/// More than a TTL in an answer can be too high.
+const TTL_MARGIN: Duration = Duration::from_millis(2 * TTL_LAG_MS_MAX);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct ReadBaseline {
@@ -85,6 +93,21 @@ impl BaselinePart {
         discard(&mut self.results, caller);
     }
 
+    /// Short reads that expire the due keys of the results, which are at most `age` old.
+    fn probes(&self, age: Duration) -> Vec<Query> {
+        let empty_range = |key| Query::GetRange(GetRange { key, start: 1, end: 0 });
+        let mut probes = Vec::new();
+        for (query, result) in self.reads.items.iter().zip(&self.results) {
+            match (may_be_due(result, age), query.is_use()) {
+                (true, true) => probes.extend(query.keys().cloned().map(empty_range)),
+                // The key must stay idle.
+                (true, false) => probes.push(query.clone()),
+                (false, _) => {}
+            }
+        }
+        probes
+    }
+
     /// Whether the results held at the baseline, by the answers to `checks`. Moves the baseline, and drops outdated
     /// results.
     fn validate(&mut self, checked: Vec<StepResult>, caller: &Caller) -> Result<bool, Error> {
@@ -109,6 +132,18 @@ impl BaselinePart {
         }
         Ok(is_current && baseline_holds)
     }
+}
+
+/// Whether a result shows a key that may have reached its deadline within `age`. Not all results have a TTL.
+fn may_be_due(result: &StepResult, age: Duration) -> bool {
+    let ttl_ms = match result {
+        Ok(ShardAnswer::Read { answer: Answer::Value(Some(found)), .. }) => found.ttl_ms,
+        Ok(ShardAnswer::Read { answer: Answer::Meta(Some(meta)), .. }) => meta.ttl_ms,
+        Ok(ShardAnswer::Read { answer, .. }) => return answer.hit() != Some(false),
+        Ok(_) => None,
+        Err(error) => return error.reason == Reason::WrongKind,
+    };
+    ttl_ms.is_some_and(|ttl_ms| Duration::from_millis(ttl_ms) <= age + TTL_MARGIN)
 }
 
 /// Drops results, and releases their reply budget.
@@ -196,10 +231,12 @@ impl<G: LocalGroup> Dispatcher<G> {
             let baselines = self.baselines.0.lock();
             parts.iter_mut().for_each(|part| part.baseline = baselines.get(&part.shard).copied());
         }
+        let (began, spans_shards) = (now(), parts.len() > 1);
         for _ in 0..ROUNDS_MAX {
             let mut rounds = Vec::with_capacity(parts.len());
             for part in parts.iter_mut().filter(|part| !part.has_failed) {
-                rounds.push(self.baseline_round(part, consistency, caller));
+                let probes = if spans_shards { part.probes(now() - began) } else { Vec::new() };
+                rounds.push(self.baseline_round(part, probes, consistency, caller));
             }
             let stands = !join_all(rounds).await.contains(&false);
             let newest = self.router.table();
@@ -218,22 +255,51 @@ impl<G: LocalGroup> Dispatcher<G> {
         false
     }
 
+    /// The results of `queries`, and of `checks` after them.
+    async fn read_and_check(
+        &self,
+        shard: ShardId,
+        queries: &[Query],
+        checks: &[Query],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> (Vec<StepResult>, Vec<StepResult>) {
+        let all = [queries, checks].concat();
+        let mut results = match all.len() > ORDINARY_ENTRY_STEPS_MAX {
+            true => Box::pin(self.many_reads(shard, all, consistency, caller)).await,
+            false => self.reads(shard, all, consistency, caller).await,
+        };
+        let checked = results.split_off(queries.len());
+        (results, checked)
+    }
+
     /// Reads the part unless it has results, and validates them.
     async fn baseline_round(
         &self,
         part: &mut BaselinePart,
+        probes: Vec<Query>,
         consistency: Consistency,
         caller: &Caller,
     ) -> bool {
         let (count, mut checked) = (part.reads.items.len(), Vec::new());
         if part.results.is_empty() {
-            let queries = [&part.reads.items[..], &part.checks[..]].concat();
-            part.results = match queries.len() > ORDINARY_ENTRY_STEPS_MAX {
-                true => Box::pin(self.many_reads(part.shard, queries, consistency, caller)).await,
-                false => self.reads(part.shard, queries, consistency, caller).await,
-            };
-            checked = part.results.split_off(count);
+            let read = self
+                .read_and_check(part.shard, &part.reads.items, &part.checks, consistency, caller)
+                .await;
+            (part.results, checked) = read;
             refuse_behind_first(&mut part.results, caller);
+        } else if !probes.is_empty() {
+            let (mut probed, after) =
+                self.read_and_check(part.shard, &probes, &part.checks, consistency, caller).await;
+            let has_failed = probed
+                .iter()
+                .any(|one| one.as_ref().is_err_and(|error| error.reason != Reason::WrongKind));
+            discard(&mut probed, caller);
+            if has_failed {
+                part.discard_results(caller);
+                return false;
+            }
+            checked = after;
         }
         if checked.is_empty() || checked.iter().any(|one| one.as_ref().is_err_and(is_over_budget)) {
             checked = self.reads(part.shard, part.checks.clone(), consistency, caller).await;
