@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
@@ -19,9 +20,9 @@ use raftcache_core::types::{Generation, GroupId, NodeId, ShardId};
 use raftcache_raft::cross_shard::{HoldRequest, Message, Response};
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::Request;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
-use super::requests::{pipeline, transaction, values};
+use super::requests::{command, pipeline, transaction, values};
 use super::unlocked;
 use crate::cluster::Cluster;
 use crate::disks::{ask, put, until};
@@ -131,6 +132,30 @@ fn without_baselines_a_transaction_of_reads_shows_two_instants() {
     assert!(reads_show_instants(true));
     let _disabled = disable(Safeguard::ReadTransactionsAtOnce);
     assert!(!reads_show_instants(true));
+}
+
+/// The read of a distant node often reaches one shard before the deadline, and the other after it.
+#[test]
+fn keys_with_one_deadline_expire_together() {
+    simulate(Plan::steady(1, 3), async |cluster| {
+        let keys = spread_keys(&cluster).await;
+        let reader = leader(&cluster, 2).0;
+        let delays = Duration::from_millis(10)..Duration::from_millis(70);
+        cluster.network.set_slow(NodeId(reader), delays);
+        for is_transaction in [false, true].repeat(8) {
+            let read_at = now() + Duration::from_millis(460);
+            let sets = [0_u16, 1].map(|shard| {
+                let line = format!("set {} 1 px 500", keys[usize::from(shard)]);
+                ask(&cluster, leader(&cluster, shard).0, command(&line))
+            });
+            for written in join_all(sets).await {
+                written.unwrap();
+            }
+            sleep_until(read_at).await;
+            let read = read_keys(&cluster, reader, &keys[..2], is_transaction).await;
+            assert_eq!(read[0], read[1], "in a transaction: {is_transaction}");
+        }
+    });
 }
 
 async fn backed_up(cluster: &Cluster, backup: u64, shard: u16, key: &str) -> i64 {

@@ -37,15 +37,17 @@ async fn readers_make_no_entries_while_nothing_is_due() {
 async fn one_tick_in_2_ms_for_all_readers() {
     let cluster = Cluster::with(Options::bare(5, 8 << 20)).await;
     let (_, leader) = cluster.leader(&[]).await;
-    // A key comes due every 2 ms for two seconds, so that nearly every read meets a due one.
-    let keys: Vec<Bytes> = (0..1_000).map(|i| Bytes::from(format!("key-{i}"))).collect();
+    // A key comes due every millisecond, twice as often as a tick may follow.
+    let keys: Vec<Bytes> = (0..300).map(|i| Bytes::from(format!("key-{i}"))).collect();
     let writes = keys
         .iter()
         .enumerate()
-        .map(|(i, key)| set(key.clone(), "v", Expiry::AfterMs(1_000 + 2 * i as u64)));
+        .map(|(i, key)| set(key.clone(), "v", Expiry::AfterMs(1_000 + i as u64)));
     leader.write(writes.collect(), within(5)).await.unwrap();
+    // Time in which nothing is due would loosen the bound.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let (began, before) = (now(), leader.replica().progress().last_index);
-    let readers: Vec<_> = (0..8)
+    let readers: Vec<_> = (0..32)
         .map(|_| {
             let (leader, keys) = (leader.clone(), keys.clone());
             task::spawn("reader", async move {
@@ -68,7 +70,8 @@ async fn one_tick_in_2_ms_for_all_readers() {
     let entries = leader.replica().progress().last_index - before;
     println!("seed 5: {reads} reads, {entries} log entries in {} ms", took.as_millis());
     assert!(entries >= 10, "the deadlines needed ticks");
-    assert!(u128::from(entries) <= took.as_millis() / 2 + 1, "at most one in 2 ms");
+    // The leader's periodic work adds a few.
+    assert!(u128::from(entries) <= took.as_millis() / 2 + 10, "at most one in 2 ms");
 }
 
 #[tokio::test(start_paused = true)]
