@@ -226,7 +226,7 @@ impl Cluster {
         self.stores.lock().get_mut(&id).expect("a node of this cluster").build = build;
     }
 
-    /// As an operator who edits the node's configuration, and sends it `CONFIG SET` if it runs.
+    /// Sets the node's kind of reads in its configuration, and like `CONFIG SET` if it runs.
     pub fn set_reads(&self, id: u64, reads: LinearizableReads) {
         self.stores.lock().get_mut(&id).expect("a node of this cluster").reads = Some(reads);
         if let Some(life) = self.life(id) {

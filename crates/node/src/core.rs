@@ -20,7 +20,6 @@ use raftcache_front::front_handle::Shutdown;
 use raftcache_front::resp::sentinel::{Sentinel, SentinelMonitor};
 use raftcache_raft::election::heartbeat::Heartbeats;
 use raftcache_raft::long_work::LongWork;
-use raftcache_raft::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use raftcache_raft::replication::send_rate::SendRate;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
@@ -376,7 +375,7 @@ async fn make_host(
     registry: &Registry<ShardGroup>,
     cancel: &CancellationToken,
 ) -> anyhow::Result<Host> {
-    let (node, shortened) = (NodeId(config.node.id), LostReplicas::default());
+    let node = NodeId(config.node.id);
     let heartbeats = Heartbeats::start(config.raft.heartbeat, cancel.clone());
     let (storage, stocked) = (Arc::clone(&environment.storage), Arc::clone(&environment.storage));
     let (disk, dir) = (Arc::clone(&storage.disk), storage.data_dir.clone());
@@ -391,9 +390,6 @@ async fn make_host(
     });
     let (shard_files, control_files, started, shortened_on_disk, fatal_entries) = opened.await?;
     let (tier, log_tier) = spill_storage::open(config, environment, cancel).await?;
-    for key in shortened_on_disk.keys() {
-        shortened.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
-    }
     Ok(Host {
         node,
         transport: Arc::clone(&environment.transport),
@@ -421,7 +417,7 @@ async fn make_host(
         recovering: Default::default(),
         starts: Default::default(),
         lost: parking_lot::Mutex::default(),
-        shortened,
+        shortened: lost::shortened_earlier(node, &shortened_on_disk),
         shortened_on_disk: Arc::new(parking_lot::Mutex::new(shortened_on_disk)),
         fatal_entries,
         held_in_minority: parking_lot::Mutex::default(),

@@ -13,7 +13,8 @@ use crate::leaders::stand_ins::StandIns;
 
 /// A leadership must have lasted this long before it is transferred, to avoid flapping.
 const STABLE: Duration = Duration::from_secs(10);
-/// The same for a transfer to the master. By then the Sentinels have named it, and its clients have reconnected.
+/// A leadership must have lasted this long before it goes to the master. By then the Sentinels have named the master,
+/// and its clients have reconnected.
 const STABLE_FOR_MASTER: Duration = Duration::from_secs(2);
 /// Pause between two leadership transfers of this node.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ use raftcache_service::hot_keys::{HotView, NodeActivity};
 const READINGS: u32 = 10;
 /// Operations a second that its clients must send, over all shards.
 const RATE_MIN: u64 = 500;
-/// The same for the `main_node`, whose operations are counted, not sampled. A steady 20 passes in every reading.
+/// Operations a second that the `main_node` must receive. They are counted, not sampled, so a steady 20 always passes.
 const MAIN_RATE_MIN: u64 = 18;
 /// The weight that a reading keeps at the next one.
 const DECAY: f64 = 0.9;
@@ -62,9 +62,9 @@ impl LeaderGatherer {
     ) -> Option<(ShardId, NodeId, NodeId)> {
         let (earlier, mut due) = (std::mem::take(&mut self.attracted), None);
         let nodes = view.nodes.iter().map(|(node, of)| (*node, of));
-        let willing =
-            Vec::from_iter(nodes.filter(|(node, of)| wants_leaders(table, view, *node, of)));
         let main = main_node(table, view);
+        let willing =
+            Vec::from_iter(nodes.filter(|(node, of)| wants_leaders(table, main, *node, of)));
         let main = willing.iter().find(|(node, _)| Some(*node) == main);
         for (&shard, placement) in &table.shards {
             let sampled = willing.iter().find(|(_, of)| share(view, of, shard) >= ATTRACTING_SHARE);
@@ -125,9 +125,10 @@ pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Optio
     }
     let (&lowest, placement) = table.shards.first_key_value()?;
     let leader = placement.replicas.first()?.node;
+    let main = main_node(table, view);
     // Leaders that went to a coordinator that is about to move would stay behind until they have cooled down.
     let attracts = |(node, of): &(&NodeId, &NodeActivity)| {
-        wants_leaders(table, view, **node, of)
+        wants_leaders(table, main, **node, of)
             && share(view, of, lowest) >= ATTRACTING_SHARE
             && table.may_gather_leader(lowest, leader, **node)
     };
@@ -164,10 +165,10 @@ pub(super) fn main_node(table: &RoutingTable, view: &HotView) -> Option<NodeId> 
 }
 
 /// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.
-fn wants_leaders(table: &RoutingTable, view: &HotView, node: NodeId, of: &NodeActivity) -> bool {
+fn wants_leaders(table: &RoutingTable, main: Option<NodeId>, node: NodeId, of: &NodeActivity) -> bool {
     let own = table.preferred_on(node).filter_map(|shard| of.shards.get(&shard).copied());
     let foreign = of.operations() - own.fold(0, u64::saturating_add);
-    (of.operations() >= RATE_MIN || main_node(table, view) == Some(node))
+    (of.operations() >= RATE_MIN || main == Some(node))
         && of.mix.follower_reads <= foreign / 2
         && of.process.cpu_percent < BUSY_PERCENT
 }

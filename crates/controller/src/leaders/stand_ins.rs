@@ -26,8 +26,8 @@ pub(super) struct StandIns {
     master: Option<NodeId>,
     /// The last `main_node`, and when it was seen.
     main: Option<(NodeId, Instant)>,
-    /// These leaders were the preferred ones in their time. The controller has moved them on purpose.
-    dismissed: BTreeSet<LogKey>,
+    /// Leaders that the table has preferred while they led. If it prefers another now, the controller has moved them on purpose.
+    once_preferred: BTreeSet<LogKey>,
     cooling_until: BTreeMap<GroupId, Instant>,
 }
 
@@ -57,12 +57,12 @@ impl StandIns {
 
     /// Notes which of this node's `leaders` are the preferred ones.
     pub(super) fn update(&mut self, table: &RoutingTable, leaders: &BTreeSet<LogKey>) {
-        self.dismissed.retain(|key| leaders.contains(key));
+        self.once_preferred.retain(|key| leaders.contains(key));
         let is_first = |key: &&LogKey| {
             let placement = key.group.shard().and_then(|shard| table.shards.get(&shard));
             placement.and_then(|of| of.replicas.first()).is_some_and(|it| it.replica == key.replica)
         };
-        self.dismissed.extend(leaders.iter().filter(is_first));
+        self.once_preferred.extend(leaders.iter().filter(is_first));
     }
 
     /// The replica that should lead instead of the preferred one, which may be the leader `key` itself. `unheard` are the
@@ -89,7 +89,7 @@ impl StandIns {
         let main = self.main.map(|(node, _)| node).filter(|node| {
             (table.may_gather_leader(shard, first.node, *node)
                 || is_disabled(Safeguard::ChosenLeaderReturns))
-                && !self.dismissed.contains(&key)
+                && !self.once_preferred.contains(&key)
                 && !is_disabled(Safeguard::LeaderStaysWithClients)
         });
         if main.and_then(replica_on) == Some(key.replica) {

@@ -16,7 +16,7 @@ use raftcache_service::hot_keys::{HotView, NodeActivity};
 
 use crate::splits::overflow::{SLOT_KEYS_MAX, SLOT_SHARE};
 use crate::splits::policy::{
-    BUSY_PERCENT, PlannedSplit, SPANNING_PERCENT_MAX, SplitPolicy, SplitReason, is_steady,
+    BUSY_PERCENT, PlannedSplit, SplitPolicy, SplitReason, is_spanning_rare, is_steady,
 };
 
 /// The share of the logged writes that spanning requests must cause, and their number a minute.
@@ -92,7 +92,7 @@ pub(crate) struct LayoutPolicy {
     spanning_since: Option<Instant>,
     /// How often gathered slots had to spread again for size or load.
     repeats: u32,
-    /// Of the last reading, with its `spanning_percent`.
+    /// What kept the slots spread in the last reading, and that reading's `spanning_percent`.
     obstacle: Option<(GatherObstacle, u64)>,
     /// The reading before had an obstacle too. A short burst of transactions is no reason for advice.
     is_obstacle_lasting: bool,
@@ -243,8 +243,7 @@ fn is_forbidden(view: &HotView) -> bool {
 
 /// Whether one leader would be so busy, and spanning operations so rare, that the slots would spread again. Reads can cause that.
 fn would_overload_leader(view: &HotView) -> bool {
-    let rare = sum(view, |of| of.spans.operations) / 100 * SPANNING_PERCENT_MAX;
-    sum(view, |of| of.spans.coordinated) <= rare
+    is_spanning_rare(sum(view, |of| of.spans.coordinated), sum(view, |of| of.spans.operations))
         && sum(view, |of| of.process.cpu_percent.into()) >= u64::from(BUSY_PERCENT)
 }
 

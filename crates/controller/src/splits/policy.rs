@@ -25,7 +25,7 @@ const MEMORY_HASTE: u32 = 10;
 pub(super) const BUSY_PERCENT: u16 = 70;
 const IDLE_PERCENT: u16 = 35;
 /// Splitting slows the requests that span slots. Above this share of operations, only memory is a reason.
-pub(super) const SPANNING_PERCENT_MAX: u64 = 1;
+const SPANNING_PERCENT_MAX: u64 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SplitReason {
@@ -149,8 +149,13 @@ impl SplitPolicy {
             self.evidence.insert(reason, seen);
             return false;
         }
-        is_memory || seen.spanning <= seen.operations / 100 * SPANNING_PERCENT_MAX
+        is_memory || is_spanning_rare(seen.spanning, seen.operations)
     }
+}
+
+/// Whether so few of the `operations` span slots that size and load are reasons to split.
+pub(super) fn is_spanning_rare(spanning: u64, operations: u64) -> bool {
+    spanning <= operations / 100 * SPANNING_PERCENT_MAX
 }
 
 /// The sum of `bytes` over the shards with a replica on `node`.

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftcache_controller::HostError;
-use raftcache_core::types::{GroupId, LogKey};
+use raftcache_core::types::{GroupId, LogKey, NodeId};
+use raftcache_raft::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
+use raftcache_storage::shortened_replicas::ShortenedReplicas;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +17,15 @@ use crate::metrics::NodeMetrics;
 
 /// Pause between attempts to retire a replica.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Lists the replicas of `node` that were found to be shortened before its start.
+pub(crate) fn shortened_earlier(node: NodeId, on_disk: &ShortenedReplicas) -> LostReplicas {
+    let shortened = LostReplicas::default();
+    for key in on_disk.keys() {
+        shortened.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
+    }
+    shortened
+}
 
 /// Retires each local replica that is reported as shortened. Runs until cancelled.
 pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
