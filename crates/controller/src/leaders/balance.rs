@@ -36,6 +36,7 @@ pub struct Leadership {
 pub struct Balancer {
     since: BTreeMap<LogKey, (u64, Instant)>,
     last: Option<Instant>,
+    was_last_to_master: bool,
     /// The preferred leader of each group in the last table.
     preferred: BTreeMap<LogKey, ReplicaId>,
     /// Groups whose preferred leader has changed.
@@ -99,7 +100,13 @@ impl Balancer {
         self.since.remove(&key);
         self.changed.remove(&key);
         self.last = Some(now);
+        self.was_last_to_master = is_stand_in;
         Some((key, to))
+    }
+
+    /// Whether the last transfer that `pick` returned goes to the master. The next one may follow it at once.
+    pub fn was_last_to_master(&self) -> bool {
+        self.was_last_to_master
     }
 
     /// Records each group's preferred leader, and where it has changed.
@@ -291,6 +298,24 @@ mod tests {
     fn a_stand_in_goes_to_the_master_and_cools_down() {
         assert_eq!(Failover::new().run(60), [(2, 2), (32, 2)]);
         assert_eq!(Failover::with_clients_at(2).run(30), [(2, 2)], "after a quick restart");
+    }
+
+    #[test]
+    fn stand_ins_go_to_the_master_without_a_pause() {
+        let Failover { table, view, mut balancer, time, .. } = Failover::new();
+        let stand_in = |shard, first: u64| {
+            let (key, leadership) = leads(key(shard, first + 2), 1, &[first + 1]);
+            (key, Leadership { unheard: vec![ReplicaId(first)], ..leadership })
+        };
+        let leading = BTreeMap::from([stand_in(0, 1), stand_in(1, 11)]);
+        balancer.observe_clients(time, &table, &view, Some(NodeId(2)));
+        assert_eq!(balancer.pick(time, &table, &leading), None);
+        let due = time + STABLE_FOR_MASTER;
+        for (from, to) in [(key(0, 3), 2), (key(1, 13), 12)] {
+            assert_eq!(balancer.pick(due, &table, &leading), Some((from, ReplicaId(to))));
+            assert!(balancer.was_last_to_master());
+        }
+        assert_eq!(balancer.pick(due, &table, &leading), None);
     }
 
     #[test]

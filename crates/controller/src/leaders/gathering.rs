@@ -165,7 +165,12 @@ pub(super) fn main_node(table: &RoutingTable, view: &HotView) -> Option<NodeId> 
 }
 
 /// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.
-fn wants_leaders(table: &RoutingTable, main: Option<NodeId>, node: NodeId, of: &NodeActivity) -> bool {
+fn wants_leaders(
+    table: &RoutingTable,
+    main: Option<NodeId>,
+    node: NodeId,
+    of: &NodeActivity,
+) -> bool {
     let own = table.preferred_on(node).filter_map(|shard| of.shards.get(&shard).copied());
     let foreign = of.operations() - own.fold(0, u64::saturating_add);
     (of.operations() >= RATE_MIN || main == Some(node))

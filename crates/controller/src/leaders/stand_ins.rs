@@ -26,7 +26,7 @@ pub(super) struct StandIns {
     master: Option<NodeId>,
     /// The last `main_node`, and when it was seen.
     main: Option<(NodeId, Instant)>,
-    /// Leaders that the table has preferred while they led. If it prefers another now, the controller has moved them on purpose.
+    /// Leaders that were preferred while they led. If another is now, the controller has moved them on purpose.
     once_preferred: BTreeSet<LogKey>,
     cooling_until: BTreeMap<GroupId, Instant>,
 }

@@ -397,15 +397,22 @@ impl Driver {
         if self.controller.inner.settings.cluster.spread_by_load {
             self.balancer.observe_clients(now(), table, &self.host.hot_view(), self.host.master());
         }
-        let due = self.balancer.pick(now(), table, &self.host.leading());
-        let Some((key, to)) = due else { return };
-        match self.host.hand_over(key, to, now() + TRANSFER_TIMEOUT).await {
-            // The node logs the new leader.
-            Ok(()) => tracing::debug!(from = %key, to = to.0, "leadership handed over"),
-            // The balancer retries later. No operator has to act.
-            Err(error) => {
-                tracing::info!(from = %key, to = to.0, %error, "leadership not handed over")
+        // Clients wait for the transfers to the master, so these follow each other until the next pass is due.
+        let next_pass = now() + BALANCE_EVERY;
+        let mut leading = self.host.leading();
+        for _ in 0..leading.len().max(1) {
+            let Some((key, to)) = self.balancer.pick(now(), table, &leading) else { return };
+            if let Err(error) = self.host.hand_over(key, to, now() + TRANSFER_TIMEOUT).await {
+                // The balancer retries later. No operator has to act.
+                tracing::info!(from = %key, to = to.0, %error, "leadership not handed over");
+                return;
             }
+            // The node logs the new leader.
+            tracing::debug!(from = %key, to = to.0, "leadership handed over");
+            if !self.balancer.was_last_to_master() || now() >= next_pass {
+                return;
+            }
+            leading = self.host.leading();
         }
     }
 }
