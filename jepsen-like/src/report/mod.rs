@@ -128,7 +128,7 @@ fn gaps(out: &mut String, history: &History, numbers: &Numbers) {
     }
     out.push_str(
         "<h2>Longest time without an answer</h2>\n<p>From the first call that nobody answered to the next \
-         answer to anybody.</p>\n<table><tr><th>shard<th class=\"n\">ms<th class=\"n\">at<th>during</tr>\n",
+         answer to anybody, without the time in which nobody asked.</p>\n<table><tr><th>shard<th class=\"n\">ms<th class=\"n\">at<th>during</tr>\n",
     );
     for (number, shard) in &numbers.shards {
         let gap = shard.gap;

@@ -45,12 +45,14 @@ pub struct Gap {
     pub from_us: u64,
     /// The next answer to anybody.
     pub until_us: u64,
+    /// The time between the two in which nobody wanted the shard.
+    pub idle_us: u64,
 }
 
 impl Gap {
-    /// How long.
+    /// How long somebody waited.
     pub fn length_us(&self) -> u64 {
-        self.until_us - self.from_us
+        self.until_us - self.from_us - self.idle_us
     }
 
     /// Whether the fault stood in a part of it.
@@ -89,10 +91,18 @@ pub struct Numbers {
 const SLICES: u64 = 150;
 /// Shortest slice: below it there are too few operations in each.
 const SLICE_US_MIN: u64 = 250_000;
+/// A client wants a shard for this long after a failure, so the pauses in a series of refusals count as waiting.
+const RETRY_US: u64 = 1_000_000;
 
 /// When it ended for its caller.
 fn ended(operation: &Operation) -> u64 {
     operation.return_us.unwrap_or(operation.call_us)
+}
+
+/// Until when its caller wanted the shard.
+fn wanted_until(operation: &Operation) -> u64 {
+    let retry_us = if matches!(operation.result, Outcome::Ok(_)) { 0 } else { RETRY_US };
+    operation.return_us.map_or(u64::MAX, |return_us| return_us.saturating_add(retry_us))
 }
 
 impl Numbers {
@@ -176,17 +186,28 @@ fn longest_of<'a>(gaps: impl IntoIterator<Item = &'a Gap>) -> Gap {
 }
 
 fn gaps(operations: &[&Operation], end_us: u64) -> Vec<Gap> {
-    let mut calls: Vec<u64> = operations.iter().map(|one| one.call_us).collect();
+    // Each call, and until when it or an earlier one wanted the shard.
+    let mut calls: Vec<(u64, u64)> =
+        operations.iter().map(|one| (one.call_us, wanted_until(one))).collect();
     calls.sort_unstable();
+    let mut latest = 0;
+    for (_, wanted) in &mut calls {
+        latest = latest.max(*wanted);
+        *wanted = latest;
+    }
+    let calls_before = |us: u64| calls.partition_point(|(call, _)| *call < us);
     let answered = operations.iter().filter(|one| matches!(one.result, Outcome::Ok(_)));
     let mut answers: Vec<u64> = answered.map(|one| ended(one)).collect();
     answers.sort_unstable();
     let from = std::iter::once(0).chain(answers.iter().copied());
     let until = answers.iter().copied().chain([end_us]);
     let gaps = from.zip(until).filter_map(|(from, until)| {
-        let first = *calls.get(calls.partition_point(|call| *call < from))?;
-        let until = until.min(end_us);
-        (first < until).then_some(Gap { from_us: first, until_us: until })
+        let until_us = until.min(end_us);
+        let within = calls.get(calls_before(from)..calls_before(until_us))?;
+        let ((from_us, _), later) = within.split_first()?;
+        let next = later.iter().map(|(call, _)| *call).chain([until_us]);
+        let idle = within.iter().zip(next).map(|((_, wanted), next)| next.saturating_sub(*wanted));
+        Some(Gap { from_us: *from_us, until_us, idle_us: idle.sum() })
     });
     gaps.collect()
 }
@@ -217,7 +238,7 @@ mod tests {
         assert_eq!(Numbers::new(&history(&calm)).shards[&3].gap.length_us(), 10);
         let fault = [calm[0], (500, 600, false), (700, 800, false), (900, 2_000, true)];
         let numbers = Numbers::new(&history(&fault));
-        assert_eq!(numbers.shards[&3].gap, Gap { from_us: 500, until_us: 2_000 });
+        assert_eq!(numbers.shards[&3].gap, Gap { from_us: 500, until_us: 2_000, idle_us: 0 });
         let kind = ("http".to_owned(), "no_leader".to_owned());
         assert_eq!(numbers.errors[&kind], Ends { rejected: 2, ..Ends::default() });
         let mut faults = history(&fault);
@@ -254,9 +275,40 @@ mod tests {
     }
 
     #[test]
+    fn the_time_in_which_nobody_asks_is_no_wait() {
+        let mut run = history(&[(0, 10, true), (500, 600, false), (7_500_000, 7_500_010, true)]);
+        assert_eq!(longest_wait_us(&run), 100 + RETRY_US + 10);
+        // Nobody asks again before the upgrade is finished.
+        run.run.insert(UPGRADED_US.to_owned(), 7_000_000.into());
+        assert_eq!(longest_wait_us(&run), 100 + RETRY_US);
+    }
+
+    #[test]
+    fn a_series_of_fast_refusals_is_one_wait() {
+        let refused_every = |pause_us: u64| {
+            let refusals = (0..7_000_000 / pause_us).map(|n| (n * pause_us, n * pause_us, false));
+            let lines: Vec<_> = refusals.chain([(7_000_000, 7_000_000, true)]).collect();
+            longest_wait_us(&history(&lines))
+        };
+        assert_eq!(refused_every(50_000), 7_000_000);
+        assert_eq!(refused_every(RETRY_US), 7_000_000);
+        // A longer pause does not end the outage.
+        assert_eq!(refused_every(1_400_000), 5 * RETRY_US);
+    }
+
+    #[test]
+    fn a_call_under_way_waits_while_nobody_else_asks() {
+        let lines = [(0, 7_000_000, false), (10, 20, false), (7_000_000, 7_000_010, true)];
+        let mut run = history(&lines);
+        assert_eq!(Numbers::new(&run).shards[&3].gap.length_us(), 7_000_010);
+        run.operations[0].return_us = None;
+        assert_eq!(Numbers::new(&run).shards[&3].gap.length_us(), 7_000_010);
+    }
+
+    #[test]
     fn the_wait_for_the_last_reads_is_no_gap() {
         let mut run = history(&[(0, 10, true), (500, 600, false), (9_000, 9_010, true)]);
         run.run.insert(WORK_UNTIL_US.to_owned(), 700.into());
-        assert_eq!(Numbers::new(&run).shards[&3].gap, Gap { from_us: 500, until_us: 700 });
+        assert_eq!(Numbers::new(&run).shards[&3].gap, Gap { from_us: 500, until_us: 700, idle_us: 0 });
     }
 }
