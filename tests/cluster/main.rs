@@ -6,6 +6,7 @@
 
 mod alarms;
 mod backup;
+mod backup_stall;
 mod blocked;
 mod collection_transfers;
 mod compression;
