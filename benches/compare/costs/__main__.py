@@ -1,6 +1,7 @@
 """Runs every command on growing values and keyspaces, alone and in a script, beside Valkey. Prints the worst rows first."""
 
 import argparse
+import math
 import os
 import re
 import shutil
@@ -36,6 +37,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), metavar="KIND", help=", ".join(KINDS))
     parser.add_argument("--sizes", type=int, nargs="+", default=[100, 1000, 10_000, 100_000], help="elements of a value, and keys")
     parser.add_argument("--no-thresholds", action="store_true", help="leaves out the sizes just below raftcache's thresholds")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="begins no case after this time; a run that is cut short fails")
     parser.add_argument("--run", nargs="+", choices=["alone", "script"], default=["alone", "script"])
     parser.add_argument("--every-size", action="store_true", help="prints a line for each size, not only for the worst")
     peers = [name for name in PEERS if shutil.which(name)][:2]
@@ -57,10 +59,16 @@ def pin(measured: list[int], others: list[int]) -> None:
                 os.sched_setaffinity(int(thread), rest if pid in others and rest else [core])
 
 
+def key_apart(cluster: Raftcache, *others: str) -> str:
+    """A key in another shard than `others`. The leaders must still be spread."""
+    taken = set(map(cluster.leader, others))
+    return next(key for key in map("far{}".format, range(100)) if cluster.leader(key) not in taken)
+
+
 class CostRun:
     def __init__(self, options: argparse.Namespace, cluster: Raftcache, ours: Side, peers: list[Side]) -> None:
         self.options, self.cluster, self.ours, self.peers = options, cluster, ours, peers
-        self.far_key = next(key for key in map("far{}".format, range(100)) if cluster.leader(key) != cluster.leader("v"))
+        self.far_key = key_apart(cluster, "v")
         self.results: dict[tuple[Case, bool], Series] = {}
 
     def gather_leaders(self) -> bool:
@@ -72,7 +80,8 @@ class CostRun:
             return False
         return True
 
-    def all_cases(self) -> None:
+    def all_cases(self) -> bool:
+        """Returns whether the time was enough."""
         options = self.options
         cases = [case for case in CASES if case.kind in options.kinds and re.search(options.rows, case.line, re.IGNORECASE)]
         sizes = {kind: options.sizes if options.no_thresholds else KINDS[kind].with_thresholds(options.sizes) for kind in options.kinds}
@@ -86,7 +95,11 @@ class CostRun:
                     print("a leader has moved, so some figures of the previous step are too low", file=sys.stderr)
                     self.cluster.wait(self.gather_leaders)
                 for case in chosen:
+                    if time.monotonic() - began > 60 * options.minutes:
+                        print(f"the time is over before `{case.line}` on {kind} of {size:,}", file=sys.stderr)
+                        return False
                     self.one_case(case, size)
+        return True
 
     def one_case(self, case: Case, size: int) -> None:
         rows = case.rows(self.ours.meter.flags)
@@ -125,7 +138,8 @@ def main() -> int:
     options, directory = parse_options(), Path(tempfile.gettempdir())
     with ExitStack() as stack:
         cluster = stack.enter_context(Raftcache(directory, options.binary.resolve()))
-        ours = Side(Meter("raftcache", cluster.resp_ports()[cluster.entry], cluster.pids()[cluster.entry], PLAIN_CLIENT))
+        read_key = key_apart(cluster, "v", key_apart(cluster, "v"))
+        ours = Side(Meter("raftcache", cluster.resp_ports()[cluster.entry], cluster.pids()[cluster.entry], PLAIN_CLIENT, read_key))
         if faults := coverage_faults(ours.meter.flags):
             print(*faults, sep="\n", file=sys.stderr)
             return 1
@@ -140,11 +154,11 @@ def main() -> int:
         cluster.wait(run.gather_leaders)
         pin([side.meter.pid for side in [ours, *peers]], [os.getpid(), *(pid for pid in cluster.pids() if pid != ours.meter.pid)])
         try:
-            run.all_cases()
+            is_complete = run.all_cases()
         finally:
             results = list(run.results.values())
             print(report.table(results, options.every_size), report.summary(results), "\n".join(systems), sep="\n\n")
-    return int(not results or any(series.failure for series in results))
+    return int(not is_complete or not results or any(series.failure for series in results))
 
 
 if __name__ == "__main__":

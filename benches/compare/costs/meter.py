@@ -1,4 +1,4 @@
-"""Sends commands to one process, and measures its CPU time and the wait of another client's PING."""
+"""Sends commands to one process, and measures its CPU time and the waits of other clients."""
 
 import os
 import re
@@ -8,18 +8,18 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..raw_client import encode
 
 TIMEOUT_S = 60
 CHUNK_BYTES = 1 << 18
-# The bystander's pause. Shorter work meets no PING, and is not charged for any.
-PING_INTERVAL_S = 0.002
+# A probe's pause. Shorter work meets no probe, and is not charged for any.
+PROBE_INTERVAL_S = 0.002
 # A process is idle if it uses less than this share of a core during this time.
 IDLE_SHARE = 0.25
 IDLE_S = 0.006
-# Replies are not parsed, because that would delay the bystander. This one follows the last.
+# Replies are not parsed, because that would delay the probes. This one follows the last.
 END = b"end-of-the-replies"
 ERROR = re.compile(rb"(?:\A|\r\n)-(?!inf)([A-Za-z]{3}[ -~]*)\r\n")
 
@@ -30,10 +30,21 @@ class Refused(Exception):
     """A command got an error."""
 
 
+class Waits(NamedTuple):
+    """The longest wait of each probe."""
+
+    ping_s: float = 0.0
+    # A linearizable read, which needs a round of Raft. Peers get none.
+    raft_s: float = 0.0
+
+    def longest(self, other: "Waits") -> "Waits":
+        return Waits(*map(max, self, other))
+
+
 @dataclass(frozen=True)
 class Usage:
     cpu_s: float
-    wait_s: float
+    waits: Waits
 
 
 def connect(port: int) -> socket.socket:
@@ -51,21 +62,59 @@ def pipeline(commands: Iterable[Command]) -> bytes:
     return b"".join([b"*%d\r\n%b" % (len(command), b"".join(map(bulk, command))) for command in [*commands, [b"ECHO", END]]])
 
 
+def receive(name: str, connection: socket.socket) -> bytes:
+    if not (chunk := connection.recv(CHUNK_BYTES)):
+        raise ConnectionError(f"{name} closed the connection")
+    return chunk
+
+
+class Probe:
+    """Another client, which repeats one command with a short reply."""
+
+    def __init__(self, name: str, port: int, command: Command) -> None:
+        self.name, self.connection, self.request = name, connect(port), encode(*command)
+        self.is_waiting = False
+        self.restart()
+
+    def fileno(self) -> int:
+        return self.connection.fileno()
+
+    def restart(self) -> None:
+        self.since, self.longest_s = time.monotonic(), 0.0
+
+    def send(self) -> None:
+        self.since, self.is_waiting = time.monotonic(), True
+        self.connection.sendall(self.request)
+
+    def send_if_due(self) -> None:
+        if not self.is_waiting and time.monotonic() >= self.since + PROBE_INTERVAL_S:
+            self.send()
+
+    def receive(self) -> None:
+        if (reply := receive(self.name, self.connection)).startswith(b"-"):
+            raise Refused(f"{self.name}, to another client: {reply[1:].decode().strip()}")
+        now = time.monotonic()
+        self.since, self.longest_s, self.is_waiting = now, max(self.longest_s, now - self.since), False
+
+
 class Meter:
-    def __init__(self, name: str, port: int, pid: int, greeting: Sequence[Command] = ()) -> None:
+    def __init__(self, name: str, port: int, pid: int, greeting: Sequence[Command] = (), read_key: str | None = None) -> None:
         self.name, self.port, self.pid, self.greeting = name, port, pid, greeting
+        self.probe_commands = [[b"PING"], *([[b"GET", read_key.encode()]] if read_key else [])]
         self._connect()
         self.flags = self._command_flags()
 
     def _connect(self) -> None:
-        self.client, self.bystander = connect(self.port), connect(self.port)
+        self.client = connect(self.port)
+        self.probes = [Probe(self.name, self.port, command) for command in self.probe_commands]
         self.client.setblocking(False)
         self.send(pipeline(self.greeting))
 
     def reconnect(self) -> None:
         """Drops unread replies and the state of the connections."""
         self.client.close()
-        self.bystander.close()
+        for probe in self.probes:
+            probe.connection.close()
         self._connect()
 
     def _command_flags(self) -> dict[str, set[str]]:
@@ -75,8 +124,9 @@ class Meter:
 
     def ask(self, *command: bytes) -> Any:
         """One command with its parsed reply."""
-        self.bystander.sendall(encode(*command))
-        with self.bystander.makefile("rb") as stream:
+        connection = self.probes[0].connection
+        connection.sendall(encode(*command))
+        with connection.makefile("rb") as stream:
 
             def reply() -> Any:
                 line = stream.readline()
@@ -95,58 +145,60 @@ class Meter:
         """Reads the clock that clock_getcpuclockid names. /proc counts in steps of 10 ms."""
         return time.clock_gettime(~self.pid << 3 | 2)
 
-    def send(self, request: bytes) -> float:
-        """Sends a `pipeline` and reads its replies. Returns the longest wait of a PING meanwhile."""
-        unsent, replies = memoryview(request), bytearray()
-        began = time.monotonic()
-        answered, longest = began, 0.0
-        pinged: float | None = None
-        while pinged is not None or not replies.endswith(END + b"\r\n"):
-            now = time.monotonic()
-            if now > began + TIMEOUT_S:
+    def send(self, request: bytes) -> Waits:
+        """Sends a `pipeline` and reads its replies. The probes ask meanwhile."""
+        unsent, replies, deadline = memoryview(request), bytearray(), time.monotonic() + TIMEOUT_S
+        readers: list[socket.socket | Probe] = [self.client, *self.probes]
+        for probe in self.probes:
+            probe.restart()
+        while not replies.endswith(END + b"\r\n"):
+            if time.monotonic() > deadline:
                 raise TimeoutError(f"{self.name} does not answer")
-            if pinged is None and now >= answered + PING_INTERVAL_S:
-                self.bystander.sendall(b"PING\r\n")
-                pinged = now
-            readable, writable, _ = select.select([self.client, self.bystander], [self.client] if unsent else [], [], PING_INTERVAL_S)
-            if self.bystander in readable:
-                self._receive(self.bystander)
-                answered = time.monotonic()
-                longest, pinged = max(longest, answered - (pinged or answered)), None
+            for probe in self.probes:
+                probe.send_if_due()
+            readable, writable, _ = select.select(readers, [self.client] if unsent else [], [], PROBE_INTERVAL_S)
+            for probe in self.probes:
+                if probe in readable:
+                    probe.receive()
             if writable:
                 unsent = unsent[self.client.send(unsent[:CHUNK_BYTES]) :]
             if self.client in readable:
-                replies += self._receive(self.client)
+                replies += receive(self.name, self.client)
+        waits = self._await_probes()
         if (replies.startswith(b"-") or b"\r\n-" in replies) and (error := ERROR.search(replies)):
             raise Refused(f"{self.name}: {error[1].decode()}")
-        return longest
+        return waits
 
-    def _receive(self, connection: socket.socket) -> bytes:
-        if not (chunk := connection.recv(CHUNK_BYTES)):
-            raise ConnectionError(f"{self.name} closed the connection")
-        return chunk
+    def _await_probes(self) -> Waits:
+        while waiting := [probe for probe in self.probes if probe.is_waiting]:
+            if not (answered := select.select(waiting, [], [], TIMEOUT_S)[0]):
+                raise TimeoutError(f"{self.name} does not answer another client")
+            for probe in answered:
+                probe.receive()
+        return Waits(*(probe.longest_s for probe in self.probes))
 
     def settle(self) -> Usage:
         """Waits until the process is idle. Returns what its background work has cost."""
-        cpu_s, wait_s, deadline = 0.0, 0.0, time.monotonic() + TIMEOUT_S
+        cpu_s, waits, deadline = 0.0, Waits(), time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
-            before, began = self.cpu_s(), time.monotonic()
-            self.bystander.sendall(b"PING\r\n")
-            self._receive(self.bystander)
-            wait_s = max(wait_s, time.monotonic() - began)
+            before = self.cpu_s()
+            for probe in self.probes:
+                probe.restart()
+                probe.send()
+            waits = waits.longest(self._await_probes())
             time.sleep(IDLE_S)
             if (used := self.cpu_s() - before) < IDLE_SHARE * IDLE_S:
-                return Usage(cpu_s, wait_s if cpu_s else 0.0)
+                return Usage(cpu_s, waits if cpu_s else Waits())
             cpu_s += used
         raise TimeoutError(f"{self.name} does not become idle")
 
     def measure(self, request: bytes, with_background: bool) -> Usage:
         before = self.cpu_s()
-        wait_s = self.send(request)
+        waits = self.send(request)
         # The clock of another process lags while one of its threads runs. None does while this one is on its core.
         own_cores = os.sched_getaffinity(0)
         os.sched_setaffinity(0, os.sched_getaffinity(self.pid))
         cpu_s = self.cpu_s() - before
         os.sched_setaffinity(0, own_cores)
-        later = self.settle() if with_background else Usage(0.0, 0.0)
-        return Usage(cpu_s + later.cpu_s, max(wait_s, later.wait_s))
+        later = self.settle() if with_background else Usage(0.0, Waits())
+        return Usage(cpu_s + later.cpu_s, waits.longest(later.waits))

@@ -18,7 +18,7 @@ MARKS = {
     "FAILED": "got an error",
     "GROWS": f"rose over {GROWTH_MAX} times as fast as at the peer",
     "COSTLY": f"cost the leader over {RATIO_MAX} times the peer's CPU time",
-    "STALLS": f"delayed a PING by over {WAIT_MAX_S * 1000:.0f} ms",
+    "STALLS": f"delayed a PING or Raft by over {WAIT_MAX_S * 1000:.0f} ms",
     "FIXED": f"cost over {RATIO_MAX} times as much, but no more than their round trip at the smallest size",
 }
 
@@ -68,7 +68,7 @@ class Series:
         found = {
             "GROWS": self.grows(sample),
             "FIXED" if self.is_fixed(sample) else "COSTLY": sample.ratio() > RATIO_MAX,
-            "STALLS": sample.ours.wait_s > WAIT_MAX_S,
+            "STALLS": max(sample.ours.waits) > WAIT_MAX_S,
         }
         return [mark for mark, holds in found.items() if holds]
 
@@ -80,30 +80,30 @@ class Series:
         """The marks decide, and then the distance from their bounds."""
         marks = self.marks_of(sample)
         growth = self.growth(sample) if "GROWS" in marks else 0
-        return [mark in marks for mark in MARKS], max(sample.ratio() / RATIO_MAX, sample.ours.wait_s / WAIT_MAX_S, growth / GROWTH_MAX)
+        return [mark in marks for mark in MARKS], max(sample.ratio() / RATIO_MAX, max(sample.ours.waits) / WAIT_MAX_S, growth / GROWTH_MAX)
 
     def rank(self) -> tuple[bool, tuple[list[bool], float]]:
         return self.failure is not None, max(map(self.badness, self.samples), default=([], 0))
 
     def cells(self, sample: Sample) -> list[str]:
         theirs = sample.theirs
-        waits = " / ".join(f"{cost.wait_s * 1000:.0f}" for cost in (sample.ours, theirs) if cost)
+        waits = " / ".join(f"{cost.waits.ping_s * 1000:.0f}" for cost in (sample.ours, theirs) if cost)
         return [
             f"{sample.size:,}", number(sample.ours.cpu_s * 1e6), number(theirs and theirs.cpu_s * 1e6),
-            number(theirs and sample.ratio()), f"{self.growth(sample):.1f}", waits,
+            number(theirs and sample.ratio()), f"{self.growth(sample):.1f}", waits, f"{sample.ours.waits.raft_s * 1000:.0f}",
         ]
 
 
 def table(results: Iterable[Series], every_size: bool) -> str:
     """Markdown. Each case has one line with its worst size, or one for each size."""
-    head = ["marks", "size", "CPU us", "peer's", "ratio", "growth", "PING ms", "peer", "value", "run", "operation"]
+    head = ["marks", "size", "CPU us", "peer's", "ratio", "growth", "PING ms", "Raft ms", "peer", "value", "run", "operation"]
     rows = []
     for series in sorted(results, key=Series.rank, reverse=True):
         shown = series.samples if every_size or not series.samples else [max(series.samples, key=series.badness)]
         about = [series.peer or "-", series.case.kind, "script" if series.in_script else "alone", f"`{series.case.line}`"]
         if series.failure:
             about[-1] += f": {series.failure}"
-        rows += [[" ".join(series.marks()), *cells, *about] for cells in [series.cells(sample) for sample in shown] or [["-"] * 6]]
+        rows += [[" ".join(series.marks()), *cells, *about] for cells in [series.cells(sample) for sample in shown] or [["-"] * 7]]
     widths = [max(len(row[column]) for row in [head, *rows]) for column in range(len(head) - 1)] + [3]
     lines = [head, ["-" * width for width in widths], *rows]
     return "\n".join(f"| {' | '.join(cell.ljust(width) for cell, width in zip(line, widths, strict=True))} |" for line in lines)

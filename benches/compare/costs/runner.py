@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from .cases import Case
-from .meter import Command, Meter, Usage, pipeline
+from .meter import Command, Meter, Usage, Waits, pipeline
 from .values import KINDS, ORIGINAL, STRING_ELEMENT_BYTES, keyspace, words
 
 # Operations that share one round trip. Fewer do if they would take longer than `BATCH_CPU_S`.
@@ -32,7 +32,7 @@ class Cost:
 
     cpu_s: float
     # The longest of all batches, so that a rare stall shows.
-    wait_s: float
+    waits: Waits
     # The CPU time of a batch of one, which includes the whole round trip.
     single_s: float
     # The size of the batch that `cpu_s` is from.
@@ -40,7 +40,7 @@ class Cost:
 
     def with_batch(self, batch: Usage, operations: int) -> "Cost":
         cpu_s, size = min((self.cpu_s, self.operations), (batch.cpu_s / operations, operations))
-        return Cost(cpu_s, max(self.wait_s, batch.wait_s), min(self.single_s, batch.cpu_s), size)
+        return Cost(cpu_s, self.waits.longest(batch.waits), min(self.single_s, batch.cpu_s), size)
 
 
 def as_format(line: str) -> str:
@@ -151,7 +151,7 @@ class Trial:
         while True:
             is_first = not costs
             usages = self._batch(sides, operations, in_script)
-            costs = costs or [Cost(usage.cpu_s, usage.wait_s, usage.cpu_s, 1) for usage in usages]
+            costs = costs or [Cost(usage.cpu_s, usage.waits, usage.cpu_s, 1) for usage in usages]
             costs = [cost.with_batch(usage, operations) for cost, usage in zip(costs, usages, strict=True)]
             ours, dearest_s = costs[0], operations * max(cost.cpu_s for cost in costs)
             round_trip_s = min(cost.single_s for cost in [ours, *earlier])

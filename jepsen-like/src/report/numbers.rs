@@ -309,6 +309,9 @@ mod tests {
     fn the_wait_for_the_last_reads_is_no_gap() {
         let mut run = history(&[(0, 10, true), (500, 600, false), (9_000, 9_010, true)]);
         run.run.insert(WORK_UNTIL_US.to_owned(), 700.into());
-        assert_eq!(Numbers::new(&run).shards[&3].gap, Gap { from_us: 500, until_us: 700, idle_us: 0 });
+        assert_eq!(
+            Numbers::new(&run).shards[&3].gap,
+            Gap { from_us: 500, until_us: 700, idle_us: 0 }
+        );
     }
 }
