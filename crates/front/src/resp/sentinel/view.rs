@@ -20,6 +20,9 @@ pub(in crate::resp) const AGREEMENT_WAIT: Duration = Duration::from_secs(2);
 const HAND_OVER_WAIT: Duration = Duration::from_millis(500);
 /// A node that hears a majority waits this long for an election. Some clients never return to a Sentinel that failed.
 const ELECTION_WAIT: Duration = Duration::from_secs(5);
+/// After a start, the node that should lead most shards has this long to become ready. A master lasts, so the first one
+/// must not be the node that happens to be ready first.
+const START_WAIT: Duration = Duration::from_secs(3);
 
 /// A node's last report, with the time of its arrival.
 pub(super) type Reports = BTreeMap<NodeId, (SentinelReport, Instant)>;
@@ -95,6 +98,8 @@ pub(in crate::resp) struct SentinelView {
     master: Option<NodeId>,
     /// With the time since when it has been the best.
     candidate: Option<(NodeId, Instant)>,
+    /// The end of `START_WAIT`, once the shards are placed.
+    start_ends: Option<Instant>,
     no_quorum_since: Option<Instant>,
     decided_at: Option<Instant>,
     /// When this process last continued after a stall. The others' silence until then proves nothing.
@@ -200,9 +205,7 @@ impl SentinelView {
             return;
         }
         (self.is_cut_off, self.is_cut_off_confirmed) = (false, false);
-        let named =
-            |node: &MonitoredNode| if node.id == own { self.master } else { node.report.master() };
-        let best = best_node(self.up().map(|it| (it.id, it.report.fitness, named(it))), table);
+        let best = self.choose_candidate(own, table, at);
         if best != self.candidate() {
             self.candidate = best.map(|node| (node, at));
         }
@@ -220,6 +223,28 @@ impl SentinelView {
         let reported = self.up().filter_map(MonitoredNode::details);
         let agreeing = reported.filter(|it| it.master.is_some() && it.master == self.master);
         self.epoch = agreeing.map(|details| details.epoch).fold(self.epoch, u64::max);
+    }
+
+    fn choose_candidate(&mut self, own: NodeId, table: &RoutingTable, at: Instant) -> Option<NodeId> {
+        // Until the shards are placed, no node serves, and nobody knows which one will lead.
+        if table.slots.is_empty() {
+            return None;
+        }
+        let named =
+            |node: &MonitoredNode| if node.id == own { self.master } else { node.report.master() };
+        let nodes = Vec::from_iter(self.up().map(|it| (it.id, it.report.fitness, named(it))));
+        let is_starting = at < *self.start_ends.get_or_insert(at + START_WAIT);
+        if is_starting && table.level.has_lasting_master() {
+            let leading = best_node(table.nodes.keys().map(|id| (*id, Fitness::Ready, None)), table);
+            let heard = nodes.iter().find(|(id, ..)| Some(*id) == leading);
+            let is_ready = heard.is_some_and(|(_, fitness, _)| *fitness == Fitness::Ready);
+            let first = heard.map(|(id, ..)| *id);
+            if !is_ready && nodes.iter().all(|(.., master)| master.is_none() || *master == first) {
+                return first;
+            }
+            self.start_ends = Some(at);
+        }
+        best_node(nodes.into_iter(), table)
     }
 
     /// Whether this node hears no majority of the members, nor of any shard. Raft notices that up to a second later, and

@@ -24,10 +24,11 @@ fn id(position: usize) -> NodeId {
 }
 
 impl ThreeNodes {
-    fn settled() -> Self {
-        let mut nodes = ThreeNodes {
+    /// The shards are not placed yet.
+    fn forming() -> Self {
+        ThreeNodes {
             views: Default::default(),
-            fitness: [Fitness::Ready; 3],
+            fitness: [Fitness::NoQuorum; 3],
             isolated: None,
             is_disconnected: false,
             at: now(),
@@ -36,9 +37,28 @@ impl ThreeNodes {
                 level: Level::MAX,
                 ..RoutingTable::default()
             },
-        };
+        }
+    }
+
+    fn settled() -> Self {
+        let mut nodes = ThreeNodes { fitness: [Fitness::Ready; 3], ..Self::forming() };
+        nodes.table.slots = vec![ShardId(0)];
         nodes.run(3);
         assert_eq!(nodes.masters(), [Some(1); 3]);
+        nodes
+    }
+
+    /// A new cluster, whose only shard node 2 should lead. That node is not ready yet.
+    fn placed() -> Self {
+        let mut nodes = Self::forming();
+        nodes.run(12);
+        assert_eq!(nodes.masters(), [None; 3]);
+        let replicas =
+            [1, 0, 2].map(|at| ReplicaPlacement { node: id(at), replica: ReplicaId(at as u64) });
+        let placement = ShardPlacement::new(Generation::default(), 1, 1, replicas.into());
+        nodes.table.shards.insert(ShardId(0), placement);
+        nodes.table.slots = vec![ShardId(0)];
+        nodes.fitness = [Fitness::Ready, Fitness::NotReady, Fitness::Ready];
         nodes
     }
 
@@ -133,6 +153,42 @@ fn switches(events: &[String]) -> usize {
 }
 
 #[test]
+fn the_first_master_is_the_node_that_leads_although_others_are_ready_before_it() {
+    let mut nodes = ThreeNodes::placed();
+    nodes.run(2);
+    assert_eq!(nodes.masters(), [Some(2); 3], "before it is ready");
+    nodes.run(8);
+    nodes.fitness[1] = Fitness::Ready;
+    nodes.run(40);
+    assert_eq!(nodes.masters(), [Some(2); 3]);
+    assert_eq!(nodes.views.map(|view| view.epoch), [1; 3]);
+}
+
+#[test]
+fn the_first_master_is_replaced_if_it_stays_unready_or_stops() {
+    let mut nodes = ThreeNodes::placed();
+    nodes.run(16);
+    assert_eq!(nodes.masters(), [Some(1); 3]);
+
+    let mut nodes = ThreeNodes::placed();
+    nodes.fitness[1] = Fitness::Ready;
+    nodes.run(2);
+    nodes.fitness[1] = Fitness::NotReady;
+    nodes.run(4);
+    assert_eq!(nodes.masters(), [Some(1); 3], "it has been ready, so nobody waits for it");
+}
+
+#[test]
+fn a_node_that_restarts_names_the_running_master() {
+    let mut nodes = ThreeNodes::placed();
+    nodes.run(16);
+    nodes.views[1] = SentinelView::default();
+    nodes.run(1);
+    assert_eq!(nodes.masters(), [Some(1); 3]);
+    assert!(!nodes.views[1].has_master_role(id(1)));
+}
+
+#[test]
 fn a_failure_of_any_length_moves_the_master_at_most_once() {
     for rounds in [1, 2, 3, 4, 5, 6, 12, 44, 240] {
         let mut nodes = ThreeNodes::settled();
@@ -149,7 +205,6 @@ fn a_failure_of_any_length_moves_the_master_at_most_once() {
 #[test]
 fn the_master_stays_while_leaders_move_and_leaves_for_maintenance() {
     let mut nodes = ThreeNodes::settled();
-    nodes.table.slots = vec![ShardId(0)];
     for (leader, rounds) in [(1, 1), (2, 12), (1, 240), (2, 4)] {
         let replicas = vec![ReplicaPlacement { node: id(leader), replica: ReplicaId(1) }];
         let placement = ShardPlacement::new(Generation::default(), 1, 1, replicas);
@@ -229,7 +284,7 @@ fn a_stopping_master_waits_until_no_sentinel_names_it() {
 fn reports_of_level_3_give_a_plain_port_and_no_replicas() {
     let (peers, mut view) = (ThreeNodes::settled(), SentinelView::default());
     let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
-    let table = RoutingTable { nodes, ..RoutingTable::default() };
+    let table = RoutingTable { nodes, slots: vec![ShardId(0)], ..RoutingTable::default() };
     let old = |from| (id(from), (SentinelReport { details: None, ..peers.report(from) }, peers.at));
     view.observe((0..3).map(old).collect(), &table, |_| true, peers.at);
     view.decide(id(2), &table, peers.at);
