@@ -45,7 +45,10 @@ pub(crate) fn balance_shards(
     let migrations = Migrations::new(controller.clone(), service.clone(), move_alarm);
     let hot_keys = Arc::clone(service.hot_keys());
     let metrics = || host.metrics.of::<ServiceMetrics>().balance.clone();
-    let leaders = load::run(controller.clone(), Arc::clone(&hot_keys), metrics(), cancel.clone());
+    let sentinel = Arc::clone(&host.sentinel);
+    let master = move || sentinel.followed_master();
+    let leaders =
+        load::run(controller.clone(), Arc::clone(&hot_keys), master, metrics(), cancel.clone());
     let splits = auto_split::run(controller.clone(), service.clone(), metrics(), cancel.clone());
     let load = process_load::run(
         Arc::clone(host),

@@ -8,8 +8,12 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::hot_keys::{HotView, NodeActivity};
 
-/// A node must attract a shard in this many consecutive readings.
+/// A node must attract a shard in this many readings, with only pauses between them.
 const READINGS: u32 = 10;
+/// The same for the master as `main_node`. Its clients are sent there, so they will stay.
+const MASTER_READINGS: u32 = 3;
+/// A pause of all clients for up to this many readings ends no attraction.
+const PAUSE_READINGS_MAX: u32 = 10;
 /// Operations a second that its clients must send, over all shards.
 const RATE_MIN: u64 = 500;
 /// Operations a second that the `main_node` must receive. They are counted, not sampled, so a steady 20 always passes.
@@ -36,14 +40,16 @@ struct Attraction {
 }
 
 impl Attraction {
-    fn is_proven(self) -> bool {
-        self.readings == READINGS && self.own > 0.0 && self.own / self.all >= ATTRACTING_SHARE
+    fn is_proven(self, readings_min: u32) -> bool {
+        self.readings >= readings_min && self.own > 0.0 && self.own / self.all >= ATTRACTING_SHARE
     }
 }
 
 #[derive(Default)]
 pub(crate) struct LeaderGatherer {
     attracted: BTreeMap<ShardId, Attraction>,
+    /// The readings since the last one with load.
+    paused: u32,
     /// The target of each shard's last move.
     gathered: BTreeMap<ShardId, NodeId>,
 }
@@ -58,13 +64,22 @@ impl LeaderGatherer {
         &mut self,
         table: &RoutingTable,
         view: &HotView,
+        master: Option<NodeId>,
         may_move: impl Fn(ShardId) -> bool,
     ) -> Option<(ShardId, NodeId, NodeId)> {
-        let (earlier, mut due) = (std::mem::take(&mut self.attracted), None);
         let nodes = view.nodes.iter().map(|(node, of)| (*node, of));
         let main = main_node(table, view);
         let willing =
             Vec::from_iter(nodes.filter(|(node, of)| wants_leaders(table, main, *node, of)));
+        // Below that level, the peers report no counts.
+        let is_quiet = table.level.has_slot_gathering() && all_operations(view) < MAIN_RATE_MIN;
+        let is_pause = is_quiet && willing.is_empty();
+        self.paused = if is_pause { self.paused.saturating_add(1) } else { 0 };
+        if is_pause && self.paused <= PAUSE_READINGS_MAX {
+            return None;
+        }
+        let (earlier, mut due) = (std::mem::take(&mut self.attracted), None);
+        let master = master.filter(|_| master == main && table.level.has_lasting_master());
         let main = willing.iter().find(|(node, _)| Some(*node) == main);
         for (&shard, placement) in &table.shards {
             let sampled = willing.iter().find(|(_, of)| share(view, of, shard) >= ATTRACTING_SHARE);
@@ -82,7 +97,8 @@ impl LeaderGatherer {
                 all: DECAY * before.all + rate_of(&view.shards, shard),
             };
             self.attracted.insert(shard, attraction);
-            if attraction.is_proven() && may_move(shard) {
+            let readings_min = if master == Some(to) { MASTER_READINGS } else { READINGS };
+            if attraction.is_proven(readings_min) && may_move(shard) {
                 due.get_or_insert((shard, from, to));
             }
         }
@@ -118,8 +134,7 @@ impl LeaderGatherer {
 pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Option<HotView> {
     let coordinated =
         view.nodes.values().map(|of| of.spans.coordinated).fold(0, u64::saturating_add);
-    let operations = view.nodes.values().map(|of| of.spans.operations).fold(0, u64::saturating_add);
-    let is_rare = coordinated as f64 <= operations as f64 * COORDINATED_SHARE;
+    let is_rare = coordinated as f64 <= all_operations(view) as f64 * COORDINATED_SHARE;
     if is_rare || !table.level.has_slot_gathering() || table.layout.home.is_some() {
         return None;
     }
@@ -155,13 +170,17 @@ pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Optio
 
 /// The node that receives two thirds of all operations, unless they are very few.
 pub(super) fn main_node(table: &RoutingTable, view: &HotView) -> Option<NodeId> {
-    let all = view.nodes.values().map(|of| of.spans.operations).fold(0, u64::saturating_add);
+    let all = all_operations(view);
     let (node, of) = view.nodes.iter().max_by_key(|(_, of)| of.spans.operations)?;
     let own = of.spans.operations;
     // Below that level, the peers report no counts.
     let is_counted = table.level.has_slot_gathering();
     (is_counted && own >= MAIN_RATE_MIN && own as f64 / all as f64 >= ATTRACTING_SHARE)
         .then_some(*node)
+}
+
+fn all_operations(view: &HotView) -> u64 {
+    view.nodes.values().map(|of| of.spans.operations).fold(0, u64::saturating_add)
 }
 
 /// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.

@@ -38,10 +38,11 @@ const GAIN_MIN: f64 = 0.1;
 /// Operations a second.
 type ShardRates = BTreeMap<ShardId, f64>;
 
-/// Runs until cancelled.
+/// Runs until cancelled. `master` gives the node that Sentinels or a load balancer send clients to.
 pub fn run(
     controller: Controller,
     hot_keys: Arc<HotKeys>,
+    master: impl Fn() -> Option<NodeId> + Send + Sync + 'static,
     metrics: BalanceMetrics,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -58,7 +59,7 @@ pub fn run(
                     continue;
                 }
                 let table = Arc::clone(&controller.inner.table.borrow());
-                if let Some(due) = spreader.observe(now(), &table, &hot_keys.view()) {
+                if let Some(due) = spreader.observe(now(), &table, &hot_keys.view(), master()) {
                     propose_move(&controller, due, &metrics).await;
                 }
             }
@@ -125,6 +126,7 @@ impl LoadSpreader {
         now: Instant,
         table: &RoutingTable,
         view: &HotView,
+        master: Option<NodeId>,
     ) -> Option<LeaderMove> {
         if !table.level.has_leader_balancing()
             || !is_settled(table)
@@ -150,7 +152,7 @@ impl LoadSpreader {
             self.held_until.insert(*lowest, now + READING_INTERVAL * WINDOW_READINGS);
         }
         let may_move = |shard| !self.cooling_until.contains_key(&shard);
-        let due = match self.gatherer.observe(table, view, may_move) {
+        let due = match self.gatherer.observe(table, view, master, may_move) {
             Some((shard, from, to)) => {
                 LeaderMove { shift: LeaderShift { shard, from, to, back: None }, gathers: true }
             }
@@ -268,6 +270,7 @@ mod tests {
     struct Scene {
         table: RoutingTable,
         view: HotView,
+        master: Option<NodeId>,
         spreader: LoadSpreader,
         time: Instant,
     }
@@ -296,6 +299,7 @@ mod tests {
             Scene {
                 table,
                 view: HotView::default(),
+                master: None,
                 spreader: LoadSpreader::default(),
                 time: now(),
             }
@@ -307,7 +311,7 @@ mod tests {
             let mut moved = Vec::new();
             for _ in 0..seconds / READING_INTERVAL.as_secs() {
                 self.time += READING_INTERVAL;
-                let shift = self.spreader.observe(self.time, &self.table, &self.view);
+                let shift = self.spreader.observe(self.time, &self.table, &self.view, self.master);
                 for (shard, _, to) in shift.into_iter().flat_map(|due| due.shift.transfers()) {
                     let of = self.table.shards.get_mut(&shard).unwrap();
                     of.replicas.sort_by_key(|placed| placed.node != to);
@@ -368,7 +372,7 @@ mod tests {
 
     /// Nodes 0 to 2 get so many operations a second. Only every fourth reading has a sample: one of shard 0, at `sampled`.
     fn run_quietly(scene: &mut Scene, seconds: u64, counts: [u64; 3], sampled: u64) -> usize {
-        scene.table.level = Level::FOUR;
+        scene.table.level = Level::MAX;
         let mut moves = 0;
         for reading in 0..seconds / READING_INTERVAL.as_secs() {
             let rate = if reading.is_multiple_of(4) { 21 } else { 0 };
@@ -388,15 +392,29 @@ mod tests {
         assert_eq!(run_quietly(&mut scene, 600, [0, 10, 0], 1), 0, "too few");
         assert_eq!(run_quietly(&mut scene, 600, [10, 20, 10], 1), 0, "only half");
         assert_eq!(run_quietly(&mut scene, 600, [0, 20, 10], 2), 0, "another node's shard");
-        assert_eq!(run_quietly(&mut scene, 3, [0, 0, 0], 1), 0);
+        assert_eq!(run_quietly(&mut scene, 33, [0, 0, 0], 1), 0, "too long for a pause");
         assert_eq!(run_quietly(&mut scene, 27, [5, 20, 5], 1), 0);
         assert_eq!(run_quietly(&mut scene, 600, [5, 20, 5], 1), 1);
         assert_eq!(scene.table.shards[&ShardId(0)].replicas[0].node, NodeId(1));
     }
 
+    /// The number of the first burst that moves the leader. Node 1 gets one of 3 s after each pause of 6 s.
+    fn bursts_until_a_move(master: u64) -> Option<u32> {
+        let mut scene = Scene { master: Some(NodeId(master)), ..Scene::new(1) };
+        (1..=20).find(|_| {
+            assert_eq!(run_quietly(&mut scene, 6, [1, 0, 0], 0), 0);
+            run_quietly(&mut scene, 3, [0, 900, 0], 1) == 1
+        })
+    }
+
+    #[test]
+    fn clients_that_pause_attract_the_leader_and_sooner_at_the_master() {
+        assert_eq!([0, 1, 2].map(bursts_until_a_move), [Some(10), Some(3), Some(10)]);
+    }
+
     /// The moves in ten minutes, while the clients change their node every minute.
     fn moves_for_restless_clients() -> usize {
-        let mut scene = Scene::new(1);
+        let mut scene = Scene { master: Some(NodeId(2)), ..Scene::new(1) };
         let minutes = [([0, 20, 0], 1), ([0, 0, 20], 2)].into_iter().cycle().take(10);
         minutes.map(|(counts, node)| run_quietly(&mut scene, 60, counts, node)).sum()
     }
