@@ -1,6 +1,7 @@
 """Measures a web request on a network, and the costliest reads, beside a Valkey primary with two replicas.
 
-It prints the first tables of docs/operate/performance.md. The exit code is 1 if a row is missing.
+It prints the first tables of docs/operate/performance.md. The exit code is 1 if a row is missing, or an attempt
+has failed. One fails if the master does not lead at its end.
 """
 
 import argparse
@@ -73,7 +74,7 @@ def main() -> int:
             texts.append(table(recorder.part.rows))
     texts.append(f"{machine.describe()}, {machine.file_system(options.data_dir)}; {options.turns} x {options.seconds} s a side")
     print("", *texts, *(f"a failed attempt: {failure}" for failure in bench.failures), sep="\n\n")
-    return int(has_gaps)
+    return int(has_gaps or bool(bench.failures))
 
 
 if __name__ == "__main__":

@@ -91,7 +91,7 @@ def _web(bench: Bench, *, has_leases: bool, kills: bool = False) -> Row:
         shape.run(ours, AFTER_RESTART_S / 1.2)
     row = in_turns(bench, lambda: shape.run(ours, seconds).per_second, lambda: shape.run(peer, seconds).per_second)
     if has_leases and not _master_leads(cluster):
-        print("  the master does not lead", flush=True)
+        raise RuntimeError("the master does not lead")
     return row
 
 

@@ -225,7 +225,12 @@ impl SentinelView {
         self.epoch = agreeing.map(|details| details.epoch).fold(self.epoch, u64::max);
     }
 
-    fn choose_candidate(&mut self, own: NodeId, table: &RoutingTable, at: Instant) -> Option<NodeId> {
+    fn choose_candidate(
+        &mut self,
+        own: NodeId,
+        table: &RoutingTable,
+        at: Instant,
+    ) -> Option<NodeId> {
         // Until the shards are placed, no node serves, and nobody knows which one will lead.
         if table.slots.is_empty() {
             return None;
@@ -235,7 +240,8 @@ impl SentinelView {
         let nodes = Vec::from_iter(self.up().map(|it| (it.id, it.report.fitness, named(it))));
         let is_starting = at < *self.start_ends.get_or_insert(at + START_WAIT);
         if is_starting && table.level.has_lasting_master() {
-            let leading = best_node(table.nodes.keys().map(|id| (*id, Fitness::Ready, None)), table);
+            let leading =
+                best_node(table.nodes.keys().map(|id| (*id, Fitness::Ready, None)), table);
             let heard = nodes.iter().find(|(id, ..)| Some(*id) == leading);
             let is_ready = heard.is_some_and(|(_, fitness, _)| *fitness == Fitness::Ready);
             let first = heard.map(|(id, ..)| *id);
