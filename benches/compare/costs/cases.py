@@ -20,6 +20,7 @@ Notes follow ` # `:
 | --- | --- |
 | `consumes` | The operation needs a new value, or a new keyspace. Its cost includes background work. |
 | `linear` | It must handle the whole value. This only matters if no peer has the command. |
+| `charged-whole` | It is fast, but its value counts against the work limit of a script. So fewer of a large one share a script. |
 | `no-peer` | Only raftcache runs it. |
 | `no-script` | It does not run in a script, although its commands may. |
 | `max=N` | It is left out above this size. |
@@ -36,7 +37,7 @@ OBJECT ENCODING <key>
 MEMORY USAGE <key>
 EXPIRE <key> 9000
 RENAME <key> <new>; RENAME <new> <key>
-COPY <key> <new> REPLACE # linear
+COPY <key> <new> REPLACE # linear charged-whole
 DEL <key> # consumes linear
 DUMP <key> # linear
 RESTORE <new> 0 @payload REPLACE # linear

@@ -11,6 +11,8 @@ from .values import KINDS, ORIGINAL, STRING_ELEMENT_BYTES, keyspace, words
 # Operations that share one round trip. Fewer do if they would take longer than `BATCH_CPU_S`.
 BATCH_MAX = 200
 BATCH_CPU_S = 0.004
+# Operations in one script that each count up to 16 MiB against its work limit.
+CHARGED_BATCH_MAX = 32
 # Noise or a cold start can explain a lower cost, so such an operation is not judged by one attempt.
 REPEATED_CPU_S_MAX = 0.02
 SIZE_FACTOR = 10
@@ -146,6 +148,8 @@ class Trial:
         `earlier` has raftcache's costs at the smaller sizes.
         """
         operations_max = min(self.copies, CONSUMED_COPIES_MAX) if self.consumes else BATCH_MAX if is_pipelined else 1
+        if in_script and self.is_large and "charged-whole" in self.case.notes:
+            operations_max = min(operations_max, CHARGED_BATCH_MAX)
         operations = 1
         costs: list[Cost] = []
         while True:
