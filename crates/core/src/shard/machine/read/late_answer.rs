@@ -113,6 +113,9 @@ impl LateSink<'_> {
             return part_of(value.into_stored(), range);
         }
         let range = range.unwrap_or(0..value.plain_len());
+        if range.is_empty() {
+            return Bytes::new();
+        }
         let pins = Vec::from_iter(value.cold().map(TieredValue::pin));
         self.late.push(LateAnswer {
             index: self.index,
