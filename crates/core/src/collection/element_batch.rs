@@ -135,6 +135,30 @@ impl Collection {
         set
     }
 
+    /// A sorted set of distinct members. No score is NaN.
+    pub fn of_scored(members: Vec<(&[u8], f64)>, seed: u64) -> Self {
+        let mut set = Collection::new(CollectionType::SortedSet, seed);
+        if small::fits(CollectionType::SortedSet, members.len(), 0) {
+            for (member, score) in members {
+                set.sorted_set_mut().expect("it is a sorted set").insert(member, score);
+            }
+            return set;
+        }
+        let trees = set.edit_large();
+        let ordered = members
+            .into_iter()
+            .map(|(member, score)| (trees.order_of(member), member, score.to_le_bytes()));
+        let mut sorted = Vec::from_iter(ordered);
+        sorted.sort_unstable();
+        debug_assert!(sorted.is_sorted_by(|a, b| (a.0, a.1) < (b.0, b.1)), "a member repeats");
+        let elements = sorted.iter().map(|(order, key, score)| Element::new(*order, key, score));
+        trees.elements = tree_of(elements, trees, CollectionType::SortedSet);
+        // The index takes scratch memory too.
+        drop(sorted);
+        trees.scores = Some(index_of_scores(&trees.elements));
+        set
+    }
+
     /// Gives an empty collection its elements. A stream then needs its metadata. `None` if a key repeats outside a list;
     /// the value must then be dropped.
     pub fn fill(&mut self, mut batch: ElementBatch) -> Option<()> {

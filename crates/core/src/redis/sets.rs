@@ -307,7 +307,8 @@ fn union<'a>(db: &'a dyn View, keys: &[Bytes]) -> Result<Vec<&'a [u8]>, RespValu
     let charged = all.map(|member| db.charge_lookups(1, member.len()).map(|()| member));
     merged(db, charged, MEMBER_BYTES, |members| {
         // Shorter members first, so that natural numbers ascend, as they do in Redis.
-        members.sort_unstable_by_key(|member| (member.len(), *member));
+        // A stable sort keeps the run that the previous merge left, and sorts only the rest.
+        members.sort_by_key(|member| (member.len(), *member));
         members.dedup();
     })
 }

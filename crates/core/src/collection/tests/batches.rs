@@ -15,6 +15,21 @@ fn assert_same(built: &Collection, written: &Collection) {
 }
 
 #[test]
+fn scored_members_at_once_equal_single_writes() {
+    for (len, bytes) in [(0, 1), (128, 1), (129, 1), (65, 300), (300, 100), (2_000, 10)] {
+        let name = |number: u32| format!("{number:0bytes$}").into_bytes();
+        let names = Vec::from_iter((0..len).map(name));
+        let scores = [2.5, 0.0, f64::NEG_INFINITY, -1.0, 2.5].into_iter().cycle();
+        let members = Vec::from_iter(names.iter().map(Vec::as_slice).zip(scores));
+        let mut written = Collection::new(CollectionType::SortedSet, SEED);
+        for &(member, score) in &members {
+            written.sorted_set_mut().unwrap().insert(member, score);
+        }
+        assert_same(&Collection::of_scored(members, SEED), &written);
+    }
+}
+
+#[test]
 fn a_batch_equals_single_writes_and_takes_further_ones() {
     let sizes = [
         (1, 1),

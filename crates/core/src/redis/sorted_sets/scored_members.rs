@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::collection::{Collection, CollectionRef, SortedSetMut, SortedSetRef};
-use crate::redis::call::{Db, View, wrong_type};
+use crate::redis::call::{Db, View};
 use crate::redis::elements::{charge_element, number};
 use crate::types::limits::WORK_LOOKUP_BYTES;
 use crate::types::{CollectionType, FlatBuilder, FlatShape, RespValue};
@@ -102,20 +102,19 @@ pub(in crate::redis) fn members_reply(
     Ok(reply.finish())
 }
 
-/// A new sorted set.
+/// A new sorted set of distinct members.
 pub(in crate::redis) fn build(
     view: &dyn View,
     members: &mut dyn ExactSizeIterator<Item = Scored<'_>>,
 ) -> Result<Collection, RespValue> {
     view.charge_lookups(members.len(), 0)?;
-    let mut collection = Collection::new(CollectionType::SortedSet, view.seed());
-    let mut set = collection.sorted_set_mut().ok_or_else(wrong_type)?;
+    let mut scored = Vec::new();
     for (member, score) in members {
         view.charge_lookups(0, member.len())?;
         charge_element(view, CollectionType::SortedSet, member.len() + size_of::<f64>())?;
-        set.insert(member, stored_score(score));
+        scored.push((member, if score.is_nan() { 0.0 } else { stored_score(score) }));
     }
-    Ok(collection)
+    Ok(Collection::of_scored(scored, view.seed()))
 }
 
 /// Replaces `key`, and replies with the number of members.
