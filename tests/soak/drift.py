@@ -101,10 +101,12 @@ def memory_mib(node: Node) -> float:
 def settled(node: Node, empty_mib: float, since: float) -> Check:
     """Waits for the check to pass, until `SETTLE_S` after the drift."""
     while True:
-        check = levels.follows_data(memory_mib(node) - empty_mib, metric_sums(node)["shard_bytes"] / MIB)
+        sums = metric_sums(node)
+        check = levels.follows_data(memory_mib(node) - empty_mib, sums["shard_bytes"] / MIB)
         waited_s = time.monotonic() - since
         if check.passed or waited_s >= SETTLE_S:
-            return Check(check.passed, f"node {node.number} after {waited_s:.0f} s: {check.text}")
+            parts = f"logs {sums['shard_log_bytes'] / MIB:.0f} MiB, fragmented {sums['memory_fragmented_bytes'] / MIB:.0f} MiB"
+            return Check(check.passed, f"node {node.number} after {waited_s:.0f} s: {check.text}; {parts}")
         time.sleep(1)
 
 
