@@ -50,6 +50,7 @@ select_tier() {
     ci)
       kept="$output/ci"
       export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}"
+      export CAPACITY_SEEDS="${CAPACITY_SEEDS:-1}" FOLLOW_SEEDS="${FOLLOW_SEEDS:-1}" LIST_SEEDS="${LIST_SEEDS:-2}"
       # CI judges a change, so its random input repeats. The other tiers draw new seeds.
       export RAFTCACHE_SEED="${RAFTCACHE_SEED:-1}" RAFTCACHE_FUZZ_SEED="${RAFTCACHE_FUZZ_SEED:-1}"
       export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}" ;;
