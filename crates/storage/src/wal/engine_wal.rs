@@ -181,6 +181,7 @@ impl<E: Engine> EngineWal<E> {
             last_seqs: expected.clone(),
             dirty: false,
             flush_by: None,
+            purge_at: None,
         };
         let flusher = task::inherit(|| flusher.run());
         let flusher = std::thread::Builder::new().name("wal-flusher".to_owned()).spawn(flusher)?;

@@ -9,8 +9,8 @@ use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
-use raftcache_base::metrics::Metrics;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use raftcache_base::metrics::{Metrics, heap};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
 use raftcache_core::types::limits::{
@@ -29,6 +29,8 @@ use crate::wal::{Error, FlushCallback, FlushMode, WalOp};
 /// After a batch, commit indexes wait this long for an append to be written with. By themselves they would cost a
 /// wake-up and a write for each entry.
 const LINGER: std::time::Duration = std::time::Duration::from_millis(25);
+/// An idle flusher releases its free pages this long after a batch.
+const PURGE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 pub(crate) enum Submission {
     Change { key: LogKey, op: WalOp, done: FlushCallback },
@@ -158,6 +160,13 @@ impl FlusherShared {
     }
 }
 
+/// No other thread can release them, and the blocks of one size keep up to 4 MiB (docs/adr/0017-allocator.md).
+pub(crate) fn release_free_pages() {
+    if let Some(purge) = heap::PURGE.get() {
+        purge();
+    }
+}
+
 /// Calls the engine, which may assert on damage and on I/O errors: a panic in it is a failure of the store, not of
 /// the node. State after a failure is not used again.
 pub(crate) fn catch_panic<E: Engine>(
@@ -229,6 +238,8 @@ pub(crate) struct Flusher<E> {
     pub(crate) dirty: bool,
     /// Deadline of the next flush; set under `FlushMode::Every` and at close.
     pub(crate) flush_by: Option<Instant>,
+    /// Set by the first batch after a purge.
+    pub(crate) purge_at: Option<Instant>,
 }
 
 /// The callbacks of a batch, each with the result of planning its change.
@@ -287,6 +298,7 @@ impl<E: Engine> Flusher<E> {
         let shared = Arc::clone(&self.shared);
         while let Some(items) = self.wait() {
             let started = now();
+            self.purge_at.get_or_insert(started + PURGE_DELAY);
             let mut plan = self.plan(items);
             let (written_bytes, removed_log) = (plan.written_bytes(), plan.removes_log());
             let written = catch_panic::<E>(&shared, || self.write(&mut plan));
@@ -325,9 +337,15 @@ impl<E: Engine> Flusher<E> {
                 self.flush_by = Some(now());
                 return self.dirty.then(Vec::new);
             }
-            match self.flush_by {
+            if self.purge_at.take_if(|at| *at <= now()).is_some() {
+                MutexGuard::unlocked(&mut queue, release_free_pages);
+                continue;
+            }
+            if self.flush_by.is_some_and(|at| at <= now()) {
+                return Some(Vec::new());
+            }
+            match self.flush_by.into_iter().chain(self.purge_at).min() {
                 None => self.shared.wake.wait(&mut queue),
-                Some(at) if at <= now() => return Some(Vec::new()),
                 Some(at) => {
                     let left = at.saturating_duration_since(now());
                     self.shared.wake.wait_for(&mut queue, left);

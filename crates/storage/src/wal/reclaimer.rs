@@ -14,7 +14,7 @@ use raftcache_base::runtime::task;
 use crate::disk::{Disk as _, RealDisk};
 use crate::engine::{Engine, ReclaimSizes};
 use crate::wal::Error;
-use crate::wal::flusher::{FlusherShared, catch_panic};
+use crate::wal::flusher::{FlusherShared, catch_panic, release_free_pages};
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;
@@ -206,6 +206,7 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
             });
         }
         shared.passes.update(|state| state.running = false);
+        release_free_pages();
     }
 }
 
