@@ -351,6 +351,11 @@ impl<M: StateMachine> Replica<M> {
         cold_streams::fill(&self.inner.tier, output).await.map_err(|_| Reason::Stopping.into())
     }
 
+    /// One step of a defragmentation: copies about `bytes` of the log below the index `end`. Returns the next `end`.
+    pub fn relocate_log(&self, end: u64, bytes: u64) -> Option<u64> {
+        self.inner.log.relocate(end, bytes)
+    }
+
     pub(crate) fn set_log_shares(&self, shares: usize) {
         self.inner.log.set_shares(shares);
     }

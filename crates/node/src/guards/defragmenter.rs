@@ -1,4 +1,4 @@
-//! Runs the passes that copy the data of all local replicas to new allocations (docs/adr/0069).
+//! Runs the passes that copy the data and the logs of all local replicas to new allocations (docs/adr/0069).
 //!
 //! The allocator puts the copies into the holes of a few pages, so the others become free.
 
@@ -89,22 +89,37 @@ impl Defragmenter {
     }
 }
 
+/// Where a replica's next step starts.
+#[derive(Clone, Copy)]
+enum Cursor {
+    Log(u64),
+    Data(RelocateCursor),
+}
+
 /// The replicas take turns, because their data shares pages: one after the other, they would free these only at the end.
 /// A pass that `copies` nothing still returns the free pages.
 async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
     let groups = host.registry.all().into_iter().filter(|_| copies);
-    let mut cursors = BTreeMap::from_iter(groups.map(|(id, _)| (id, RelocateCursor::FIRST)));
+    let mut cursors = BTreeMap::from_iter(groups.map(|(id, _)| (id, Cursor::Log(u64::MAX))));
     while !cursors.is_empty() {
         // Asked in each round, so that the pass keeps no removed replica alive.
         let mut next_cursors = BTreeMap::new();
         for (id, group) in host.registry.all() {
             let Some(&cursor) = cursors.get(&id) else { continue };
-            group.replica().machine_free().await;
-            let mut step = Relocator::new(STEP_BYTES);
-            let next =
-                group.replica().with_machine_mut(|machine| machine.relocate(cursor, &mut step));
+            let next = match cursor {
+                Cursor::Log(end) => {
+                    let next = group.replica().relocate_log(end, STEP_BYTES as u64);
+                    Some(next.map_or(Cursor::Data(RelocateCursor::FIRST), Cursor::Log))
+                }
+                Cursor::Data(from) => {
+                    let (replica, mut step) = (group.replica(), Relocator::new(STEP_BYTES));
+                    replica.machine_free().await;
+                    let next = replica.with_machine_mut(|data| data.relocate(from, &mut step));
+                    host.metrics.defrag.totals.lock().counts += step.counts;
+                    next.map(Cursor::Data)
+                }
+            };
             next_cursors.extend(next.map(|next| (id, next)));
-            host.metrics.defrag.totals.lock().counts += step.counts;
             match is_urgent.load(Ordering::Relaxed) {
                 true => tokio::task::yield_now().await,
                 false => tokio::time::sleep(PAUSE).await,

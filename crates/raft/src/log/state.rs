@@ -3,9 +3,15 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use bytes::Bytes;
+use openraft::EntryPayload;
+
 use crate::log::entry_codec::entry_bytes;
 use crate::log::spilled_run::SpilledRun;
-use crate::types::{Entry, LogId, Vote, term_of};
+use crate::types::{Entry, LogId, Payload, Vote, term_of};
+
+/// The allocator gives a larger block pages of its own.
+const RELOCATED_BYTES_MAX: usize = 512 * 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct MemoryLog {
@@ -121,6 +127,25 @@ impl MemoryLog {
         }
     }
 
+    /// Copies about `bytes` of the resident entries below `end` to new allocations (docs/adr/0069). Returns the next `end`.
+    /// It goes backwards, so that appends cannot prolong a pass.
+    pub(crate) fn relocate(&mut self, end: u64, bytes: u64) -> Option<u64> {
+        let (end, mut visited) = (self.position(end), 0);
+        for entry in self.entries.range_mut(..end).rev() {
+            visited += entry_bytes(entry);
+            // Also if it is shared: the entries of one frame share its block.
+            if let EntryPayload::Normal(Payload(payload)) = &mut entry.payload
+                && payload.len() <= RELOCATED_BYTES_MAX
+            {
+                *payload = Bytes::copy_from_slice(payload);
+            }
+            if visited >= bytes {
+                return Some(entry.log_id.index);
+            }
+        }
+        None
+    }
+
     pub(crate) fn push(&mut self, entry: Entry) {
         let follows = self.last().is_none_or(|last| last.index + 1 == entry.log_id.index);
         assert!(follows, "entries are appended without holes");
@@ -161,5 +186,30 @@ impl MemoryLog {
 
     fn drop_runs(&mut self, positions: Range<usize>) {
         self.spilled_bytes -= self.runs.drain(positions).map(|run| run.bytes).sum::<u64>();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    #[test]
+    fn a_pass_frees_the_blocks_of_its_entries_and_ends_although_the_log_grows() {
+        let entry = |index, payload| Entry {
+            log_id: log_id(1, index),
+            payload: EntryPayload::Normal(Payload(payload)),
+        };
+        let (frame, mut log) = (Bytes::from_iter(0..100), MemoryLog::default());
+        let part = |index: u64| frame.slice(index as usize * 10..).slice(..10);
+        (0..10).for_each(|index| log.push(entry(index, part(index))));
+        let ends = std::iter::successors(Some(u64::MAX), |end| {
+            log.push(entry(log.next_index(), Bytes::from(vec![0; 1_000])));
+            log.relocate(*end, 100)
+        });
+        assert_eq!(Vec::from_iter(ends), [u64::MAX, 10, 7, 4, 1]);
+        assert!(frame.is_unique());
+        let expected = Vec::from_iter((0..10).map(|index| entry(index, part(index))));
+        assert_eq!(log.slice(0..10, u64::MAX).1, expected);
     }
 }

@@ -243,6 +243,10 @@ impl LogStore {
         }
     }
 
+    pub(crate) fn relocate(&self, end: u64, bytes: u64) -> Option<u64> {
+        self.shared.state.lock().relocate(end, bytes)
+    }
+
     /// Waits until an append after this call, or since the last such wait, that leaves more than
     /// `bytes` bytes of entries. For one waiter.
     pub async fn grown_over(&self, bytes: u64) {

@@ -15,6 +15,7 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::WAL_MANIFEST_FULL_EVERY;
@@ -181,7 +182,7 @@ impl<E: Engine> EngineWal<E> {
             last_seqs: expected.clone(),
             dirty: false,
             flush_by: None,
-            purge_at: None,
+            purge_at: now(),
         };
         let flusher = task::inherit(|| flusher.run());
         let flusher = std::thread::Builder::new().name("wal-flusher".to_owned()).spawn(flusher)?;

@@ -29,8 +29,8 @@ use crate::wal::{Error, FlushCallback, FlushMode, WalOp};
 /// After a batch, commit indexes wait this long for an append to be written with. By themselves they would cost a
 /// wake-up and a write for each entry.
 const LINGER: std::time::Duration = std::time::Duration::from_millis(25);
-/// An idle flusher releases its free pages this long after a batch.
-const PURGE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
+/// How often an idle thread releases its free pages. Once is not enough, because other threads free blocks in them.
+pub(crate) const PURGE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
 pub(crate) enum Submission {
     Change { key: LogKey, op: WalOp, done: FlushCallback },
@@ -238,8 +238,8 @@ pub(crate) struct Flusher<E> {
     pub(crate) dirty: bool,
     /// Deadline of the next flush; set under `FlushMode::Every` and at close.
     pub(crate) flush_by: Option<Instant>,
-    /// Set by the first batch after a purge.
-    pub(crate) purge_at: Option<Instant>,
+    /// From then on, the next pause releases the thread's free pages.
+    pub(crate) purge_at: Instant,
 }
 
 /// The callbacks of a batch, each with the result of planning its change.
@@ -298,7 +298,6 @@ impl<E: Engine> Flusher<E> {
         let shared = Arc::clone(&self.shared);
         while let Some(items) = self.wait() {
             let started = now();
-            self.purge_at.get_or_insert(started + PURGE_DELAY);
             let mut plan = self.plan(items);
             let (written_bytes, removed_log) = (plan.written_bytes(), plan.removes_log());
             let written = catch_panic::<E>(&shared, || self.write(&mut plan));
@@ -337,19 +336,16 @@ impl<E: Engine> Flusher<E> {
                 self.flush_by = Some(now());
                 return self.dirty.then(Vec::new);
             }
-            if self.purge_at.take_if(|at| *at <= now()).is_some() {
-                MutexGuard::unlocked(&mut queue, release_free_pages);
-                continue;
-            }
-            if self.flush_by.is_some_and(|at| at <= now()) {
+            let at = now();
+            if self.flush_by.is_some_and(|by| by <= at) {
                 return Some(Vec::new());
             }
-            match self.flush_by.into_iter().chain(self.purge_at).min() {
-                None => self.shared.wake.wait(&mut queue),
-                Some(at) => {
-                    let left = at.saturating_duration_since(now());
-                    self.shared.wake.wait_for(&mut queue, left);
-                }
+            if self.purge_at <= at {
+                self.purge_at = at + PURGE_INTERVAL;
+                MutexGuard::unlocked(&mut queue, release_free_pages);
+            } else {
+                let until = self.flush_by.map_or(self.purge_at, |by| by.min(self.purge_at));
+                self.shared.wake.wait_for(&mut queue, until - at);
             }
         }
     }

@@ -8,13 +8,13 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use raftcache_base::runtime::task;
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::engine::{Engine, ReclaimSizes};
 use crate::wal::Error;
-use crate::wal::flusher::{FlusherShared, catch_panic, release_free_pages};
+use crate::wal::flusher::{FlusherShared, PURGE_INTERVAL, catch_panic, release_free_pages};
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;
@@ -103,7 +103,10 @@ impl Passes {
     /// Blocks until a pass is requested, and marks it as running. False when the store closes.
     fn begin_next(&self) -> bool {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| !state.requested && !state.closing);
+        let is_idle = |state: &mut PassState| !state.requested && !state.closing;
+        while self.changed.wait_while_for(&mut state, is_idle, PURGE_INTERVAL).timed_out() {
+            MutexGuard::unlocked(&mut state, release_free_pages);
+        }
         state.running = std::mem::take(&mut state.requested);
         state.running
     }
@@ -206,7 +209,6 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
             });
         }
         shared.passes.update(|state| state.running = false);
-        release_free_pages();
     }
 }
 
