@@ -209,6 +209,7 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
             });
         }
         shared.passes.update(|state| state.running = false);
+        release_free_pages();
     }
 }
 
