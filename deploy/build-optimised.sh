@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the server with profile-guided optimisation, and prints its path. It compiles everything twice.
+# Builds the server with profile-guided optimisation, and prints its path. It compiles our crates twice.
 # Prints nothing if Python or an llvm-profdata of rustc's LLVM version is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -17,15 +17,12 @@ if [[ -z "$profdata" ]] || ! command -v python3 > /dev/null; then
 fi
 
 work="$(realpath -m "${CARGO_TARGET_DIR:-target}/pgo")"
-binary="$work/$host/release/raftcache"
+binary="$work/release/raftcache"
 
-# With --target, the flag does not reach build scripts and macros.
 build() {
-  local flags IFS=' '
-  read -ra flags <<< "${RUSTFLAGS:-}"
-  flags+=("$1")
-  IFS=$'\x1f'
-  CARGO_ENCODED_RUSTFLAGS="${flags[*]}" "$cargo" build --release --locked --target "$host" --target-dir "$work" >&2
+  # Cargo does not see that the flag has changed.
+  "$cargo" clean --quiet --release --workspace --target-dir "$work"
+  PROFILE_FLAG="$1" RUSTC_WORKSPACE_WRAPPER="$PWD/deploy/profiling-rustc" "$cargo" build --release --locked --target-dir "$work" >&2
 }
 
 build "-Cprofile-generate=$work/counts"
