@@ -28,6 +28,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::{task, watch};
 use raftcache_base::transport::SharedTransport;
 use raftcache_base::transport::cluster_clock::ClusterClock;
+use raftcache_core::collection::Relocator;
 use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
@@ -351,9 +352,9 @@ impl<M: StateMachine> Replica<M> {
         cold_streams::fill(&self.inner.tier, output).await.map_err(|_| Reason::Stopping.into())
     }
 
-    /// One step of a defragmentation: copies about `bytes` of the log below the index `end`. Returns the next `end`.
-    pub fn relocate_log(&self, end: u64, bytes: u64) -> Option<u64> {
-        self.inner.log.relocate(end, bytes)
+    /// One step of a defragmentation: copies log entries below the index `end`. Returns the next `end`.
+    pub fn relocate_log(&self, end: u64, step: &mut Relocator) -> Option<u64> {
+        self.inner.log.relocate(end, step)
     }
 
     pub(crate) fn set_log_shares(&self, shares: usize) {

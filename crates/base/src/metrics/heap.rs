@@ -20,6 +20,14 @@ pub static ALLOCATED_BYTES: AtomicIsize = AtomicIsize::new(0);
 /// Returns the free pages of this thread, and those of no thread, to the system. The program sets it for its allocator.
 pub static PURGE: OnceLock<fn()> = OnceLock::new();
 
+/// No other thread can release the free pages of this one, and the blocks of one size keep up to 4 MiB
+/// (docs/adr/0017-allocator.md).
+pub fn release_free_pages() {
+    if let Some(purge) = PURGE.get() {
+        purge();
+    }
+}
+
 /// `None` in a program with another allocator.
 pub fn allocated_bytes() -> Option<u64> {
     PURGE.get().map(|_| ALLOCATED_BYTES.load(Ordering::Relaxed).max(0) as u64)

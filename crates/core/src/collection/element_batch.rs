@@ -118,20 +118,44 @@ fn index_of_scores(members: &Tree) -> Tree {
     Tree::from_sorted(scored.into_iter(), CollectionType::SortedSet)
 }
 
+/// Builds the trees from `sorted`, which is scratch memory and is freed before the index of scores takes more.
+fn build<S>(
+    trees: &mut Trees,
+    of: CollectionType,
+    sorted: S,
+    tree: impl FnOnce(&S, &Trees) -> Tree,
+) {
+    trees.elements = tree(&sorted, trees);
+    drop(sorted);
+    trees.scores = (of == CollectionType::SortedSet).then(|| index_of_scores(&trees.elements));
+}
+
 impl Collection {
+    /// Gives an empty collection its distinct members in the large form.
+    fn fill_large<'a, V: AsRef<[u8]> + Ord>(
+        &mut self,
+        members: impl Iterator<Item = (&'a [u8], V)>,
+    ) {
+        let of = self.view().collection_type();
+        let trees = self.edit_large();
+        let mut sorted =
+            Vec::from_iter(members.map(|(key, value)| (trees.order_of(key), key, value)));
+        sorted.sort_unstable();
+        debug_assert!(sorted.is_sorted_by(|a, b| (a.0, a.1) < (b.0, b.1)), "a member repeats");
+        build(trees, of, sorted, |sorted, trees| {
+            let elements =
+                sorted.iter().map(|(order, key, value)| Element::new(*order, key, value.as_ref()));
+            tree_of(elements, trees, of)
+        });
+    }
+
     /// A set of distinct members. Unlike a batch, it copies them only into the value.
     pub fn of_members(members: Vec<&[u8]>, seed: u64) -> Self {
         let mut set = Collection::new(CollectionType::Set, seed);
-        if small::fits(CollectionType::Set, members.len(), 0) {
-            set.set_mut().expect("it is a set").insert_all(members.into_iter());
-            return set;
+        match small::fits(CollectionType::Set, members.len(), 0) {
+            true => set.set_mut().expect("it is a set").insert_all(members.into_iter()),
+            false => set.fill_large(members.into_iter().map(|member| (member, [0_u8; 0]))),
         }
-        let trees = set.edit_large();
-        let mut sorted =
-            Vec::from_iter(members.into_iter().map(|member| (trees.order_of(member), member)));
-        sorted.sort_unstable();
-        let elements = sorted.iter().map(|&(order, member)| Element::new(order, member, &[]));
-        trees.elements = tree_of(elements, trees, CollectionType::Set);
         set
     }
 
@@ -142,20 +166,11 @@ impl Collection {
             for (member, score) in members {
                 set.sorted_set_mut().expect("it is a sorted set").insert(member, score);
             }
-            return set;
+        } else {
+            set.fill_large(
+                members.into_iter().map(|(member, score)| (member, score.to_le_bytes())),
+            );
         }
-        let trees = set.edit_large();
-        let ordered = members
-            .into_iter()
-            .map(|(member, score)| (trees.order_of(member), member, score.to_le_bytes()));
-        let mut sorted = Vec::from_iter(ordered);
-        sorted.sort_unstable();
-        debug_assert!(sorted.is_sorted_by(|a, b| (a.0, a.1) < (b.0, b.1)), "a member repeats");
-        let elements = sorted.iter().map(|(order, key, score)| Element::new(*order, key, score));
-        trees.elements = tree_of(elements, trees, CollectionType::SortedSet);
-        // The index takes scratch memory too.
-        drop(sorted);
-        trees.scores = Some(index_of_scores(&trees.elements));
         set
     }
 
@@ -177,10 +192,7 @@ impl Collection {
             CollectionType::List => trees.next_serial = batch.places.len() as u64,
             _ => batch.sort(|key| trees.order_of(key))?,
         }
-        trees.elements = tree_of(batch.elements(), trees, of);
-        // The index takes scratch memory too.
-        drop(batch);
-        trees.scores = (of == CollectionType::SortedSet).then(|| index_of_scores(&trees.elements));
+        build(trees, of, batch, |batch, trees| tree_of(batch.elements(), trees, of));
         Some(())
     }
 

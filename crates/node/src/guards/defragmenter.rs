@@ -106,19 +106,19 @@ async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
         let mut next_cursors = BTreeMap::new();
         for (id, group) in host.registry.all() {
             let Some(&cursor) = cursors.get(&id) else { continue };
+            let (replica, mut step) = (group.replica(), Relocator::new(STEP_BYTES));
             let next = match cursor {
                 Cursor::Log(end) => {
-                    let next = group.replica().relocate_log(end, STEP_BYTES as u64);
+                    let next = replica.relocate_log(end, &mut step);
                     Some(next.map_or(Cursor::Data(RelocateCursor::FIRST), Cursor::Log))
                 }
                 Cursor::Data(from) => {
-                    let (replica, mut step) = (group.replica(), Relocator::new(STEP_BYTES));
                     replica.machine_free().await;
                     let next = replica.with_machine_mut(|data| data.relocate(from, &mut step));
-                    host.metrics.defrag.totals.lock().counts += step.counts;
                     next.map(Cursor::Data)
                 }
             };
+            host.metrics.defrag.totals.lock().counts += step.counts;
             next_cursors.extend(next.map(|next| (id, next)));
             match is_urgent.load(Ordering::Relaxed) {
                 true => tokio::task::yield_now().await,
@@ -127,10 +127,9 @@ async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
         }
         cursors = next_cursors;
     }
-    let Some(&purge) = heap::PURGE.get() else { return };
     // Off the worker first, because the system takes long for many pages. Only the worker can release its own.
-    if let Err(error) = task::spawn_blocking(purge).await {
+    if let Err(error) = task::spawn_blocking(heap::release_free_pages).await {
         tracing::debug!(%error, "free pages were not returned");
     }
-    purge();
+    heap::release_free_pages();
 }

@@ -5,13 +5,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
+use raftcache_core::collection::Relocator;
 
 use crate::log::entry_codec::entry_bytes;
 use crate::log::spilled_run::SpilledRun;
 use crate::types::{Entry, LogId, Payload, Vote, term_of};
-
-/// The allocator gives a larger block pages of its own.
-const RELOCATED_BYTES_MAX: usize = 512 * 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct MemoryLog {
@@ -127,19 +125,18 @@ impl MemoryLog {
         }
     }
 
-    /// Copies about `bytes` of the resident entries below `end` to new allocations (docs/adr/0069). Returns the next `end`.
+    /// Copies resident entries below `end` to new allocations (docs/adr/0069). Returns the next `end`.
     /// It goes backwards, so that appends cannot prolong a pass.
-    pub(crate) fn relocate(&mut self, end: u64, bytes: u64) -> Option<u64> {
-        let (end, mut visited) = (self.position(end), 0);
+    pub(crate) fn relocate(&mut self, end: u64, step: &mut Relocator) -> Option<u64> {
+        let end = self.position(end);
         for entry in self.entries.range_mut(..end).rev() {
-            visited += entry_bytes(entry);
             // Also if it is shared: the entries of one frame share its block.
             if let EntryPayload::Normal(Payload(payload)) = &mut entry.payload
-                && payload.len() <= RELOCATED_BYTES_MAX
+                && step.admits(payload.len(), true)
             {
                 *payload = Bytes::copy_from_slice(payload);
             }
-            if visited >= bytes {
+            if step.is_spent() {
                 return Some(entry.log_id.index);
             }
         }
@@ -205,7 +202,7 @@ mod tests {
         (0..10).for_each(|index| log.push(entry(index, part(index))));
         let ends = std::iter::successors(Some(u64::MAX), |end| {
             log.push(entry(log.next_index(), Bytes::from(vec![0; 1_000])));
-            log.relocate(*end, 100)
+            log.relocate(*end, &mut Relocator::new(700))
         });
         assert_eq!(Vec::from_iter(ends), [u64::MAX, 10, 7, 4, 1]);
         assert!(frame.is_unique());

@@ -14,6 +14,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
+use raftcache_core::collection::Relocator;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
@@ -243,8 +244,8 @@ impl LogStore {
         }
     }
 
-    pub(crate) fn relocate(&self, end: u64, bytes: u64) -> Option<u64> {
-        self.shared.state.lock().relocate(end, bytes)
+    pub(crate) fn relocate(&self, end: u64, step: &mut Relocator) -> Option<u64> {
+        self.shared.state.lock().relocate(end, step)
     }
 
     /// Waits until an append after this call, or since the last such wait, that leaves more than

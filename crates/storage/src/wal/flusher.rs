@@ -160,13 +160,6 @@ impl FlusherShared {
     }
 }
 
-/// No other thread can release them, and the blocks of one size keep up to 4 MiB (docs/adr/0017-allocator.md).
-pub(crate) fn release_free_pages() {
-    if let Some(purge) = heap::PURGE.get() {
-        purge();
-    }
-}
-
 /// Calls the engine, which may assert on damage and on I/O errors: a panic in it is a failure of the store, not of
 /// the node. State after a failure is not used again.
 pub(crate) fn catch_panic<E: Engine>(
@@ -342,7 +335,7 @@ impl<E: Engine> Flusher<E> {
             }
             if self.purge_at <= at {
                 self.purge_at = at + PURGE_INTERVAL;
-                MutexGuard::unlocked(&mut queue, release_free_pages);
+                MutexGuard::unlocked(&mut queue, heap::release_free_pages);
             } else {
                 let until = self.flush_by.map_or(self.purge_at, |by| by.min(self.purge_at));
                 self.shared.wake.wait_for(&mut queue, until - at);

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use raftcache_base::metrics::heap::release_free_pages;
 use raftcache_base::runtime::task;
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::engine::{Engine, ReclaimSizes};
 use crate::wal::Error;
-use crate::wal::flusher::{FlusherShared, PURGE_INTERVAL, catch_panic, release_free_pages};
+use crate::wal::flusher::{FlusherShared, PURGE_INTERVAL, catch_panic};
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;

@@ -52,7 +52,7 @@ impl Relocator {
         Relocator { bytes_left: bytes.max(1), counts: RelocationCounts::default() }
     }
 
-    pub(crate) fn is_spent(&self) -> bool {
+    pub fn is_spent(&self) -> bool {
         self.bytes_left == 0
     }
 
@@ -61,7 +61,7 @@ impl Relocator {
     }
 
     /// Charges for a block, and returns whether to move it.
-    pub(crate) fn admits(&mut self, bytes: usize, is_unique: bool) -> bool {
+    pub fn admits(&mut self, bytes: usize, is_unique: bool) -> bool {
         let moves = is_unique && (1..=BLOCK_BYTES_MAX).contains(&bytes);
         self.charge(if moves { bytes } else { 0 });
         self.counts.moved_blocks += u64::from(moves);
