@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::forward_error::{get_error, put_error};
-use super::forward_timing::{ServedTimes, SpanContext, TIMING};
+use super::forward_timing::{RunTimes, ServedTimes, SpanContext, TIMING};
 use super::log_record;
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::limits::BATCH_WRITES_MAX;
@@ -103,6 +103,8 @@ pub struct Response {
     pub results: Results,
     /// Only if the request asked for them.
     pub times: Option<ServedTimes>,
+    /// From level 5 on.
+    pub ran: Option<RunTimes>,
 }
 
 /// The results of a frame's operations.
@@ -332,7 +334,9 @@ impl Request {
 impl Response {
     pub fn encode(&self) -> Bytes {
         // Reserve the full size at once: growth by doubling takes twice the memory.
-        let mut out = BytesMut::with_capacity(32 + ServedTimes::BYTES + self.results.bytes_hint());
+        let ran_bytes = self.ran.as_ref().map_or(0, |ran| 16 * (1 + ran.own_ns.len()));
+        let bytes = 32 + ServedTimes::BYTES + ran_bytes + self.results.bytes_hint();
+        let mut out = BytesMut::with_capacity(bytes);
         out.put_u8(FORMAT);
         wire::put_varint(&mut out, self.epoch.0);
         match &self.results {
@@ -376,6 +380,9 @@ impl Response {
         if let Some(times) = &self.times {
             times.encode(&mut out);
         }
+        if let Some(ran) = &self.ran {
+            ran.encode(&mut out);
+        }
         out.freeze()
     }
 
@@ -408,8 +415,9 @@ impl Response {
             tag => return Err(Error::Tag { what: "forward.results", tag: tag.into() }),
         };
         let times = ServedTimes::decode(input);
+        let ran = RunTimes::decode(input)?;
         wire::finish(input, "forward.response")?;
-        Ok(Response { epoch, results, times })
+        Ok(Response { epoch, results, times, ran })
     }
 }
 

@@ -1,12 +1,17 @@
 //! The optional ends of forwarded frames, from level 2 on: a request names its sampled spans, and the response says
 //! where the time went (docs/adr/0023-traces.md).
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::wire::{self, Error};
 
 /// The tag of both ends.
 pub(super) const TIMING: u8 = 2;
+/// The tag of `RunTimes`.
+const RUN_TIMES: u8 = 5;
 
 /// Identifies a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,5 +54,47 @@ impl ServedTimes {
         let times = std::array::from_fn(|at| u32::from_le_bytes(bytes.as_chunks().0[at]));
         input.advance(Self::BYTES);
         Some(ServedTimes(times))
+    }
+}
+
+/// How long the operations of a batch ran, without their waits. Nanoseconds.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RunTimes {
+    /// The time that all operations share equally.
+    pub shared_ns: u64,
+    /// The further time of costly operations, by position.
+    pub own_ns: BTreeMap<usize, u64>,
+}
+
+impl RunTimes {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        out.put_u8(RUN_TIMES);
+        wire::put_varint(out, self.shared_ns);
+        wire::put_varint(out, self.own_ns.len().min(BATCH_WRITES_MAX) as u64);
+        for (at, ns) in self.own_ns.iter().take(BATCH_WRITES_MAX) {
+            wire::put_varint(out, *at as u64);
+            wire::put_varint(out, *ns);
+        }
+    }
+
+    /// `None` if the input does not start with run times.
+    pub(super) fn decode(input: &mut Bytes) -> Result<Option<Self>, Error> {
+        if input.first() != Some(&RUN_TIMES) {
+            return Ok(None);
+        }
+        input.advance(1);
+        let what = "forward.run_times";
+        let mut times =
+            RunTimes { shared_ns: wire::get_varint(input, what)?, own_ns: BTreeMap::new() };
+        let count = wire::get_varint(input, what)?;
+        if count > BATCH_WRITES_MAX as u64 {
+            return Err(Error::Malformed { what });
+        }
+        for _ in 0..count {
+            let at = wire::get_varint(input, what)?;
+            let at = usize::try_from(at).map_err(|_| Error::Malformed { what })?;
+            times.own_ns.insert(at, wire::get_varint(input, what)?);
+        }
+        Ok(Some(times))
     }
 }

@@ -29,6 +29,7 @@ mod value_pins;
 mod walk;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use budgets::record_growth::GrowthProbe;
@@ -354,22 +355,42 @@ impl Machine {
         self.prefetch_writes(&batch.writes);
         replies.reserve(batch.writes.len());
         let scripts = self.apply_scripts(index, &batch.writes, replies);
+        if scripts > 0 {
+            self.note_ran(0..scripts);
+        }
         if self.has_fields_to_reap() {
             self.reap_fields(&batch.writes);
         }
         self.budget.entry_work = 0;
         self.budget.entry_memory = 0;
-        for write in &batch.writes[scripts..] {
+        let mut was_timed = false;
+        for (at, write) in batch.writes.iter().enumerate().skip(scripts) {
+            // Plain sets share their time, which spares each of them a look at the clock.
+            let is_timed = batch.writes.len() > 1 && !matches!(write.command, Command::Set(_));
+            if is_timed && !was_timed {
+                self.note_ran(at..at);
+            }
             let version = self.version + 1;
             self.version += write.command.positions() as u64;
             self.feed_group();
             replies.push(self.write(write, version));
+            if is_timed {
+                self.note_ran(at..at + 1);
+            }
+            was_timed = is_timed;
         }
         // After the writes: a retry among them is looked up before its reply can be dropped.
         self.retries.trim();
         self.budget.decompressed = None;
         self.compact();
         self.feed_applied(index);
+    }
+
+    /// See `Watcher::ran`.
+    fn note_ran(&self, operations: Range<usize>) {
+        if let Some(watcher) = &self.watcher {
+            watcher.ran(operations);
+        }
     }
 
     /// Advances log time and updates the wall offset.

@@ -2,6 +2,7 @@
 //! and are not replicated.
 
 use std::fmt::Debug;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::types::SlotSet;
@@ -16,6 +17,10 @@ pub trait Watcher: Debug + Send + Sync {
 
     /// These slots were fenced: this replica reports no more changes to them.
     fn left(&self, slots: &SlotSet);
+
+    /// The time since the last call was spent on these writes of an entry, or these queries of a read. The range is
+    /// empty after work that all of them share.
+    fn ran(&self, _operations: Range<usize>) {}
 }
 
 /// A watcher shared with the machine.

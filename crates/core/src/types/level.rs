@@ -272,6 +272,8 @@ rules! {
     SWAPS_BY_DATABASE, has_swaps_by_database;
     /// `Query::Inspect` omits the encoding of a collection, so it reads no element.
     BRIEF_METADATA, has_brief_metadata;
+    /// The response to a forwarded frame says how long each of its operations ran.
+    RUN_TIMES, has_run_times;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -386,6 +388,7 @@ mod tests {
         (5, Level::has_bulk_flushes),
         (5, Level::has_swaps_by_database),
         (5, Level::has_brief_metadata),
+        (5, Level::has_run_times),
     ];
 
     #[test]

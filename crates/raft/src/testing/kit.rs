@@ -96,7 +96,7 @@ async fn serve_reads(group: &ShardGroup, payload: Bytes) -> Result<Bytes, PeerRe
         }
         Err(error) => Results::Failed(error),
     };
-    Ok(Response { epoch, results, times: None }.encode())
+    Ok(Response { epoch, results, times: None, ran: None }.encode())
 }
 
 /// What becomes of a frame on its way out.

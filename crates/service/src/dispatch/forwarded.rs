@@ -103,7 +103,7 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     });
     let results = served.unwrap_or_else(Results::Failed);
     let bytes = results.bytes_hint();
-    let response = Response { epoch: dispatcher.router.epoch(), results, times };
+    let response = Response { epoch: dispatcher.router.epoch(), results, times, ran: None };
     if bytes <= LARGE_FORWARD_BYTES {
         return Ok(response.encode());
     }

@@ -83,6 +83,7 @@ fn every_reason_keeps_its_fields_and_its_outcome() {
                 epoch: RoutingEpoch(1),
                 results: Results::Failed(error.clone()),
                 times: None,
+                ran: None,
             };
             let decoded = Response::decode(response.encode()).unwrap();
             assert_eq!(decoded, response);
@@ -99,6 +100,7 @@ fn a_name_this_version_does_not_know_stays_readable() {
             epoch: RoutingEpoch(1),
             results: Results::Failed(reason.into()),
             times: None,
+            ran: None,
         };
         match Response::decode(response.encode()).unwrap().results {
             Results::Failed(error) => error.reason,
@@ -132,12 +134,12 @@ fn golden_bytes() {
     let traces = "0101030000000000000002010000000000 00".replace(' ', "");
     assert_eq!(hex(&followed.encode()), format!("01ac0202e8070902030701026162{traces}"));
     let results = Results::Writes { replies: replies(), deferred: Deferred::default() };
-    let response = Response { epoch: RoutingEpoch(1), results, times: None };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None, ran: None };
     let golden = "01010109010102ffffffffffffffffff010304050206070308040509 00";
     assert_eq!(hex(&response.encode()), golden.replace(' ', ""));
     let deferred = Deferred { bytes: vec![300, 5], done: 1 };
     let results = Results::Writes { replies: vec![Reply::Done], deferred: deferred.clone() };
-    let response = Response { epoch: RoutingEpoch(1), results, times: None };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None, ran: None };
     assert_eq!(hex(&response.encode()), "01010101 06 02 ac0205 01".replace(' ', ""));
     let value = Value { data: Bytes::from_static(b"v"), kind: ValueKind::Text };
     let some = Found { value, version: Version(9), ttl_ms: Some(5) };
@@ -147,11 +149,11 @@ fn golden_bytes() {
         freshness,
         deferred,
     };
-    let response = Response { epoch: RoutingEpoch(1), results, times: None };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None, ran: None };
     assert_eq!(hex(&response.encode()), "01010201020304020002090105017602ac020501");
     let answers = vec![Answer::Value(Some(some)), Answer::Size(7)];
     let results = Results::Reads { answers, freshness, deferred: Deferred::default() };
-    let response = Response { epoch: RoutingEpoch(1), results, times: None };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None, ran: None };
     assert_eq!(hex(&response.encode()), "010104010203040201020901050176 0407 00".replace(' ', ""));
     let mixed = vec![
         Query::Get(Get { key: Bytes::from_static(b"a") }),
@@ -220,7 +222,7 @@ fn golden_bytes_of_failures() {
     assert_eq!(reasons().len(), golden.len());
     let encoded = |failure| {
         let results = Results::Failed(failure);
-        hex(&Response { epoch: RoutingEpoch(1), results, times: None }.encode())
+        hex(&Response { epoch: RoutingEpoch(1), results, times: None, ran: None }.encode())
     };
     for (reason, golden) in reasons().into_iter().zip(golden) {
         assert_eq!(encoded(reason.into()), format!("01010300{}", golden.replace(' ', "")));
@@ -257,11 +259,15 @@ fn golden_bytes_of_leases() {
     ];
     for (fill_answer, golden) in fill_answer().into_iter().zip(golden) {
         let results = Results::Fill(Box::new(fill_answer));
-        let response = Response { epoch: RoutingEpoch(1), results, times: None };
+        let response = Response { epoch: RoutingEpoch(1), results, times: None, ran: None };
         assert_eq!(hex(&response.encode()), golden.replace(' ', ""), "{response:?}");
     }
-    let deferred =
-        Response { epoch: RoutingEpoch(1), results: Results::FillDeferred(300), times: None };
+    let deferred = Response {
+        epoch: RoutingEpoch(1),
+        results: Results::FillDeferred(300),
+        times: None,
+        ran: None,
+    };
     assert_eq!(hex(&deferred.encode()), "010106ac02");
 }
 
@@ -391,10 +397,20 @@ fn timing_is_appended_to_the_bytes_of_level_1() {
     }
     assert_eq!(Request::decode(cold.encode()), Ok(cold));
     assert_eq!(Request::decode(timed.encode()), Ok(timed));
-    let timed =
-        Response { epoch, results: Results::FillDeferred(1), times: Some(ServedTimes([5; 8])) };
+    let timed = Response {
+        epoch,
+        results: Results::FillDeferred(1),
+        times: Some(ServedTimes([5; 8])),
+        ran: None,
+    };
     assert_eq!(hex(&timed.encode()), format!("0101060102{}", "05000000".repeat(8)));
     assert!(Response::decode(timed.encode().slice(..20)).is_err());
+    let ran = Some(RunTimes { shared_ns: 7, own_ns: [(3, 300)].into() });
+    let measured = Response { ran, ..timed.clone() };
+    let bytes = measured.encode();
+    assert_eq!(hex(&bytes), format!("{}05070103ac02", hex(&timed.encode())));
+    assert!(Response::decode(bytes.slice(..bytes.len() - 1)).is_err());
+    assert_eq!(Response::decode(bytes), Ok(measured));
     assert_eq!(Response::decode(timed.encode()), Ok(timed));
 }
 
@@ -424,7 +440,7 @@ proptest! {
 
     #[test]
     fn responses_round_trip_and_no_prefix_decodes(results in results(), epoch: u64, cut: usize) {
-        let response = Response { epoch: RoutingEpoch(epoch), results, times: None };
+        let response = Response { epoch: RoutingEpoch(epoch), results, times: None, ran: None };
         let bytes = response.encode();
         prop_assert!(Response::decode(bytes.slice(..cut % bytes.len())).is_err());
         prop_assert_eq!(Response::decode(bytes), Ok(response));

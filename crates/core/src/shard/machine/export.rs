@@ -2,6 +2,7 @@
 
 use std::convert::identity;
 use std::iter::Peekable;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -12,6 +13,7 @@ use crate::shard::pieces::{CollectionPiece, PieceSource};
 use crate::shard::unfilled::{Unfilled, ValueHoles};
 use crate::types::Value;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
+use crate::types::slot::slot_of;
 
 /// A cache entry outside its group. Its times are milliseconds since the Unix epoch, so they stay the same however long
 /// the import takes. The `ValueClock` of its value takes these in place of log time.
@@ -154,6 +156,12 @@ impl Machine {
     /// Every entry, also locks, expired keys and keys of slots that are not served.
     pub fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         self.keyspace.entries().map(|(_, entry)| entry)
+    }
+
+    /// The entries with these slab ids, which end at `places`. Leaves out the keys of slots that are not served.
+    pub fn served_entries(&self, ids: Range<EntryId>) -> impl Iterator<Item = EntryRef<'_>> {
+        let entries = ids.filter_map(|id| self.keyspace.peek(id));
+        entries.filter(|entry| self.ownership.owned().contains(slot_of(entry.key())))
     }
 
     /// Exports the next batch of `places` that are alive at log time `at_ms`; `taken_ms` as for `log_time_at`.

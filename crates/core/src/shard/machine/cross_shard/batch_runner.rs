@@ -142,6 +142,7 @@ impl CrossBatch {
                 None => turn.run(earlier.and_then(interruption), interpreter),
             };
             links.end_request(result.is_ok());
+            env.on_ran(at..at + 1);
             // INV-8: no entry counts the reply of a read or a retry.
             reply_bytes += result.as_ref().map_or(0, Reply::payload_bytes);
             run.outcomes.push(match result {

@@ -49,6 +49,8 @@ pub struct Due(pub u64);
 /// How far log time may lag the leader's clock before a TTL query needs a tick. Log time stands still while nothing
 /// is written, and a TTL is reported by log time so that it never rises when another replica leads.
 pub const TTL_LAG_MS_MAX: u64 = 500;
+/// A call that reads less shares its time with the other queries, which spares it a look at the clock.
+const TIMED_WORK_BYTES_MIN: usize = 2 * 1024;
 
 /// Bytes from `start` to `end`, both included, of a value: `Query::GetRange`.
 pub fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
@@ -154,6 +156,7 @@ impl Machine {
                 if let Query::Call(call) = query
                     && self.serves(query)
                 {
+                    let (at, work_before) = (answers.len(), work);
                     answers.push(self.read_call_among(
                         call,
                         leader_now_ms,
@@ -162,6 +165,9 @@ impl Machine {
                         &mut touch,
                         sink,
                     )?);
+                    if work - work_before + answers[at].payload_bytes() >= TIMED_WORK_BYTES_MIN {
+                        self.note_ran(at..at + 1);
+                    }
                     continue;
                 }
                 let id = query.key().and_then(|key| self.keyspace.find(hash, key));
@@ -180,6 +186,9 @@ impl Machine {
                 {
                     touches[touched] = (hash, key);
                     touched += 1;
+                }
+                if matches!(query, Query::Scan(_) | Query::Size(_)) {
+                    self.note_ran(answers.len()..answers.len() + 1);
                 }
                 answers.push(answer);
             }

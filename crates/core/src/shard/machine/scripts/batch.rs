@@ -131,6 +131,7 @@ impl ScriptBatch {
             } else if run.takes_more() {
                 let origin = request_id.map(|key| key.origin);
                 let (reply, effects) = run.request(command, origin, &slots, earlier);
+                env.on_ran(writes.len()..writes.len() + 1);
                 result.writes = effects.writes;
                 result.time_us = effects.time_us;
                 if effects.has_attached {

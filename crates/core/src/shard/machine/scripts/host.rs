@@ -7,7 +7,7 @@ mod script_limits;
 mod server_calls;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -79,6 +79,10 @@ pub trait ScriptEnvironment {
 
     /// A script has ended.
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64);
+
+    /// The time since the last call was spent on these requests of the batch. The range is empty after work that all
+    /// of them share.
+    fn on_ran(&self, _requests: Range<usize>) {}
 
     /// A request must run again.
     fn on_postponed(&self, _cause: &Postponed) {}
