@@ -46,7 +46,7 @@ pub use feeder_status::{FeederState, FeederStatus};
 pub use following::{FollowPage, FollowStopOrder, PromoteOrder, RATE_DEFAULT};
 pub use gather::{ClusterStatus, NodeReport, gather_from};
 pub use gathered_slots::{GatherAdvice, LayoutSummary};
-pub use grpc_metadata::DATABASE_METADATA;
+pub use grpc_metadata::{DATABASE_METADATA, REPLACE_METADATA};
 pub use hot_key_list::{HotKeyOrder, HotKeyRow, HotKeysPage};
 pub use import_needs::ImportNeeds;
 pub use node_status::{

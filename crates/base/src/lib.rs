@@ -6,6 +6,7 @@
 //! auth, tls, reply_budget   users; certificates; the memory that unsent replies may hold
 //! trace, diagnostics        spans and the slow log; CPU profiles, threads, the log filter at run time
 //! metrics                   the registry of a node's metrics
+//! log_backup                the cuts and logs of a backup that follows the cluster
 //! spare_memory              the memory for large requests and replies
 //! script_memory             the memory for scripts
 //! script_calls              the way from a script to the Redis front end
@@ -19,6 +20,7 @@
 pub mod auth;
 pub mod byte_budget;
 pub mod diagnostics;
+pub mod log_backup;
 pub mod metrics;
 pub mod pubsub;
 pub mod reply_budget;

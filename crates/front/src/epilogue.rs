@@ -4,8 +4,8 @@ use raftcache_base::auth::{Authenticator, User};
 use raftcache_core::types::{Database, Error, ShardOp};
 use raftcache_service::Operation;
 
-use crate::access::Sender;
-use crate::admin::order_event::{OrderEvent, OrderFailure as _, OrderOrigin, OrderSummary};
+use crate::access::{Sender, audit};
+use crate::admin::order_event::{OrderEvent, OrderFailure as _, OrderSummary};
 use crate::admin::order_wording::clause;
 use crate::socket::activity::Activity;
 
@@ -50,7 +50,7 @@ impl<'a> Epilogue<'a> {
         let scope = database.map_or("all databases".to_owned(), |it| format!("database {it}"));
         let text = format!("flush {scope}{}", clause(is_local, " in the node's slots"));
         let from = Sender { authorization: &[], activity }.requester();
-        let origin = OrderOrigin::new(auth.events(), user, from);
+        let origin = audit(auth.events(), user, from, &text);
         Box::new(Self::ListFlush(origin.begin(OrderSummary::new(text))))
     }
 

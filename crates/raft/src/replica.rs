@@ -10,6 +10,7 @@ mod large_reply;
 mod lead;
 mod leader_view;
 mod lease;
+mod log_stream;
 pub mod members;
 mod observe;
 mod peer_frames;
@@ -52,6 +53,7 @@ use crate::apply::state_machine::StateMachine;
 use crate::apply::state_store::StateStore;
 use crate::election::heartbeat::{Beat, Heartbeats};
 use crate::entry_timer::EntryTimer;
+use crate::log::backup_retention::BackupRetention;
 use crate::log::compactor;
 use crate::log::spill::{LogSpill, LogTier};
 use crate::log::store::LogStore;
@@ -309,11 +311,20 @@ impl<M: StateMachine> Replica<M> {
         let (raft, context, machine) =
             (inner.raft.clone(), inner.context.clone(), Arc::clone(&inner.machine));
         let (log_bytes, builds) = (inner.settings.snapshot_log_size, Arc::clone(&inner.builds));
+        let readers = Arc::clone(&inner.metrics.backup_readers);
+        let backups = BackupRetention { readers, shard: inner.key.group.shard() };
         inner.tasks.spawn(task::inherited("compactor", async move {
             let compact = || {
                 let (raft, context, machine) =
                     (raft.clone(), context.clone(), Arc::clone(&machine));
-                compactor::run(raft, context, machine, log_bytes, Arc::clone(&builds))
+                compactor::run(
+                    raft,
+                    context,
+                    machine,
+                    log_bytes,
+                    Arc::clone(&builds),
+                    backups.clone(),
+                )
             };
             let compact = machine.between_long_entries(task::restarted("compactor", compact));
             cancel.run_until_cancelled(compact).await;

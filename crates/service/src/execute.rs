@@ -114,7 +114,7 @@ pub(crate) struct Inner<G> {
     feed: Arc<FeedHub>,
     replica_counter: ReplicaCounter,
     users: Arc<KnownUsers>,
-    metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     key_census: KeyCensus,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(crate) backing_up: Arc<tokio::sync::Mutex<()>>,

@@ -31,6 +31,7 @@ use self::oversized::OversizedRequests;
 use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
 pub use self::registrar::{Description, MetricDescriptor, Registrar, Section, WithZeros};
+use crate::log_backup::BackupReaders;
 use crate::metric_set;
 use crate::runtime::interruptions::Interruptions;
 use crate::script_calls::ScriptCalls;
@@ -66,6 +67,7 @@ metric_set! {
         pub script_calls: Arc<ScriptCalls> = Arc::default();
         pub interruptions: Arc<Interruptions> = Arc::default();
         pub history: Arc<CounterHistory> = Arc::default();
+        pub backup_readers: Arc<BackupReaders> = Arc::default();
         /// The running version.
         #[metric(Section::Process, "1")]
         build: IntGaugeVec = r.gauges("build_info", "1; the version is a label", &["version"]);

@@ -274,6 +274,8 @@ rules! {
     BRIEF_METADATA, has_brief_metadata;
     /// The response to a forwarded frame says how long each of its operations ran.
     RUN_TIMES, has_run_times;
+    /// Leaders confirm the cuts of a backup that follows the cluster.
+    CUTS, has_cuts;
 }
 
 /// A record or a peer that states no level has level 1.

@@ -400,6 +400,29 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
     }
 
+    async fn backup_cut(
+        &self,
+        request: Request<pb::BackupCutRequest>,
+    ) -> Result<Response<pb::BackupCutResponse>, Status> {
+        self.take_cut(request).await
+    }
+
+    type BackupLogStream = Self::BackupStream;
+
+    async fn backup_log(
+        &self,
+        request: Request<pb::BackupLogRequest>,
+    ) -> Result<Response<Self::BackupLogStream>, Status> {
+        self.stream_log(request).await
+    }
+
+    async fn backup_progress(
+        &self,
+        request: Request<pb::BackupProgressRequest>,
+    ) -> Result<Response<pb::BackupProgressResponse>, Status> {
+        self.note_progress(request).await
+    }
+
     type ReplicateStream = BoxStream<'static, Result<pb::ReplicateChunk, Status>>;
 
     async fn replicate(
@@ -537,8 +560,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let database = import::database(&metadata, self.admin.level());
-        let import = database.and_then(|database| import::check(message, database));
+        let import = import::check(message, &metadata, self.admin.level());
         Ok(self.answer(import::response(self.restore_batch(import, origin, deadline).await?)))
     }
 

@@ -1,6 +1,6 @@
 //! The messages of `AdminService.Restore`, `RestorePieces` and `RestoreCheck`.
 
-use raftcache_admin_model::DATABASE_METADATA;
+use raftcache_admin_model::{DATABASE_METADATA, REPLACE_METADATA};
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
@@ -29,7 +29,13 @@ pub(super) fn database(metadata: &MetadataMap, level: Level) -> Result<Database,
 ///
 /// # Errors
 /// `InvalidArgument` with the field and its limit.
-pub(super) fn check(request: pb::RestoreRequest, database: Database) -> Result<Import, Error> {
+pub(super) fn check(
+    request: pb::RestoreRequest,
+    metadata: &MetadataMap,
+    level: Level,
+) -> Result<Import, Error> {
+    let (database, replaces) =
+        (database(metadata, level)?, metadata.contains_key(REPLACE_METADATA));
     let pb::RestoreRequest { entries, now_unix_ms } = request;
     if entries.len() > ORDINARY_ENTRY_STEPS_MAX {
         let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
@@ -39,7 +45,7 @@ pub(super) fn check(request: pb::RestoreRequest, database: Database) -> Result<I
         return Err(invalid("now_unix_ms", "is required"));
     }
     let entries = entries.into_iter().map(|message| entry(message, database));
-    Ok(Import { entries: entries.collect(), now_unix_ms })
+    Ok(Import { entries: entries.collect(), now_unix_ms, replaces })
 }
 
 /// # Errors
@@ -74,7 +80,7 @@ pub(super) fn check_pieces(
     level: Level,
 ) -> Result<Import, Error> {
     level.allows(Level::PIECE_IMPORTS)?;
-    let mut import = check(request, database(metadata, level)?)?;
+    let mut import = check(request, metadata, level)?;
     for (at, entry) in import.entries.iter_mut().enumerate() {
         // The service checks the payload.
         if compression::header(&entry.value.data).is_ok() {
@@ -153,7 +159,7 @@ mod tests {
     fn a_bad_request_is_refused_by_field() {
         let checked = |count, now_unix_ms| {
             let entries = vec![pb::RestoreEntry::default(); count];
-            check(pb::RestoreRequest { entries, now_unix_ms }, Database::ZERO)
+            check(pb::RestoreRequest { entries, now_unix_ms }, &MetadataMap::new(), Level::MAX)
                 .map_err(|error| error.to_string())
         };
         assert_eq!(checked(1_024, 1).unwrap().entries.len(), 1_024);

@@ -40,7 +40,9 @@ pub fn category(path: &str) -> Option<Category> {
             "FollowStop" | "FollowPromote" | "ReplicasSet" => Category::Admin(None),
             "ImportKeys" => Category::Admin(Some(Access::WRITE)),
             "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "BackupSettings"
-            | "BackupComplete" => Category::Copy(CopyRight::Backup),
+            | "BackupComplete" | "BackupCut" | "BackupLog" | "BackupProgress" => {
+                Category::Copy(CopyRight::Backup)
+            }
             "Replicate" => Category::Copy(CopyRight::Follow),
             "HotKeys" => Category::Admin(Some(Access::READ)),
             "RestoreSettings" | "RestoreReserve" => Category::Admin(Some(Access::WRITE)),

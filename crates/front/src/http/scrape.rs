@@ -97,6 +97,7 @@ impl Scrape {
         refresh_cluster(front, table);
         refresh_feeders(&metrics, &status.feeders);
         front.table.refresh(table, status.node, &status.durability);
+        front.table.set_backup_lag(metrics.backup_readers.lag());
         let stalled = front.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
         let blocked = front.alarms_active.with_label_values(&["transactions_blocked"]);

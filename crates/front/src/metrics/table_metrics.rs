@@ -2,6 +2,7 @@
 //! are all down.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use prometheus::{IntGauge, IntGaugeVec};
 use raftcache_base::metric_set;
@@ -45,6 +46,10 @@ metric_set! {
         /// Time since the newest complete [backup](../operate/backup.md) began. Absent until there is one.
         #[metric(Section::Cluster, "seconds")]
         backup_age: IntGaugeVec = r.gauges("backup_age_seconds", "Age of the newest complete backup", &[]);
+        /// Time since the newest instant that [`backup follow`](../operate/point-in-time.md) has stored. Absent until it
+        /// reports to this node, and after 27 hours.
+        #[metric(Section::Cluster, "seconds")]
+        backup_lag: IntGaugeVec = r.gauges("backup_lag_seconds", "Age of the newest time that can be restored", &[]);
         /// Slots that the shard owns. On every node.
         #[metric(Section::Shards, "slots")]
         slots: IntGaugeVec = r.gauges("shard_slots", "Slots that the shard owns", &["shard"]);
@@ -58,6 +63,13 @@ metric_set! {
 }
 
 impl TableMetrics {
+    pub fn set_backup_lag(&self, lag: Option<Duration>) {
+        self.backup_lag.reset();
+        if let Some(lag) = lag {
+            self.backup_lag.with_label_values::<&str>(&[]).set(lag.as_secs().cast_signed());
+        }
+    }
+
     /// Sets all gauges, and drops those of removed shards.
     pub fn refresh(&self, table: &RoutingTable, node: NodeId, durability: &str) {
         for gauges in [&self.node_info, &self.slots, &self.replicas_wanted, &self.replica_moving] {

@@ -128,6 +128,7 @@ impl Batcher {
             }
             Message::AnnounceBackup(_)
             | Message::BeginBackup { .. }
+            | Message::ConfirmCut { .. }
             | Message::Transfer(..)
             | Message::ReadPage { .. } => {
                 unreachable!("`participate` answers them")

@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::log_backup::Cut;
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::{Error, NodeId, Reason, ShardId};
 use tokio::time::{sleep, sleep_until};
 
-use super::{HoldRequest, Message, Participants, Response};
+use super::{Held, HoldRequest, Message, Participants, Response, cut_shard};
 use crate::runtime::draw;
 
 /// The timeout of a step doubles with each attempt. It is short at first, because a backup and a coordinator may each
@@ -21,7 +22,7 @@ const STEP_MS_MIN: u32 = 100;
 const STEP_MS_MAX: u32 = 2_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the id under which the leaders keep their snapshots; never 0.
+/// Returns the id under which the leaders keep their snapshots, which is never 0, and the instant.
 ///
 /// # Errors
 /// `ReadFailed` with the last obstacle, by about `deadline`.
@@ -29,20 +30,15 @@ pub fn begin_backup(
     peers: &dyn Participants,
     node: NodeId,
     deadline: Instant,
-) -> BoxFuture<'_, Result<u64, Error>> {
+) -> BoxFuture<'_, Result<(u64, Cut), Error>> {
     Box::pin(async move {
         let mut step_ms = STEP_MS_MIN;
         loop {
-            let (table, id) = (peers.table(), draw::<u64>().max(1));
-            let attempt = BackupAttempt {
-                peers,
-                batch: CommitId { seed: 0, counter: id },
-                shards: table.slots.iter().copied().collect(),
-                slots: table.slots.len() as u64,
-                step_ms,
-                deadline,
+            let attempt = BackupAttempt::new(peers, step_ms);
+            let detail = match attempt.run(node, deadline).await {
+                Ok(cut) => return Ok((attempt.batch.counter, cut)),
+                Err(detail) => detail,
             };
-            let Err(detail) = attempt.run(node).await else { return Ok(id) };
             tracing::debug!(detail, "cannot begin a backup yet");
             step_ms = STEP_MS_MAX.min(2 * step_ms);
             if now() + RETRY_PAUSE + Duration::from_millis(step_ms.into()) >= deadline {
@@ -53,47 +49,71 @@ pub fn begin_backup(
     })
 }
 
-struct BackupAttempt<'a> {
+/// One attempt to hold all shards that own slots.
+pub struct BackupAttempt<'a> {
     peers: &'a dyn Participants,
-    batch: CommitId,
+    pub(super) batch: CommitId,
     shards: BTreeSet<ShardId>,
     slots: u64,
     step_ms: u32,
-    deadline: Instant,
 }
 
-impl BackupAttempt<'_> {
-    async fn run(&self, coordinator: NodeId) -> Result<(), String> {
+impl<'a> BackupAttempt<'a> {
+    /// `step_ms` is the timeout of each round of messages.
+    pub fn new(peers: &'a dyn Participants, step_ms: u32) -> Self {
+        let (table, batch) = (peers.table(), CommitId { seed: 0, counter: draw::<u64>().max(1) });
+        let shards = table.slots.iter().copied().collect();
+        BackupAttempt { peers, batch, shards, slots: table.slots.len() as u64, step_ms }
+    }
+
+    async fn run(&self, coordinator: NodeId, deadline: Instant) -> Result<Cut, String> {
         // No shard is stopped while another is down or busy.
         self.check_ready().await?;
-        let begun = self.hold_and_begin(coordinator).await;
-        if let Err(detail) = self.ask(vec![Message::Release(self.batch); self.shards.len()]).await {
-            tracing::debug!(detail, "a hold of a backup will lapse");
-        }
+        let begun = self.hold_and_begin(coordinator, deadline).await;
+        self.release().await;
         begun
     }
 
-    async fn hold_and_begin(&self, coordinator: NodeId) -> Result<(), String> {
-        let batch = self.batch;
-        let hold = HoldRequest { batch, coordinator, lapse_ms: 3 * self.step_ms, growth: 0 };
-        let holds = self.ask(vec![Message::Hold(hold); self.shards.len()]).await?;
-        let total_bytes = self.check_ready().await?;
-        let mut begins = Vec::new();
-        for (shard, response) in holds {
-            let Response::Held(held) = response else {
-                return Err(format!("shard {} waits for a transaction", shard.0));
-            };
-            let (generation, index) = (held.generation, held.index);
-            let message = Message::BeginBackup { generation, batch, index, total_bytes };
-            begins.push(self.begin(shard, message));
+    pub(super) async fn release(&self) {
+        if let Err(detail) = self.ask_all(Message::Release(self.batch)).await {
+            tracing::debug!(detail, "a hold of a backup will lapse");
         }
-        join_all(begins).await.into_iter().collect()
+    }
+
+    pub(super) async fn hold(&self, coordinator: NodeId) -> Result<Vec<(ShardId, Held)>, String> {
+        let hold =
+            HoldRequest { batch: self.batch, coordinator, lapse_ms: 3 * self.step_ms, growth: 0 };
+        let held = |(shard, response): (ShardId, Response)| match response {
+            Response::Held(held) => Ok((shard, held)),
+            _ => Err(format!("shard {} waits for a transaction", shard.0)),
+        };
+        self.ask_all(Message::Hold(hold)).await?.into_iter().map(held).collect()
+    }
+
+    async fn hold_and_begin(&self, coordinator: NodeId, deadline: Instant) -> Result<Cut, String> {
+        let holds = self.hold(coordinator).await?;
+        let shards = holds.iter().map(|(shard, held)| cut_shard(*shard, held)).collect();
+        let cut = Cut { unix_ms: SystemClock.wall_ms(), shards };
+        let (batch, total_bytes) = (self.batch, self.check_ready().await?);
+        let begins = holds.into_iter().map(|(shard, Held { generation, index, .. })| {
+            self.begin(
+                shard,
+                Message::BeginBackup { generation, batch, index, total_bytes },
+                deadline,
+            )
+        });
+        join_all(begins).await.into_iter().collect::<Result<(), _>>().map(|()| cut)
     }
 
     /// Keeps a shard held until its walk has begun, and no longer. To give up on a busy leader would waste the walks of
     /// the other shards, and the next attempt would have to wait for their end.
-    async fn begin(&self, shard: ShardId, message: Message) -> Result<(), String> {
-        let until = self.deadline.min(now() + Duration::from_millis(STEP_MS_MAX.into()));
+    async fn begin(
+        &self,
+        shard: ShardId,
+        message: Message,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let until = deadline.min(now() + Duration::from_millis(STEP_MS_MAX.into()));
         let mut begun = self.peers.send(shard, message, until.max(self.step_end()));
         let answer = loop {
             let next = self.step_end();
@@ -125,23 +145,36 @@ impl BackupAttempt<'_> {
     /// The logical bytes of all shards, if they can begin a walk and own all slots.
     async fn check_ready(&self) -> Result<u64, String> {
         let (mut owned, mut total_bytes) = (0, 0);
-        let asked = vec![Message::AnnounceBackup(self.batch); self.shards.len()];
-        for (shard, response) in self.ask(asked).await? {
+        for (shard, response) in self.ask_all(Message::AnnounceBackup(self.batch)).await? {
             let Response::Contents { slots, bytes } = response else {
                 return Err(format!("shard {} is writing another snapshot", shard.0));
             };
             owned += u64::from(slots);
             total_bytes = bytes.saturating_add(total_bytes);
         }
-        if owned == self.slots { Ok(total_bytes) } else { Err("slots are moving".to_owned()) }
+        self.check_owned(owned).map(|()| total_bytes)
+    }
+
+    pub(super) fn check_owned(&self, slots: u64) -> Result<(), String> {
+        if slots == self.slots { Ok(()) } else { Err("slots are moving".to_owned()) }
     }
 
     fn step_end(&self) -> Instant {
         now() + Duration::from_millis(self.step_ms.into())
     }
 
+    pub(super) async fn ask_all(
+        &self,
+        message: Message,
+    ) -> Result<Vec<(ShardId, Response)>, String> {
+        self.ask(vec![message; self.shards.len()]).await
+    }
+
     /// Sends one message to each shard.
-    async fn ask(&self, messages: Vec<Message>) -> Result<Vec<(ShardId, Response)>, String> {
+    pub(super) async fn ask(
+        &self,
+        messages: Vec<Message>,
+    ) -> Result<Vec<(ShardId, Response)>, String> {
         let (deadline, mut sent) = (self.step_end(), Vec::new());
         for (shard, message) in self.shards.iter().zip(messages) {
             sent.push(self.peers.send(*shard, message, deadline));
@@ -165,7 +198,6 @@ mod tests {
     use tokio::time::timeout_at;
 
     use super::*;
-    use crate::cross_shard::Held;
 
     const BUSY_FOR: Duration = Duration::from_secs(1);
 

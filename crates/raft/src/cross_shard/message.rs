@@ -80,6 +80,8 @@ pub enum Message {
     // Level 4. These need no hold, and their `CommitId` only names the transfer.
     Transfer(CommitId, Box<TransferValue>),
     ReadPage { transfer: CommitId, id: u64, number: u64 },
+    // Level 5. It also ends the hold.
+    ConfirmCut { generation: Generation, batch: CommitId, term: u64, index: u64 },
 }
 
 #[derive(Clone, Debug)]
@@ -104,6 +106,11 @@ pub enum Response {
     Written(Reply),
     /// To `ReadPage`, which gets `Lapsed` if this replica lacks the value.
     Page(ValuePage),
+    /// To `ConfirmCut`: the owned slots and the digest at its index.
+    CutState {
+        slots: u32,
+        digest: u64,
+    },
 }
 
 impl Message {
@@ -114,6 +121,7 @@ impl Message {
             | Message::Release(batch)
             | Message::AnnounceBackup(batch)
             | Message::BeginBackup { batch, .. }
+            | Message::ConfirmCut { batch, .. }
             | Message::Transfer(batch, _)
             | Message::ReadPage { transfer: batch, .. }
             | Message::Overlay(batch, _)
@@ -175,6 +183,12 @@ impl Message {
                 put_varint(out, *index);
                 put_varint(out, *total_bytes);
             }
+            Message::ConfirmCut { generation, term, index, .. } => {
+                begin(18);
+                out.put_u32_le(generation.0);
+                put_varint(out, *term);
+                put_varint(out, *index);
+            }
         }
         frame.freeze()
     }
@@ -222,6 +236,12 @@ impl Message {
                 index: get_varint(input, WHAT)?,
                 total_bytes: get_varint(input, WHAT)?,
             },
+            18 => Message::ConfirmCut {
+                generation: Generation(get_u32(input, WHAT)?),
+                batch,
+                term: get_varint(input, WHAT)?,
+                index: get_varint(input, WHAT)?,
+            },
             tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
         };
         wire::finish(input, WHAT)?;
@@ -267,6 +287,11 @@ impl Response {
                 out.put_u32_le(*slots);
                 put_varint(out, *bytes);
             }
+            Ok(Response::CutState { slots, digest }) => {
+                out.put_u8(18);
+                out.put_u32_le(*slots);
+                put_varint(out, *digest);
+            }
             Ok(Response::Written(reply)) => {
                 out.put_u8(32);
                 put_reply(out, reply);
@@ -296,6 +321,10 @@ impl Response {
             16 => Ok(Response::Contents {
                 slots: get_u32(input, WHAT)?,
                 bytes: get_varint(input, WHAT)?,
+            }),
+            18 => Ok(Response::CutState {
+                slots: get_u32(input, WHAT)?,
+                digest: get_varint(input, WHAT)?,
             }),
             32 => Ok(Response::Written(get_reply(input)?)),
             33 => Ok(Response::Page(ValuePage::decode(input)?)),

@@ -5,13 +5,15 @@
 //! `shard_group::locked_reads` delays reads. `recovery` finishes a batch whose coordinator is silent.
 
 mod backup;
+mod cut;
 pub(crate) mod link;
 mod message;
 mod overlay;
 mod peer_calls;
 pub(crate) mod recovery;
 
-pub use self::backup::begin_backup;
+pub use self::backup::{BackupAttempt, begin_backup};
+pub use self::cut::cut_shard;
 pub use self::link::LockedCommit;
 pub use self::message::{Held, HoldRequest, Message, Response};
 pub use self::overlay::LocalOverlay;

@@ -20,6 +20,7 @@ use raftcache_storage::snapshot::files::build_allowance;
 use crate::apply::applied_machine::SharedMachine;
 use crate::apply::state_machine::StateMachine;
 use crate::apply::state_store::StateStore;
+use crate::log::backup_retention::BackupRetention;
 use crate::log::purger::Purger;
 use crate::log::store::LogStore;
 use crate::network::NetworkContext;
@@ -97,6 +98,7 @@ fn reserve(snapshot_log_bytes: u64) -> u64 {
 fn trim_points<M: StateMachine>(
     raft: &Raft<TypeConfig, StateStore<M>>,
     context: &NetworkContext,
+    backups: &BackupRetention,
     reserve: u64,
 ) -> impl Stream<Item = Option<u64>> {
     let log = &context.log;
@@ -108,7 +110,8 @@ fn trim_points<M: StateMachine>(
             return None;
         }
         // One entry stays: openraft sends a snapshot if it has no entry to probe a follower with.
-        let wanted = log.purge_candidate(reserve)?.min(last.checked_sub(1)?);
+        let wanted =
+            log.purge_candidate(reserve)?.min(last.checked_sub(1)?).min(backups.stored_index());
         if wanted <= log.purged_index() {
             return None;
         }
@@ -132,18 +135,18 @@ async fn trim<M: StateMachine>(
     raft.trigger().purge_log(index).await
 }
 
-/// Purges a log in memory down to `LogStore::early_purge_bytes`, as far as running followers allow. Returns the log size
+/// Purges a log in memory down to `LogStore::early_purge_bytes`, as far as running followers and backups allow. Returns the log size
 /// of the next check.
 async fn purge_early<M: StateMachine>(
     raft: &Raft<TypeConfig, StateStore<M>>,
     context: &NetworkContext,
-    applied: Option<u64>,
+    (applied, stored): (Option<u64>, u64),
     builds: &BuildStatus,
 ) -> Result<u64, Fatal<TypeConfig>> {
     let (log, bytes) = (&context.log, context.log.bytes());
     let Some(early) = log.early_purge_bytes().filter(|early| bytes > *early) else { return Ok(0) };
     let wanted = log.purge_candidate(kept(early, false)).unwrap_or(0);
-    let held = context.held_by_running_followers().unwrap_or(u64::MAX);
+    let held = context.held_by_running_followers().unwrap_or(u64::MAX).min(stored);
     // One entry stays, as in `trim_points`.
     let index = wanted.min(held).min(applied.unwrap_or(0).saturating_sub(1));
     if index <= log.purged_index() {
@@ -191,14 +194,16 @@ pub async fn run<M: StateMachine>(
     machine: SharedMachine<M>,
     log_bytes: u64,
     builds: Arc<BuildStatus>,
+    backups: BackupRetention,
 ) {
     let log = context.log.clone();
     let mut purger = Purger::new(&raft, &context);
     // Log size of the next check, while followers need the whole log.
     let mut next_check = 0;
-    let mut trim_points = pin!(trim_points(&raft, &context, reserve(log_bytes)));
+    let mut trim_points = pin!(trim_points(&raft, &context, &backups, reserve(log_bytes)));
+    let budgeted = |live: u64| live.max(backups.as_live_bytes(&log));
     loop {
-        let live = machine.read().machine.live_bytes();
+        let live = budgeted(machine.read().machine.live_bytes());
         if log.bytes() <= kept_max(log_bytes, live) {
             builds.compacted_for_bytes.store(live, Ordering::Relaxed);
         }
@@ -224,8 +229,10 @@ pub async fn run<M: StateMachine>(
         {
             return;
         }
-        let (live, applied) = (machine.live_bytes(), machine.applied().map(|id| id.index));
-        let Ok(next) = purge_early(&raft, &context, applied, &builds).await else { return };
+        let (live, applied) =
+            (budgeted(machine.live_bytes()), machine.applied().map(|id| id.index));
+        let limits = (applied, backups.stored_index());
+        let Ok(next) = purge_early(&raft, &context, limits, &builds).await else { return };
         let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
         next_check = next;
         purger.set_urgent(bytes > threshold.max(kept_max));
@@ -249,7 +256,10 @@ pub async fn run<M: StateMachine>(
         let snapshot = pin!(snapshot_past(&raft, wanted, &builds, build_allowance(live)));
         let Ok(snapshot) = purger.release_during(snapshot).await else { return };
         if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
-            && purger.purge(candidate.min(snapshot)).await.is_err()
+            && purger
+                .purge(candidate.min(snapshot).min(backups.purge_limit(&log, threshold)))
+                .await
+                .is_err()
         {
             return;
         }

@@ -1,5 +1,6 @@
 //! A replica's Raft log: its entries in memory and on disk, their recovery and their compaction.
 
+pub(crate) mod backup_retention;
 pub(crate) mod compactor;
 pub(crate) mod deferred;
 pub(crate) mod entry_codec;

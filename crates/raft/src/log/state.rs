@@ -80,6 +80,20 @@ impl MemoryLog {
         runs.chain(self.entries.iter().map(|entry| (entry.log_id.index, entry_bytes(entry))))
     }
 
+    /// The bytes of the runs and entries that end after `index`. Counts from the nearer end.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        if index >= self.first_index().midpoint(self.next_index()) {
+            return self
+                .sizes()
+                .rev()
+                .take_while(|(last, _)| *last > index)
+                .map(|size| size.1)
+                .sum();
+        }
+        let before = self.sizes().take_while(|(last, _)| *last <= index);
+        self.bytes() - before.map(|size| size.1).sum::<u64>()
+    }
+
     /// The first `bytes_max` bytes of `range`, but at least one run or entry. The entries follow the runs.
     pub(crate) fn slice(&self, range: Range<u64>, bytes_max: u64) -> (Vec<SpilledRun>, Vec<Entry>) {
         let mut bytes = 0;

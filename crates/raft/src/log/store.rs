@@ -181,6 +181,10 @@ impl LogStore {
         self.shared.state.lock().bytes()
     }
 
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        self.shared.state.lock().bytes_after(index)
+    }
+
     pub(crate) fn set_shares(&self, shares: usize) {
         if let Some(spill) = &self.shared.spill {
             spill.set_shares(shares);
@@ -346,7 +350,7 @@ impl LogStore {
         last
     }
 
-    pub(super) async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    pub(crate) async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (runs, resident) = self.shared.state.lock().slice(range, bytes_max);
         if runs.is_empty() {
             return Ok(resident);

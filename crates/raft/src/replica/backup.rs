@@ -96,7 +96,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(once(chunks).try_flatten().boxed())
     }
 
-    fn chunks_of(&self, file: SnapshotFile) -> Chunks {
+    pub(super) fn chunks_of(&self, file: SnapshotFile) -> Chunks {
         let (files, rate) = (Arc::clone(&self.inner.context.files), self.send_rate().clone());
         let raft = self.inner.raft.clone();
         let chunks = try_unfold(file, move |mut file| {
@@ -117,7 +117,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A snapshot at `applied` or later, and its index.
-    async fn snapshot_from(&self, applied: u64) -> Result<(u64, SnapshotFile), Error> {
+    pub(super) async fn snapshot_from(&self, applied: u64) -> Result<(u64, SnapshotFile), Error> {
         let (inner, deadline) =
             (&self.inner, now() + SNAPSHOT_TIMEOUT + build_allowance(self.live_bytes()));
         loop {

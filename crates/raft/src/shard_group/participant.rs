@@ -85,6 +85,10 @@ impl ShardGroup {
                     ))
                     .await;
                 }
+                Message::ConfirmCut { batch, term, index, .. } => {
+                    let held = (generation, *term, *index);
+                    return Box::pin(group.confirm_cut(*batch, held, deadline)).await;
+                }
                 // The recovery of an overdue batch repeats it, and must not disturb the batches beside that one.
                 Message::Inquire { batch, lost, .. } => {
                     let vote = |machine: &Machine| machine.unlogged_vote(*batch, lost);
@@ -164,6 +168,29 @@ impl ShardGroup {
         Ok(if begun.await.map_err(|_| late())? { Response::Done } else { Response::Lapsed })
     }
 
+    async fn confirm_cut(
+        &self,
+        batch: CommitId,
+        (generation, term, index): (Generation, u64, u64),
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let replica = self.replica();
+        let state = replica.try_with_machine(|machine| Response::CutState {
+            slots: machine.ownership().owned().len() as u32,
+            digest: machine.digest(),
+        });
+        let state = state.filter(|_| replica.applied_index() == index);
+        self.inner.queue.deliver(Message::Release(batch), generation, deadline).await?;
+        // A deposed leader may stay at the held index while its successor commits.
+        self.inner.barrier.pass(deadline).await?;
+        Ok(state.filter(|_| replica.leader_term() == Some(term)).unwrap_or(Response::Lapsed))
+    }
+
+    /// The generation of this replica; `None` until `set_participants`.
+    pub fn generation(&self) -> Option<Generation> {
+        self.inner.queue.link.generation.get().copied()
+    }
+
     /// This shard's snapshot for `cross_shard::begin_backup`, also after a change of leader. It can be read once.
     ///
     /// # Errors
@@ -177,6 +204,7 @@ impl ShardGroup {
         Ok(match message {
             Message::Inquire { generation, .. }
             | Message::Finish { generation, .. }
+            | Message::ConfirmCut { generation, .. }
             | Message::BeginBackup { generation, .. } => Some(*generation),
             Message::Prepare { prepare, .. } => {
                 let shard = self.replica().key().group.shard();
@@ -195,7 +223,7 @@ impl ShardGroup {
 
     /// A new generation never votes for an old one (INV-7): its "no" could abort a committed batch.
     pub(super) fn check_generation(&self, named: Option<Generation>) -> Result<Generation, Error> {
-        let own = self.inner.queue.link.generation.get().copied();
+        let own = self.generation();
         let is_meant = named.is_none() || named == own || is_disabled(Safeguard::OwnGeneration);
         own.filter(|_| is_meant).ok_or_else(|| Reason::NotReady.into())
     }

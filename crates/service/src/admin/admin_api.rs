@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
 use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
@@ -63,6 +64,23 @@ pub trait Admin: Execute {
         &self,
         shard: ShardId,
         backup: Option<u64>,
+        deadline: Instant,
+    ) -> Result<Chunks, Error>;
+
+    /// Takes a cut. With `snapshots`, it also begins a backup of that instant, and returns its id; otherwise 0.
+    async fn cut(&self, snapshots: bool, deadline: Instant) -> Result<(u64, Cut), Error>;
+
+    /// The backups that follow the cluster, as this node knows them.
+    fn backup_readers(&self) -> Arc<BackupReaders>;
+
+    /// The shards' replicas on this node.
+    fn local_logs(&self) -> Vec<LocalLog>;
+
+    /// Streams the applied entries of a local replica after an index, or a snapshot and the entries after it.
+    async fn log_chunks(
+        &self,
+        log: ShardLog,
+        after: Option<u64>,
         deadline: Instant,
     ) -> Result<Chunks, Error>;
 

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
 use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::FollowOrder;
@@ -81,6 +82,32 @@ impl<G: LocalGroup> Admin for Service<G> {
     ) -> Result<Chunks, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.back_up(shard, backup, deadline).await
+    }
+
+    async fn cut(&self, snapshots: bool, deadline: Instant) -> Result<(u64, Cut), Error> {
+        // A plain cut shows no data, and must not need the controller.
+        if snapshots {
+            self.inner.confirm_users(now(), deadline).await?;
+        }
+        self.inner.cut(snapshots, deadline).await
+    }
+
+    fn backup_readers(&self) -> Arc<BackupReaders> {
+        Arc::clone(&self.inner.metrics.backup_readers)
+    }
+
+    fn local_logs(&self) -> Vec<LocalLog> {
+        self.inner.local_logs().map(|(log, _)| log).collect()
+    }
+
+    async fn log_chunks(
+        &self,
+        log: ShardLog,
+        after: Option<u64>,
+        deadline: Instant,
+    ) -> Result<Chunks, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.log_chunks(log, after)
     }
 
     async fn controller_contents(

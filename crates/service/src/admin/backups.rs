@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use raftcache_base::log_backup::{Cut, LocalLog, ShardLog};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{version_epoch, versions_from};
 use raftcache_core::types::{
-    Command, Error, GroupId, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId, Version,
+    Command, Error, GroupId, Level, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId,
+    Version,
 };
 use raftcache_raft::cross_shard::begin_backup;
 use raftcache_raft::replica::Chunks;
+use raftcache_raft::shard_group::ShardGroup;
 
 use crate::execute::Inner;
 use crate::routing::local_group::LocalGroup;
@@ -23,8 +26,41 @@ impl<G: LocalGroup> Inner<G> {
         if !self.dispatcher.placed(deadline).await?.level.has_consistent_backups() {
             return Ok(None);
         }
+        self.snapshot_all(deadline).await.map(|(backup, _)| Some(backup))
+    }
+
+    async fn snapshot_all(&self, deadline: Instant) -> Result<(u64, Cut), Error> {
         let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
-        begin_backup(&*peers, self.dispatcher.node, deadline).await.map(Some)
+        begin_backup(&*peers, self.dispatcher.node, deadline).await
+    }
+
+    /// See `Admin::cut`.
+    pub(crate) async fn cut(
+        &self,
+        snapshots: bool,
+        deadline: Instant,
+    ) -> Result<(u64, Cut), Error> {
+        self.dispatcher.placed(deadline).await?.level.allows(Level::CUTS)?;
+        match snapshots {
+            true => self.snapshot_all(deadline).await,
+            false => self.dispatcher.coordinator.cut().await.map(|cut| (0, cut)),
+        }
+    }
+
+    /// See `Admin::local_logs`.
+    pub(crate) fn local_logs(&self) -> impl Iterator<Item = (LocalLog, ShardGroup)> {
+        self.dispatcher.router.registry().all().into_iter().filter_map(|(id, local)| {
+            let group = local.into_shard_group()?;
+            let log = ShardLog { shard: id.shard()?, generation: group.generation()? };
+            Some((LocalLog { log, leads: group.replica().is_leader() }, group))
+        })
+    }
+
+    /// See `Admin::log_chunks`.
+    pub(crate) fn log_chunks(&self, log: ShardLog, after: Option<u64>) -> Result<Chunks, Error> {
+        let absent = Reason::NotLeader { group: GroupId::of_shard(log.shard), leader: None };
+        let (_, group) = self.local_logs().find(|(local, _)| local.log == log).ok_or(absent)?;
+        Ok(group.replica().log_chunks(after))
     }
 
     /// See `Admin::back_up`.

@@ -1,4 +1,4 @@
-//! Writes exported entries into the cluster as they were, each only if its key is absent. `backup restore` and
+//! Writes exported entries into the cluster as they were, by default each only if its key is absent. `backup restore` and
 //! `shard recover` both end here (docs/adr/0015-backups.md).
 //!
 //! The entries take the write path of clients, but the node's `cache.default_ttl` and `limits` do not apply: a cluster can
@@ -18,9 +18,9 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
 use raftcache_core::types::{
-    Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
-    Outcome, Query, Reason, Reply, RequestLimits, Resource, RestorePiece, Set, ShardAnswer,
-    ShardOp, TransactionStep,
+    Answer, Command, Condition, Consistency, Delete, Error, Expiry, Fill, FillAnswer, GetOrFill,
+    Inspect, Outcome, Query, Reason, Reply, RequestLimits, Resource, RestorePiece, Set,
+    ShardAnswer, ShardOp, TransactionStep,
 };
 
 use crate::execute::Inner;
@@ -39,6 +39,8 @@ pub struct Import {
     pub entries: Vec<ExportedEntry>,
     /// The wall time now, by the clock that the entries' times refer to, milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
+    /// Deletes each key first, unless it is a lock. A key is absent until its last piece, or its fill, has come.
+    pub replaces: bool,
 }
 
 /// The result of an import. Each entry is counted once, or is in `unfinished` or `incomplete`.
@@ -70,6 +72,7 @@ struct QueuedImport {
     alone: bool,
     /// The fill token of an earlier attempt. The leader gives no second one while this one is valid.
     token: Option<u64>,
+    replaces: bool,
 }
 
 /// What one attempt did with an entry.
@@ -111,6 +114,11 @@ impl QueuedImport {
                 Command::RestorePiece(RestorePiece { key, piece, expiry })
             }
         }
+    }
+
+    fn delete(&self) -> Option<Command> {
+        let (key, condition) = (self.entry.key.clone(), Condition::Always);
+        self.replaces.then_some(Command::Delete(Delete { key, condition }))
     }
 
     fn fill(&self, token: u64, now_unix_ms: u64) -> Command {
@@ -195,6 +203,7 @@ impl<G: LocalGroup> Inner<G> {
             relative: false,
             alone: false,
             token: None,
+            replaces: import.replaces,
         });
         let mut pending: Vec<QueuedImport> = pending.collect();
         let mut imported = Imported::default();
@@ -233,6 +242,8 @@ impl<G: LocalGroup> Inner<G> {
             .within(RequestLimits::SMALL)
             .transaction_operations_max
             .min(options.admission.requests_max);
+        let batch_max =
+            batch_max.div_ceil(1 + usize::from(pending.iter().any(|entry| entry.replaces)));
         let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
         for entry in pending {
             if entry.needs_fill() {
@@ -266,20 +277,35 @@ impl<G: LocalGroup> Inner<G> {
         if let [only] = &batch[..]
             && only.entry.form == ExportedForm::Piece
         {
-            let answer = self.execute_unchanged(only.set(now_unix_ms).into(), deadline).await;
+            let answer = async {
+                self.delete_replaced(only, deadline).await?;
+                self.execute_unchanged(only.set(now_unix_ms).into(), deadline).await
+            };
+            let answer = answer.await;
             return batch
                 .into_iter()
                 .zip([stored(answer.and_then(Response::into_shard))])
                 .collect();
         }
-        let steps = batch.iter().map(|entry| TransactionStep::Write(entry.set(now_unix_ms)));
-        let operation = Operation::Multi(Multi { steps: steps.collect(), ..Multi::default() });
+        let commands = batch
+            .iter()
+            .flat_map(|entry| entry.delete().into_iter().chain([entry.set(now_unix_ms)]));
+        let steps = Vec::from_iter(commands.map(TransactionStep::Write));
+        let (count, each) = (steps.len(), steps.len() / batch.len());
+        let operation = Operation::Multi(Multi { steps, ..Multi::default() });
         let answers = match self.execute_unchanged(operation, deadline).await {
-            Ok(Response::Multi(answers)) if answers.len() == batch.len() => answers,
+            Ok(Response::Multi(answers)) if answers.len() == count => {
+                answers.into_iter().skip(each - 1).step_by(each).collect()
+            }
             Ok(_) => vec![Err(ShardAnswer::mismatch()); batch.len()],
             Err(error) => vec![Err(error); batch.len()],
         };
         batch.into_iter().zip(answers.into_iter().map(stored)).collect()
+    }
+
+    async fn delete_replaced(&self, entry: &QueuedImport, deadline: Instant) -> Result<(), Error> {
+        let Some(delete) = entry.delete() else { return Ok(()) };
+        self.execute_unchanged(delete.into(), deadline).await.map(drop)
     }
 
     async fn attempt_fill(
@@ -300,6 +326,7 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Stored, Error> {
         if entry.token.is_none() {
+            self.delete_replaced(entry, deadline).await?;
             entry.token = self.token_if_absent(&entry.entry, deadline).await?;
         }
         let Some(token) = entry.token else { return Ok(Stored::Present) };

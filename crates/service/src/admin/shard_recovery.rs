@@ -112,7 +112,7 @@ impl<G: LocalGroup> Inner<G> {
             let mut entries = exported.fill(stored);
             entries.retain(|entry| lost.contains(slot_of(&entry.key)));
             let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
-            let import = Import { entries, now_unix_ms };
+            let import = Import { entries, now_unix_ms, replaces: false };
             let Some(imported) = self.import_portion(import, reserve, deadline).await? else {
                 break;
             };
@@ -148,7 +148,8 @@ impl<G: LocalGroup> Inner<G> {
         loop {
             let entries = vec![entry.with_piece(pieces.piece(number)?)];
             let now_unix_ms = import.now_unix_ms + millis(now() - began);
-            let imported = self.import(Import { entries, now_unix_ms }, deadline).await;
+            let imported =
+                self.import(Import { entries, now_unix_ms, replaces: false }, deadline).await;
             let Some(&(_, needed)) = imported.incomplete.first() else { return Ok(Some(imported)) };
             // The first piece may only have found the place to continue.
             if number > 0 && now() + reserve > deadline {

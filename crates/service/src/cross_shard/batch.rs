@@ -28,6 +28,7 @@ pub(super) async fn run_batches(coordinator: Arc<Coordinator>, is_simulated: boo
         coordinator.wait_for_requests().await;
         // Requests that arrived together share a batch.
         tokio::task::yield_now().await;
+        let _turn = coordinator.turn.lock().await;
         Box::pin(run_batch(&coordinator, &mut thread, &mut script_shards)).await;
     }
 }

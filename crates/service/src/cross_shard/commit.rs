@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::coordinator::QueuedRequest;
+use super::cuts::BatchFlush;
 use super::holds::BatchHolds;
 use crate::retries::attempts::lacks_space;
 
@@ -32,6 +33,7 @@ pub(super) struct BatchCommit {
     /// For each participant, its held leader and its `Prepare`.
     prepares: Vec<(NodeId, Message)>,
     replies: Vec<(QueuedRequest, Reply)>,
+    flush: Option<Box<BatchFlush>>,
 }
 
 struct CommitRounds {
@@ -66,6 +68,7 @@ impl BatchCommit {
             fail(replies, &Reason::ScriptNotRun.into());
             return None;
         };
+        let flush = BatchFlush::of(&holds, &effects, &replies);
         holds.release(|shard| !shards.contains(&shard));
         let beside = holds.beside(&shards);
         let generations = shards.into_iter().zip(held.iter().map(|(_, held)| held.generation));
@@ -86,12 +89,13 @@ impl BatchCommit {
             rounds: CommitRounds { holds, participants, deadline },
             prepares,
             replies,
+            flush,
         })
     }
 
     /// Commits and answers. Drops `on_decided` after the first round.
     pub(super) async fn run(self, on_decided: oneshot::Sender<()>) {
-        let BatchCommit { rounds, prepares, mut replies } = self;
+        let BatchCommit { rounds, prepares, mut replies, flush } = self;
         let holds = &rounds.holds;
         let tally = tokio::select! {
             biased;
@@ -99,6 +103,9 @@ impl BatchCommit {
             never = holds.renew() => match never {},
         };
         drop(on_decided);
+        if let Some(flush) = flush.filter(|_| tally.decision != Some(CommitDecision::Abort)) {
+            flush.record(&holds.coordinator, tally.decision.is_some());
+        }
         let Some(decision @ CommitDecision::Commit { .. }) = tally.decision else {
             return rounds.give_up(tally, replies).await;
         };

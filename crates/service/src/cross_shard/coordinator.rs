@@ -54,7 +54,9 @@ pub struct Coordinator {
     stop: CancellationToken,
     seed: u128,
     batches: AtomicU64,
-    metrics: Arc<Metrics>,
+    /// A batch or a cut has it while it takes its holds, so that neither waits for the other's. tokio: held across awaits.
+    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 pub(super) struct QueuedRequest {
@@ -107,6 +109,7 @@ impl Coordinator {
             stop: CancellationToken::new(),
             seed,
             batches: AtomicU64::new(1),
+            turn: tokio::sync::Mutex::default(),
             metrics: Arc::clone(metrics),
         })
     }

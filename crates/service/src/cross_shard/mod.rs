@@ -45,6 +45,7 @@
 mod batch;
 mod commit;
 mod coordinator;
+mod cuts;
 mod health;
 mod holds;
 mod leaders;

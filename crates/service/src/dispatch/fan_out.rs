@@ -125,6 +125,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             };
             return self.ask_coordinator(Command::Flush(flush), caller).await.map(Response::Shard);
         }
+        Box::pin(self.coordinator.cut_before_flush(database, caller.deadline)).await;
         let (mut left, mut flushed, mut errors) =
             (slots.unwrap_or_else(SlotSet::all), 0, Vec::new());
         let mut request_id = caller.request_id;

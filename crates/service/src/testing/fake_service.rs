@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_base::auth::{Authenticator, UserChange};
 use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::Tracer;
@@ -298,6 +299,22 @@ impl<T: FakeService> Admin for T {
     }
 
     async fn back_up(&self, _: ShardId, _: Option<u64>, _: Instant) -> Result<Chunks, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn cut(&self, _: bool, _: Instant) -> Result<(u64, Cut), Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    fn backup_readers(&self) -> Arc<BackupReaders> {
+        Arc::default()
+    }
+
+    fn local_logs(&self) -> Vec<LocalLog> {
+        Vec::new()
+    }
+
+    async fn log_chunks(&self, _: ShardLog, _: Option<u64>, _: Instant) -> Result<Chunks, Error> {
         Err(Reason::NotReady.into())
     }
 

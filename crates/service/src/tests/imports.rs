@@ -30,7 +30,7 @@ fn entry(key: &str, value_bytes: usize, expire_at_ms: Option<u64>) -> ExportedEn
 }
 
 async fn import(pair: &Pair, entries: Vec<ExportedEntry>) -> Imported {
-    let import = Import { entries, now_unix_ms: NOW_MS };
+    let import = Import { entries, now_unix_ms: NOW_MS, replaces: false };
     pair.nodes[0].import(import, now() + Duration::from_secs(10)).await.unwrap()
 }
 

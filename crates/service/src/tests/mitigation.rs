@@ -180,6 +180,8 @@ async fn a_limit_meets_every_key_of_a_command_but_no_restore() {
         stale_at_ms: None,
         cost_ms: 0,
     });
-    let imported = node.import(Import { entries: entries.into(), now_unix_ms: 0 }, deadline).await;
+    let imported = node
+        .import(Import { entries: entries.into(), now_unix_ms: 0, replaces: false }, deadline)
+        .await;
     assert_eq!(imported.unwrap(), Imported { written: 1, present: 1, ..Imported::default() });
 }

@@ -2,28 +2,35 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use raftcache_admin_model::SavedSettings;
 use raftcache_base::auth::User;
+use raftcache_base::log_backup::{ProgressPage, ProgressReport, ShardLog};
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::acl::{CopyRight, Rights};
 use raftcache_core::cluster::backup_state::BackupCommand;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, Level, Reason};
+use raftcache_core::types::{Error, Generation, Level, Reason};
 use raftcache_service::ControllerContents;
 use tonic::{Request, Response, Status};
 
 use super::AdminGrpc;
 use crate::access::Category;
 use crate::admin::order_event::{OrderOrigin, OrderSummary};
+use crate::admin::orders::shard_id;
 use crate::grpc::error_status;
 use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
+use crate::validate::invalid;
+
+/// How long `BackupProgress` waits for a flush.
+const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 /// An admin with `-acl` must not get the hashes of passwords through a backup.
 fn reads_users(rights: &Rights) -> bool {
@@ -99,6 +106,64 @@ impl AdminGrpc {
         self.stream_keys(request, CopyRight::Backup, Ok(chunks.boxed()), |chunk| {
             pb::BackupSettingsChunk { chunk }
         })
+    }
+
+    /// A plain cut comes every second, so it is not audited. `Guarded` has checked the right.
+    pub(super) async fn take_cut(
+        &self,
+        request: Request<pb::BackupCutRequest>,
+    ) -> Result<Response<pb::BackupCutResponse>, Status> {
+        let snapshots = request.get_ref().snapshots;
+        let cut = self.admin.cut(snapshots, deadline(&self.front, request.extensions()));
+        let taken = match snapshots {
+            true => {
+                let (origin, _) = self.audit_backup(&request).await?;
+                origin.begin(OrderSummary::background("begin a backup")).end(cut.await)
+            }
+            false => cut.await,
+        };
+        let (backup_id, cut) = taken.map_err(|error| self.refused(&error))?;
+        Ok(self.answer(pb::BackupCutResponse { json: self.json(Ok(cut))?, backup_id }))
+    }
+
+    pub(super) async fn stream_log(
+        &self,
+        request: Request<pb::BackupLogRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<pb::BackupChunk, Status>>>, Status> {
+        self.audit_backup(&request).await?;
+        let pb::BackupLogRequest { shard_id: shard, generation, after_index, snapshot } =
+            *request.get_ref();
+        let deadline = deadline(&self.front, request.extensions());
+        let chunks = async {
+            let log =
+                ShardLog { shard: shard_id(shard.into())?, generation: Generation(generation) };
+            self.admin.log_chunks(log, (!snapshot).then_some(after_index), deadline).await
+        };
+        let chunks = chunks.await;
+        self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
+    }
+
+    /// Not audited either.
+    pub(super) async fn note_progress(
+        &self,
+        request: Request<pb::BackupProgressRequest>,
+    ) -> Result<Response<pb::BackupProgressResponse>, Status> {
+        let report = serde_json::from_str::<ProgressReport>(&request.get_ref().json);
+        let report = report.map_err(|error| self.refused(&invalid("json", error.to_string())))?;
+        let readers = self.admin.backup_readers();
+        let patience = if report.waits { FLUSH_WAIT } else { Duration::ZERO };
+        let last_flush = report.last_flush;
+        readers.on_report(report);
+        let (flushes, last_flush) = readers.flushes_after(last_flush, patience).await;
+        let table = self.admin.table();
+        let page = ProgressPage {
+            addrs: table.nodes.values().map(|node| node.grpc_addr.clone()).collect(),
+            logs: self.admin.local_logs(),
+            libraries: table.libraries.epoch,
+            flushes,
+            last_flush,
+        };
+        Ok(self.answer(pb::BackupProgressResponse { json: self.json(Ok(page))? }))
     }
 
     pub(super) async fn record_backup(

@@ -1,0 +1,55 @@
+//! Positions in the logs of all shards. Backups store them as JSON: rename no field, and give a new field a default.
+
+use std::fmt;
+
+use raftcache_core::types::{Generation, ShardId};
+use serde::{Deserialize, Serialize};
+
+/// The log of a shard. A new generation starts another one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ShardLog {
+    pub shard: ShardId,
+    pub generation: Generation,
+}
+
+impl fmt::Display for ShardLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "shard {}", self.shard.0)
+    }
+}
+
+/// One instant of the cluster: no batch was prepared, and each slot had one owner.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Cut {
+    /// By the clock of the node that took it.
+    pub unix_ms: u64,
+    /// The shards that owned slots.
+    pub shards: Vec<CutShard>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CutShard {
+    #[serde(flatten)]
+    pub log: ShardLog,
+    /// The last applied entry.
+    pub index: u64,
+    /// The digest of the shard's state, if its leader was asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u64>,
+}
+
+/// A flush, and the instant before it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FlushCut {
+    /// `None` for all databases.
+    pub database: Option<u8>,
+    /// It has no shards if they could not be held together.
+    pub cut: Cut,
+}
+
+impl FlushCut {
+    /// The flushed databases, for people.
+    pub fn scope(&self) -> String {
+        self.database.map_or("all databases".to_owned(), |number| format!("database {number}"))
+    }
+}

@@ -1,0 +1,12 @@
+//! What nodes and `raftcache backup follow` exchange (docs/adr/0076-point-in-time-restore.md).
+//!
+//! The command stores the log of each shard in [`LogChunk`]s, and takes a [`Cut`] each second. It tells every node how far
+//! it has stored the logs. [`BackupReaders`] keeps the rest for it, and the cuts before flushes.
+
+mod chunk;
+mod cut;
+mod readers;
+
+pub use self::chunk::{LogChunk, LoggedEntry};
+pub use self::cut::{Cut, CutShard, FlushCut, ShardLog};
+pub use self::readers::{BackupReaders, LocalLog, ProgressPage, ProgressReport};

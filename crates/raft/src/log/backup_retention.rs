@@ -1,0 +1,38 @@
+//! Keeps the entries that a backup has yet to store (docs/adr/0076-point-in-time-restore.md).
+//!
+//! They raise the log's budget, and with it the bound at which writes wait. So no write waits for a backup.
+
+use std::sync::Arc;
+
+use raftcache_base::log_backup::BackupReaders;
+use raftcache_core::types::ShardId;
+
+use crate::log::store::LogStore;
+
+/// The most bytes of one log that are kept for backups.
+const UNSTORED_BYTES_MAX: u64 = 128 << 20;
+
+#[derive(Clone)]
+pub struct BackupRetention {
+    pub(crate) readers: Arc<BackupReaders>,
+    /// `None` for the controller.
+    pub(crate) shard: Option<ShardId>,
+}
+
+impl BackupRetention {
+    /// The highest index that no backup needs.
+    pub(super) fn stored_index(&self) -> u64 {
+        self.shard.and_then(|shard| self.readers.stored_index(shard)).unwrap_or(u64::MAX)
+    }
+
+    /// The live bytes that give the log a budget whose kept half has the unstored entries.
+    pub(super) fn as_live_bytes(&self, log: &LogStore) -> u64 {
+        4 * log.bytes_after(self.stored_index()).min(UNSTORED_BYTES_MAX)
+    }
+
+    /// The highest index that a log above its budget may purge. A backup that needs more than `bytes_max` loses entries.
+    pub(super) fn purge_limit(&self, log: &LogStore, bytes_max: u64) -> u64 {
+        let index = self.stored_index();
+        if log.bytes_after(index) < bytes_max.min(UNSTORED_BYTES_MAX) { index } else { u64::MAX }
+    }
+}

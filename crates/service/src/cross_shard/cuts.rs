@@ -1,0 +1,107 @@
+//! The cuts of backups that follow the cluster, and the record of a flush (docs/adr/0076-point-in-time-restore.md).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raftcache_base::log_backup::{Cut, FlushCut};
+use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, OrderOutcome};
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_core::shard::machine::ShardEffects;
+use raftcache_core::types::{Command, Database, Error, Level, Reason, Reply, ShardId};
+use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
+
+use super::coordinator::{Coordinator, QueuedRequest};
+use super::holds::BatchHolds;
+
+/// The timeout of a step. No shard is held for much longer.
+const STEP_MS: u32 = 200;
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long a flush waits for its cut.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+
+impl Coordinator {
+    /// Takes a cut between two batches. Beside the batches of another node, an attempt is more likely to fail.
+    ///
+    /// # Errors
+    /// `ReadFailed` with the obstacle. `LevelTooLow` below level 5.
+    pub(crate) async fn cut(&self) -> Result<Cut, Error> {
+        self.leaders.table().level.allows(Level::CUTS)?;
+        let attempt = BackupAttempt::new(&*self.leaders, STEP_MS);
+        let cut = async {
+            attempt.probe().await?;
+            let _turn = self.turn.lock().await;
+            attempt.cut(self.leaders.node).await
+        };
+        cut.await.map_err(|detail| Reason::ReadFailed { detail }.into())
+    }
+
+    /// Takes the cut before a flush that runs shard by shard, if a backup follows.
+    pub(crate) async fn cut_before_flush(&self, database: Option<Database>, deadline: Instant) {
+        let readers = &self.metrics.backup_readers;
+        if !readers.is_followed() {
+            return;
+        }
+        let until = now() + FLUSH_PATIENCE.min(deadline.saturating_duration_since(now()) / 4);
+        let cut = loop {
+            match self.cut().await {
+                Ok(cut) => break cut,
+                Err(_) if now() < until => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(error) => {
+                    tracing::debug!(%error, "a flush has no cut");
+                    break Cut { unix_ms: SystemClock.wall_ms(), shards: Vec::new() };
+                }
+            }
+        };
+        readers.on_flush(FlushCut { database: database.map(Database::number), cut });
+    }
+}
+
+/// The flushes of a batch. Its holds are the cut before them.
+pub(super) struct BatchFlush {
+    flush: FlushCut,
+    /// One of them is in a transaction or a script, so its front end has not seen it.
+    is_nested: bool,
+}
+
+impl BatchFlush {
+    /// `None` if the batch flushes nothing. Call it while the shards are held.
+    pub(super) fn of(
+        holds: &BatchHolds,
+        effects: &BTreeMap<ShardId, ShardEffects>,
+        replies: &[(QueuedRequest, Reply)],
+    ) -> Option<Box<Self>> {
+        // A flush writes to every shard.
+        let writes = effects.values().next()?.body.writes();
+        let databases = Vec::from_iter(writes.filter_map(|write| match &write.command {
+            Command::Flush(flush) => Some(flush.target.database()),
+            _ => None,
+        }));
+        let first = *databases.first()?;
+        let database = first.filter(|_| databases.iter().all(|other| *other == first));
+        let held = effects.keys().map(|shard| Some(cut_shard(*shard, &holds.get(*shard).ok()?.1)));
+        let shards = held.collect::<Option<_>>().filter(|_| holds.overdue.lock().is_empty());
+        let cut = Cut { unix_ms: SystemClock.wall_ms(), shards: shards.unwrap_or_default() };
+        let plain = replies
+            .iter()
+            .filter(|(one, _)| matches!(one.request.write.command, Command::Flush(_)));
+        Some(Box::new(BatchFlush {
+            flush: FlushCut { database: database.map(Database::number), cut },
+            is_nested: databases.len() > plain.count(),
+        }))
+    }
+
+    /// Records a batch that has not aborted. Only a commit proves that the shards were held together.
+    pub(super) fn record(mut self, coordinator: &Coordinator, is_committed: bool) {
+        if self.is_nested {
+            let text = format!("flush {} in a transaction or script", self.flush.scope());
+            tracing::info!(target: "raftcache::audit", order = text, "audit");
+            let outcome = if is_committed { OrderOutcome::Done } else { OrderOutcome::Unknown };
+            let event = ClusterEvent::new(ClusterEventKind::Order, &text, self.flush.cut.unix_ms);
+            coordinator.metrics.events.record(event.with_outcome(outcome, None));
+        }
+        if !is_committed {
+            self.flush.cut.shards.clear();
+        }
+        coordinator.metrics.backup_readers.on_flush(self.flush);
+    }
+}
