@@ -10,7 +10,7 @@ use raftcache_cli::admin::{
 };
 use raftcache_cli::connection::target;
 use raftcache_cli::data::{call, keys, scan, watch};
-use raftcache_cli::diagnostics::{breakers, check, hot_keys, log_level, slowlog, status};
+use raftcache_cli::diagnostics::{breakers, check, hot_keys, log_level, slowlog, status, top};
 use raftcache_cli::{backup, bench, cert, exit, kubernetes, redis_export, redis_import, users};
 
 use crate::{config, dev, doctor, help, local_files, manual, serve, store};
@@ -76,6 +76,8 @@ enum Command {
     LogLevel(log_level::Args),
     /// List the slow requests of all nodes, and where their time went. Exit code 1 if a node is missing.
     Slowlog(slowlog::Args),
+    /// Show what takes the time and the memory of the whole cluster. Exit code 1 if the answer is partial.
+    Top(top::Args),
     /// List the cluster's hot keys, or change how they are detected and mitigated.
     HotKeys(hot_keys::Args),
     /// Show the circuit breakers of all nodes. Exit code 1 if a node is missing.
@@ -212,6 +214,7 @@ impl Command {
             Command::Migrations(args) => shard::run_migrations(args),
             Command::Check(target) => check::run(target),
             Command::Slowlog(args) => slowlog::run(args),
+            Command::Top(args) => top::run(args),
             Command::HotKeys(args) => hot_keys::run(args),
             Command::CircuitBreakers(args) => breakers::run(args),
             Command::Doctor(args) => doctor::run(args),

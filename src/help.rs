@@ -8,7 +8,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
     ("Read and write keys", &["get", "set", "del", "incr", "scan", "watch", "call"]),
     (
         "Monitor a cluster",
-        &["status", "health", "alarm", "slowlog", "hot-keys", "circuit-breakers"],
+        &["status", "health", "alarm", "top", "slowlog", "hot-keys", "circuit-breakers"],
     ),
     ("Diagnose and measure", &["doctor", "check", "log-level", "bench"]),
     (

@@ -60,6 +60,7 @@ mod smart_client;
 mod spilled_values;
 mod stop;
 mod store_export;
+mod top;
 mod trace;
 mod watches;
 

@@ -26,6 +26,7 @@ mod replica_counts;
 mod saved_settings;
 mod shard_usage;
 mod slow_requests;
+mod top_pages;
 mod upgrade_state;
 pub mod user_input;
 
@@ -58,4 +59,8 @@ pub use replica_counts::{GroupChange, ReplicasOrder, ReplicasPage, ReplicasPlan}
 pub use saved_settings::{SavedSettings, SavedSize};
 pub use shard_usage::{ImportCheck, ShardUsage, capacity_error};
 pub use slow_requests::{SlowLogPage, SlowLogRow, StageRow};
+pub use top_pages::{
+    MemoryHeld, MissingNode, TimeSpent, TopClient, TopCommand, TopKey, TopMemoryPage, TopPrefix,
+    TopScript, TopTimePage,
+};
 pub use upgrade_state::{FinishOrder, NodeBuild, UpgradePage};

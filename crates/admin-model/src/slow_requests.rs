@@ -17,12 +17,16 @@ pub struct SlowLogRow {
     pub id: u64,
     pub time_ms: u64,
     pub duration_us: u32,
+    /// The part of the duration in which it ran. Older builds do not know it.
+    pub ran_us: Option<u32>,
     pub protocol: String,
     pub command: String,
     /// Bytes that are not UTF-8 are written as `\xff`.
     pub key: Option<String>,
     pub operations: usize,
     pub client: String,
+    #[serde(default)]
+    pub client_name: String,
     pub user: Option<String>,
     pub outcome: String,
     pub error: Option<String>,

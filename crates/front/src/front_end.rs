@@ -8,11 +8,12 @@ use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_base::auth::User;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
+use raftcache_base::metrics::time_ledger::{ClientLabel, Effort, TimeLedger};
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Clock, Instant, SystemClock, now};
 use raftcache_base::runtime::task;
 use raftcache_base::spare_memory::LargeRequestMemory;
-use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
+use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer, nanos};
 use raftcache_client::shared::traceparent::Traceparent;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
@@ -54,6 +55,7 @@ pub struct FrontEnd {
     /// A Redis connection reserves its own memory, and counts its errors as it renders them.
     is_resp: bool,
     shedder: Option<Arc<Shedder>>,
+    ledger: Arc<TimeLedger>,
     protocol: &'static str,
     /// Histograms by operation and outcome, resolved when first needed.
     seconds: Vec<[OnceLock<Histogram>; 4]>,
@@ -82,9 +84,12 @@ pub struct RequestContext<'a> {
     pub span: ShardSpan,
 }
 
-/// A client that may have given itself a name.
+/// A Redis client. It may have given itself a name, and counts its own commands.
 pub trait NamedClient: Sync + std::fmt::Debug {
     fn name(&self) -> String;
+
+    /// One of its requests has run so long.
+    fn on_ran(&self, ns: u64);
 }
 
 impl<'a> RequestContext<'a> {
@@ -148,10 +153,33 @@ impl Running<'_> {
         {
             front.oversized.count(self.call.command.unwrap_or(self.kind.name()), setting);
         }
+        match self.call.client {
+            Some(client) => client.on_ran(self.timeline.ran_ns),
+            None if front.is_resp => {}
+            None => self.count_effort(ended),
+        }
         let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
         if is_slow || self.timeline.trace_id().is_some() {
             self.record(OUTCOMES[outcome], result.and_then(first_error), ended, is_slow);
         }
+    }
+
+    fn user(&self) -> Option<&User> {
+        match self.call.authorization {
+            Authorization::Checked(user) => user,
+            Authorization::Header(_) => self.authorized.as_deref(),
+        }
+    }
+
+    /// Counts a request of gRPC or HTTP.
+    fn count_effort(&self, ended: Instant) {
+        let (call, ran_ns) = (self.call, self.timeline.ran_ns);
+        let waited_ns = nanos(call.arrived, ended).saturating_sub(ran_ns);
+        let effort = Effort { calls: 1, ran_ns, waited_ns };
+        let address = call.activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
+        let client = ClientLabel::new(address, "", self.user().map(User::name));
+        let command = call.command.unwrap_or(self.kind.name());
+        self.front.ledger.add(ended, [(command, effort)], [(&client, effort)]);
     }
 
     #[cold]
@@ -172,18 +200,15 @@ impl Running<'_> {
         if !is_slow {
             return;
         }
-        let user = match call.authorization {
-            Authorization::Checked(user) => user,
-            Authorization::Header(_) => self.authorized.as_deref(),
-        };
         tracer.slow_log.push(SlowRequest {
             summary,
             time_ms: SystemClock.wall_ms(),
             key: self.first_key.as_ref().map(KeyPrefix::render),
             client_name: call.client.map(NamedClient::name).unwrap_or_default(),
-            user: user.map(|user| user.name().to_owned()),
+            user: self.user().map(|user| user.name().to_owned()),
             trace_id: self.timeline.trace_id().or_else(|| call.trace.and_then(trace_id)),
             last_wait: self.timeline.last,
+            ran_ns: self.timeline.ran_ns,
         });
     }
 }
@@ -206,6 +231,7 @@ impl FrontEnd {
             retry_hint: RetryHint::new(now()),
             tracer: service.tracer(),
             oversized: Arc::clone(&metrics.oversized),
+            ledger: Arc::clone(&metrics.time_ledger),
             spare: metrics.budgets.spare.clone(),
             is_resp: protocol == "resp",
             service,

@@ -9,7 +9,7 @@ use raftcache_front::metrics::status_counters;
 use raftcache_raft::cross_shard;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::key_census::KeyReport;
-use raftcache_service::{NodeStatus, Registry, SharedService, StatusSource};
+use raftcache_service::{NodeStatus, Registry, SharedService, StatusSource, TOP_TAG};
 
 use crate::host::Host;
 use crate::timeline::exchange;
@@ -95,12 +95,18 @@ impl Handler for PeerHandler {
             FrameKind::MoveProgress => {
                 Box::pin(std::future::ready(Ok(self.move_alarm.progress().report())))
             }
+            FrameKind::Status if payload.starts_with(TOP_TAG) => self.top(payload),
             FrameKind::Status => Box::pin(std::future::ready(self.status(&payload))),
         }
     }
 }
 
 impl PeerHandler {
+    fn top(&self, payload: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        let service = std::sync::Arc::clone(&self.service);
+        Box::pin(async move { service.serve_top(&payload[TOP_TAG.len()..]).await })
+    }
+
     fn status(&self, payload: &[u8]) -> Result<Bytes, PeerRefusal> {
         if let Some(payload) = payload.strip_prefix(exchange::TAG) {
             return exchange::serve(&self.host, payload);

@@ -163,12 +163,14 @@ impl BatchQueue {
         self.push(unit)?;
         let answered = self.timers.timeout_at(deadline, answer).await;
         let untimed = match answered {
-            Ok(Ok(Ok(UnitReplies::Final(replies, Some(times))))) => {
+            Ok(Ok(Ok(UnitReplies::Final(replies, Some(times), share)))) => {
+                share.report();
                 trace::report(queued_at, WaitKind::Entry(times));
                 return Ok(replies);
             }
-            Ok(Ok(Ok(UnitReplies::Final(replies, None)))) => Ok(replies),
+            Ok(Ok(Ok(UnitReplies::Final(replies, None, _)))) => Ok(replies),
             Ok(Ok(Ok(UnitReplies::Unfinished(unit)))) => {
+                unit.2.report();
                 return self.write_long(unit.0, unit.1, deadline).await;
             }
             Ok(Ok(Err(error))) => Err(error),
@@ -580,7 +582,7 @@ impl Batcher {
                 if let Some(times) = &times {
                     self.pacer.on_round(proposed, times.replicate_us, times.flush_us.unwrap_or(0));
                 }
-                callers.reply(term, replies, times);
+                callers.reply(term, replies, times, timer.take_run_times(index));
             }
             Ok((index, other)) => {
                 let detail = format!("entry {index} of a shard answered {other:?}");

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::Instant;
-use raftcache_base::trace::{EntryTimes, micros};
+use raftcache_base::trace::{self, EntryTimes, micros};
+use raftcache_core::codec::forward_timing::RunTimes;
 
 /// The number of entries whose times are kept: the most that `raft.batches_in_flight` allows.
 const ENTRIES_KEPT: usize = 64;
@@ -19,6 +20,7 @@ pub struct EntryTimer {
     is_durable: bool,
     flushed: Latest<Instant>,
     applied: Latest<(Instant, Instant)>,
+    ran: Latest<RunTimes>,
     applying_us: AtomicU64,
 }
 
@@ -34,6 +36,7 @@ impl EntryTimer {
             is_durable,
             flushed: Mutex::new([None; _]),
             applied: Mutex::new([None; _]),
+            ran: Mutex::new([const { None }; _]),
             applying_us: AtomicU64::new(0),
         }
     }
@@ -46,6 +49,20 @@ impl EntryTimer {
     /// Whether one of the latest entries waits for no flush. Only a hint: it does not see truncations.
     pub fn is_flushed(&self, index: u64) -> bool {
         !self.is_durable || find(&self.flushed, index).is_some()
+    }
+
+    /// Runs `apply`. With a timer, it notes how long each write of the entry takes.
+    pub fn measure<T>(timer: Option<&Self>, index: u64, apply: impl FnOnce() -> T) -> T {
+        let Some(timer) = timer else { return apply() };
+        let (applied, times) = trace::measure(apply);
+        timer.ran.lock()[index as usize % ENTRIES_KEPT] = Some((index, times));
+        applied
+    }
+
+    /// Takes what `measure` has noted; nothing if that is forgotten.
+    pub fn take_run_times(&self, index: u64) -> RunTimes {
+        let noted = self.ran.lock()[index as usize % ENTRIES_KEPT].take_if(|(of, _)| *of == index);
+        noted.map(|(_, times)| times).unwrap_or_default()
     }
 
     pub fn on_applied(&self, index: u64, began: Instant, ended: Instant) {

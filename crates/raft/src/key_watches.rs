@@ -2,11 +2,13 @@
 //! no change: apply reports under the machine's write lock. The leader also reports pushes as it queues them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_base::trace;
 use raftcache_core::redis::blocking_command::pushed_elements;
 use raftcache_core::redis::pops::is_pop;
 use raftcache_core::shard::watcher::Watcher;
@@ -158,5 +160,9 @@ impl Watcher for ShardWatchers {
     fn left(&self, slots: &SlotSet) {
         self.0.left(slots);
         self.1.left(slots);
+    }
+
+    fn ran(&self, operations: Range<usize>) {
+        trace::lap(operations);
     }
 }

@@ -21,6 +21,7 @@ use futures_util::future::BoxFuture;
 use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
+use raftcache_base::trace::measure_reads;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::shard::keyspace::hash_key;
@@ -495,7 +496,8 @@ impl ShardGroup {
                     self.touch(keys);
                 }
             };
-            let mut answers = machine.read_all_lazily(queries, began_ms, !late.skips_touches, touch, &mut late.list)?;
+            let read = || machine.read_all_lazily(queries, began_ms, !late.skips_touches, touch, &mut late.list);
+            let mut answers = measure_reads(queries, read)?;
             if is_locked {
                 refuse_locked(machine, queries, &mut answers, late);
             }
@@ -522,7 +524,8 @@ impl ShardGroup {
                 true => self.touch(keys),
                 false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
             };
-            let answers = machine.read_all_lazily(queries, 0, true, touch, &mut late.list);
+            let read = || machine.read_all_lazily(queries, 0, true, touch, &mut late.list);
+            let answers = measure_reads(queries, read);
             let freshness =
                 Freshness { term, index, age_ms, version: shown_version(machine, queries) };
             let answers = answers.expect("nothing is due before the beginning of time");

@@ -118,6 +118,8 @@ pub(crate) struct Inner<G> {
     key_census: KeyCensus,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(crate) backing_up: Arc<tokio::sync::Mutex<()>>,
+    /// Held during the walk of a shard's keys, so that walks take at most one core.
+    pub(crate) walking: tokio::sync::Mutex<()>,
 }
 
 impl<G: LocalGroup> Service<G> {
@@ -189,6 +191,7 @@ impl<G: LocalGroup> Service<G> {
             metrics: Arc::clone(&metrics),
             key_census: KeyCensus::default(),
             backing_up: Arc::default(),
+            walking: tokio::sync::Mutex::default(),
         };
         Service { inner: Arc::new(inner) }
     }

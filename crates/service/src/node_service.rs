@@ -62,6 +62,9 @@ pub trait NodeService: Admin {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 
+    /// Answers the status frame of a peer that follows `TOP_TAG`.
+    async fn serve_top(&self, question: &[u8]) -> Result<Bytes, PeerRefusal>;
+
     async fn shutdown(&self);
 }
 
@@ -121,6 +124,10 @@ impl NodeService for Service<ShardGroup> {
             payload.len(),
             Box::pin(async move { service.handle_forward(from, group, payload).await }),
         )
+    }
+
+    async fn serve_top(&self, question: &[u8]) -> Result<Bytes, PeerRefusal> {
+        self.inner.serve_top(question).await
     }
 
     async fn shutdown(&self) {

@@ -347,8 +347,9 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
             "{method}"
         );
     }
-    assert_eq!(http(node, "app", "GET /admin/hot-keys", "").await.0, 403);
-    assert_eq!(http(node, "app", "GET /admin/circuit-breakers", "").await.0, 403);
+    for path in ["hot-keys", "circuit-breakers", "top/time", "top/memory"] {
+        assert_eq!(http(node, "app", &format!("GET /admin/{path}"), "").await.0, 403, "{path}");
+    }
     let scanned = http(node, "app", "GET /cache", "").await.1;
     assert!(scanned.contains("mine") && !scanned.contains("theirs"), "{scanned}");
     let script = r#"{"args": ["eval", "return redis.call('del', 'theirs')", "0"]}"#;

@@ -31,6 +31,8 @@ pub async fn all(node: &OneNode) {
         "/debug/pprof/threads",
         "/admin/placement",
         "/admin/slowlog",
+        "/admin/top/time",
+        "/admin/top/memory",
         "/admin/events",
         "/admin/history",
         "/keys",
@@ -70,7 +72,9 @@ pub async fn all(node: &OneNode) {
         assert_eq!(shard["replicas"][0]["lag"], 0);
     }
     console(http).await;
-    http.get("/admin/slowlog?count=many").await.names("count");
+    for query in ["slowlog?count=many", "top/time?count=0", "top/memory?count=101"] {
+        http.get(&format!("/admin/{query}")).await.names("count");
+    }
     http.call("DELETE", "/admin/slowlog?count=1", &[], "").await.is(400, "invalid_argument");
     assert_eq!(http.call("DELETE", "/admin/slowlog", &[], "").await.status, 204);
     dry_runs(http, shards[1]["slots"].as_u64().unwrap()).await;

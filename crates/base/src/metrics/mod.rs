@@ -7,6 +7,7 @@ pub mod counter_history;
 pub mod denials;
 pub mod event_log;
 pub mod heap;
+pub mod heaviest;
 pub mod legacy;
 pub mod node_counters;
 pub mod oversized;
@@ -14,6 +15,7 @@ pub mod peer_metrics;
 pub mod process;
 pub mod pubsub_metrics;
 mod registrar;
+pub mod time_ledger;
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -31,6 +33,7 @@ use self::oversized::OversizedRequests;
 use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
 pub use self::registrar::{Description, MetricDescriptor, Registrar, Section, WithZeros};
+use self::time_ledger::TimeLedger;
 use crate::log_backup::BackupReaders;
 use crate::metric_set;
 use crate::runtime::interruptions::Interruptions;
@@ -68,6 +71,7 @@ metric_set! {
         pub interruptions: Arc<Interruptions> = Arc::default();
         pub history: Arc<CounterHistory> = Arc::default();
         pub backup_readers: Arc<BackupReaders> = Arc::default();
+        pub time_ledger: Arc<TimeLedger> = Arc::default();
         /// The running version.
         #[metric(Section::Process, "1")]
         build: IntGaugeVec = r.gauges("build_info", "1; the version is a label", &["version"]);
@@ -157,6 +161,7 @@ impl Metrics {
     /// Every metric that has a value, under each of its names.
     pub fn gather(&self) -> Vec<MetricFamily> {
         self.budgets.update_gauges();
+        self.time_ledger.collect();
         let mut families = self.registrar.registry.gather();
         let common = families.iter().filter_map(|family| {
             let name = family.name().strip_prefix(PREFIX)?.strip_prefix('_')?;

@@ -1,5 +1,9 @@
 //! The latest slow requests of a node, over all protocols.
+//!
+//! One slow command makes hundreds of others wait. So the *causes*, which ran for the threshold, are kept apart from the
+//! requests that only waited, and have the first claim on the log and on each listing.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -84,11 +88,18 @@ pub struct SlowRequest {
     pub user: Option<String>,
     pub trace_id: Option<u128>,
     pub last_wait: Option<Wait>,
+    /// See `Timeline::ran_ns`.
+    pub ran_ns: u64,
 }
 
 impl SlowRequest {
     pub fn duration_us(&self) -> u32 {
         micros(self.summary.arrived, self.summary.ended)
+    }
+
+    /// The part of the duration in which it ran. Its parts on several shards may have run at the same time.
+    pub fn ran_us(&self) -> u32 {
+        u32::try_from(self.ran_ns / 1_000).unwrap_or(u32::MAX).min(self.duration_us())
     }
 
     /// Names and microseconds, which add up to the duration.
@@ -119,17 +130,34 @@ pub struct SlowLog {
 
 #[derive(Debug)]
 struct SlowEntries {
-    /// Newest first. Invariant: at most `entries_max`.
-    entries: VecDeque<SlowEntry>,
+    /// Newest first. Invariant: with `waiters`, at most `entries_max`.
+    causes: VecDeque<SlowEntry>,
+    waiters: VecDeque<SlowEntry>,
     entries_max: usize,
     next_id: u64,
+}
+
+/// Divides `places` among so many causes and waiters. The waiters may claim a quarter, or old causes would hide a slow disk
+/// for ever.
+pub fn causes_first(places: usize, causes: usize, waiters: usize) -> (usize, usize) {
+    let causes = causes.min(places - waiters.min(places / 4));
+    (causes, waiters.min(places - causes))
+}
+
+impl SlowEntries {
+    fn trim(&mut self) {
+        let (causes, waiters) =
+            causes_first(self.entries_max, self.causes.len(), self.waiters.len());
+        self.causes.truncate(causes);
+        self.waiters.truncate(waiters);
+    }
 }
 
 impl SlowLog {
     pub(super) fn new(settings: SlowLogSettings, counted: IntCounter) -> Self {
         let threshold_us = i64::try_from(settings.threshold.as_micros()).unwrap_or(i64::MAX).into();
-        let ring =
-            SlowEntries { entries: VecDeque::new(), entries_max: settings.entries_max, next_id: 0 };
+        let (causes, waiters) = Default::default();
+        let ring = SlowEntries { causes, waiters, entries_max: settings.entries_max, next_id: 0 };
         SlowLog { threshold_us, ring: Mutex::new(ring), counted }
     }
 
@@ -141,23 +169,34 @@ impl SlowLog {
 
     pub fn push(&self, request: SlowRequest) {
         self.counted.inc();
+        let is_cause = self.is_slow(Duration::from_micros(request.ran_us().into()));
         let ring = &mut *self.ring.lock();
-        ring.entries.push_front((ring.next_id, request));
-        ring.entries.truncate(ring.entries_max);
+        let entries = if is_cause { &mut ring.causes } else { &mut ring.waiters };
+        entries.push_front((ring.next_id, request));
+        ring.trim();
         ring.next_id += 1;
     }
 
-    /// Newest first.
+    /// The newest causes and waiters, as `causes_first` divides `count`. Newest first.
     pub fn newest(&self, count: usize) -> Vec<SlowEntry> {
-        self.ring.lock().entries.iter().take(count).cloned().collect()
+        let ring = self.ring.lock();
+        let (causes, waiters) = causes_first(count, ring.causes.len(), ring.waiters.len());
+        let entries = ring.causes.iter().take(causes).chain(ring.waiters.iter().take(waiters));
+        let mut entries = Vec::from_iter(entries.cloned());
+        drop(ring);
+        entries.sort_by_key(|(id, _)| Reverse(*id));
+        entries
     }
 
     pub fn count(&self) -> usize {
-        self.ring.lock().entries.len()
+        let ring = self.ring.lock();
+        ring.causes.len() + ring.waiters.len()
     }
 
     pub fn reset(&self) {
-        self.ring.lock().entries.clear();
+        let mut ring = self.ring.lock();
+        ring.causes.clear();
+        ring.waiters.clear();
     }
 
     #[inline]
@@ -177,6 +216,6 @@ impl SlowLog {
         assert!(entries_max <= SLOW_ENTRIES_MAX, "the caller checks the range");
         let mut ring = self.ring.lock();
         ring.entries_max = entries_max;
-        ring.entries.truncate(entries_max);
+        ring.trim();
     }
 }

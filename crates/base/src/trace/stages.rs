@@ -69,12 +69,14 @@ pub struct EntryTimes {
     pub apply_us: u32,
 }
 
-/// The times of a forwarded frame. All its operations share them.
+/// The times of a forwarded frame.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameTimes {
     pub sent: Instant,
     /// All 0 in a cluster of level 1.
     pub served: ServedTimes,
+    /// The time that the operations of one caller ran.
+    pub ran_ns: u64,
 }
 
 /// A request's wait for another task or node.

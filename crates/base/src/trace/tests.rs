@@ -47,7 +47,7 @@ fn stages_add_up_to_the_duration_whatever_the_peer_says() {
     let start = now();
     let at = |us| start + Duration::from_micros(us);
     let stages = |served| {
-        let frame = Some(FrameTimes { sent: at(6), served });
+        let frame = Some(FrameTimes { sent: at(6), served, ran_ns: 0 });
         let kind = WaitKind::Forward { to: NodeId(2), shard: ShardId(0), span_id: 0, frame };
         let times =
             StageTimes::of_request([at(0), at(1), at(100)], Some(&Wait { began: at(3), kind }));
@@ -73,6 +73,59 @@ fn stages_add_up_to_the_duration_whatever_the_peer_says() {
         format!("{here} forward=42 batch_wait=4 script=5 flush=20 replicate=10 apply=6 execute=7 ")
     );
     assert_eq!(stages(ServedTimes([u32::MAX; 8])), format!("{here} batch_wait=94 "));
+}
+
+#[test]
+fn waiters_displace_no_cause_from_three_quarters_of_the_log() {
+    let (tracer, arrived) = (tracer("", 0), now());
+    let push = |command, ran_ns| {
+        let summary = RequestSummary {
+            protocol: "resp",
+            command,
+            operations: 1,
+            client: None,
+            outcome: "ok",
+            error: None,
+            arrived,
+            started: arrived,
+            ended: arrived + Duration::from_secs(1),
+        };
+        tracer.slow_log.push(SlowRequest {
+            summary,
+            time_ms: 0,
+            key: None,
+            client_name: String::new(),
+            user: None,
+            trace_id: None,
+            last_wait: None,
+            ran_ns,
+        });
+    };
+    let listed = |count| {
+        let entries = tracer.slow_log.newest(count);
+        assert!(entries.is_sorted_by(|a, b| a.0 > b.0));
+        let scripts = entries.iter().filter(|(_, entry)| entry.summary.command == "eval").count();
+        (scripts, entries.len() - scripts)
+    };
+    push("eval", 10_000_000);
+    (0..1_000).for_each(|_| push("set", 9_999_000));
+    assert_eq!([listed(1), listed(10), listed(usize::MAX)], [(1, 0), (1, 9), (1, 127)]);
+    (0..1_000).for_each(|_| push("eval", 10_000_000));
+    (0..1_000).for_each(|_| push("set", 0));
+    assert_eq!([listed(10), listed(usize::MAX)], [(8, 2), (96, 32)]);
+}
+
+#[tokio::test]
+async fn a_run_time_keeps_its_position_through_a_part_of_its_request() {
+    let entry = RunShares::new(run_times(1_500, [(1, 400), (3, 600)].into()), 5);
+    let work = pin!(async {
+        at_positions(&[4, 7, 9], async { entry.share(2..5).report() }).await;
+        tokio::task::yield_now().await;
+        entry.share(0..1).report();
+    });
+    let mut timeline = Timeline::default();
+    let ((), own_ns) = own_times(pin!(timeline.follow(work))).await;
+    assert_eq!((timeline.ran_ns, own_ns), (1_000, [(7, 600)].into()));
 }
 
 #[test]

@@ -19,8 +19,14 @@ use crate::runtime::clock::{Instant, now};
 pub(super) const WAITS_MAX: u64 = 64;
 
 thread_local! {
-    /// The last wait that ended in the current poll.
-    static LAST: Cell<Option<Wait>> = const { Cell::new(None) };
+    static POLLED: PollReports = const { PollReports { last: Cell::new(None), ran_ns: Cell::new(0) } };
+}
+
+/// What the current poll has reported.
+struct PollReports {
+    /// The last wait that ended.
+    last: Cell<Option<Wait>>,
+    ran_ns: Cell<u64>,
 }
 
 tokio::task_local! {
@@ -61,6 +67,8 @@ impl Sampled {
 #[derive(Debug, Default)]
 pub struct Timeline {
     pub last: Option<Wait>,
+    /// The time that its operations ran, over all shards and attempts.
+    pub ran_ns: u64,
     pub(super) sampled: Option<Arc<Sampled>>,
 }
 
@@ -72,15 +80,19 @@ impl Timeline {
 
     #[inline]
     fn poll<F: Future>(&mut self, work: Pin<&mut F>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        LAST.set(None);
-        let polled = match &self.sampled {
-            None => work.poll(cx),
-            Some(sampled) => SAMPLED.sync_scope(Arc::clone(sampled), || work.poll(cx)),
-        };
-        if let last @ Some(_) = LAST.take() {
-            self.last = last;
-        }
-        polled
+        POLLED.with(|reports| {
+            reports.last.set(None);
+            reports.ran_ns.set(0);
+            let polled = match &self.sampled {
+                None => work.poll(cx),
+                Some(sampled) => SAMPLED.sync_scope(Arc::clone(sampled), || work.poll(cx)),
+            };
+            if let last @ Some(_) = reports.last.get() {
+                self.last = last;
+            }
+            self.ran_ns = self.ran_ns.saturating_add(reports.ran_ns.get());
+            polled
+        })
     }
 
     /// `None` if the request is not sampled.
@@ -94,9 +106,15 @@ impl Timeline {
 #[inline]
 pub fn report(began: Instant, kind: WaitKind) {
     let wait = Wait { began, kind };
-    LAST.set(Some(wait));
+    POLLED.with(|reports| reports.last.set(Some(wait)));
     // An error means that the request is not sampled.
     let _ = SAMPLED.try_with(|sampled| sampled.push(wait));
+}
+
+/// Reports that operations of the current request have run so long. Has no effect outside `Timeline::follow`.
+#[inline]
+pub fn report_ran(ns: u64) {
+    POLLED.with(|reports| reports.ran_ns.set(reports.ran_ns.get().saturating_add(ns)));
 }
 
 /// Reports a wait of the current request in `stage` that has just ended. For rare waits: it reads the clock.

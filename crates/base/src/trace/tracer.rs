@@ -75,6 +75,7 @@ impl Tracer {
     pub fn begin(&self, traceparent: Option<&str>) -> Timeline {
         Timeline {
             last: None,
+            ran_ns: 0,
             sampled: self.ratio.and_then(|ratio| self.sample(ratio, traceparent)),
         }
     }

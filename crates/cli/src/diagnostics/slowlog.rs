@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Method;
 use raftcache_admin_model::{SlowLogPage, SlowLogRow};
+use raftcache_base::trace::causes_first;
 use raftcache_core::types::NodeId;
 use serde::Serialize;
 
@@ -23,7 +24,7 @@ pub struct Args {
     /// List the entries, or remove them
     #[arg(value_enum, ignore_case = true, default_value = "get")]
     action: SlowLogAction,
-    /// Number of entries to list, newest first
+    /// Number of entries to list. Those that ran long come first, then those that only waited, each newest first
     #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
     count: usize,
     /// Ask only this node
@@ -49,6 +50,9 @@ struct MergedLog {
 #[derive(Serialize)]
 struct MergedRow {
     node: NodeId,
+    /// It ran for the threshold of its node.
+    #[serde(skip)]
+    is_cause: bool,
     #[serde(flatten)]
     row: SlowLogRow,
 }
@@ -71,9 +75,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut log = MergedLog::default();
         for (node, answer) in nodes.iter().map(|node| node.node).zip(answers) {
             match answer {
-                Ok(rows) => {
+                Ok(page) => {
                     log.nodes.push(node);
-                    log.entries.extend(rows.into_iter().map(|row| MergedRow { node, row }));
+                    log.entries.extend(page.into_iter().flat_map(rows));
                 }
                 Err(error) if error.is::<exit::Error>() => return Err(error),
                 Err(error) => eprintln!("warning: node {}: {error:#}", node.0),
@@ -82,8 +86,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         if log.nodes.is_empty() {
             bail!(exit::Error::Unavailable("no node answered on its HTTP port".to_owned()));
         }
-        log.entries.sort_by_key(|entry| Reverse(entry.row.time_ms));
-        log.entries.truncate(count);
+        log.entries = select(log.entries, count);
         let text = |log: &MergedLog| match action {
             SlowLogAction::Get => table(&log.entries),
             SlowLogAction::Reset => {
@@ -99,24 +102,39 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
+fn rows(page: SlowLogPage) -> impl Iterator<Item = MergedRow> {
+    let SlowLogPage { node, threshold_us, entries } = page;
+    let is_long = move |ran_us: u32| i64::from(ran_us) >= threshold_us;
+    entries.into_iter().map(move |row| MergedRow {
+        node,
+        is_cause: row.ran_us.is_some_and(is_long),
+        row,
+    })
+}
+
+/// Chooses among the entries of all nodes as each node does among its own.
+fn select(mut entries: Vec<MergedRow>, count: usize) -> Vec<MergedRow> {
+    entries.sort_by_key(|entry| Reverse(entry.row.time_ms));
+    let (causes, waiters): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.is_cause);
+    let shown = causes_first(count, causes.len(), waiters.len());
+    causes.into_iter().take(shown.0).chain(waiters.into_iter().take(shown.1)).collect()
+}
+
+/// `None` after a reset.
 async fn ask(
     target: &Target,
     addr: &str,
     action: SlowLogAction,
     count: usize,
-) -> anyhow::Result<Vec<SlowLogRow>> {
+) -> anyhow::Result<Option<SlowLogPage>> {
     let (method, path) = match action {
         SlowLogAction::Get => (Method::GET, format!("/admin/slowlog?count={count}")),
         SlowLogAction::Reset => (Method::DELETE, "/admin/slowlog".to_owned()),
     };
     let (code, body) = target.http().call(addr, method, &path, Bytes::new()).await?;
     match code {
-        200 => {
-            let page: SlowLogPage = serde_json::from_slice(&body)
-                .with_context(|| format!("{addr} sent no slow log"))?;
-            Ok(page.entries)
-        }
-        204 => Ok(Vec::new()),
+        200 => serde_json::from_slice(&body).with_context(|| format!("{addr} sent no slow log")),
+        204 => Ok(None),
         401 | 403 => bail!(exit::Error::Usage(format!(
             "{addr} answered {code}: the slow log needs a user with @admin"
         ))),
@@ -130,24 +148,29 @@ fn table(entries: &[MergedRow]) -> String {
         return "no slow requests\n".to_owned();
     }
     let ms = |us: u32| format!("{:.2}ms", f64::from(us) / 1e3);
-    let cells = |MergedRow { node, row }: &MergedRow| {
+    let cells = |MergedRow { node, row, .. }: &MergedRow| {
         let mut stages: Vec<_> = row.stages.iter().collect();
         stages.sort_by_key(|stage| Reverse(stage.duration_us));
         let longest = stages
             .iter()
             .take(STAGES_SHOWN)
             .map(|stage| format!("{} {}", stage.name, ms(stage.duration_us)));
+        let client = [&row.client, row.user.as_deref().unwrap_or(""), &row.client_name];
+        let client = Vec::from_iter(client.into_iter().filter(|part| !part.is_empty())).join(" ");
         vec![
             render::utc(row.time_ms),
             node.0.to_string(),
             ms(row.duration_us),
+            row.ran_us.map_or("-".to_owned(), ms),
             format!("{} {}", row.protocol, row.command),
-            // A key must not control the terminal.
+            // A key or a name must not control the terminal.
             row.key.as_ref().map_or("-".to_owned(), |key| key.escape_debug().to_string()),
+            client.escape_debug().to_string(),
             row.error.as_ref().unwrap_or(&row.outcome).clone(),
             longest.collect::<Vec<_>>().join(", "),
         ]
     };
-    let head = ["TIME", "NODE", "DURATION", "COMMAND", "KEY", "RESULT", "LONGEST STAGES"];
+    let head =
+        ["TIME", "NODE", "DURATION", "RAN", "COMMAND", "KEY", "CLIENT", "RESULT", "LONGEST STAGES"];
     render::aligned(&head, entries.iter().map(cells).collect())
 }

@@ -75,6 +75,8 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         .route("/admin/controller/recover", post(admin::orders::recover))
         .route("/admin/shards/recover", post(admin::orders::recover_shard))
         .route("/admin/slowlog", get(admin::slowlog::list).delete(admin::slowlog::reset))
+        .route("/admin/top/time", get(admin::top::time))
+        .route("/admin/top/memory", get(admin::top::memory))
         .route("/admin/slots", post(admin::orders::change_slots))
         .route("/admin/events", get(admin::timeline::events))
         .route("/admin/history", get(admin::timeline::history))

@@ -47,7 +47,9 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/controller/recover"
         | "/admin/shards/recover"
         | "/admin/upgrade/finish" => Category::Admin(None),
-        "/admin/circuit-breakers" | "/admin/hot-keys" => Category::Admin(Some(Access::READ)),
+        "/admin/circuit-breakers" | "/admin/hot-keys" | "/admin/top/time" | "/admin/top/memory" => {
+            Category::Admin(Some(Access::READ))
+        }
         "/admin/follow/start" => Category::Admin(Some(Access::WRITE)),
         "/admin/follow/stop" | "/admin/follow/promote" => Category::Admin(None),
         "/admin/doctor" | "/admin/log-level" => Category::Admin(None),

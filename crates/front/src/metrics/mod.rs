@@ -3,7 +3,7 @@
 pub mod status_counters;
 pub mod table_metrics;
 
-use prometheus::{HistogramVec, IntCounterVec, IntGauge, IntGaugeVec};
+use prometheus::{CounterVec, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec};
 use raftcache_base::metric_set;
 use raftcache_base::metrics::{MetricSet, Metrics, Registrar, Section, WithZeros as _};
 
@@ -15,6 +15,22 @@ metric_set! {
         #[metric(Section::Requests, "seconds")]
         pub request_seconds: HistogramVec =
             r.latencies("request_duration_seconds", "Request latency in seconds", &["operation", "outcome"]);
+        /// Executed commands of this node's Redis clients. `command` is the name in `INFO commandstats`, such as `get` or
+        /// `config|set`. Unknown commands are not counted.
+        #[metric(Section::Requests, "commands")]
+        pub redis_calls: IntCounterVec = r.counters("redis_commands_total", "Redis commands executed", &["command"]);
+        /// Redis commands that were refused, or answered with an error.
+        #[metric(Section::Requests, "commands")]
+        pub redis_errors: IntCounterVec =
+            r.counters("redis_command_errors_total", "Redis commands that got an error", &["command"]);
+        /// The time that Redis commands [ran](../operate/diagnose.md#find-the-culprit), on whichever node.
+        #[metric(Section::Requests, "seconds")]
+        pub redis_run_seconds: CounterVec =
+            r.float_counters("redis_command_run_seconds_total", "Time that Redis commands ran", &["command"]);
+        /// The rest of their time until the reply, without that of blocking. The commands of a pipeline share it.
+        #[metric(Section::Requests, "seconds")]
+        pub redis_wait_seconds: CounterVec =
+            r.float_counters("redis_command_wait_seconds_total", "Time that Redis commands waited", &["command"]);
         /// Open client connections: `grpc`, `http` or `resp` (Redis).
         #[metric(Section::Connections, "connections")]
         pub connections: IntGaugeVec = r.gauges("active_connections", "Open client connections", &["protocol"]);

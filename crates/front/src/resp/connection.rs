@@ -321,11 +321,11 @@ impl RespConnection {
         self.follow_subscriptions();
         self.activity.set_protected(self.session.no_evict);
         self.resumed = now();
-        let took = self.resumed - began;
+        let (took, ran_ns) = (self.resumed - began, client.take_ran_ns());
         if self.batches_until_busy > 0 && took >= BUSY_BATCH_TIME {
             self.batches_until_busy = 0;
         }
-        client.update(|state| state.usage.take_batch(&mut self.session.usage, took));
+        client.update(|state| state.usage.take_batch(&mut self.session.usage, took, ran_ns));
     }
 
     /// Starts to write, unless more replies are about to follow.

@@ -328,15 +328,10 @@ impl<M: StateMachine> StateStore<M> {
             // Dropped before the lock, so that every reader of a partial entry sees it.
             let _guard = OnPanic(|| on_panic(&self.broken, self.marker.as_ref(), index));
             let counted = self.counted.as_deref().filter(|_| own);
-            apply_locked(
-                &mut *state,
-                self.key,
-                &self.tier,
-                &self.digests,
-                counted,
-                entry,
-                M::apply_if_short,
-            )?
+            let (key, tier, digests) = (self.key, &self.tier, &self.digests);
+            EntryTimer::measure(self.timer.as_deref().filter(|_| own), index, || {
+                apply_locked(&mut *state, key, tier, digests, counted, entry, M::apply_if_short)
+            })?
         };
         let Some((applied, dropped)) = result else { return Ok(None) };
         if let Some((timer, began)) = timed {
@@ -374,11 +369,13 @@ impl<M: StateMachine> StateStore<M> {
         let (tier, digests, broken) =
             (self.tier.clone(), Arc::clone(&self.digests), self.broken.clone());
         let counted = self.counted.as_ref().filter(|_| own).cloned();
-        let marker = self.marker.clone();
+        let (marker, timer) = (self.marker.clone(), self.timer.clone().filter(|_| own));
         let apply = move |state: &mut AppliedMachine<M>| {
             let (_turn, _guard) = (turn, OnPanic(|| on_panic(&broken, marker.as_ref(), index)));
             let always = |machine: &mut M, index, payload| machine.apply(index, payload).map(Some);
-            apply_locked(state, key, &tier, &digests, counted.as_deref(), &entry, always)
+            EntryTimer::measure(timer.as_deref(), index, || {
+                apply_locked(state, key, &tier, &digests, counted.as_deref(), &entry, always)
+            })
         };
         let (applied, dropped) =
             self.shared.write_long(apply).await?.expect("`always` declines nothing");

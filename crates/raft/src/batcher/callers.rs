@@ -1,7 +1,8 @@
 //! Hands the replies of an entry to its callers.
 
 use raftcache_base::runtime::clock::Instant;
-use raftcache_base::trace::EntryTimes;
+use raftcache_base::trace::{EntryTimes, RunShare, RunShares};
+use raftcache_core::codec::forward_timing::RunTimes;
 use raftcache_core::types::{Error, Reply, Write};
 use tokio::sync::oneshot;
 
@@ -11,9 +12,9 @@ use super::script_entry::ScriptOrder;
 pub(super) type UnitSender = oneshot::Sender<Result<UnitReplies, Error>>;
 
 pub(super) enum UnitReplies {
-    Final(Vec<Reply>, Option<EntryTimes>),
+    Final(Vec<Reply>, Option<EntryTimes>, RunShare),
     /// Some replies are `NeedsLong`, so the unit gets its writes back.
-    Unfinished(Box<(Vec<Write>, Vec<Reply>)>),
+    Unfinished(Box<(Vec<Write>, Vec<Reply>, RunShare)>),
 }
 
 /// The callers of one entry.
@@ -32,20 +33,30 @@ pub(super) struct Callers {
 
 impl Callers {
     /// `replies` are those of an entry of `term`.
-    pub(super) fn reply(self, term: u64, mut replies: Vec<Reply>, times: Option<EntryTimes>) {
+    pub(super) fn reply(
+        self,
+        term: u64,
+        mut replies: Vec<Reply>,
+        times: Option<EntryTimes>,
+        mut ran: RunTimes,
+    ) {
         let mut writes = self.writes.filter(|_| replies.iter().any(needs_long));
         if let Some(order) = self.order {
             writes = writes.map(|writes| order.by_caller(writes));
+            ran = order.add_script_times(ran);
             replies = order.restore(term, replies);
         }
+        let (shares, mut first) = (RunShares::new(ran, replies.len()), 0);
         let (mut replies, mut writes) = (replies.into_iter(), writes.map(Vec::into_iter));
         for (count, caller) in self.waiting {
             let own: Vec<Reply> = replies.by_ref().take(count).collect();
+            let share = shares.share(first..first + count);
+            first += count;
             let unit = match writes.as_mut().map(|writes| Vec::from_iter(writes.take(count))) {
                 Some(writes) if own.iter().any(needs_long) => {
-                    UnitReplies::Unfinished(Box::new((writes, own)))
+                    UnitReplies::Unfinished(Box::new((writes, own, share)))
                 }
-                _ => UnitReplies::Final(own, times),
+                _ => UnitReplies::Final(own, times, share),
             };
             // A caller whose deadline passed is gone.
             let _ = caller.send(Ok(unit));

@@ -98,7 +98,7 @@ impl BatchQueue {
 
 fn vote_of(replies: UnitReplies) -> Result<Response, Error> {
     let mut replies = match replies {
-        UnitReplies::Final(replies, _) => replies,
+        UnitReplies::Final(replies, ..) => replies,
         UnitReplies::Unfinished(unit) => unit.1,
     };
     match replies.pop() {

@@ -7,6 +7,7 @@
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::heavy;
+use raftcache_base::trace;
 use raftcache_core::codec::log_record::{encode_batch, write_bytes};
 use raftcache_core::codec::part_record::{ShardEntry, needs_parts};
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, FRAME_BYTES_MAX};
@@ -163,8 +164,8 @@ impl BatchQueue {
                     replies[at] = Reply::Refused(refusal);
                     continue;
                 }
-                replies[at] = match self.enqueue_long(vec![write], EntryForm::Long, deadline).await
-                {
+                let again = self.enqueue_long(vec![write], EntryForm::Long, deadline);
+                replies[at] = match trace::at_positions(&[at], again).await {
                     Ok(mut again) => again.pop().expect("one reply for each write"),
                     // The others were applied, so the unit must not be rejected as a whole (INV-5).
                     Err(error) if has_others && error.outcome() == Outcome::Rejected => {

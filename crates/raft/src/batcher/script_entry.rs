@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_core::codec::forward_timing::RunTimes;
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
@@ -53,6 +54,8 @@ pub(super) struct ScriptOrder {
     published: ScriptMessages,
     /// The term and the applied index that the scripts ran on.
     ran_on: (u64, u64),
+    /// How long each script ran.
+    scripts_ns: Vec<u64>,
 }
 
 impl ScriptOrder {
@@ -63,6 +66,16 @@ impl ScriptOrder {
             self.published.attach(self.ran_on.1 + 1, &mut replies);
         }
         interleave(&self.is_script, replies)
+    }
+
+    /// Adds the scripts' time to that of applying their entry, in the order of the callers.
+    pub(super) fn add_script_times(&self, applied: RunTimes) -> RunTimes {
+        let of = |at: usize| {
+            applied.own_ns.get(&at).unwrap_or(&0) + self.scripts_ns.get(at).unwrap_or(&0)
+        };
+        let by_caller = interleave(&self.is_script, (0..self.is_script.len()).map(of).collect());
+        let own_ns = by_caller.into_iter().enumerate().filter(|(_, ns)| *ns > 0).collect();
+        RunTimes { shared_ns: applied.shared_ns, own_ns }
     }
 
     /// Puts the writes of the entry into the order of the callers.
@@ -221,7 +234,8 @@ impl Batcher {
             writes: scripts,
         };
         let began = now();
-        let mut run = match self.scripts.run(ScriptBatch { after_index, batch }).await {
+        let (mut run, scripts_ns) = match self.scripts.run(ScriptBatch { after_index, batch }).await
+        {
             Ok(run) => run,
             // Nothing was proposed, and the writes beside the scripts are not to blame: their senders retry.
             Err(_) if !others.is_empty() => return Err(Reason::ScriptNotRun.into()),
@@ -237,6 +251,7 @@ impl Batcher {
         run.touches.into_iter().for_each(|hash| self.touches.push(hash));
         run.writes.extend(others);
         let ran_on = (stamp.term, after_index);
-        Ok((run.writes, ScriptOrder { is_script, published: run.published, ran_on }, run.is_long))
+        let order = ScriptOrder { is_script, published: run.published, ran_on, scripts_ns };
+        Ok((run.writes, order, run.is_long))
     }
 }

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::trace;
+use raftcache_core::codec::forward_timing::RunTimes;
 use raftcache_core::shard::machine::{LateAnswer, Machine};
 use raftcache_core::shard::tiered::PinnedValue;
 use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
@@ -95,9 +97,18 @@ impl LateAnswers {
                 return Box::pin(finish_large(replica, self.list, answers, deadline)).await;
             }
         }
-        self.list.into_iter().for_each(|late| late.finish(answers));
+        trace::report_batch(finish_all(self.list, answers, usize::MAX));
         Ok(())
     }
+}
+
+fn finish_all(list: Vec<LateAnswer>, answers: &mut [Answer], reply_bytes_max: usize) -> RunTimes {
+    let finish = |late: LateAnswer| {
+        let at = late.index();
+        late.finish_within(answers, reply_bytes_max);
+        trace::lap(at..at + 1);
+    };
+    trace::measure(|| list.into_iter().for_each(finish)).1
 }
 
 /// A long call knows only the size of its collections, of which it may return a small part.
@@ -119,11 +130,11 @@ async fn finish_large(
     }
     let mut copy = answers.to_vec();
     let build = move |memory_bytes: usize| {
-        list.into_iter()
-            .for_each(|late| late.finish_within(&mut copy, memory_bytes / CALL_MEMORY_FACTOR));
-        copy
+        let times = finish_all(list, &mut copy, memory_bytes / CALL_MEMORY_FACTOR);
+        (copy, times)
     };
-    let mut built = replica.build_reply(bytes, has_call, deadline, build).await?;
+    let (mut built, times) = replica.build_reply(bytes, has_call, deadline, build).await?;
+    trace::report_batch(times);
     answers.swap_with_slice(&mut built);
     Ok(())
 }

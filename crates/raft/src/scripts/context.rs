@@ -1,6 +1,7 @@
 //! What scripts need of their node: an interpreter, a clock, `SCRIPT KILL`, counts of receivers, and metrics.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,11 +10,13 @@ use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntCounterVec};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::denials::{DenialLog, Requester};
+use raftcache_base::metrics::time_ledger::TimeLedger;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::script_calls::ScriptCalls;
 use raftcache_base::script_memory::ScriptMemory;
+use raftcache_base::trace;
 use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
@@ -88,6 +91,7 @@ pub struct ScriptContext<S = ()> {
     denials: Arc<DenialLog>,
     memory: Arc<ScriptMemory>,
     calls: Arc<ScriptCalls>,
+    ledger: Arc<TimeLedger>,
     /// parking_lot: the scripts and their task take turns.
     receivers: Mutex<ScriptReceivers>,
 }
@@ -118,6 +122,7 @@ impl<S> ScriptContext<S> {
             denials: Arc::clone(&metrics.denials),
             memory: Arc::clone(&metrics.budgets.scripts),
             calls: Arc::clone(&metrics.script_calls),
+            ledger: Arc::clone(&metrics.time_ledger),
             receivers: Mutex::default(),
         }
     }
@@ -138,7 +143,7 @@ impl<S> ScriptContext<S> {
 
     /// Runs `work` with this thread's interpreter. `None` after a panic, which the panic hook has logged.
     pub fn with_interpreter<T>(&self, work: impl FnOnce(&mut dyn Interpreter) -> T) -> Option<T> {
-        let mut vm = GrantedVm::new(VM.take().unwrap_or_default(), &self.memory);
+        let mut vm = GrantedVm::new(VM.take().unwrap_or_default(), &self.memory, &self.ledger);
         let result = catch_unwind(AssertUnwindSafe(|| work(&mut vm)));
         self.control.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
         VM.set(result.is_ok().then(|| vm.into_idle()));
@@ -207,6 +212,10 @@ impl<S> ScriptEnvironment for ScriptContext<S> {
             ScriptOutcome::Stopped(cause) => cause.name(),
         };
         self.outcomes.with_label_values(&[name]).inc();
+    }
+
+    fn on_ran(&self, requests: Range<usize>) {
+        trace::lap(requests);
     }
 
     fn on_postponed(&self, cause: &Postponed) {

@@ -5,8 +5,11 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_base::metrics::time_ledger::TimeLedger;
+use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::AFTER_BLOCKING;
 use raftcache_base::script_memory::{GrantAnswer, IdleBytes, MemoryGrant, ScriptMemory};
+use raftcache_base::trace::nanos;
 use raftcache_core::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost};
 use raftcache_core::types::{Command, RespValue};
 use raftcache_script::LuaVm;
@@ -39,6 +42,7 @@ impl Default for IdleVm {
 pub(crate) struct GrantedVm<'a> {
     idle: IdleVm,
     memory: &'a Arc<ScriptMemory>,
+    ledger: &'a TimeLedger,
     grant: Option<MemoryGrant>,
     /// The size for which a large `grant` was asked.
     asked_bytes: usize,
@@ -59,8 +63,15 @@ struct RequestMemory {
 }
 
 impl<'a> GrantedVm<'a> {
-    pub(crate) fn new(idle: IdleVm, memory: &'a Arc<ScriptMemory>) -> Self {
-        GrantedVm { idle, memory, grant: None, asked_bytes: 0, request: RequestMemory::default() }
+    pub(crate) fn new(idle: IdleVm, memory: &'a Arc<ScriptMemory>, ledger: &'a TimeLedger) -> Self {
+        GrantedVm {
+            idle,
+            memory,
+            ledger,
+            grant: None,
+            asked_bytes: 0,
+            request: RequestMemory::default(),
+        }
     }
 
     /// Ends the entry. An interpreter that the node has no room for loses its heap and its compiled scripts.
@@ -144,10 +155,14 @@ impl Interpreter for GrantedVm<'_> {
         // Other limits of the libraries follow the setting, and must not depend on the grant.
         let invocation =
             Invocation { memory_bytes_max: self.request.configured_bytes, ..invocation };
-        match self.request.is_provisional {
+        let began = now();
+        let result = match self.request.is_provisional {
             true => self.run_provisionally(invocation, host),
             false => self.idle.vm.run_within(invocation, self.request.left_bytes, host),
-        }
+        };
+        let ended = now();
+        self.ledger.add_script(ended, &invocation, nanos(began, ended));
+        result
     }
 
     fn grant_memory(&mut self, command: &Command, bytes_max: usize) -> usize {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
+use raftcache_base::trace::{self, RunShares};
 use raftcache_core::shard::machine::{Machine, ScriptBatch, ScriptsRun, ShardSource};
 use raftcache_core::shard::tiered::TieredValue;
 use raftcache_core::types::{Error, Write};
@@ -20,7 +21,9 @@ use crate::scripts::context::{
 };
 
 /// Scripts, and the results of their earlier run.
-type Job = (Arc<ScriptBatch>, Vec<Write>, oneshot::Sender<ScriptsRun>);
+type Job = (Arc<ScriptBatch>, Vec<Write>, oneshot::Sender<TimedRun>);
+/// With the nanoseconds that each script took.
+type TimedRun = (ScriptsRun, Vec<u64>);
 
 pub(crate) struct ScriptRunner {
     env: Arc<RunnerEnvironment>,
@@ -45,11 +48,11 @@ impl ScriptRunner {
     ///
     /// # Errors
     /// The thread cannot start, or has panicked. Nothing has changed.
-    pub(crate) async fn run(&mut self, scripts: ScriptBatch) -> Result<ScriptsRun, Error> {
+    pub(crate) async fn run(&mut self, scripts: ScriptBatch) -> Result<TimedRun, Error> {
         let scripts = Arc::new(scripts);
         let mut result = self.run_once(&scripts, Vec::new()).await;
         for _ in 0..RERUNS_MAX {
-            let Ok(run) = &mut result else { break };
+            let Ok((run, _)) = &mut result else { break };
             if self.env.confirm_receivers().await {
                 break;
             }
@@ -64,7 +67,7 @@ impl ScriptRunner {
         &mut self,
         scripts: &Arc<ScriptBatch>,
         earlier: Vec<Write>,
-    ) -> Result<ScriptsRun, Error> {
+    ) -> Result<TimedRun, Error> {
         let failed = Error::script_fault;
         if self.is_simulated {
             return self.env.run(scripts, &earlier).ok_or_else(interpreter_failed);
@@ -99,13 +102,16 @@ impl ScriptRunner {
 
 impl RunnerEnvironment {
     /// `None` after a panic.
-    fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<ScriptsRun> {
+    fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<TimedRun> {
         let began = now();
-        let run =
-            self.with_interpreter(|interpreter| scripts.run_after(earlier, self, interpreter));
+        let run = self.with_interpreter(|interpreter| {
+            trace::measure(|| scripts.run_after(earlier, self, interpreter))
+        });
         self.source.timer().on_scripts_run(began, now());
         drop(std::mem::take(&mut *self.control.overlay_memory.lock()));
-        run
+        let ((run, times), count) = (run?, scripts.batch.writes.len());
+        let shares = RunShares::new(times, count);
+        Some((run, (0..count).map(|at| shares.total_ns(at..at + 1)).collect()))
     }
 }
 

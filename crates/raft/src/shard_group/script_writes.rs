@@ -5,6 +5,7 @@ use std::sync::Arc;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::watch;
+use raftcache_base::trace;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{
@@ -105,11 +106,14 @@ impl ShardGroup {
                 break;
             }
             let writes = scripts.iter().map(|(_, write)| write.clone()).collect();
-            let again = match needs_assembly {
-                true => queue.write_reserved(writes, true, deadline).await,
-                false => queue.enqueue(writes, true, EntryForm::Shared, deadline).await,
+            let positions = Vec::from_iter(scripts.iter().map(|(at, _)| *at));
+            let again = async {
+                match needs_assembly {
+                    true => queue.write_reserved(writes, true, deadline).await,
+                    false => queue.enqueue(writes, true, EntryForm::Shared, deadline).await,
+                }
             };
-            match again {
+            match Box::pin(trace::at_positions(&positions, again)).await {
                 Ok(again) => {
                     scripts.iter().zip(again).for_each(|((at, _), reply)| replies[*at] = reply)
                 }

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
+use raftcache_admin_model::{
+    ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage, Verified,
+};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
+use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
@@ -18,6 +21,7 @@ use raftcache_raft::replica::Chunks;
 
 use crate::admin::import::{Import, Imported};
 use crate::admin::import_keys::{ImportBatch, ImportEffect};
+use crate::admin::memory_census::MemoryReport;
 use crate::admin::shard_recovery::RecoverShard;
 use crate::admin::start_following::StartFollowing;
 use crate::api::Execute;
@@ -132,6 +136,12 @@ pub trait Admin: Execute {
 
     /// The cluster's hot keys, as this node last merged them.
     fn hot_view(&self) -> Arc<HotView>;
+
+    /// The commands, scripts and clients that took the time of all nodes that reply, and the other nodes.
+    async fn top_time(&self) -> (TimeReport, Vec<MissingNode>);
+
+    /// The largest keys and prefixes, from a walk of all keys, and the nodes that could not take part.
+    async fn top_memory(&self) -> (MemoryReport, Vec<MissingNode>);
 
     /// This node's circuit breakers.
     fn breakers(&self) -> Breakers;

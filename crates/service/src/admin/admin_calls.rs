@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
+use raftcache_admin_model::{
+    ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage, Verified,
+};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
+use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::FollowOrder;
@@ -22,6 +25,7 @@ use raftcache_raft::replica::Chunks;
 use crate::admin::admin_api::Admin;
 use crate::admin::import::{Import, Imported};
 use crate::admin::import_keys::{ImportBatch, ImportEffect};
+use crate::admin::memory_census::MemoryReport;
 use crate::admin::shard_recovery::RecoverShard;
 use crate::admin::start_following::StartFollowing;
 use crate::api::Configure;
@@ -176,6 +180,14 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     fn hot_view(&self) -> Arc<HotView> {
         self.inner.hot_keys.view()
+    }
+
+    async fn top_time(&self) -> (TimeReport, Vec<MissingNode>) {
+        self.inner.top_time().await
+    }
+
+    async fn top_memory(&self) -> (MemoryReport, Vec<MissingNode>) {
+        self.inner.top_memory().await
     }
 
     fn breakers(&self) -> Breakers {

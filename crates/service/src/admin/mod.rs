@@ -6,6 +6,8 @@
 //! `backups` streams the snapshot of a shard. A restore writes the entries back through the write path of clients
 //! (`import`), as `raftcache import` does with its keys (`import_keys`). `shard_recovery` imports the keys of a replica
 //! that was set aside. If a shard cannot apply a log entry, its replicas are given up first (`fatal_entries`).
+//!
+//! `top` gathers what takes the time and the memory, and `memory_census` walks the keys for it.
 
 pub(crate) mod admin_api;
 mod admin_calls;
@@ -13,6 +15,8 @@ mod backups;
 mod fatal_entries;
 pub(crate) mod import;
 pub(crate) mod import_keys;
+pub(crate) mod memory_census;
 pub(crate) mod shard_recovery;
 pub(crate) mod start_following;
+pub(crate) mod top;
 mod usage;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_base::trace::RunShares;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossOutcome, CrossRun, ScriptEnvironment as _, anchor, needs_all_shards,
@@ -148,7 +149,7 @@ async fn hold_and_run(
     mark_losses(holds, &mut queued);
     let deadline = queued.iter().map(|one| one.caller.deadline).max().unwrap_or_else(now);
     let transfers = BatchTransfers::of(&queued, holds.table.level.has_value_transfers());
-    let (requests, callers): (Vec<_>, Vec<BatchCaller>) =
+    let (requests, mut callers): (Vec<_>, Vec<BatchCaller>) =
         queued.into_iter().map(|one| (one.request, one.caller)).unzip();
     // Long work extends the default deadlines at its shard, and those of all requests at the coordinator.
     let begin =
@@ -159,7 +160,11 @@ async fn hold_and_run(
     }
     match thread.run(holds, CrossBatch { requests, closed_us }, overlays, transfers, deadline).await
     {
-        Ok((batch, run)) => {
+        Ok((batch, run, times)) => {
+            let shares = RunShares::new(times, callers.len());
+            for (at, caller) in callers.iter_mut().enumerate() {
+                caller.ran_ns += shares.total_ns(at..at + 1);
+            }
             let pairs = batch.requests.into_iter().zip(callers);
             Some((pairs.map(|(request, caller)| QueuedRequest { request, caller }).collect(), run))
         }

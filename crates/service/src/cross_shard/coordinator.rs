@@ -11,6 +11,7 @@ use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::{task, watch};
+use raftcache_base::trace;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::CrossRequest;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -73,7 +74,9 @@ pub(super) struct BatchCaller {
     pub(super) runs_alone: bool,
     pub(super) transfers: RequestTransfers,
     pub(super) claim: Claim,
-    reply: oneshot::Sender<Result<Reply, Error>>,
+    /// The time that the request has run, in all of its batches.
+    pub(super) ran_ns: u64,
+    reply: oneshot::Sender<(Result<Reply, Error>, u64)>,
 }
 
 impl BatchCaller {
@@ -82,7 +85,7 @@ impl BatchCaller {
             self.transfers.close();
         }
         // The caller may have left.
-        drop(self.reply.send(result));
+        drop(self.reply.send((result, self.ran_ns)));
     }
 }
 
@@ -177,11 +180,15 @@ impl Coordinator {
                 runs_alone: false,
                 transfers: RequestTransfers::default(),
                 claim: claim.clone(),
+                ran_ns: 0,
                 reply,
             },
         })?;
         let reason = match timeout_at(deadline, answer).await {
-            Ok(Ok(result)) => return result,
+            Ok(Ok((result, ran_ns))) => {
+                trace::report_ran(ran_ns);
+                return result;
+            }
             Ok(Err(_)) if claim.give_up() => Reason::Stopping,
             Ok(Err(_)) => Reason::Lost { detail: "the coordinator has stopped".to_owned() },
             Err(_) if claim.give_up() => Reason::DeadlineBeforePropose,

@@ -5,14 +5,17 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
+use raftcache_base::trace;
 use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::forward_timing::RunTimes;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, NoServerReply, OverlayAnswer,
@@ -49,7 +52,7 @@ enum RunnerCall {
     /// Whether `PUBLISH` has returned a wrong count.
     NeedsRerun(SyncSender<bool>),
     /// Without a run after a panic.
-    Done(CrossBatch, Option<CrossRun>),
+    Done(CrossBatch, Option<(CrossRun, RunTimes)>),
 }
 
 pub(super) struct RunnerThread {
@@ -73,7 +76,7 @@ impl RunnerThread {
         overlays: LocalOverlays,
         transfers: BatchTransfers,
         deadline: Instant,
-    ) -> Result<(CrossBatch, CrossRun), Error> {
+    ) -> Result<(CrossBatch, CrossRun, RunTimes), Error> {
         let ((sender, mut calls), called) = (sync_channel(1), Arc::new(Notify::new()));
         let scripts = &holds.coordinator.scripts;
         let env = BatchEnvironment {
@@ -102,7 +105,9 @@ impl RunnerThread {
                 Some(RunnerCall::NeedsRerun(to)) => {
                     to.send(!scripts.confirm_receivers().await).is_ok()
                 }
-                Some(RunnerCall::Done(batch, Some(run))) => return Ok((batch, run)),
+                Some(RunnerCall::Done(batch, Some((run, times)))) => {
+                    return Ok((batch, run, times));
+                }
                 Some(RunnerCall::Done(_, None)) | None => false,
             };
             if !is_delivered {
@@ -171,14 +176,16 @@ impl BatchEnvironment {
     fn run(self, batch: CrossBatch) {
         self.history.replace(HISTORY.take());
         let run = self.scripts.with_interpreter(|interpreter| {
-            let mut run = batch.run(None, &self, interpreter);
-            for _ in 0..RERUNS_MAX {
-                if !self.scripts.has_published() || !self.call(RunnerCall::NeedsRerun) {
-                    break;
+            trace::measure(|| {
+                let mut run = batch.run(None, &self, interpreter);
+                for _ in 0..RERUNS_MAX {
+                    if !self.scripts.has_published() || !self.call(RunnerCall::NeedsRerun) {
+                        break;
+                    }
+                    run = batch.run(Some(&run), &self, interpreter);
                 }
-                run = batch.run(Some(&run), &self, interpreter);
-            }
-            run
+                run
+            })
         });
         HISTORY.set(self.history.take());
         self.scripts.end_entry();
@@ -260,7 +267,8 @@ impl HeldShards for BatchEnvironment {
         let unheld = requests.iter().filter(|(shard, _)| !overlays.contains_key(shard));
         let unheld = BTreeMap::from_iter(unheld.map(|(shard, _)| (*shard, self.growth)));
         if !unheld.is_empty() {
-            overlays.extend(self.call(|to| RunnerCall::Hold(unheld, to)));
+            // The shard may be busy with the script of another client.
+            overlays.extend(trace::unmeasured(|| self.call(|to| RunnerCall::Hold(unheld, to))));
         }
         let (mut answers, mut places, mut remote) = (Vec::new(), Vec::new(), Vec::new());
         for (shard, request) in requests {
@@ -313,6 +321,10 @@ impl ScriptEnvironment for BatchEnvironment {
 
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64) {
         self.scripts.on_finished(outcome, ran_us);
+    }
+
+    fn on_ran(&self, requests: Range<usize>) {
+        self.scripts.on_ran(requests);
     }
 
     fn on_postponed(&self, cause: &Postponed) {

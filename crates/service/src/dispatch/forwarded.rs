@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::heavy;
 use raftcache_base::spare_memory::LargeRequestReservation;
-use raftcache_base::trace::{StageTimes, Timeline};
+use raftcache_base::trace::{self, StageTimes, Timeline};
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::codec::forward::{
     Confirmation, Deferred, Operations, Request, Response, Results, answer_bytes, reply_bytes,
@@ -78,14 +78,8 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
             admission.admit_growth()?;
         }
         if coordinating.is_some() {
-            return Box::pin(submit(
-                dispatcher,
-                group,
-                request.operations,
-                request.epoch,
-                deadline,
-            ))
-            .await;
+            let submitted = submit(dispatcher, group, request.operations, request.epoch, deadline);
+            return Box::pin(submitted).await;
         }
         let limits = (deadline, answer_budget(dispatcher, request.reply_budget_bytes));
         let of_reads = (skips_cold, request.confirmation.as_ref());
@@ -94,7 +88,10 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
         served
     });
     let mut timeline = Timeline::default();
-    let served: Result<Results, Error> = timeline.follow(serving).instrument(span).await;
+    let (served, own_ns): (Result<Results, Error>, _) =
+        trace::own_times(pin!(timeline.follow(serving))).instrument(span).await;
+    let ran = dispatcher.router.reads_and_level().1.has_run_times();
+    let ran = ran.then(|| trace::run_times(timeline.ran_ns, own_ns));
     let times = request.timing.map(|parents| {
         let (ended, last) = (now(), timeline.last.as_ref());
         let error = served.as_ref().err().map(|error| error.reason.name());
@@ -103,15 +100,24 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     });
     let results = served.unwrap_or_else(Results::Failed);
     let bytes = results.bytes_hint();
-    let response = Response { epoch: dispatcher.router.epoch(), results, times, ran: None };
-    if bytes <= LARGE_FORWARD_BYTES {
-        return Ok(response.encode());
+    let response = Response { epoch: dispatcher.router.epoch(), results, times, ran };
+    match bytes <= LARGE_FORWARD_BYTES {
+        true => Ok(response.encode()),
+        false => Ok(Box::pin(encode_large(dispatcher, group, response, bytes)).await),
     }
+}
+
+async fn encode_large<G: LocalGroup>(
+    dispatcher: &Dispatcher<G>,
+    group: GroupId,
+    response: Response,
+    bytes: usize,
+) -> Bytes {
     let _reservation = dispatcher.spare.hold(bytes);
     let _working =
         dispatcher.router.registry().get(group).and_then(|local| local.begin_long_work());
-    let frame = Box::pin(heavy::run(move || response.encode())).await;
-    Ok(Bytes::from_owner(LargeResponse { frame, _reservation, _working }))
+    let frame = heavy::run(move || response.encode()).await;
+    Bytes::from_owner(LargeResponse { frame, _reservation, _working })
 }
 
 /// Hands the one write of a frame to this node's coordinator.

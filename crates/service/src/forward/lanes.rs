@@ -17,16 +17,16 @@ use prometheus::{Histogram, IntCounter};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::interruptions::Interruptions;
 use raftcache_base::runtime::{heavy, watch};
-use raftcache_base::trace::FrameTimes;
+use raftcache_base::trace::{FrameTimes, RunShares};
 use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request, Response};
-use raftcache_core::codec::forward_timing::ServedTimes;
+use raftcache_core::codec::forward_timing::{RunTimes, ServedTimes};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
-    ShardAnswer, ShardId, wire,
+    ShardAnswer, ShardId, ShardOp, wire,
 };
 use raftcache_raft::delay::DelayWatch;
 use raftcache_raft::settings::RaftSettings;
@@ -255,8 +255,9 @@ impl Lanes {
                 self.links.breakers.record(self.to, is_answered);
             }
         }
-        let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default() };
-        let answers = self.answers(id, shard, operation_count(&sent), answer, &mut times.served);
+        let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default(), ran_ns: 0 };
+        let (asked, mut ran) = (operation_count(&sent), None);
+        let answers = self.answers(id, shard, asked, answer, (&mut times.served, &mut ran));
         let lane =
             self.lanes.get_mut(&id).expect("a lane lives while one of its frames is in flight");
         lane.in_flight -= 1;
@@ -270,7 +271,8 @@ impl Lanes {
             deferred.bytes.iter().fold(total_bytes as u64, |sum, bytes| sum.saturating_add(*bytes));
         let average = usize::try_from(total_bytes).unwrap_or(usize::MAX) / count.max(1);
         lane.answer_bytes = average.max(lane.answer_bytes - lane.answer_bytes / 8);
-        let again = deliver(sent, answers, deferred, times);
+        let ran = ran.unwrap_or_else(|| estimate_run_times(&sent, times.served));
+        let again = deliver(sent, answers, deferred, times, &RunShares::new(ran, asked));
         // Writes keep their order, and a short read that stood behind a long one goes first.
         let (slow, first): (Vec<_>, Vec<_>) = again.into_iter().partition(|outgoing| {
             outgoing.is_long() && !outgoing.is_write() || outgoing.is_cold && id.2 != LaneKind::Cold
@@ -291,7 +293,7 @@ impl Lanes {
         shard: ShardId,
         asked: usize,
         answer: FrameResult,
-        served: &mut ServedTimes,
+        (served, ran): (&mut ServedTimes, &mut Option<RunTimes>),
     ) -> Result<(Vec<ShardAnswer>, Deferred), Error> {
         let decoded = answer.map_err(|error| match error {
             transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
@@ -302,7 +304,7 @@ impl Lanes {
         })?;
         let response = decoded.map_err(|error| lost(consistency, error.to_string()))?;
         (self.links.learn_epoch)(response.epoch);
-        *served = response.times.unwrap_or_default();
+        (*served, *ran) = (response.times.unwrap_or_default(), response.ran);
         let (answers, deferred) = response.results.into_answers()?;
         let fits = |answer: &ShardAnswer| match answer {
             ShardAnswer::Written(_) => consistency.is_none(),
@@ -347,17 +349,29 @@ fn operation_count(sent: &[Outgoing]) -> usize {
     sent.iter().map(|outgoing| outgoing.payload.count()).sum()
 }
 
+/// Below level 5 a peer reports only its stages. The frame's scripts share the time of scripts, and all share that of apply.
+fn estimate_run_times(sent: &[Outgoing], served: ServedTimes) -> RunTimes {
+    let [_, script_us, _, _, apply_us, ..] = served.0.map(u64::from);
+    let has_script = |at: &usize| matches!(&sent[*at].payload, Payload::One(ShardOp::Write(write)) if write.command.has_script());
+    let scripts = Vec::from_iter((0..sent.len()).filter(has_script));
+    let each_ns = 1_000 * script_us / scripts.len().max(1) as u64;
+    let own_ns = scripts.into_iter().map(|at| (at, each_ns)).collect();
+    RunTimes { shared_ns: 1_000 * apply_us, own_ns }
+}
+
 /// Hands the answers to the first operations to their callers. Returns the operations to resend.
 fn deliver(
     sent: Vec<Outgoing>,
     answers: Vec<ShardAnswer>,
     deferred: Deferred,
-    times: FrameTimes,
+    mut times: FrameTimes,
+    shares: &RunShares,
 ) -> Vec<Outgoing> {
     let (answered, mut answers) = (answers.len(), answers.into_iter());
     let (mut again, mut position) = (Vec::new(), 0_usize);
     for outgoing in sent {
         let count = outgoing.payload.count();
+        times.ran_ns = shares.total_ns(position..position + count);
         if matches!(outgoing.payload, Payload::Reads { .. }) {
             let own =
                 position.saturating_sub(answered)..(position + count).saturating_sub(answered);

@@ -161,8 +161,9 @@ impl Forwarder {
         let report =
             |frame| trace::report(queued_at, WaitKind::Forward { to, shard, span_id, frame });
         let untimed = match self.timers.timeout_at(deadline, answer).await {
-            Ok(Ok((answer, frame @ Some(_)))) => {
-                report(frame);
+            Ok(Ok((answer, Some(frame)))) => {
+                trace::report_ran(frame.ran_ns);
+                report(Some(frame));
                 return answer;
             }
             Ok(Ok((answer, None))) => answer,
@@ -174,9 +175,11 @@ impl Forwarder {
             Err(_) if claim.give_up() || !write => Err(Reason::DeadlineBeforePropose.into()),
             Err(_) => Err(Reason::DeadlineAfterPropose.into()),
         };
-        report(
-            claim.is_sent().then(|| FrameTimes { sent: queued_at, served: ServedTimes::default() }),
-        );
+        report(claim.is_sent().then(|| FrameTimes {
+            sent: queued_at,
+            served: ServedTimes::default(),
+            ran_ns: 0,
+        }));
         untimed
     }
 
@@ -297,7 +300,7 @@ impl Forwarder {
             .and_then(|bytes| Response::decode(bytes).map_err(|error| failed(error.to_string())));
         let served = response.as_ref().ok().and_then(|response| response.times).unwrap_or_default();
         let (span_id, frame) =
-            (span.map_or(0, |span| span.span_id), Some(FrameTimes { sent, served }));
+            (span.map_or(0, |span| span.span_id), Some(FrameTimes { sent, served, ran_ns: 0 }));
         trace::report(sent, WaitKind::Forward { to, shard, span_id, frame });
         let response = response?;
         (links.learn_epoch)(response.epoch);

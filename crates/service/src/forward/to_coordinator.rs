@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::heavy;
+use raftcache_base::trace;
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::codec::forward::{Operations, Request, Results};
 use raftcache_core::types::limits::LARGE_FORWARD_BYTES;
@@ -71,6 +72,7 @@ impl Forwarder {
         })?;
         let response = decoded.map_err(|error| lost(error.to_string()))?;
         (links.learn_epoch)(response.epoch);
+        trace::report_batch(response.ran.unwrap_or_default());
         match response.results {
             Results::Writes { mut replies, .. } if replies.len() == 1 => {
                 replies[0].detach(LARGE_FORWARD_BYTES);

@@ -212,14 +212,14 @@ impl<G: LocalGroup> Router<G> {
     pub(crate) async fn peer_report<T: serde::de::DeserializeOwned>(
         &self,
         node: NodeId,
-        payload: &'static [u8],
+        payload: impl Into<Bytes>,
         deadline: Instant,
     ) -> Result<T, String> {
         let call = self.transport.call(
             node,
             GroupId::CONTROLLER,
             FrameKind::Status,
-            Bytes::from_static(payload),
+            payload.into(),
             deadline,
         );
         let answer = call.await.map_err(|error| error.to_string())?;

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftcache_admin_model::MissingNode;
 use raftcache_base::auth::{Authenticator, UserChange};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
+use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::Tracer;
@@ -368,6 +370,14 @@ impl<T: FakeService> Admin for T {
 
     fn hot_view(&self) -> Arc<HotView> {
         Arc::default()
+    }
+
+    async fn top_time(&self) -> (TimeReport, Vec<MissingNode>) {
+        Default::default()
+    }
+
+    async fn top_memory(&self) -> (crate::MemoryReport, Vec<MissingNode>) {
+        Default::default()
     }
 
     fn breakers(&self) -> Breakers {

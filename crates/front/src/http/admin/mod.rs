@@ -14,3 +14,4 @@ pub(super) mod orders;
 pub(super) mod placement;
 pub mod slowlog;
 pub(super) mod timeline;
+pub(super) mod top;

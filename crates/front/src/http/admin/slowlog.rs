@@ -29,6 +29,7 @@ fn row((id, request): SlowEntry) -> SlowLogRow {
         id,
         time_ms: request.time_ms,
         duration_us: request.duration_us(),
+        ran_us: Some(request.ran_us()),
         protocol: summary.protocol.to_owned(),
         command: summary.command.to_owned(),
         key: request.key.as_deref().map(text),
@@ -38,6 +39,7 @@ fn row((id, request): SlowEntry) -> SlowLogRow {
         error: summary.error.map(str::to_owned),
         forwarded_to: request.forwarded_to(),
         trace_id: request.trace_id.map(|id| format!("{id:032x}")),
+        client_name: request.client_name,
         user: request.user,
         stages,
     }

@@ -2,8 +2,10 @@
 //!
 //! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up,
 //! and `line.rs` describes one. `departure.rs` closes them when the node stops, and `idle_timer.rs` finds the idle ones.
+//! `efforts.rs` passes their counts on.
 
 pub(super) mod departure;
+pub(super) mod efforts;
 pub(super) mod filter;
 mod idle_timer;
 pub(super) mod line;
@@ -59,7 +61,7 @@ pub(super) struct Clients {
     pub(super) statistics: Mutex<InfoStatistics>,
     /// parking_lot: as `statistics`.
     pub(super) samples: Mutex<InfoSamples>,
-    /// Statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
+    /// Statistics that clients have handed over. parking_lot: as `by_id`, and always locked before it, so that a
     /// disconnecting client is counted exactly once.
     departed: Mutex<DepartedClients>,
     started: Instant,
@@ -89,6 +91,8 @@ pub(super) struct Client {
     since: Instant,
     /// Milliseconds from `since` to its last command.
     active_ms: AtomicU64,
+    /// The time that the requests of its current batch have run. Only the connection uses it.
+    ran_ns: AtomicU64,
     /// Cancelled by `CLIENT KILL`, when the node stops, and when the connection has ended.
     pub(super) closing: CancellationToken,
     /// Set by the connection's `Wire`.
@@ -213,7 +217,7 @@ pub(super) struct ClientState {
     /// Empty before the first command, and after an unknown one.
     pub(super) last_command: &'static str,
     pub(super) usage: Usage,
-    /// The calls that `CONFIG RESETSTAT` or `hand_over_usage` has removed from `usage`.
+    /// The calls that have moved from `usage` to the node's.
     reset_calls: u64,
     buffers: BufferSizes,
     /// The peak of `BufferSizes::output`.
@@ -241,6 +245,11 @@ pub(super) enum ClientType {
 impl NamedClient for Client {
     fn name(&self) -> String {
         self.state.lock().name.clone()
+    }
+
+    fn on_ran(&self, ns: u64) {
+        self.ran_ns
+            .store(self.ran_ns.load(Ordering::Relaxed).saturating_add(ns), Ordering::Relaxed);
     }
 }
 
@@ -372,10 +381,8 @@ impl Clients {
         *self.statistics.lock() = InfoStatistics { totals_at_reset, ..InfoStatistics::default() };
         self.rate.reset();
         let mut departed = self.departed.lock();
+        self.by_id.lock().values().for_each(|client| departed.take_usage(client));
         departed.usage = Usage::default();
-        for client in self.by_id.lock().values() {
-            client.update(|state| state.reset_calls += std::mem::take(&mut state.usage).calls());
-        }
     }
 
     /// Command statistics of all clients since the start or the last reset.
@@ -406,6 +413,7 @@ impl Client {
             unix_socket,
             since: now(),
             active_ms: AtomicU64::new(0),
+            ran_ns: AtomicU64::new(0),
             closing,
             presence: OnceLock::new(),
             invalidations: Invalidations::default(),
@@ -414,6 +422,12 @@ impl Client {
             state: Mutex::default(),
             unblock: Mutex::default(),
         }
+    }
+
+    /// The time that its requests have run since the last call.
+    #[inline]
+    pub(super) fn take_ran_ns(&self) -> u64 {
+        self.ran_ns.swap(0, Ordering::Relaxed)
     }
 
     pub(super) fn address(&self) -> SocketAddr {
@@ -514,13 +528,10 @@ impl Registration {
         *errors = ErrorCounts::default();
     }
 
-    /// Moves the client's command statistics to those of the node. They take 232 bytes for each command.
+    /// Moves the client's command statistics to those of the node. They take 240 bytes for each command.
     pub(super) fn hand_over_usage(&self) {
-        let mut departed = self.clients.departed.lock();
-        self.client.update(|state| {
-            state.reset_calls += state.usage.calls();
-            departed.usage.take(&mut std::mem::take(&mut state.usage));
-        });
+        self.clients.departed.lock().take_usage(&self.client);
+        self.client.update(|state| state.usage = Usage::default());
     }
 
     /// Counts dispatched commands, and shows the last one in `CLIENT LIST`.

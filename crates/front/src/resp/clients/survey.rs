@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use raftcache_base::auth::User;
+use raftcache_base::metrics::heaviest::Heaviest;
+use raftcache_base::metrics::time_ledger::{ClientLabel, Effort};
 use raftcache_base::runtime::clock::{Instant, now};
 
 use super::{Client, ClientType, Clients};
@@ -45,18 +48,33 @@ fn add(counter: &AtomicU64, more: u64) {
     counter.store(counter.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
 }
 
-/// What disconnected clients have counted, and the last survey.
+/// What clients have counted and handed over, at the latest when they disconnected, and the last survey.
 #[derive(Debug, Default)]
 pub(super) struct DepartedClients {
     pub(super) usage: Usage,
+    /// The commands and clients that the time ledger has yet to collect.
+    pub(super) uncollected: (Usage, Heaviest<ClientLabel, Effort>),
     traffic: TrafficTotals,
     last_survey: Option<(Instant, ClientSurvey)>,
 }
 
 impl DepartedClients {
     pub(super) fn add(&mut self, client: &Client) {
-        client.update(|state| self.usage.take(&mut state.usage));
+        self.take_usage(client);
         self.traffic = client.traffic.added_to(self.traffic);
+    }
+
+    /// Takes over the client's command statistics.
+    pub(super) fn take_usage(&mut self, client: &Client) {
+        let state = &mut *client.state.lock();
+        let (effort, (commands, clients)) = (state.usage.effort(), &mut self.uncollected);
+        if effort.calls > 0 {
+            let user = state.user.as_deref().map(User::name);
+            clients.add(&ClientLabel::new(Some(client.address().ip()), &state.name, user), effort);
+        }
+        state.reset_calls += effort.calls;
+        commands.add(&state.usage);
+        self.usage.take(&mut state.usage);
     }
 }
 

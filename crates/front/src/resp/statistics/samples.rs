@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 
+use crate::resp::clients::efforts::EffortCollector;
 use crate::resp::shared::Resp;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,14 +34,17 @@ impl InfoSamples {
     }
 }
 
-/// Takes samples until the node stops. Also sweeps the idle timers, which need no wake-up of their own.
+/// Takes samples until the node stops. Also sweeps the idle timers and feeds the time ledger, which need no wake-up of
+/// their own.
 pub(in crate::resp) async fn run(resp: Arc<Resp>) {
     let peers = &resp.metrics.peers;
     let mut before = [0, 0, peers.received_bytes.get(), peers.sent_bytes.get()];
     let mut sampled = now();
+    let _collector = EffortCollector::register(&resp.clients, &resp.metrics);
     while resp.cancel.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         let used = resp.front.service.used_bytes();
         resp.clients.sweep_idle_timers();
+        resp.metrics.time_ledger.collect();
         let survey = resp.clients.survey();
         let [input, output, ..] = survey.traffic;
         let bytes = [input, output, peers.received_bytes.get(), peers.sent_bytes.get()];

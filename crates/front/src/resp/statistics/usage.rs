@@ -2,8 +2,14 @@
 
 use std::time::Duration;
 
+use raftcache_base::metrics::time_ledger::Effort;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::row::Run;
+
 /// The number of latency buckets. As in Redis, the last one ends at about a second, and also counts all slower calls.
 const BUCKETS: usize = 21;
+/// About the time that a command of constant cost runs.
+const CHEAP_NS: u64 = 2_000;
 
 /// What is counted of one command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -12,6 +18,8 @@ pub(in crate::resp) struct Calls {
     pub(in crate::resp) calls: u64,
     /// From dispatch to reply. The commands of a batch share its time equally.
     pub(in crate::resp) time: Duration,
+    /// The time that they ran in the shards.
+    ran_ns: u64,
     /// Refused before anything was done: a wrong number of arguments, `MOVED`.
     pub(in crate::resp) rejected: u64,
     /// The calls that ran and were answered with an error.
@@ -24,10 +32,20 @@ impl Calls {
     fn add(&mut self, other: &Calls) {
         self.calls += other.calls;
         self.time += other.time;
+        self.ran_ns = self.ran_ns.saturating_add(other.ran_ns);
         self.rejected += other.rejected;
         self.failed += other.failed;
         for (own, other) in self.buckets.iter_mut().zip(&other.buckets) {
             *own = own.wrapping_add(*other);
+        }
+    }
+
+    pub(in crate::resp) fn effort(&self) -> Effort {
+        let time_ns = u64::try_from(self.time.as_nanos()).unwrap_or(u64::MAX);
+        Effort {
+            calls: self.calls,
+            ran_ns: self.ran_ns,
+            waited_ns: time_ns.saturating_sub(self.ran_ns),
         }
     }
 
@@ -83,7 +101,27 @@ fn counts_of<'a, T: Default>(
     &mut commands[at].1
 }
 
+/// Whether the cost of a command does not grow with the data.
+fn is_cheap(command: &str) -> bool {
+    let row = command_table::find(command.as_bytes());
+    row.is_none_or(|row| row.is_fast || row.name == "set" || matches!(row.run, Run::Server(_)))
+}
+
 impl BatchUsage {
+    /// A shard runs the batch as one operation. So the time beyond `CHEAP_NS` a call goes to the commands that can be costly,
+    /// if there are any. Returns the time for all calls to share.
+    fn blame_costly(&self, usage: &mut Usage, calls: u64, ran_ns: u64) -> u64 {
+        let costly = || self.commands.iter().filter(|(name, _)| !is_cheap(name));
+        let shared_ns = ran_ns.min(calls * CHEAP_NS);
+        let costly_calls = costly().map(|(_, own)| own.calls).sum();
+        let Some(each_ns) = (ran_ns - shared_ns).checked_div(costly_calls) else { return ran_ns };
+        for (name, own) in costly() {
+            let counted = usage.of(name);
+            counted.ran_ns = counted.ran_ns.saturating_add(each_ns * own.calls);
+        }
+        shared_ns
+    }
+
     pub(in crate::resp) fn of(&mut self, command: &'static str) -> &mut BatchCalls {
         counts_of(&mut self.commands, command)
     }
@@ -105,13 +143,22 @@ impl Usage {
         self.commands.iter().map(|(_, calls)| calls.calls).sum()
     }
 
-    /// Takes over what a batch counted, and leaves it empty. Its calls share `time` equally.
-    pub(in crate::resp) fn take_batch(&mut self, batch: &mut BatchUsage, time: Duration) {
+    /// Takes over what a batch counted, and leaves it empty. Its calls share `time` equally. They ran for
+    /// `ran_ns` of it.
+    pub(in crate::resp) fn take_batch(
+        &mut self,
+        batch: &mut BatchUsage,
+        time: Duration,
+        mut ran_ns: u64,
+    ) {
         let time = time.saturating_sub(std::mem::take(&mut batch.excluded));
         let time_ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let calls = batch.commands.iter().map(|(_, own)| own.calls).sum::<u64>().max(1);
         let each_us = time_ns / calls / 1_000;
         let bucket = (each_us.next_power_of_two().ilog2() as usize).min(BUCKETS - 1);
+        if batch.commands.len() > 1 && ran_ns > calls * CHEAP_NS {
+            ran_ns = batch.blame_costly(self, calls, ran_ns);
+        }
         while let Some((name, own)) = batch.commands.pop() {
             let counted = self.of(name);
             counted.calls += own.calls;
@@ -119,14 +166,26 @@ impl Usage {
             counted.failed += own.failed;
             counted.buckets[bucket] += own.calls;
             counted.time += Duration::from_nanos(time_ns.saturating_mul(own.calls) / calls);
+            counted.ran_ns = counted.ran_ns.saturating_add(ran_ns / calls * own.calls);
+        }
+    }
+
+    /// The sum over all commands.
+    pub(in crate::resp) fn effort(&self) -> Effort {
+        let mut sum = Effort::default();
+        self.commands.iter().for_each(|(_, calls)| sum += calls.effort());
+        sum
+    }
+
+    pub(in crate::resp) fn add(&mut self, other: &Usage) {
+        for (name, calls) in &other.commands {
+            self.of(name).add(calls);
         }
     }
 
     /// Takes over what another counted, and leaves it empty.
     pub(in crate::resp) fn take(&mut self, other: &mut Usage) {
-        for (name, calls) in &other.commands {
-            self.of(name).add(calls);
-        }
+        self.add(other);
         other.commands.clear();
     }
 
@@ -149,7 +208,7 @@ mod tests {
         batch.of("get").failed += 1;
         batch.of("del").rejected += 1;
         batch.exclude(Duration::from_micros(100));
-        usage.take_batch(&mut batch, Duration::from_micros(500));
+        usage.take_batch(&mut batch, Duration::from_micros(500), 0);
         let mut all = Usage::default();
         all.of("get").calls += 1;
         all.take(&mut usage);
@@ -160,7 +219,13 @@ mod tests {
             ("del", Calls { rejected: 1, ..Calls::default() }),
             (
                 "get",
-                Calls { calls: 2, failed: 1, time: us(100), rejected: 0, buckets: up_to_128_us(1) },
+                Calls {
+                    calls: 2,
+                    failed: 1,
+                    time: us(100),
+                    buckets: up_to_128_us(1),
+                    ..Calls::default()
+                },
             ),
             (
                 "set",
@@ -171,11 +236,22 @@ mod tests {
     }
 
     #[test]
+    fn the_costly_command_of_a_pipeline_gets_its_run_time() {
+        let (mut usage, mut batch) = (Usage::default(), BatchUsage::default());
+        for (command, calls) in [("get", 50), ("set", 49), ("sunionstore", 1)] {
+            batch.of(command).calls += calls;
+        }
+        usage.take_batch(&mut batch, Duration::from_millis(40), 30_000_000);
+        let ran_ns = ["get", "set", "sunionstore"].map(|command| usage.of(command).ran_ns);
+        assert_eq!(ran_ns, [100_000, 98_000, 29_802_000]);
+    }
+
+    #[test]
     fn buckets_are_cumulative_and_include_their_bound() {
         let (mut all, mut batch) = (Usage::default(), BatchUsage::default());
         for us in [0, 3, 4, 5, 60_000_000] {
             batch.of("get").calls += 1;
-            all.take_batch(&mut batch, Duration::from_micros(us));
+            all.take_batch(&mut batch, Duration::from_micros(us), 0);
         }
         let buckets: Vec<_> = all.of("get").cumulative().collect();
         assert_eq!(buckets, [(1, 1), (4, 3), (8, 4), (1 << 20, 5)]);
