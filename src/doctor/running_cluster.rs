@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use raftcache_admin_model::{
-    DoctorPage, FaultTolerance, GatherAdvice, NodeStatus, ReadSettings, TableSummary,
+    Cause, ClusterStatus, DoctorPage, FaultTolerance, GatherAdvice, NodeReport, NodeStatus,
+    ReadSettings, TableSummary,
 };
-use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::diagnostics::finding::{Finding, Severity};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_cli::connection::every_node;
 use raftcache_cli::connection::target::{Target, json};
@@ -34,11 +35,32 @@ struct Visit {
 pub(super) async fn examine(target: &Target) -> anyhow::Result<Vec<Examined>> {
     let (table, nodes) = every_node::find(target).await?;
     let visits = join_all(nodes.iter().map(|(node, addr)| visit(target, &table, *node, addr)));
-    let visits = visits.await.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let mut visits = visits.await.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let causes = ClusterStatus::new(table.clone(), visits.iter().map(report).collect()).causes();
+    for Visit { status, findings, .. } in &mut visits {
+        findings.splice(..0, status.iter().flat_map(|status| health(status, &causes)));
+    }
+    let findings = Vec::from_iter(causes.iter().map(|cause| of_cause(cause, &visits)));
+    let first = (!findings.is_empty()).then(|| Examined { subject: "causes".to_owned(), findings });
     let cluster = Examined { subject: "cluster".to_owned(), findings: compare(&table, &visits) };
     let of_node =
         |it: Visit| Examined { subject: format!("node {}", it.node.0), findings: it.findings };
-    Ok(visits.into_iter().map(of_node).chain([cluster]).collect())
+    Ok(first.into_iter().chain(visits.into_iter().map(of_node)).chain([cluster]).collect())
+}
+
+fn report(visit: &Visit) -> NodeReport {
+    let failure = visit.findings.first().filter(|_| visit.status.is_none());
+    let error = failure.map(|finding| finding.message.clone());
+    NodeReport { node: visit.node, status: visit.status.clone(), error }
+}
+
+/// A cause is an error only beside an error of one of its nodes.
+fn of_cause(cause: &Cause, visits: &[Visit]) -> Finding {
+    let affected = visits.iter().filter(|visit| cause.nodes.contains(&visit.node));
+    let fails = affected.flat_map(|it| &it.findings).any(|it| it.severity == Severity::Error);
+    let message = format!("{} ({})", cause.title, cause.details.join("; "));
+    Finding::warning("cause", message, &cause.advice)
+        .fail_if(fails && !cause.advisory, &cause.advice)
 }
 
 /// Fails if the user lacks the right, which is no fault of the node.
@@ -58,7 +80,6 @@ async fn visit(
             return Ok(visit);
         }
     };
-    visit.findings = health(&page.status);
     visit.status = Some(page.status);
     let listed = table.nodes.iter().find(|listed| listed.node == node);
     visit.addrs.extend(listed.map(|listed| ("http".to_owned(), listed.http_addr.clone())));
@@ -104,13 +125,15 @@ fn address(key: &str, addr: &str, reached: anyhow::Result<()>) -> Finding {
     }
 }
 
-fn health(status: &NodeStatus) -> Vec<Finding> {
+fn health(status: &NodeStatus, causes: &[Cause]) -> Vec<Finding> {
+    let lacks_replicas = causes.iter().any(|cause| cause.kind.stops_replicas());
     let ready = match status.ready {
         true => Finding::ok("node", "ready"),
         false => Finding::error(
             "node",
             format!("not ready: {}", status.not_ready_because.join("; ")),
             match status.peers > 0 && status.peers_connected == status.peers {
+                _ if lacks_replicas => Cause::SEE_ABOVE,
                 true => {
                     "Wait if raftcache status shows a start or a copy. Else look up this node's log messages in the runbook."
                 }
@@ -126,10 +149,14 @@ fn health(status: &NodeStatus) -> Vec<Finding> {
         "Start the other nodes. If they run, check their advertise.peer and the firewall.",
     );
     let warnings = status.warnings.iter().chain(&status.move_stalled);
-    let action = "Look up this node's log messages in the runbook.";
-    let finding = |text: &String| match status.refuses_writes.contains(text) {
-        true => Finding::error("node", text, "Delete keys, or raise the limit."),
-        false => Finding::warning("node", text, action),
+    let finding = |text: &String| {
+        let refuses = status.refuses_writes.contains(text);
+        let action = match refuses {
+            _ if causes.iter().any(|cause| cause.explains.contains(text)) => Cause::SEE_ABOVE,
+            true => "Free the memory or disk space that it names, delete keys, or raise the limit.",
+            false => "Look up this node's log messages in the runbook.",
+        };
+        Finding::warning("node", text, action).fail_if(refuses, action)
     };
     [ready, peers].into_iter().chain(warnings.map(finding)).collect()
 }
@@ -212,7 +239,6 @@ mod tests {
 
     #[test]
     fn nodes_whose_reads_differ_get_a_warning() {
-        use raftcache_base::diagnostics::finding::Severity;
         use raftcache_core::cluster::table::LinearizableReads::{Lease, Quorum};
         let judge = |settings: [_; 2]| {
             let visits = settings.map(|own| {

@@ -40,6 +40,10 @@ async fn deletes_and_a_flush_free_disks_that_writes_have_filled() {
         };
         let last = (0..500).find(&mut is_refused).expect("the disks fill up");
         status_says(&cluster, 1, "are refused, at the limit of space on the leader's disk").await;
+        status_says(&cluster, 1, "\n-> Free space on the disk").await;
+        let doctor = String::from_utf8(ask(&cluster, 1, &["doctor"]).stdout).unwrap();
+        let causes = doctor.strip_prefix("causes\n").and_then(|rest| rest.split("\nnode ").next());
+        assert!(causes.is_some_and(|text| text.contains("-> Free space on the disk")), "{doctor}");
         if flushes {
             redis::cmd("FLUSHALL").exec(&mut redis).unwrap();
         } else {
@@ -86,6 +90,7 @@ async fn lower_limits_are_announced_and_a_full_cache_is_not_healthy() {
 
     set(&["noeviction"]);
     status_says(&cluster, 1, "are refused, at the limit of entries").await;
+    status_says(&cluster, 1, "\nThe cache is full, and refuses writes\n").await;
     assert!(cluster.page(0, "/admin/cluster/status").await.1.contains(r#""healthy":false"#));
     assert!((0..3).all(|at| ask(&cluster, at, &["alarm", "list"]).status.code() == Some(1)));
     raftcache(&cluster, 0, &["health"]);
@@ -122,7 +127,8 @@ async fn nodes_above_their_memory_limit_are_not_healthy() {
         let output = ask(&cluster, 0, &["status"]);
         let says =
             String::from_utf8_lossy(&output.stdout).contains("takes more than memory.process_max");
-        says.then(|| assert_eq!(output.status.code(), Some(1)))
+        let names_cause = String::from_utf8_lossy(&output.stdout).contains("Memory is used up on");
+        (says && names_cause).then(|| assert_eq!(output.status.code(), Some(1)))
     })
     .await;
     redis::cmd("FLUSHALL").exec(&mut redis).unwrap();

@@ -110,7 +110,7 @@ async fn the_console_tells_a_stopped_script_from_a_dead_node() {
     cluster.kill(2);
     until("the console shows the dead node", FORMS, async || {
         let verdict = console_verdict(&cluster, 0).await?;
-        verdict.starts_with("Degraded: Node 3 does not answer").then_some(())
+        verdict.starts_with("Degraded: No answer from node 3").then_some(())
     })
     .await;
 }

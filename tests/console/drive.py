@@ -4,10 +4,13 @@ import argparse
 import base64
 import binascii
 import json
+import os
 import re
 import shutil
+import socket
 import subprocess
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
@@ -16,7 +19,7 @@ from benches.local_cluster import PATIENCE_S, Node, unused_ports
 from tests.libraries.cluster import Cluster
 
 MARKUP = "<img src=x onerror=console.error(1)>"
-PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Browse", "Keys")
+PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Top", "Slow log", "Hot keys", "Browse", "Keys")
 ORDER_TO_NODE_3 = "Transfer the leadership of shard 0 to node 3. Accepteddefault127.0.0.1, via node 3"
 DESKTOP = {"width": 1280, "height": 720}
 # The browser resolves no name, so it reaches only the nodes.
@@ -39,6 +42,9 @@ class Console:
         encoded = [base64.b64encode(arg if isinstance(arg, bytes) else arg.encode()).decode() for arg in args]
         answer = json.loads(self.cluster.entry.request("/call", {"args_base64": encoded, "database": database}))
         assert answer == {"reply": reply or {"status": "OK"}}, answer
+
+    def findings(self):
+        return self.main.locator(".finding")
 
     def screenshot(self, name):
         if self.screenshots:
@@ -89,6 +95,37 @@ def the_overview_names_the_failures_survived_and_the_last_backup(ui):
         subprocess.run(command, env={}, check=True, stdout=subprocess.DEVNULL)
     expect(ui.main.locator(".verdict dd").last).to_have_text(re.compile(r"\d+ s ago"))
     ui.screenshot("overview-healthy")
+
+
+def a_full_disk_is_one_finding_that_says_to_free_space(ui):
+    disk = ui.cluster.nodes[3].data
+    if not disk.is_mount():
+        print("skipped: the full disk (the test may not mount one)")
+        return
+    with tempfile.TemporaryFile(dir=disk) as other:
+        os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(disk).free - (1 << 20))
+        expect(ui.findings().locator("h3")).to_have_text(["The disk is full on node 4"])
+        expect(ui.findings()).to_contain_text("Free space on the disk")
+        ui.screenshot("overview-full-disk")
+        ui.open("Nodes")
+        row = ui.main.locator("tr", has_text="Node 4")
+        expect(row.locator("[data-name=Disk]")).to_have_text(re.compile(r"(99|100)[\d.]*%.* free"))
+        expect(row.locator("[data-name=CPU]")).to_have_text(re.compile(r"\d+%of [\d.]+ cores?"))
+        ui.screenshot("nodes")
+    ui.open("Overview")
+    expect(ui.findings()).to_have_count(0)
+
+
+def an_older_node_has_no_cpu_and_disk_and_keeps_its_warnings(ui):
+    status = ui.get("/admin/cluster/status")
+    old = status["nodes"][1]
+    old["counters"] = {name: value for name, value in old["counters"].items() if not name.startswith(("cpu_", "disk_"))}
+    old["warnings"] = old["refuses_writes"] = ["writes to shard 0 are refused"]
+    ui.page.route("**/admin/cluster/status", lambda route: route.fulfill(json=status))
+    expect(ui.findings().locator("h3")).to_have_text(["Node 2 refuses writes"])
+    ui.open("Nodes")
+    expect(ui.main.locator("tr", has_text="Node 2").locator("[data-name=CPU], [data-name=Disk]")).to_have_text(["\u2013"] * 2)
+    ui.page.unroute("**/admin/cluster/status")
 
 
 def keys_and_values_stay_as_they_are(ui):
@@ -186,6 +223,7 @@ def a_scan_is_a_sample_until_it_is_complete(ui):
     ui.scan("*", 3)
     expect(ui.button("Scan the rest")).to_be_visible()
     ui.shows("The rest may hold larger keys")
+    expect(ui.main.locator(".extent a")).to_have_attribute("href", "#top")
     ui.screenshot("browse-sample")
     ui.button("Scan the rest").click()
     ui.shows("Complete 24,001 keys")
@@ -208,6 +246,32 @@ def a_scan_is_a_sample_until_it_is_complete(ui):
     assert kept == [10000, 7, 1000, 10006], kept
     expect(ui.button("Scan the rest")).to_be_visible()
     ui.call("FLUSHDB", database=3)
+
+
+def top_names_a_script_its_client_and_a_large_key_as_text(ui):
+    name, script = "<img/src=x>", f"--[[{MARKUP}]] for i = 1, 2e7 do end return 1"
+    key = MARKUP.encode() + b":\xff"
+    ui.call("RPUSH", key, *(f"{n:01000}" for n in range(500)), database=5, integer=500)
+    # At another node than that of the console.
+    with socket.create_connection(("127.0.0.1", ui.cluster.nodes[1].port["resp"]), PATIENCE_S) as client, client.makefile("rb") as replies:
+        client.sendall(f"CLIENT SETNAME {name}\r\nEVAL '{script}' 1 k\r\n".encode())
+        assert [replies.readline(), replies.readline()] == [b"+OK\r\n", b":1\r\n"]
+    ui.open("Top")
+    expect(ui.card("Scripts").locator("code").first).to_contain_text(MARKUP)
+    expect(ui.card("Commands")).to_contain_text("eval")
+    expect(ui.card("Clients")).to_contain_text(name)
+    expect(ui.card("Largest prefixes").locator("code").first).to_have_text(MARKUP + ":")
+    expect(ui.main.locator("img")).to_have_count(0)
+    ui.screenshot("top")
+    ui.card("Largest keys").get_by_role("button").first.click()
+    ui.shows("The first 50 of 500 elements")
+    ui.call("FLUSHDB", database=5)
+    ui.page.goto(f"http://{ui.cluster.nodes[1].address['http']}/console#slowlog")
+    entry = ui.main.locator("tr", has_text=name).filter(has_text=re.compile("eval", re.IGNORECASE))
+    expect(entry.locator("[data-name=Ran], [data-name=Waited]")).to_have_text([re.compile(r"\d m?s"), re.compile(r"\d")])
+    expect(ui.main.locator("img")).to_have_count(0)
+    ui.screenshot("slow-log")
+    ui.page.goto(f"http://{ui.cluster.entry.address['http']}/")
 
 
 def rates_include_other_nodes_and_keep_the_focus(ui):
@@ -286,7 +350,7 @@ def a_killed_node_is_shown_and_no_error_is_logged(ui):
     ui.cluster.nodes[2].kill()
     ui.page.set_viewport_size({"width": 360, "height": 700})
     ui.open("Overview")
-    ui.shows("Node 3 does not answer")
+    expect(ui.findings().first).to_contain_text(re.compile("^No answer from node 3.*As a result: .*Replicas are missing"))
     ui.shows("Degraded")
     ui.shows("No node failure")
     for title in PAGES:
@@ -356,6 +420,9 @@ def a_user_signs_in_and_learns_which_right_is_missing(ui):
     ui.scan("*", 15)
     ui.shows("+select outside database 0")
     ui.screenshot("browse-denied")
+    ui.open("Top")
+    expect(ui.main.get_by_role("alert")).to_contain_text(["This needs a user with +@admin"] * 2)
+    expect(ui.main.locator("table")).to_have_count(0)
     ui.open("Events")
     ui.shows("Orders are hidden")
     expect(ui.main).not_to_contain_text("change user")
@@ -368,7 +435,8 @@ def a_user_signs_in_and_learns_which_right_is_missing(ui):
 def a_lost_quorum_and_stale_figures_are_shown(ui):
     ui.cluster.nodes[1].kill()
     ui.open("Overview")
-    ui.shows("Bring back nodes 2 and 3")
+    expect(ui.findings().first).to_contain_text(re.compile("Bring back nodes 2 and 3.*As a result: No quorum.*Node 1 is not ready"))
+    ui.screenshot("overview-no-quorum")
     ui.open("Events")
     ui.shows("Node 1 lost its connection to node 2")
     ui.shows("Node 1 has replicas without a quorum")
@@ -385,11 +453,14 @@ def a_lost_quorum_and_stale_figures_are_shown(ui):
 
 STEPS = (
     the_overview_names_the_failures_survived_and_the_last_backup,
+    a_full_disk_is_one_finding_that_says_to_free_space,
+    an_older_node_has_no_cpu_and_disk_and_keeps_its_warnings,
     keys_and_values_stay_as_they_are,
     collections_show_their_first_elements_as_text,
     documents_and_filters_are_shown,
     names_in_a_scan_stay_text_and_lead_to_their_keys,
     a_scan_is_a_sample_until_it_is_complete,
+    top_names_a_script_its_client_and_a_large_key_as_text,
     rates_include_other_nodes_and_keep_the_focus,
     a_resize_is_shown_until_it_ends,
     a_drain_waits_for_its_confirmation,
@@ -418,16 +489,22 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", required=True, type=Path)
     parser.add_argument("--screenshots", type=Path, help="a directory for pictures of the pages")
+    parser.add_argument("--mount", action="store_true", help="mount a small disk for node 4")
     options = parser.parse_args()
     binary, ports = options.binary.resolve(), unused_ports()
     expect.set_options(timeout=2 * PATIENCE_S * 1000)
-    with tempfile.TemporaryDirectory() as temporary, sync_playwright() as playwright:
+    with tempfile.TemporaryDirectory() as temporary, sync_playwright() as playwright, ExitStack() as mounts:
         directory = Path(temporary, "cluster")
         cluster = Cluster(binary, 3, ports, directory)
         cluster.settings["slowlog.threshold"] = "0s"
+        fourth = Node(4, ports, directory)
+        if options.mount:
+            fourth.data.mkdir()
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", fourth.data], check=True)
+            mounts.callback(subprocess.run, ["umount", fourth.data], check=True)
         try:
             cluster.start()
-            cluster.add(Node(4, ports, directory))
+            cluster.add(fourth)
             with playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER_FLAGS) as browser:
                 drive(Console(browser.new_page(viewport=DESKTOP), cluster, options.screenshots))
         finally:

@@ -18,7 +18,8 @@ if [[ ! -e "$venv/complete" ]]; then
 fi
 
 # Chromium aborts its requests (ERR_NETWORK_CHANGED) when any interface changes, as it does when a container starts.
-isolated=(unshare --map-root-user --net sh -c 'ip link set lo up && exec "$@"' sh)
+# The test mounts a small disk only among mounts of its own.
+isolated=(unshare --map-root-user --net --mount sh -c 'ip link set lo up && exec "$@" --mount' sh)
 if ! "${isolated[@]}" true 2> /dev/null; then
   echo "the test has no network namespace of its own: start no container while it runs"
   isolated=(env)

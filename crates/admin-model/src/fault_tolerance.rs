@@ -5,7 +5,7 @@ use std::fmt;
 
 use raftcache_core::types::{GroupId, NodeId};
 
-use crate::{NodeStatus, ReplicaStatus, TableSummary};
+use crate::{Cause, NodeStatus, ReplicaStatus, TableSummary};
 
 /// The margin of the weakest group, the controller included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +17,8 @@ pub struct FaultTolerance {
     nodes: usize,
     /// A node that holds a replica did not answer.
     lacks_node: bool,
+    /// A node reports a fault that stops replicas, so waiting does not help.
+    has_fault: bool,
     /// A node, and a running peer to which it cannot connect.
     broken_link: Option<(NodeId, NodeId)>,
 }
@@ -52,6 +54,7 @@ impl FaultTolerance {
                 (node.holds > 0 || node.controller)
                     && statuses.iter().all(|it| it.node != node.node)
             }),
+            has_fault: statuses.iter().flat_map(|it| &it.faults).any(|it| it.kind.stops_replicas()),
             broken_link: statuses.iter().find_map(|from| {
                 let to = statuses.iter().find(|to| from.peers_unreachable.contains(&to.node))?;
                 Some((from.node, to.node))
@@ -69,6 +72,7 @@ impl FaultTolerance {
         let remedy = if self.failures < Some(self.voters.saturating_sub(1) / 2) {
             match self.lacks_node {
                 true => "Start the missing nodes, and wait for their replicas.",
+                false if self.has_fault => Cause::SEE_ABOVE,
                 false => "No node is missing: wait for the replicas that start or catch up.",
             }
         } else if self.voters >= 3 {

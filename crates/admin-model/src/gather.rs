@@ -27,6 +27,13 @@ pub struct NodeReport {
 }
 
 impl ClusterStatus {
+    pub fn new(table: TableSummary, mut nodes: Vec<NodeReport>) -> Self {
+        nodes.sort_by_key(|report| report.node);
+        let statuses = nodes.iter().filter_map(|report| report.status.as_ref());
+        let failures_survived = FaultTolerance::new(&table, statuses).failures;
+        ClusterStatus { table, nodes, failures_survived }
+    }
+
     /// The starts and copies that are under way.
     pub fn loading(&self) -> impl Iterator<Item = &LoadProgress> {
         self.nodes.iter().flat_map(|report| &report.status).flat_map(|status| &status.loading)
@@ -77,8 +84,5 @@ pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
             Err(error) => NodeReport { node, status: None, error: Some(error) },
         });
     }
-    nodes.sort_by_key(|report| report.node);
-    let statuses = nodes.iter().filter_map(|report| report.status.as_ref());
-    let failures_survived = FaultTolerance::new(&table, statuses).failures;
-    ClusterStatus { table, nodes, failures_survived }
+    ClusterStatus::new(table, nodes)
 }

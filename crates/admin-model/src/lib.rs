@@ -8,6 +8,7 @@
 mod alarm_ack;
 mod breaker_states;
 mod cache_limits;
+mod causes;
 mod cluster_orders;
 mod cluster_pages;
 mod diagnosis_pages;
@@ -33,6 +34,7 @@ pub mod user_input;
 pub use alarm_ack::Ack;
 pub use breaker_states::{BreakerState, BreakersPage, ClusterBreaker, KeyBreakerRow, PeerBreaker};
 pub use cache_limits::{EvictionOrder, EvictionPage, SHARD_MEMORY_METADATA, staying_shards};
+pub use causes::{Cause, Fault, FaultKind};
 pub use cluster_orders::{
     Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, ShardRecovery,
     SlotsOrder,

@@ -8,7 +8,7 @@ use raftcache_core::shard::machine::DatabaseStats;
 use raftcache_core::types::{GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::FeederStatus;
+use crate::{Fault, FeederStatus};
 
 /// A node's status; the JSON of `/status` and `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -28,6 +28,10 @@ pub struct NodeStatus {
     /// Problems that need an operator, although the node serves.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The problems whose kind is known. All but the advisory ones are also in `warnings` or `not_ready_because`.
+    /// Builds below level 5 report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<Fault>,
     /// The `warnings` that do not impair the cluster, such as those about clients' requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advisories: Vec<String>,

@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 
 use raftcache_admin_model::{
-    CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage, NodeReport,
-    NodeState, NodeSummary, ReadSettings, ReplicaStatus, ShardRecovery, ShardSummary, SlotsPage,
+    Cause, CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage,
+    NodeReport, NodeState, NodeSummary, ReadSettings, ReplicaStatus, ShardRecovery, ShardSummary,
+    SlotsPage,
 };
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
@@ -16,11 +17,12 @@ use raftcache_core::types::{GroupId, NodeId};
 /// Alarms that a status shows.
 const STATUS_ALARMS_MAX: usize = 16;
 
-/// Renders nodes, shards and alarms, each as a table.
+/// Renders the causes of trouble, then nodes, shards and alarms, each as a table.
 pub fn cluster(status: &ClusterStatus) -> String {
     let table = &status.table;
     let formed = if table.epoch.0 == 0 { " (not formed)" } else { "" };
     let mut text = format!("cluster {} epoch {}{formed}\n", table.cluster_id, table.epoch.0);
+    text.extend(status.causes().iter().map(cause));
     if !table.shards.is_empty() {
         text += &fault_tolerance(status);
     }
@@ -82,6 +84,10 @@ pub fn eviction(page: &EvictionPage) -> String {
         text += &format!("not yet applied by {}\n", names(&shards));
     }
     text
+}
+
+fn cause(Cause { title, details, advice, .. }: &Cause) -> String {
+    format!("{title}\n   {}\n-> {advice}\n", details.join("\n   "))
 }
 
 fn fault_tolerance(status: &ClusterStatus) -> String {

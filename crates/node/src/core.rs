@@ -396,6 +396,7 @@ async fn make_host(
         relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
         sentinel: Arc::new(Sentinel::new(&config.sentinel)),
         peer_space: Default::default(),
+        is_cpu_busy: Default::default(),
         lag: Default::default(),
         heartbeats,
         long_work: LongWork::default(),

@@ -1,6 +1,7 @@
-//! Measures how busy the node is, for automatic splits and leader moves.
+//! Measures how busy the node is, for automatic splits, leader moves and its status.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
@@ -15,6 +16,9 @@ use crate::guards::cpu_meter::{CpuMeter, CpuUse};
 use crate::host::Host;
 
 const PERIOD: Duration = Duration::from_secs(2);
+/// A node is busy once it has used this much of its cores for `BUSY_PERIODS` in a row.
+const BUSY_PERCENT: u16 = 90;
+const BUSY_PERIODS: u32 = 5;
 
 /// Runs until cancelled. The nodes of one process all report its CPU use, and simulated ones report none.
 pub(crate) async fn run(
@@ -28,6 +32,7 @@ pub(crate) async fn run(
     let grpc = host.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]);
     let percent = |share: f64| (100.0 * share) as u16;
     let (mut began, mut published) = (now(), ProcessLoad::default());
+    let mut busy_periods = 0u32;
     while cancel.run_until_cancelled(sleep(PERIOD)).await.is_some() {
         let period = std::mem::replace(&mut began, now()).elapsed();
         let cpu = meter.as_mut().map(CpuMeter::take);
@@ -45,6 +50,13 @@ pub(crate) async fn run(
             apply_percent_total: percent(applying.iter().sum()),
             allows_gathering: controller.allows_gathering(),
         };
+        busy_periods = if load.cpu_percent >= BUSY_PERCENT { busy_periods + 1 } else { 0 };
+        host.is_cpu_busy.store(busy_periods >= BUSY_PERIODS, Ordering::Relaxed);
+        if let Some(cpu) = cpu {
+            let mut resources = host.metrics.resources.lock();
+            resources.cpu_percent = Some(load.cpu_percent);
+            resources.cpu_millicores = Some((1e3 * cpu.cores()).round() as u32);
+        }
         // Only changes are published, so a load that a simulation has set stays.
         if std::mem::replace(&mut published, load) != load {
             hot_keys.set_process_load(load);

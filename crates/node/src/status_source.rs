@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
-use raftcache_admin_model::{GatherAdvice, LoadProgress};
+use raftcache_admin_model::{Fault, GatherAdvice, LoadProgress};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_controller::{Controller, MoveAlarm};
 use raftcache_core::types::{Level, NodeId};
@@ -80,20 +80,19 @@ impl StatusSource for NodeStatusSource {
         let mut warnings = self.host.warnings();
         warnings.extend(self.controller.ignored_settings());
         warnings.extend(self.move_stalled());
-        warnings.extend(self.host.slow_alarm());
         let table = Arc::clone(&self.controller.table().borrow());
         warnings.extend(above_quota::warnings(&table, &self.host.registry));
-        warnings.extend(above_quota::eviction_warning(&table, &self.host.registry));
         warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
         warnings
     }
 
-    fn slow_because(&self) -> Vec<String> {
-        Vec::from_iter(self.host.slow_alarm())
+    fn faults(&self) -> Vec<Fault> {
+        let table = Arc::clone(&self.controller.table().borrow());
+        self.host.own_faults(&table)
     }
 
-    fn refuses_writes(&self) -> Vec<String> {
-        self.host.refuses_writes()
+    fn refuses_writes(&self) -> Vec<Fault> {
+        self.host.refusals()
     }
 
     fn transactions_blocked(&self) -> Vec<String> {

@@ -12,6 +12,7 @@ mod read_ticks;
 mod recording;
 mod script_writes;
 mod unconfirmed_pops;
+mod write_limit;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -29,8 +30,8 @@ use raftcache_core::shard::machine::{Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
-    Answer, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Resource,
-    SetEviction, ShardRole, Write,
+    Answer, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, SetEviction,
+    ShardRole, Write,
 };
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +40,7 @@ use tokio_util::task::TaskTracker;
 pub use self::leaving::Leaving;
 use self::leaving::Throttle;
 use self::locked_reads::{ReadWait, refuse_locked, shown_version};
+pub use self::write_limit::WriteLimit;
 pub use crate::batcher::donors::Donor;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
 use crate::batcher::{BatchQueue, Batcher};
@@ -272,22 +274,6 @@ impl ShardGroup {
         };
         assert_eq!(replies.len(), count, "one reply for each write");
         Ok(replies)
-    }
-
-    /// The limit for which this replica, as the leader, refuses writes that add data.
-    pub fn exhausted_limit(&self) -> Option<&'static str> {
-        let replica = &self.inner.replica;
-        replica.leader_term()?;
-        if let Err(Error { reason: Reason::ResourceExhausted { what, .. }, .. }) =
-            replica.check_disk_growth()
-        {
-            return Some(what.text());
-        }
-        if replica.tier().residency().is_some_and(|residency| residency.is_full()) {
-            return Some(Resource::Tier.text());
-        }
-        let may_grow = self.inner.quota.may_grow();
-        replica.try_with_machine(|machine| machine.exhausted_limit(may_grow))?
     }
 
     /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be

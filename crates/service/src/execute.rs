@@ -21,7 +21,7 @@ use std::sync::atomic::AtomicU64;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftcache_admin_model::NodeStatus;
+use raftcache_admin_model::{Fault, FaultKind, NodeStatus};
 use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::pubsub::Broker;
@@ -323,6 +323,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         if self.inner.admission.is_memory_exceeded() {
             let why = "writes are refused: the process takes more than memory.process_max";
             status.refuses_writes.push(why.to_owned());
+            status.faults.push(Fault::new(FaultKind::MemoryFull, why));
         }
         status.warnings.extend_from_slice(&status.refuses_writes);
         status.warnings.extend_from_slice(&status.transactions_blocked);

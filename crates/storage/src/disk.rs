@@ -73,6 +73,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Bytes that may still be written below `dir`; `None` if that is not known.
     fn free_bytes(&self, dir: &Path) -> io::Result<Option<u64>>;
 
+    /// The used and the free bytes of the file system of `dir`, as `df` counts them; `None` if they are not known.
+    fn size_bytes(&self, _dir: &Path) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// Bytes that the files in `dir` and below take; 0 if there is no such directory.
     fn used_bytes(&self, dir: &Path) -> io::Result<u64>;
 
@@ -295,6 +300,12 @@ impl Disk for RealDisk {
     fn free_bytes(&self, dir: &Path) -> io::Result<Option<u64>> {
         let of = with_path(dir, rustix::fs::statvfs(dir).map_err(io::Error::from))?;
         Ok(Some(of.f_bavail.saturating_mul(of.f_frsize)))
+    }
+
+    fn size_bytes(&self, dir: &Path) -> io::Result<Option<u64>> {
+        let of = with_path(dir, rustix::fs::statvfs(dir).map_err(io::Error::from))?;
+        let blocks = of.f_blocks.saturating_sub(of.f_bfree).saturating_add(of.f_bavail);
+        Ok(Some(blocks.saturating_mul(of.f_frsize)))
     }
 
     fn used_bytes(&self, dir: &Path) -> io::Result<u64> {

@@ -20,6 +20,7 @@ pub mod time_ledger;
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
@@ -29,6 +30,7 @@ use self::counter_history::CounterHistory;
 use self::denials::DenialLog;
 use self::event_log::EventLog;
 use self::heap::Defrag;
+use self::node_counters::ResourceUse;
 use self::oversized::OversizedRequests;
 use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
@@ -72,6 +74,7 @@ metric_set! {
         pub history: Arc<CounterHistory> = Arc::default();
         pub backup_readers: Arc<BackupReaders> = Arc::default();
         pub time_ledger: Arc<TimeLedger> = Arc::default();
+        pub resources: Arc<Mutex<ResourceUse>> = Arc::default();
         /// The running version.
         #[metric(Section::Process, "1")]
         build: IntGaugeVec = r.gauges("build_info", "1; the version is a label", &["version"]);

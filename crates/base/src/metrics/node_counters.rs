@@ -25,4 +25,19 @@ pub struct NodeCounters {
     /// Logical bytes of the node's replicas, and the same before compression. `NodeStatus::with_counters` sets both.
     pub stored_bytes: u64,
     pub plain_bytes: u64,
+    #[serde(flatten)]
+    pub resources: ResourceUse,
+}
+
+/// A node's CPU and disk, as last measured. Builds below level 5 report none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceUse {
+    /// The used share of `cpu_millicores`.
+    pub cpu_percent: Option<u16>,
+    /// The CPUs that the node's workers can use, in thousandths.
+    pub cpu_millicores: Option<u32>,
+    /// Of the file system of the data directory.
+    pub disk_free_bytes: Option<u64>,
+    pub disk_bytes: Option<u64>,
 }

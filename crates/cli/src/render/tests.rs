@@ -53,6 +53,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         transactions_blocked: Vec::new(),
         slow_because: Vec::new(),
         advisories: Vec::new(),
+        faults: Vec::new(),
         fatal_entries: Vec::new(),
         peers_connected: 2,
         peers_unreachable: Vec::new(),
@@ -119,6 +120,9 @@ fn a_node_in_maintenance_is_named_although_it_is_down() {
 fn a_cluster_is_rendered_in_aligned_columns() {
     let golden = "\
 cluster 0123456789abcdef0123456789abcdef epoch 4
+No answer from node 3
+   node 3: cannot ask 127.0.0.1:8085: connection refused
+-> Bring back node 3. If no process has stopped, check the network, and ask another node: this one may be cut off. Recover shards or the controller only if disks are lost for good.
 a shard or the controller has no quorum among the nodes that answered. Start the missing nodes, and wait for their replicas.
 
 NODE  READY  ZONE    GRPC            HTTP            PEER            VERSION  NOTE

@@ -27,7 +27,7 @@ const FILES: &[(&str, &str, &str)] = files! {
         "shell.js" "store.js" "widgets.js";
     "text/javascript; charset=utf-8" in "console/pages/":
         "alarms.js" "events.js" "hot_keys.js" "key_browser.js" "keys.js" "metrics.js" "moves.js"
-        "nodes.js" "overview.js" "shards.js" "sign_in.js" "slow_log.js";
+        "nodes.js" "overview.js" "shards.js" "sign_in.js" "slow_log.js" "top.js";
 };
 
 /// `/` and `/console/`. Like all addresses of the console, the target is relative, so a proxy may add a prefix.

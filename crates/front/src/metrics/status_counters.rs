@@ -44,6 +44,7 @@ pub fn read(metrics: &Metrics) -> NodeCounters {
         evictions: metrics.of::<RaftMetrics>().leader_evictions.get(),
         connections: connections.sum(),
         resident_bytes: process::resident_with_files_bytes(),
+        resources: *metrics.resources.lock(),
         ..NodeCounters::default()
     }
 }

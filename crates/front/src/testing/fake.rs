@@ -231,6 +231,7 @@ impl FakeService for Fake {
             transactions_blocked: Vec::new(),
             slow_because: Vec::new(),
             advisories: Vec::new(),
+            faults: Vec::new(),
             fatal_entries: Vec::new(),
             peers_connected: 1,
             peers_unreachable: Vec::new(),

@@ -27,8 +27,12 @@ pub(crate) fn examine(config: &Config, data_bytes: u64) -> Vec<Finding> {
     // The node creates missing directories.
     let nearest = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
     if let Err(error) = probe(config, nearest, data_bytes, &mut findings) {
-        let action =
-            "Set node.data_dir to a directory with free space that the node's user may write.";
+        let action = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                "Free space, or use a larger disk."
+            }
+            _ => "Set node.data_dir to a directory with free space that the node's user may write.",
+        };
         let message = format!("cannot write in {}: {error}", nearest.display());
         findings.push(Finding::error("disk", message, action));
     } else if let Err(error) = identity::read_as(&RealDisk, dir, NodeId(config.node.id)) {

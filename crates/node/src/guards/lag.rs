@@ -6,6 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raftcache_admin_model::FaultKind;
+
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Samples of 2 s, and of 10 s.
 const RECENT_SAMPLES: usize = 20;
@@ -36,6 +38,7 @@ pub(super) struct LastingLag {
     pub(super) time: Duration,
     /// For operators.
     pub(super) resource: &'static str,
+    pub(super) kind: FaultKind,
 }
 
 impl LastingLag {
@@ -58,15 +61,17 @@ impl LagHistory {
     }
 
     pub(super) fn lasting(&self) -> Option<LastingLag> {
-        let median = |resource, lag: fn(&LagSample) -> Duration| {
+        let median = |resource, kind, lag: fn(&LagSample) -> Duration| {
             let mut lags = Vec::from_iter(self.0.iter().take(RECENT_SAMPLES).map(lag));
             lags.sort_unstable();
             let time = lags.into_iter().nth_back(RECENT_SAMPLES / 2)?.min(LAG_MAX);
-            (time >= LAG_MIN).then_some(LastingLag { time, resource })
+            (time >= LAG_MIN).then_some(LastingLag { time, resource, kind })
         };
         // A write also ages while the process does not run.
-        let disk = median("its disk", |of| of.disk.saturating_sub(of.timer));
-        let cpu = median("a CPU", |of| if of.cpus < BUSY_CPUS { of.timer } else { Duration::ZERO });
+        let disk = median("its disk", FaultKind::DiskSlow, |of| of.disk.saturating_sub(of.timer));
+        let cpu = median("a CPU", FaultKind::CpuStarved, |of| {
+            if of.cpus < BUSY_CPUS { of.timer } else { Duration::ZERO }
+        });
         disk.into_iter().chain(cpu).max_by_key(|lag| lag.time)
     }
 

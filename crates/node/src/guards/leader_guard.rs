@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use raftcache_admin_model::{Fault, FaultKind};
 use raftcache_base::metrics::process::cpu_seconds;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
@@ -71,16 +72,18 @@ impl NodeLag {
 }
 
 impl Host {
-    /// The text of the alarm `node_slow`, while it is active.
-    pub(crate) fn slow_alarm(&self) -> Option<String> {
+    /// The alarm `node_slow`, while it is active.
+    pub(crate) fn slow_alarm(&self) -> Option<Fault> {
         let waited = self.disk_wait();
         if waited >= HUNG_AFTER {
-            return Some(format!("its disk hangs: a write has waited for {} s", waited.as_secs()));
+            let text = format!("its disk hangs: a write has waited for {} s", waited.as_secs());
+            return Some(Fault::new(FaultKind::DiskSlow, text));
         }
-        let (LastingLag { resource, .. }, _) = (*self.lag.slow.lock())?;
-        Some(format!(
+        let (LastingLag { resource, kind, .. }, _) = (*self.lag.slow.lock())?;
+        let text = format!(
             "it waits far longer for {resource} than its peers, and leaves leading to them"
-        ))
+        );
+        Some(Fault::new(kind, text))
     }
 
     fn disk_wait(&self) -> Duration {

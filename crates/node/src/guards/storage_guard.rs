@@ -81,7 +81,7 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
 /// Checks the free space; with `measure`, also updates the usage metrics.
 async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
     let at = Arc::clone(host);
-    let free_bytes = offload(&host.storage.disk, move || {
+    let space = offload(&host.storage.disk, move || {
         let storage = &at.storage;
         let measured = match measure {
             true => storage.measure(&at.metrics, [&at.shard_files, &at.control_files]),
@@ -90,10 +90,16 @@ async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
         if let Err(error) = measured {
             tracing::warn!(%error, "cannot measure the disk usage of the logs");
         }
-        storage.free_bytes()
+        std::io::Result::Ok((storage.free_bytes()?, storage.disk.size_bytes(&storage.data_dir)?))
     });
-    match free_bytes.await {
-        Ok(free) => host.storage.health.see_disk_pressure(free, host.storage.reserve_bytes),
+    let space = space.await;
+    {
+        let mut resources = host.metrics.resources.lock();
+        (resources.disk_free_bytes, resources.disk_bytes) =
+            *space.as_ref().unwrap_or(&(None, None));
+    }
+    match space {
+        Ok((free, _)) => host.storage.health.see_disk_pressure(free, host.storage.reserve_bytes),
         Err(error) => {
             tracing::warn!(%error, "cannot tell how much space the disk has");
             None

@@ -3,8 +3,9 @@
 //! The controller starts and stops replicas through `roles.rs`, and `status.rs` reports on them. A replica does not run
 //! if its log is shorter than it has acknowledged (`lost.rs`), or has a fatal entry (`held_replicas.rs`). The node
 //! keeps the files of some replicas that it no longer serves (`leftovers.rs`), and can load one for a recovery
-//! (`survivor.rs`). `loading.rs` reports the progress of starts and copies.
+//! (`survivor.rs`). `loading.rs` reports the progress of starts and copies, and `faults.rs` what is wrong.
 
+mod faults;
 pub(crate) mod held_replicas;
 pub(crate) mod leftovers;
 mod loading;
@@ -61,6 +62,8 @@ pub struct Host {
     pub(crate) sentinel: Arc<raftcache_front::resp::sentinel::Sentinel>,
     pub(crate) peer_space: crate::guards::peer_space::PeerSpace,
     pub(crate) lag: crate::guards::leader_guard::NodeLag,
+    /// See `process_load`.
+    pub(crate) is_cpu_busy: std::sync::atomic::AtomicBool,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) send_rate: SendRate,
     pub(crate) long_work: LongWork,

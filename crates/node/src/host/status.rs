@@ -1,8 +1,7 @@
 //! The host's status: replicas, readiness and warnings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_controller::JoinState;
@@ -18,7 +17,6 @@ use raftcache_raft::replica::Replica;
 use raftcache_raft::replication::lost_replicas::LostReplica;
 use raftcache_service::{ReplicaStatus, StatusSource};
 
-use crate::guards::clock_guard::describe;
 use crate::host::Host;
 
 /// A group may lack a leader for this multiple of the no-quorum limit: enough for an election with one split vote.
@@ -128,7 +126,7 @@ impl Host {
     }
 
     /// Keys are served without the controller, except those of a migration that waits for its decision.
-    fn controller_warning(&self) -> Option<String> {
+    pub(super) fn controller_warning(&self) -> Option<String> {
         let table = self.current_table().filter(|table| self.controller_lacks_quorum(table))?;
         let mut text = "no quorum of the controller: nothing is placed or moved".to_owned();
         let running = table.migrations.values().filter(|known| known.phase == Phase::Running);
@@ -210,10 +208,7 @@ impl StatusSource for Host {
                 reasons.push(problem);
             }
         }
-        if let Some(stall) = self.storage.health.stall() {
-            let stopped = self.stalled.load(Ordering::Relaxed);
-            reasons.push(format!("disk: {}, {stopped} replicas stopped", stall.why));
-        }
+        reasons.extend(self.stall_fault().map(|fault| fault.text));
         for (key, why) in self.lost.lock().iter() {
             reasons.push(format!("replica {key} is lost: {why}"));
         }
@@ -262,32 +257,12 @@ impl StatusSource for Host {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let low = self.storage.health.watch().borrow().low;
-        let mut warnings: Vec<_> = low.iter().map(|low| format!("disk: {low}")).collect();
+        let mut warnings = Vec::new();
         for (key, replica) in self.shortened.subscribe().borrow().iter() {
             let LostReplica { node, why } = replica;
             warnings.push(format!("replica {key} on {node} is lost: {why}"));
         }
-        if let Some(deviation) = self.cluster_clock.deviation() {
-            warnings.push(format!("clock of {}: {}", self.node, describe(deviation)));
-        }
-        warnings.extend(self.tier.as_ref().and_then(|tier| tier.write_problem()));
-        warnings.extend(self.relay.warnings());
-        warnings.extend(self.controller_warning());
         warnings
-    }
-
-    fn refuses_writes(&self) -> Vec<String> {
-        let mut by_limit: BTreeMap<&str, BTreeSet<GroupId>> = BTreeMap::new();
-        for (id, group) in self.registry.all() {
-            if let Some(limit) = group.exhausted_limit() {
-                by_limit.entry(limit).or_default().insert(id);
-            }
-        }
-        let reason = |(limit, groups)| {
-            format!("writes to {} are refused, at the limit of {limit}", names(&groups))
-        };
-        by_limit.into_iter().map(reason).collect()
     }
 
     fn durability(&self) -> &'static str {

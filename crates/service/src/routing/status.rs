@@ -3,8 +3,8 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::{
-    FatalEntry, FeederStatus, GatherAdvice, LoadProgress, NodeLevels, NodeStatus, ReplicaStatus,
-    ShutdownPhase, Verified,
+    FatalEntry, Fault, FaultKind, FeederStatus, GatherAdvice, LoadProgress, NodeLevels, NodeStatus,
+    ReplicaStatus, ShutdownPhase, Verified,
 };
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
@@ -31,7 +31,7 @@ pub trait StatusSource: Send + Sync + 'static {
         (0, Vec::new())
     }
 
-    /// Problems that need an operator, although the node serves.
+    /// Problems that need an operator, although the node serves, other than its `faults`.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -41,8 +41,8 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// See `NodeStatus::slow_because`.
-    fn slow_because(&self) -> Vec<String> {
+    /// See `NodeStatus::faults`. Those of `refuses_writes` and `fatal_entries` are not among them.
+    fn faults(&self) -> Vec<Fault> {
         Vec::new()
     }
 
@@ -52,7 +52,7 @@ pub trait StatusSource: Send + Sync + 'static {
     }
 
     /// See `NodeStatus::refuses_writes`.
-    fn refuses_writes(&self) -> Vec<String> {
+    fn refuses_writes(&self) -> Vec<Fault> {
         Vec::new()
     }
 
@@ -166,10 +166,7 @@ pub(crate) fn not_ready_because<G: Clone>(
             continue;
         }
         if placement.waits {
-            not_ready_because.push(format!(
-                "{shard} lost its majority and waits for raftcache shard recover {}",
-                shard.0
-            ));
+            not_ready_because.push(Fault::majority_lost(*shard).text);
         } else if table.lost.contains(&here.replica) {
             not_ready_because
                 .push(format!("the replica of {shard} is lost: another takes its place"));
@@ -194,7 +191,13 @@ pub(crate) fn assemble(
     let (mut warnings, feeders) = (source.warnings(), source.feeders());
     warnings.extend(feeders.iter().filter_map(FeederStatus::warning));
     let fatal_entries = source.fatal_entries();
-    warnings.extend(fatal_entries.iter().map(|entry| entry.warning(node)));
+    let (mut faults, refusals) = (source.faults(), source.refuses_writes());
+    faults
+        .extend(fatal_entries.iter().map(|it| Fault::new(FaultKind::FatalEntry, it.warning(node))));
+    let text = |fault: &Fault| fault.text.clone();
+    let warns = |it: &&Fault| !it.kind.is_advisory() && !not_ready_because.contains(&it.text);
+    warnings.splice(..0, faults.iter().filter(warns).map(text));
+    let is_slow = |it: &&Fault| matches!(it.kind, FaultKind::DiskSlow | FaultKind::CpuStarved);
     NodeStatus {
         node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -204,9 +207,10 @@ pub(crate) fn assemble(
         not_ready_because,
         warnings,
         advisories: Vec::new(),
-        refuses_writes: source.refuses_writes(),
+        refuses_writes: refusals.iter().map(text).collect(),
         transactions_blocked: source.transactions_blocked(),
-        slow_because: source.slow_because(),
+        slow_because: faults.iter().filter(is_slow).map(text).collect(),
+        faults: [faults, refusals].concat(),
         fatal_entries,
         feeders,
         loading: source.loading(),

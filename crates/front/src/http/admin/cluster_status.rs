@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{
-    ClusterStatus, LayoutSummary, LoadProgress, NodeStatus, NodeSummary, ReplicaStatus,
+    Cause, ClusterStatus, LayoutSummary, LoadProgress, NodeStatus, NodeSummary, ReplicaStatus,
     ShardSummary, StatusPage, gather_from,
 };
 use raftcache_base::metrics::node_counters::NodeCounters;
@@ -29,6 +29,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 struct ClusterStatusPage {
     /// Every node answered and is ready, every shard has a leader, and no alarm is active.
     healthy: bool,
+    /// The most urgent first.
+    causes: Vec<Cause>,
     /// See `FaultTolerance::failures`.
     failures_survived: Option<usize>,
     cluster_id: String,
@@ -174,6 +176,7 @@ impl ClusterStatusPage {
         let led = shards.iter().all(|shard| shard.group.leader.is_some());
         ClusterStatusPage {
             healthy: status.healthy() && led && !shards.is_empty(),
+            causes: status.causes(),
             failures_survived: status.failures_survived,
             cluster_id: table.cluster_id.clone(),
             epoch: table.epoch,

@@ -18,6 +18,7 @@ import { currentHealth, shell } from "./shell.js";
 import { signInPage } from "./sign_in.js";
 import { loadSlowLog, slowLogPage } from "./slow_log.js";
 import { isStale, store, update } from "./store.js";
+import { loadTop, topPage } from "./top.js";
 
 /** @type {import("./shell.js").Page[]} */
 const PAGES = [
@@ -28,6 +29,7 @@ const PAGES = [
   { id: "metrics", title: "Metrics", view: metricsPage },
   { id: "moves", title: "Moves", view: movesPage },
   { id: "alarms", title: "Alarms", view: alarmsPage, problems: (status) => status.alarms.length + ofNodeAlarms(status).length },
+  { id: "top", title: "Top", view: topPage, load: loadTop },
   { id: "slowlog", title: "Slow log", view: slowLogPage, load: loadSlowLog },
   { id: "hotkeys", title: "Hot keys", view: hotKeysPage, load: loadHotKeys },
   { id: "browse", title: "Browse", view: browsePage },

@@ -1,4 +1,6 @@
 // Decides what is wrong with a cluster, and what to do about it. Pure.
+//
+// The node names the causes. The findings made here are mostly their effects, and give advice only if no cause explains them.
 
 import { compact, count, integer, named, percent, sentence } from "./format.js";
 import { rate } from "./history.js";
@@ -18,12 +20,36 @@ import { rate } from "./history.js";
  * @property {string} advice Commands are in backticks. It holds no text from the server.
  * @property {string} runbook A heading or a link of docs/operate/runbook.md.
  * @property {boolean} [isAdvisory] The cluster serves, and survives failures, as it would without it.
+ * @property {string} [kind] By which other findings know it as their cause.
+ * @property {number[]} [nodes]
+ * @property {string[]} [explains] Messages of the nodes.
+ * @property {CauseTest[]} [follows] Finds its cause, the likeliest first. Invariant: no finding follows from its own effect.
+ * @property {Finding[]} [effects]
  */
+
+/** @typedef {(cause: Finding) => boolean} CauseTest */
 
 /** Nodes answer at slightly different times, so a busy replica always seems a few entries behind. */
 export const LAG_HIGH = 1000;
 const FAILED_SHARE_HIGH = 0.05;
+/** @type {Tone[]} */
+const TONES = ["bad", "warn", "info"];
 const ALL_RUN = "All nodes run. Wait for those that load data, and read why the others are not ready.";
+/** The kinds of findings that take replicas out of their quorums, and those that hold them back. */
+const STOPPING = ["node_down", "link_broken", "disk_full", "disk_failed", "fatal_entry", "disk_slow", "cpu_starved", "tier_full", "maintenance", "loading"];
+const SLOWING = ["disk_slow", "cpu_starved", "cpu_busy", "link_broken", "loading"];
+
+/**
+ * Without `nodes`, a cause at any node counts.
+ * @type {(kinds: string[], nodes?: number[]) => CauseTest}
+ */
+const causeOf = (kinds, nodes) => (cause) => kinds.includes(String(cause.kind)) && (!nodes || nodes.some((it) => (cause.nodes || []).includes(it)));
+
+/** @type {(messages: string[]) => CauseTest} */
+const explaining = (messages) => (cause) => messages.some((it) => (cause.explains || []).includes(it));
+
+/** @type {(cause: import("./types.js").Cause) => Finding} */
+const ofCause = ({ details, advisory, ...cause }) => ({ ...cause, tone: "warn", detail: details.map(sentence).join(" "), isAdvisory: advisory });
 
 /** @type {(replica: import("./types.js").Replica) => boolean} */
 export const isMissing = (replica) => replica.role === "unknown" || replica.role === "stopped";
@@ -35,8 +61,14 @@ export const isDrained = (node) => node.state === "draining" && node.holds === 0
 const lacksQuorum = (group) =>
   group.leader === null && 2 * group.replicas.filter(isMissing).length >= group.replicas.filter((it) => it.role !== "learner").length;
 
+/** @type {(replica: import("./types.js").Replica) => boolean} */
+const lags = ({ role, lag }) => role === "follower" && Number(lag) > LAG_HIGH;
+
+/** @type {(groups: Group[], test: (replica: import("./types.js").Replica) => boolean) => number[]} */
+const nodesWith = (groups, test) => [...new Set(groups.flatMap((it) => it.replicas.filter(test).map(({ node }) => node)))];
+
 /** @type {(groups: Group[]) => string} */
-const missingNodes = (groups) => named("node", [...new Set(groups.flatMap((it) => it.replicas.filter(isMissing).map(({ node }) => node)))]);
+const missingNodes = (groups) => named("node", nodesWith(groups, isMissing));
 
 /** @type {(status: Status) => (Finding | false)[]} */
 const ofShards = ({ nodes, shards, controller, answered_by }) => {
@@ -46,32 +78,36 @@ const ofShards = ({ nodes, shards, controller, answered_by }) => {
   const down = shards.filter(lacksQuorum);
   const electing = shards.filter((it) => it.leader === null && !lacksQuorum(it));
   const short = shards.filter((it) => it.leader !== null && it.replicas.some(isMissing));
-  const lagging = shards.filter((it) => it.replicas.some(({ role, lag }) => role === "follower" && Number(lag) > LAG_HIGH));
+  const lagging = shards.filter((it) => it.replicas.some(lags));
   return [
     shards.length === 0 && {
       tone: "bad", title: "The cluster has not formed", detail: `Node ${answered_by} knows no shard, and serves no key.`,
-      advice: "Start all founding nodes. Check `cluster.seeds`, and that the peer ports are reachable.", runbook: "Joining the cluster",
+      advice: "Start all founding nodes. Check `cluster.seeds`, and that the peer ports are reachable.", runbook: "Joining the cluster", kind: "unserved",
     },
     down.length > 0 && {
       tone: "bad", title: `No quorum in ${ids(down)}`, detail: `Requests for ${count(down.reduce((all, it) => all + it.slots, 0), "slot")} fail.`,
       advice: allRun ? ALL_RUN : `Bring back ${missingNodes(down)}. If they run, node ${answered_by} may be cut off: open the console of another node.`,
-      runbook: "Requests fail",
+      runbook: "Requests fail", kind: "unserved", follows: [causeOf(["majority_lost"]), causeOf(STOPPING, nodesWith(down, isMissing))],
     },
     electing.length > 0 && {
       tone: "bad", title: `No leader in ${ids(electing)}`, detail: "Most replicas answer. Requests wait for an election.",
       advice: "Wait a few seconds. If this lasts, check the disks and the network between the nodes.", runbook: "Requests fail",
+      kind: "unserved", follows: [causeOf(["majority_lost"]), causeOf(STOPPING, nodesWith(electing, () => true))],
     },
     shards.length > 0 && controller.leader === null && {
       tone: "warn", title: "The controller has no leader", detail: "Orders fail, and no replica or slot moves. Shards with a leader keep serving.",
       advice: allRun ? ALL_RUN : "Start the stopped nodes. Use `raftcache controller recover` only if their disks are lost for good.", runbook: "Force a new controller",
+      follows: [causeOf(STOPPING, nodes.filter((it) => it.controller).map((it) => it.node))],
     },
     short.length > 0 && {
       tone: "warn", title: `Replicas are missing in ${ids(short)}`, detail: "Their keys are served, but another failure may stop that.",
       advice: `Stop no other node until the replicas of ${missingNodes(short)} are back or replaced.`, runbook: "Restart a node",
+      follows: [causeOf(STOPPING, nodesWith(short, isMissing))],
     },
     lagging.length > 0 && {
       tone: "warn", title: `Replicas lag in ${ids(lagging)}`, detail: `A follower is more than ${integer(LAG_HIGH)} log entries behind.`,
-      advice: "Find its node under Shards. If the lag grows, check that node's disk, CPU and network.", runbook: "Requests are slow",
+      advice: `If the lag grows, check the disk, CPU and network of ${named("node", nodesWith(lagging, lags))}.`, runbook: "Requests are slow",
+      follows: [causeOf(SLOWING, nodesWith(lagging, lags))],
     },
   ];
 };
@@ -79,20 +115,17 @@ const ofShards = ({ nodes, shards, controller, answered_by }) => {
 /** @type {(messages: string[]) => string} */
 const summary = (messages) => messages.slice(0, 3).map(sentence).join(" ") + (messages.length > 3 ? ` And ${messages.length - 3} more.` : "");
 
-/** @type {(node: ClusterNode) => (Finding | false)[]} */
-const ofNode = (node) => {
+/** @type {(node: ClusterNode, explained: string[]) => (Finding | false)[]} */
+const ofNode = (node, explained) => {
   const id = node.node;
   const loading = (node.loading || []).map((it) => it.text);
   const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked, ...node.slow_because];
-  const warnings = node.warnings.filter((it) => !alarms.includes(it));
+  const warnings = node.warnings.filter((it) => !alarms.includes(it) && !explained.includes(it));
   return [
-    node.error !== null && !isDrained(node) && node.state !== "maintenance" && {
-      tone: "warn", title: `Node ${id} does not answer`, detail: sentence(node.error.replace(/^node \d+ is unreachable: /, "")),
-      advice: `Start it, or check the network. If its disk and address are gone for good, run \`raftcache node replace ${id}\`.`, runbook: "Replace a node",
-    },
     node.error === null && !node.ready && {
       tone: "warn", title: `Node ${id} is not ready`, detail: summary(node.not_ready_because),
-      advice: "A node that has just started needs a moment. Otherwise solve the problems above first, then read its log.", runbook: "Check health",
+      advice: "A node that has just started needs a moment. Otherwise read its log.", runbook: "Check health",
+      follows: [explaining(node.not_ready_because), causeOf(STOPPING, [id]), causeOf(["unserved"])],
     },
     warnings.length > 0 && {
       tone: "warn", isAdvisory: warnings.every((it) => node.advisories.includes(it)),
@@ -101,11 +134,12 @@ const ofNode = (node) => {
     },
     loading.length > 0 && {
       tone: "info", title: `Node ${id} is loading data`, detail: summary(loading),
-      advice: "Keep it running, and follow the progress under Moves.", runbook: "",
+      advice: "Keep it running, and follow the progress under Moves. Stop no other node meanwhile.", runbook: "", kind: "loading", nodes: [id],
     },
     node.state === "maintenance" && {
       tone: "info", title: `Node ${id} is in maintenance`, detail: "It keeps its replicas and leads no shard.",
-      advice: "When the work is done, rejoin it under Nodes.", runbook: "Take a node down for maintenance",
+      advice: "When the work is done, rejoin it under Nodes. While it is down, stop no other node.", runbook: "Take a node down for maintenance",
+      kind: "maintenance", nodes: [id],
     },
     node.state === "draining" && !isDrained(node) && {
       tone: "info", title: `Node ${id} is draining`, detail: `It still holds ${count(node.holds + Number(node.controller), "replica")}.`,
@@ -126,6 +160,7 @@ export const ofAlarm = ({ kind, shard, generation, generation_before, replicas }
       tone: "bad", title: `Shard ${shard} lost its majority`, runbook: "Recover a shard",
       detail: waits ? "It serves nothing until you recover it." : "It restarted empty: its keys and locks are gone.",
       advice: `Run \`raftcache shard recover ${shard} --from NODE\` with a surviving node, or ${waits ? "pass `--empty`" : "refill the cache"}. Then acknowledge the alarm.`,
+      follows: waits ? [causeOf(["majority_lost"])] : [],
     };
   }
   if (kind === "source_lost") {
@@ -150,6 +185,7 @@ export const ofAlarm = ({ kind, shard, generation, generation_before, replicas }
 export const ofStalledMove = (status) => status.nodes.filter((it) => it.move_stalled).slice(0, 1).map((node) => ({
   tone: "warn", title: "A slot migration is stalled", detail: sentence(String(node.move_stalled)),
   advice: "Restore the leaders of both shards, or run `raftcache migrations --cancel`. The alarm clears itself.", runbook: "Handle an alarm",
+  follows: [causeOf(["unserved"])],
 }));
 
 /**
@@ -161,37 +197,65 @@ export const ofNodeAlarms = (status) => {
   const all = status.nodes.flatMap(({ node, refuses_writes, transactions_blocked, slow_because }) => [
     refuses_writes.length > 0 && {
       tone: "warn", title: `Node ${node} refuses writes`, detail: summary(refuses_writes),
-      advice: "Delete keys, or raise the limit. The alarm clears itself.", runbook: "Handle an alarm",
+      advice: "Free the memory or disk space that it names, delete keys, or raise the limit. The alarm clears itself.", runbook: "Handle an alarm",
+      kind: "refuses", follows: [explaining(refuses_writes)],
     },
     slow_because.length > 0 && {
       tone: "warn", title: `Node ${node} is slow`, detail: summary(slow_because),
       advice: "Check its disk and its CPU limit, or replace it. The alarm clears itself.", runbook: "Handle an alarm",
+      follows: [explaining(slow_because)],
     },
     transactions_blocked.length > 0 && {
       tone: "warn", title: `Transactions are blocked on node ${node}`, detail: summary(transactions_blocked),
       advice: "Restore or recover the shard that they wait for. The alarm clears itself.", runbook: "Handle an alarm",
+      follows: [causeOf(["unserved"])],
     },
   ]);
   return [...ofStalledMove(status), ...all.flatMap((it) => (it ? [it] : []))];
 };
 
 /**
- * The worst first.
+ * The first cause of `finding`, or itself.
+ * @type {(finding: Finding, all: Finding[]) => Finding}
+ */
+const rootOf = (finding, all) => {
+  const cause = (finding.follows || []).map((test) => all.find(test)).find(Boolean);
+  return cause ? rootOf(cause, all) : finding;
+};
+
+/**
+ * Puts each effect under its cause, which is then as grave as the gravest of them. The worst come first.
+ * @type {(all: Finding[]) => Finding[]}
+ */
+const byCause = (all) => {
+  const roots = all.map((it) => rootOf(it, all));
+  const causes = all.filter((it, at) => roots[at] === it).map((cause) => {
+    const group = all.filter((_, at) => roots[at] === cause);
+    const tone = TONES.find((tone) => group.some((it) => it.tone === tone)) || cause.tone;
+    return { ...cause, tone, isAdvisory: group.every((it) => it.isAdvisory), effects: group.filter((it) => it !== cause) };
+  });
+  return TONES.flatMap((tone) => causes.filter((it) => it.tone === tone));
+};
+
+/**
+ * The causes, each with its effects.
  * @type {(status: Status, readings: import("./history.js").Reading[]) => Finding[]}
  */
 export const findings = (status, readings) => {
+  const causes = status.causes || [];
   const failed = rate(readings, "requests_failed");
   const share = failed / rate(readings, "requests");
   /** @type {(Finding | false)[]} */
   const all = [
-    ...status.nodes.filter((it) => it.error !== null).flatMap(ofNode),
+    ...causes.map(ofCause),
     ...ofShards(status),
     ...status.alarms.map(ofAlarm),
     ...ofNodeAlarms(status),
-    ...status.nodes.filter((it) => it.error === null).flatMap(ofNode),
+    ...status.nodes.flatMap((node) => ofNode(node, causes.flatMap((it) => it.explains))),
     failed >= 2 && share > FAILED_SHARE_HIGH && {
       tone: "warn", title: "Requests fail", detail: `${percent(share)} of the requests end in an error, ${compact(failed)} per second.`,
       advice: "Read the clients' errors. Under overload, `raftcache_requests_refused_total` names the limit.", runbook: "Requests fail",
+      follows: [causeOf(["unserved"]), causeOf(["refuses"]), causeOf(["cpu_busy"])],
     },
     status.failures_survived === 0 && [status.controller, ...status.shards].some((it) => it.replicas.length === 1) && status.nodes.every((it) => it.error === null) && {
       tone: "info", title: "The cluster survives no node failure", detail: "A shard or the controller has only one replica.",
@@ -206,7 +270,7 @@ export const findings = (status, readings) => {
       advice: "Run `raftcache upgrade finish` once you no longer need to roll back.", runbook: "",
     },
   ];
-  return ["bad", "warn", "info"].flatMap((tone) => all.flatMap((it) => (it && it.tone === tone ? [it] : [])));
+  return byCause(all.flatMap((it) => (it ? [it] : [])));
 };
 
 /** @type {(status: Status, found: Finding[]) => {tone: Tone, word: string, detail: string}} */

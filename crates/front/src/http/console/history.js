@@ -76,6 +76,18 @@ const perSecond = (readings, total) =>
 /** @type {(readings: Reading[], name: import("./types.js").Total) => number} */
 export const rate = (readings, name) => perSecond(readings, (counters) => counters[name]);
 
+/**
+ * The used share of a node's cores. NaN if its build does not report that.
+ * @type {(counters: Counters) => number}
+ */
+export const cpuShare = ({ cpu_percent }) => Math.min(1, (cpu_percent ?? NaN) / 100);
+
+/**
+ * The same for its disk.
+ * @type {(counters: Counters) => number}
+ */
+export const diskShare = ({ disk_free_bytes, disk_bytes }) => Math.max(0, 1 - (disk_free_bytes ?? NaN) / (disk_bytes ?? NaN));
+
 /** @type {(readings: Reading[]) => number} */
 export const hitRatio = (readings) => rate(readings, "hits") / (rate(readings, "hits") + rate(readings, "misses"));
 

@@ -8,6 +8,7 @@
  * @property {boolean} has_users
  * @property {?number} failures_survived Null without a quorum.
  * @property {?number} last_backup_unix_ms
+ * @property {Cause[]} [causes] Builds below level 5 name none.
  * @property {ClusterNode[]} nodes
  * @property {Group} controller
  * @property {Shard[]} shards
@@ -42,7 +43,10 @@
 /**
  * @typedef {"operations" | "requests" | "requests_failed" | "hits" | "misses" | "evictions"} Total
  * @typedef {Record<Total, number> & {started_unix_ms: number, time_unix_ms: number, connections: number,
- *   resident_bytes: ?number, stored_bytes: number, plain_bytes: number, latency_buckets: [number, number][]}} Counters
+ *   resident_bytes: ?number, stored_bytes: number, plain_bytes: number, latency_buckets: [number, number][],
+ *   cpu_percent?: ?number, cpu_millicores?: ?number, disk_free_bytes?: ?number, disk_bytes?: ?number}} Counters
+ * @typedef {{kind: string, nodes: number[], title: string, details: string[], advice: string, runbook: string, advisory: boolean,
+ *   explains: string[]}} Cause
  * @typedef {{time_unix_ms: number, cache_bytes: ?number, nodes: {node: number, counters: Counters}[]}} ClusterSample
  * @typedef {{time_unix_ms: number, samples: ClusterSample[]}} History
  * @typedef {{replica: number, node: number, role: string, lag: ?number}} Replica
@@ -67,7 +71,7 @@
 /**
  * @typedef {{id: number, time_ms: number, duration_us: number, protocol: string, command: string, key: ?string,
  *   operations: number, client: ?string, user: ?string, outcome: string, trace_id: ?string, error: ?string, forwarded_to: ?number,
- *   stages: {name: string, duration_us: number}[]}} SlowEntry
+ *   ran_us?: number, client_name?: string, stages: {name: string, duration_us: number}[]}} SlowEntry
  * @typedef {{node: number, threshold_us: number, entries: SlowEntry[]}} SlowLog
  */
 

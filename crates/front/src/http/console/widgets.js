@@ -7,6 +7,7 @@ import { h } from "./dom.js";
  * @typedef {import("./findings.js").Tone} Tone
  */
 
+const EFFECTS_NAMED = 4;
 const CIRCLE = "M12 3a9 9 0 1 0 0 18a9 9 0 1 0 0-18";
 /** Strokes on a grid of 24. Each tone has its own shape, for readers who cannot tell the colours apart. */
 const ICONS = {
@@ -21,6 +22,7 @@ const ICONS = {
   moves: "M4 8h16l-4-4M20 16H4l4 4",
   alarms: "M4 17h16l-2-3v-4a6 6 0 0 0-12 0v4zM10 21h4",
   slowlog: `${CIRCLE}M12 7v5l3 2`,
+  top: "M4 5h16M4 12h10M4 19h5",
   hotkeys: "M12 3c1 5 6 7 6 12a6 6 0 0 1-12 0c0-2 1-4 2-5l2 2c1-3 2-5 2-9z",
   events: "M4 6h.1M4 12h.1M4 18h.1M9 6h11M9 12h11M9 18h7",
   browse: "M3 5h7l2 3h9v11H3z",
@@ -85,9 +87,13 @@ export const table = (headings, rows) => {
 };
 
 /** @type {(finding: import("./findings.js").Finding, aside?: View) => View} */
-export const findingItem = ({ tone, title, detail, advice, runbook }, aside) => h(`li.finding.${tone}`, { key: title },
+export const findingItem = ({ tone, title, detail, advice, runbook, effects = [] }, aside) => h(`li.finding.${tone}`, { key: title },
   icon(tone),
   h("div", {}, h("h3", {}, title), h("p.muted", {}, detail), aside),
   h("div", {},
     h("p", {}, advice.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part))),
-    runbook && h("small", {}, `Runbook: ${runbook}`)));
+    runbook && h("small", {}, `Runbook: ${runbook}`)),
+  effects.length > 0 && h("details.effects", {},
+    h("summary", {}, `As a result: ${effects.slice(0, EFFECTS_NAMED).map((it) => it.title).join(" · ")}`,
+      effects.length > EFFECTS_NAMED && ` · and ${effects.length - EFFECTS_NAMED} more`),
+    h("ul", {}, effects.map((it) => h("li", {}, h("strong", {}, `${it.title}. `), it.detail)))));

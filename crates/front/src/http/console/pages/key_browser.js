@@ -109,7 +109,7 @@ const extent = (scan) => {
       h("p", {}, complete ? badge("good", "Complete") : badge("warn", "Sample"), " ",
         h("strong", {}, `${count(all.keys, "key")}, ${bytes(all.bytes)}`),
         complete ? " in" : ` in ${percent(Math.min(scan.progress, 0.999))} of the slots of`, ` database ${scan.database}, at ${clock(scan.startedMs)}.`,
-        !complete && " The rest may hold larger keys."),
+        !complete && [" The rest may hold larger keys: ", h("a", { href: "#top" }, "Top"), " finds the largest of all."]),
       !complete && (scan.busy ? button("Stop", () => Object.assign(scan, { pagesLeft: 0 })) : button("Scan the rest", () => advance(scan, Infinity)))),
     !complete && progress("Slots scanned", scan.progress, 1));
 };
@@ -117,7 +117,7 @@ const extent = (scan) => {
 /** @param {Scan} scan */
 const results = (scan) => {
   if (scan.tally.all.keys === 0) return scan.cursor === null && empty("No key matches");
-  const scope = scan.cursor !== null && "In the sample";
+  const scope = scan.cursor !== null && h("a", { href: "#top" }, "Only in the sample");
   return h("div.stack.browser", {},
     h("div.columns", {},
       card("Largest prefixes", scope, prefixTable(scan)),
@@ -133,5 +133,6 @@ export const browsePage = () => [
       h("button.primary", {}, "Scan")),
     current && !(current.failure && current.cursor === "0") && extent(current)),
   current && [current.failure && banner("bad", current.failure), results(current)],
-  h("p.muted", {}, "A scan shows only the keys that you may read, with sizes as MEMORY USAGE gives them. It reads no value, and leaves the eviction order unchanged."),
+  h("p.muted", {}, "A scan shows only the keys that you may read, with sizes as MEMORY USAGE gives them. It reads no value, and leaves the eviction order unchanged. ",
+    h("a", { href: "#top" }, "Top"), " shows the largest keys and prefixes of all databases."),
 ];

@@ -3,7 +3,7 @@
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { bytes, compact, micros, named, percent, sum } from "./format.js";
-import { HISTORY_MS, hitRatio, latency, rate, samplesOf } from "./history.js";
+import { HISTORY_MS, cpuShare, diskShare, hitRatio, latency, rate, samplesOf } from "./history.js";
 import { store, update } from "./store.js";
 import { toggle } from "./widgets.js";
 
@@ -48,6 +48,8 @@ export const metricsPage = (status) => [
     mainCharts(status),
     chart("Operations per second, by node", compact, byNode(status, (it) => rate(it, "operations"))),
     chart("p99 latency, by node", micros, byNode(status, (it) => latency(it, 0.99))),
+    chart("CPU use", percent, byNode(status, (all) => sum(all.map((it) => cpuShare(it.now))))),
+    chart("Disk use", percent, byNode(status, (all) => sum(all.map((it) => diskShare(it.now))))),
     chart("Cache size", bytes, [{ name: "All shards, one copy", colour: 0, values: samplesOf(store.spanMs).map((it) => it.cacheBytes) }]),
     chart("Evictions per second", compact, [series("Keys", 2, (it) => rate(it, "evictions"))])),
 ];

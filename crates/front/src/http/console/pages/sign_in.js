@@ -9,6 +9,7 @@ import { forgetKey } from "./keys.js";
 import { refresh } from "./poll.js";
 import { forgetSlowLog } from "./slow_log.js";
 import { store, update } from "./store.js";
+import { forgetTop } from "./top.js";
 import { banner, brand, button, field } from "./widgets.js";
 
 /** @param {Record<string, string>} fields */
@@ -22,6 +23,7 @@ const signIn = async (fields) => {
   forgetKey();
   forgetScan();
   forgetSlowLog();
+  forgetTop();
   update({ user, failure: "" });
   if (await refresh()) update({ signingIn: false });
 };

@@ -59,9 +59,11 @@ const row = (entry) => ({ key: entry.id, cells: [
       entry.outcome !== "ok" && badge("warn", entry.error ? `${entry.outcome}: ${entry.error}` : entry.outcome)),
     entry.key !== null && h("code.clipped", { title: visible(entry.key) }, visible(entry.key)),
   ],
-  [h("strong", {}, micros(entry.duration_us)), entry.forwarded_to && h("small", {}, `via node ${entry.forwarded_to}`)],
+  h("strong", {}, micros(entry.ran_us ?? null)),
+  micros(Math.max(0, entry.duration_us - (entry.ran_us ?? NaN))),
+  [micros(entry.duration_us), entry.forwarded_to && h("small", {}, `via node ${entry.forwarded_to}`)],
   [stages(entry), entry.trace_id && h("small", {}, `trace ${entry.trace_id}`)],
-  [entry.client, h("small", {}, entry.protocol, entry.user && ` · ${visible(entry.user)}`)],
+  [entry.client_name && h("code.clipped", { title: visible(entry.client_name) }, visible(entry.client_name)), entry.client, h("small", {}, entry.protocol, entry.user && ` · ${visible(entry.user)}`)],
 ] });
 
 /** @param {number} us */
@@ -72,6 +74,7 @@ export const slowLogPage = () => [
   [...logs.values()].sort((a, b) => a.node - b.node).map((log) =>
     card(`Requests to node ${log.node}`, `${threshold(log.threshold_us)} · read at ${clock(log.readMs)}`, log.entries.length === 0
       ? empty("No slow request")
-      : table(["Time", "Request", ">Duration", "Stages", "Client"], log.entries.map(row)))),
-  h("p.muted", {}, `Each node logs the requests of its own clients. This page shows the newest ${ENTRIES_MAX}.`),
+      : table(["Time", "Request", ">Ran", ">Waited", ">Duration", "Stages", "Client"], log.entries.map(row)))),
+  h("p.muted", {}, `Each node logs the requests of its own clients. This page shows the newest ${ENTRIES_MAX}. `,
+    h("a", { href: "#top" }, "Top"), " sums up the time of the whole cluster."),
 ];
