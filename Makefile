@@ -214,7 +214,7 @@ fuzz: ## Coverage-guided random input for every parser, FUZZ_S seconds each (600
 	@FUZZ_S="$(FUZZ_S)" $(call with,CARGO) tests/fuzz/guided/run.sh $(FUZZ_TARGETS)
 
 ##@ Test with other programs
-.PHONY: test-libraries test-applications test-monitoring test-console test-chart test-kubernetes
+.PHONY: test-libraries test-applications test-package test-monitoring test-console test-chart test-kubernetes
 
 test-libraries: PROFILE = dev
 test-libraries: ## Run Redis client libraries while leaders are killed: docs/reference/libraries.md
@@ -225,6 +225,12 @@ test-applications: PROFILE = dev
 test-applications: ## Count the errors that applications see under load and restarts (TIER=all: more load, sick nodes, Valkey): docs/internals/testing.md
 	@$(SERVER)
 	exec tests/applications/run.sh --binary "$$binary" $(if $(filter all,$(TIER)),--control --variants,--only short)
+
+test-package: PROFILE = dev
+test-package: ## Take three hosts in namespaces from the Debian package to a healthy cluster; wants root: docs/internals/testing.md
+	@$(SERVER)
+	packages="$$(DPKG_DEB_COMPRESSOR_LEVEL=0 $(call with,CARGO) deploy/package.sh "$$binary" "$(RUN_DIR)/package")"
+	exec python3 -B tests/applications/from_package.py "$$(echo "$$packages" | tail -n 1)"
 
 test-monitoring: PROFILE = dev
 test-monitoring: ## Check alerts and dashboards with Prometheus (TIER=all: wait until alerts fire): docs/operate/monitoring.md

@@ -13,7 +13,7 @@ use raftcache_cli::data::{call, keys, scan, watch};
 use raftcache_cli::diagnostics::{breakers, check, hot_keys, log_level, slowlog, status, top};
 use raftcache_cli::{backup, bench, cert, exit, kubernetes, redis_export, redis_import, users};
 
-use crate::{config, dev, doctor, help, local_files, manual, serve, store};
+use crate::{config, dev, doctor, help, init, local_files, manual, serve, store};
 
 /// A Raft-backed, strongly consistent, sharded cache.
 #[derive(Debug, Parser)]
@@ -26,6 +26,11 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Write the configuration, certificates and passwords of a new cluster, and print the next commands.
+    ///
+    /// The command creates one new directory, and overwrites nothing. It contacts no host. The nodes present a plain
+    /// Redis on port 6379, and all their ports need a password.
+    Init(Box<init::Args>),
     /// Run one node.
     ///
     /// Exit code 1 if the node cannot start.
@@ -201,6 +206,7 @@ impl Command {
             local_files::make_new_files_private();
         }
         match self {
+            Command::Init(args) => init::run(*args),
             Command::Serve(args) => serve::run(*args),
             Command::Dev(args) => dev::run(args),
             Command::Status(args) => status::status(args),

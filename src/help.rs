@@ -4,7 +4,7 @@ use clap::Command;
 
 /// The heading of each task, and its commands.
 pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
-    ("Run nodes", &["dev", "serve", "config", "kubernetes"]),
+    ("Run nodes", &["init", "dev", "serve", "config", "kubernetes"]),
     ("Read and write keys", &["get", "set", "del", "incr", "scan", "watch", "call"]),
     (
         "Monitor a cluster",

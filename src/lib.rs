@@ -8,7 +8,7 @@
 //! A crate depends only on crates below it. `crates/NAME` holds `raftcache-NAME`.
 //!
 //! ```text
-//! src/          the program: serve, dev, doctor, store, config, and the dispatch of all commands
+//! src/          the program: init, serve, dev, doctor, store, config, and the dispatch of all commands
 //! node          wires one node together: settings, replicas, guards, logging
 //! front         gRPC, HTTP and the Redis protocol; checks and translates, holds no semantics
 //! controller    observes the cluster, plans, drives one action at a time
@@ -48,6 +48,7 @@ mod config;
 mod dev;
 mod doctor;
 mod help;
+mod init;
 mod local_files;
 mod manual;
 mod serve;

@@ -26,6 +26,7 @@ mod full_cluster;
 mod function_store;
 mod gathered_slots;
 mod health;
+mod init;
 mod kill;
 mod large_transfers;
 mod live_import;

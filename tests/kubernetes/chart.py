@@ -20,6 +20,11 @@ REFUSALS = {
     f"{BACKUP},backup.keep=0": "keep",
     "replicas=5": "replicas",
     "durability=disk": "durability",
+    "purpose=queue": "purpose",
+    "purpose=store,maxmemoryPolicy=allkeys-lru": "contradicts",
+    "purpose=cache,maxmemoryPolicy=noeviction": "contradicts",
+    "purpose=store,durability=memory": "must not restart empty",
+    "purpose=store,config.cluster.eviction=lru": "the chart manages cluster.eviction",
     "service.trafficDistribution=near": "trafficDistribution",
     "cluster.replicas=2": "replicas",
     "resources.limits.memory=512m": "memory",
@@ -158,6 +163,32 @@ class Chart(unittest.TestCase):
         self.assertIn('secretName: "a"', output(*template(f"{SECURED},{BACKUP},backup.userSecret=u")))
         self.assertIn("suspend: true", job("replicaCount=0"))
         self.assertRegex(job(f"fullnameOverride={'a' * 52}"), r"name: \w{45}-backup\n")
+
+    def test_a_purpose_gives_the_settings_of_init(self) -> None:
+        def chosen(*arguments: str, **options) -> list[str]:
+            keys = "eviction|on_majority_loss|pop_delivery|linearizable_reads|standalone|cross_shard|durability"
+            return re.findall(rf"(?m)^(?:{keys}) = \S+", output(BINARY, "serve", "--print-config", *arguments, **options))
+
+        for flags, values in [
+            (["--cache"], "purpose=cache"),
+            (["--store"], "purpose=store,maxmemoryPolicy=noeviction"),
+            (["--store", "--lease-reads"], "purpose=store,leaseReads=true"),
+        ]:
+            rendered = output(*template(values)).replace("$(POD_NAME)", "shop-raftcache-0")
+            self.assertIn("{name: redis, port: 6379, targetPort: resp}", rendered)
+            found = re.findall(r"name: (RAFTCACHE_\w+)\s+value: (.*)", rendered)
+            env = {name: json.loads(value) for name, value in found} | {"RAFTCACHE_NODE__ID": "1"}
+            with tempfile.TemporaryDirectory() as directory:
+                output(BINARY, "init", *flags, "--dir", f"{directory}/new", "a,b,c")
+                of_init = chosen("--config", f"{directory}/new/nodes/a/node.toml", env={})
+            self.assertEqual((len(of_init), chosen(env=env)), (7, of_init), values)
+
+    def test_a_store_is_fixed_at_the_install(self) -> None:
+        self.assertIn("noeviction", scaled_down("purpose=store", "purpose=store"))
+        self.assertIn("RESP__STANDALONE", scaled_down("purpose=", "purpose=cache"))
+        for before, after in ("cache", "store"), ("store", "cache"):
+            with self.assertRaisesRegex(AssertionError, "purpose was (not )?store at the install"):
+                scaled_down(f"purpose={before}", f"purpose={after}")
 
     def test_a_node_takes_the_settings(self):
         with tempfile.TemporaryDirectory() as mounted:

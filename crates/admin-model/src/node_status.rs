@@ -57,6 +57,9 @@ pub struct NodeStatus {
     /// How leaders confirm the linearizable reads of this node's clients. Builds below level 5 report none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linearizable_reads: Option<LinearizableReads>,
+    /// `listen.resp` presents a Redis Cluster, because `resp.standalone` is off. Builds below level 5 never say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub presents_cluster: bool,
     /// Other nodes of the cluster, and how many of them are connected.
     #[serde(default)]
     pub peers: usize,

@@ -30,7 +30,7 @@ const CA_FILE_BYTES_MAX: u64 = 1024 * 1024;
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// File mode of a key or a password.
 pub const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub const PUBLIC: u32 = 0o644;
 
 #[derive(Debug, clap::Args)]
 pub struct CertArgs {
@@ -90,7 +90,8 @@ fn node_name(text: &str) -> Result<String, String> {
     file_name(text)
 }
 
-fn host(text: &str) -> Result<String, String> {
+/// A DNS name, `*.DOMAIN` or an IP address.
+pub fn host(text: &str) -> Result<String, String> {
     match ServerName::try_from(text.strip_prefix("*.").unwrap_or(text)) {
         Ok(ServerName::DnsName(_)) => Ok(text.trim_end_matches('.').to_owned()),
         Ok(_) if !text.starts_with('*') => Ok(text.to_owned()),
@@ -207,8 +208,8 @@ impl CreateArgs {
         self.nodes.iter().map(|name| Some(name.as_str())).chain(shared).collect()
     }
 
-    fn issue(&self, now_s: u64) -> anyhow::Result<Vec<Issued>> {
-        let has_ca = ["ca.crt", "ca.key"].iter().any(|name| self.dir.join(name).exists());
+    fn issue(&self, has_ca: bool) -> anyhow::Result<Vec<Issued>> {
+        let now_s = SystemClock.wall_ms() / 1000;
         let (authority, mut issued) = if has_ca {
             let authority = Authority::load(&self.dir, now_s).map_err(|error| {
                 Error::Usage(format!("cannot use the CA in {}: {error:#}", self.dir.display()))
@@ -243,7 +244,8 @@ impl CreateArgs {
 
     /// Writes nothing if one of the files exists.
     fn create(&self) -> anyhow::Result<Vec<Issued>> {
-        let issued = self.issue(SystemClock.wall_ms() / 1000)?;
+        let has_ca = ["ca.crt", "ca.key"].iter().any(|name| self.dir.join(name).exists());
+        let issued = self.issue(has_ca)?;
         let mut files = Vec::new();
         for Issued { stem, certificate_pem, key_pem, .. } in &issued {
             files.push((self.dir.join(format!("{stem}.key")), key_pem, PRIVATE));
@@ -261,9 +263,9 @@ impl CreateArgs {
 }
 
 /// Writes a file that must not exist. The file has `mode` from its creation on.
-pub fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+pub fn write_new(path: &Path, text: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<()> {
     let file = File::options().write(true).create_new(true).mode(mode).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+    file.and_then(|mut file| file.write_all(text.as_ref()).and_then(|()| file.sync_all()))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -271,6 +273,42 @@ pub fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
 pub fn create_for_localhost(dir: &Path) -> anyhow::Result<()> {
     let (nodes, hosts, clients) = Default::default();
     CreateArgs { dir: dir.to_owned(), nodes, hosts, clients, days: DAYS_DEFAULT }.create().map(drop)
+}
+
+/// The PEM files of a cluster whose nodes share one certificate.
+pub struct ClusterCertificates {
+    pub ca: String,
+    /// `None` if the CA existed.
+    pub ca_key: Option<String>,
+    pub node: String,
+    pub node_key: String,
+}
+
+/// Issues a certificate for `hosts` from the CA in `ca_dir`, or from a new one. Writes nothing.
+pub fn issue_for_cluster(
+    ca_dir: Option<&Path>,
+    hosts: Vec<String>,
+) -> anyhow::Result<ClusterCertificates> {
+    let (dir, nodes, clients) = (ca_dir.map(Path::to_owned).unwrap_or_default(), vec![], vec![]);
+    let args = CreateArgs { dir, nodes, hosts, clients, days: DAYS_DEFAULT };
+    let mut issued = args.issue(ca_dir.is_some())?;
+    let node =
+        issued.pop().expect("without names of nodes, the last one is the shared certificate");
+    let (ca, ca_key) = match issued.pop() {
+        Some(new) => (new.certificate_pem, Some(new.key_pem)),
+        None => {
+            (certificates_in(&String::from_utf8_lossy(&read_ca_file(&args.dir, "ca.crt")?)), None)
+        }
+    };
+    Ok(ClusterCertificates { ca, ca_key, node: node.certificate_pem, node_key: node.key_pem })
+}
+
+/// The certificates of a PEM text alone. A private key may stand beside them, and must not be handed out.
+pub fn certificates_in(pem: &str) -> String {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let bodies = pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
+    bodies.map(|(body, _)| format!("{BEGIN}{body}{END}\n")).collect()
 }
 
 pub fn run(args: CertArgs) -> anyhow::Result<()> {

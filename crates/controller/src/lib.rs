@@ -10,6 +10,7 @@
 
 mod alarms;
 mod answer;
+mod configured_features;
 mod follow_calls;
 pub mod formation;
 pub mod handle;

@@ -47,6 +47,7 @@ impl Controller {
                     self.watch_builds(),
                     self.confirm_users(),
                     self.import_users(),
+                    self.turn_on_configured_features(),
                 )
             });
             self.inner.cancel.run_until_cancelled(work).await;

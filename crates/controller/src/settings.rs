@@ -7,12 +7,14 @@ use raftcache_base::runtime::secret::Secret;
 use raftcache_core::cluster::eviction_config::{
     ENTRIES_MAX, EvictionConfig, SHARD_BYTES_MAX, SHARD_MEMORY_MIN,
 };
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::sizing::{NodeMemory, shard_bytes_of};
 use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::{EvictionPolicy, limits};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serializer};
 
 use crate::shard_count;
 
@@ -64,6 +66,14 @@ section! {
         /// Action when a majority of a shard's replicas have lost their logs. `empty` restarts the shard empty at once.
         /// `wait` waits for an operator to run `raftcache shard recover`. Allowed: `empty`, `wait`.
         on_majority_loss: OnMajorityLoss = OnMajorityLoss::Empty;
+        /// With `at-least-once`, the cluster [puts back the pops](docs/reference/blocking.md#a-node-dies-during-a-pop)
+        /// of a dead node. Each start of this node then turns that on, also after a `CONFIG SET` has turned it off.
+        /// Allowed: `at-most-once`, `at-least-once`.
+        pop_delivery: PopDelivery = PopDelivery::AtMostOnce;
+        /// The classes of [keyspace notifications](docs/guide/pubsub.md#receive-keyspace-notifications), such as `Ex`. A starting node gives them to a
+        /// cluster that has none. To change them later, use `CONFIG SET`. Allowed: letters as in Redis.
+        #[serde(serialize_with = "print_events", deserialize_with = "parse_events")]
+        notify_keyspace_events: KeyspaceEvents = KeyspaceEvents::default();
         /// After a node is unreachable for this time, the cluster moves its replicas to other nodes, if there are
         /// enough. Use the same value on every node.
         #[serde(with = "time")]
@@ -164,6 +174,15 @@ impl Cluster {
             nodes => usize::from(nodes),
         }
     }
+}
+
+fn print_events<S: Serializer>(events: &KeyspaceEvents, out: S) -> Result<S::Ok, S::Error> {
+    out.collect_str(events)
+}
+
+fn parse_events<'de, D: Deserializer<'de>>(input: D) -> Result<KeyspaceEvents, D::Error> {
+    let events = String::deserialize(input)?.parse();
+    events.map_err(|why| serde::de::Error::custom(format!("is refused: {why}")))
 }
 
 /// A list, or text separated by commas.

@@ -30,6 +30,7 @@ pub(crate) struct NodeStatusSource {
     pub(crate) move_alarm: MoveAlarm,
     pub(crate) feeders: Arc<Feeders>,
     pub(crate) tier_bytes_max: Option<u64>,
+    pub(crate) presents_cluster: bool,
 }
 
 impl StatusSource for NodeStatusSource {
@@ -62,6 +63,10 @@ impl StatusSource for NodeStatusSource {
 
     fn peers(&self) -> (usize, Vec<NodeId>) {
         self.host.peers()
+    }
+
+    fn presents_cluster(&self) -> bool {
+        self.presents_cluster
     }
 
     fn tier_bytes_max(&self) -> Option<u64> {

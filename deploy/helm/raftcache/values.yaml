@@ -14,6 +14,12 @@ replicaCount: 3
 # Opens the ports for Sentinel clients. Images of version 0.1.0 do not start with them, so that tag turns them off.
 sentinelPorts: true
 
+# As `raftcache init`: cache, which evicts keys when it is full, or store, for queues, sessions and locks. With either,
+# the Service presents a plain Redis on port 6379. A store is fixed at the install. Empty: the node's defaults.
+purpose: ""
+# Faster reads. The risk: a machine that is paused with its clocks can answer with old values for a moment.
+leaseReads: false
+
 # wal, wal-async or memory.
 durability: wal
 

@@ -78,6 +78,9 @@ impl ScanImport<'_> {
         let source = self.source;
         // Without retries, so that a wrong address fails at once.
         let masters = source.masters().await?;
+        if masters.values().all(BTreeSet::is_empty) {
+            self.writer.warn_if_cluster_is_presented();
+        }
         let (mut run_ids, mut listed) = (BTreeMap::new(), BTreeSet::new());
         // A later turn finds the databases that got their first keys meanwhile.
         loop {

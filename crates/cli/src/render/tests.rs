@@ -47,6 +47,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         warnings: Vec::new(),
         durability: "wal".to_owned(),
         linearizable_reads: None,
+        presents_cluster: false,
         peers: 2,
         move_stalled: None,
         refuses_writes: Vec::new(),

@@ -225,6 +225,7 @@ impl FakeService for Fake {
             warnings: Vec::new(),
             durability: "memory".to_owned(),
             linearizable_reads: None,
+            presents_cluster: false,
             peers: 2,
             move_stalled: None,
             refuses_writes: Vec::new(),

@@ -20,6 +20,7 @@ mod log_filter;
 mod names;
 mod otel;
 mod print;
+mod redis_names;
 mod rules;
 mod sections;
 mod security;
@@ -35,11 +36,13 @@ pub use literal_values::url_scheme;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
 pub use names::SHARD_BYTES_FLAG;
 pub use raftcache_controller::shard_count;
+pub use redis_names::setting_of_directive;
 pub use rules::Problem;
 pub use sections::{
     Addresses, Config, Durability, Listen, Log, LogFormat, Node, Runtime, Wal, WalEngine,
 };
 pub use socket_mode::SocketMode;
+pub use toml_file::read_text;
 pub use variables::ignored_by_dev;
 
 /// All problems of an invalid configuration. Nothing has been started.

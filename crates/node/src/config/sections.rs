@@ -45,8 +45,8 @@ pub struct Config {
     /// then tries the host in `listen`, another advertised client address, and loopback. It expands no variables, and
     /// warns about a host such as `$(POD_IP)`, here and in `cluster.seeds`.
     pub advertise: Addresses,
-    /// Except for `seeds`, `linearizable_reads`, `replace_after`, `spread_by_load`, the settings of automatic splits and
-    /// the secret, these keys apply only when the cluster
+    /// Except for `seeds`, `linearizable_reads`, `replace_after`, `spread_by_load`, `pop_delivery`,
+    /// `notify_keyspace_events`, the settings of automatic splits and the secret, these keys apply only when the cluster
     /// forms. If a node has other values later, it uses the cluster's values. It reports the difference in its log and
     /// in the `warnings` of `/status`. [`raftcache eviction set`](docs/guide/eviction.md) changes the size, the
     /// entries and the policy of a running cluster. [Deploy](docs/operate/deploy.md#size-the-cluster) explains how to

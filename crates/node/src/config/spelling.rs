@@ -128,6 +128,8 @@ fn respelled(key: &str, default: &Value, given: &Value) -> Option<Value> {
         _ if key == "cache.compression" && switch(&plain(given)) == Some(false) => {
             Some("off".into())
         }
+        // Its letters differ by case.
+        _ if key == "cluster.notify_keyspace_events" => None,
         // `node.id` may be a word.
         (Value::Integer(_), _) => {
             to_integer(given).map(Value::Integer).or_else(|| given.as_str().map(word))

@@ -8,10 +8,14 @@ use raftcache_core::text::units::size;
 use toml::Table;
 
 use super::keys::{flat, is_secret};
+use super::redis_names::is_redis_conf;
 use super::{Config, spelling};
 
 /// Far above any configuration. Bounds the read of a device or a log that was named by mistake.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+const CONVERT: &str = "it looks like a configuration of Redis or Valkey; convert it with: \
+                       raftcache init --from FILE --cache|--store HOST...";
 
 /// Characters that word processors and web pages insert, each with a hint.
 const LOOKALIKES: [(&[char], &str); 2] = [
@@ -22,11 +26,11 @@ const LOOKALIKES: [(&[char], &str); 2] = [
     ),
 ];
 
-/// The table in a file.
+/// The text of a file with `\n` as its line ends, and whether every byte could be decoded.
 ///
 /// # Errors
 /// The problem, phrased to follow the file's name.
-pub(super) fn read(path: &Path) -> Result<Table, String> {
+pub fn read_text(path: &Path) -> Result<(String, bool), String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -35,7 +39,12 @@ pub(super) fn read(path: &Path) -> Result<Table, String> {
         return Err(format!("is larger than {}", size::print(FILE_BYTES_MAX)));
     }
     let (text, is_exact) = decode(&bytes);
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    Ok((text.replace("\r\n", "\n").replace('\r', "\n"), is_exact))
+}
+
+/// The table in a file. Fails as `read_text` does.
+pub(super) fn read(path: &Path) -> Result<Table, String> {
+    let (text, is_exact) = read_text(path)?;
     let table: Table = text.parse().map_err(|error| not_toml(&text, &error))?;
     // Another encoding does no harm in a comment. In a value it would change a name or a path.
     let is_damaged = |value: &toml::Value| value.to_string().contains(char::REPLACEMENT_CHARACTER);
@@ -73,6 +82,7 @@ fn not_toml(text: &str, error: &toml::de::Error) -> String {
     let line = lines.nth(before.matches('\n').count()).unwrap_or_default();
     let cause = LOOKALIKES.iter().find(|(chars, _)| line.contains(*chars));
     let cause = cause.map_or(String::new(), |(_, cause)| format!("\nthe line has {cause}"));
+    let cause = if is_redis_conf(text) { format!("{cause}\n{CONVERT}") } else { cause };
     if is_printable(line) {
         return format!("is not TOML: {}{cause}", error.to_string().trim_end());
     }

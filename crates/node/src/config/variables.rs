@@ -33,6 +33,8 @@ const LATER_KEYS: &[&str] = &[
     "cluster.entries_max",
     "cluster.eviction",
     "cluster.maxmemory",
+    "cluster.notify_",
+    "cluster.pop_",
     "cluster.shard_memory_max",
     "cluster.split_",
     "cluster.spread_by_load",

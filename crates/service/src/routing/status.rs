@@ -96,6 +96,11 @@ pub trait StatusSource: Send + Sync + 'static {
         false
     }
 
+    /// See `NodeStatus::presents_cluster`.
+    fn presents_cluster(&self) -> bool {
+        false
+    }
+
     /// See `NodeStatus::tier_bytes_max`.
     fn tier_bytes_max(&self) -> Option<u64> {
         None
@@ -217,6 +222,7 @@ pub(crate) fn assemble(
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
         linearizable_reads: None,
+        presents_cluster: source.presents_cluster(),
         peers,
         peers_connected: peers - peers_unreachable.len(),
         peers_unreachable,

@@ -52,7 +52,14 @@
   {{- end -}}
 {{- end -}}
 {{- $config := dict "memory.process_max" (printf "%dMi" (div (mul 85 (include "raftcache.mib" .Values.resources.limits.memory)) 100)) -}}
-{{- with .Values.maxmemoryPolicy }}{{ $_ := set $config "cluster.eviction" . }}{{ end -}}
+{{- /* The choice of `raftcache init`. */ -}}
+{{- if .Values.purpose }}{{ $_ := set $config "resp.standalone" "true" }}{{ end -}}
+{{- if eq (toString .Values.purpose) "store" -}}
+  {{- $own = merge $own (dict "cluster.eviction" "noeviction" "cluster.on_majority_loss" "wait") -}}
+  {{- $config = merge $config (dict "cluster.pop_delivery" "at-least-once" "resp.cross_shard" "ordered") -}}
+{{- end -}}
+{{- if .Values.leaseReads }}{{ $_ := set $own "cluster.linearizable_reads" "lease" }}{{ end -}}
+{{- with ternary "" .Values.maxmemoryPolicy (hasKey $own "cluster.eviction") }}{{ $_ := set $config "cluster.eviction" . }}{{ end -}}
 {{- include "raftcache.flatten" (list $config "" .Values.config) -}}
 {{- range $key, $value := $config -}}
   {{- if or (hasKey $own $key) (regexMatch "^(auth\\.|shutdown\\.|tls\\.(cert|key|ca)$|cluster\\.(secret(_file)?|maxmemory|shard_size_max)$)" $key) -}}

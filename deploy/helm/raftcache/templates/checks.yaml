@@ -7,6 +7,12 @@
 {{- if and (not .persistence.enabled) (or (ne .durability "memory") (eq (int .cluster.replicas) 1)) -}}
   {{- fail "persistence.enabled=false needs durability=memory, and cluster.replicas of 3 or 5" -}}
 {{- end -}}
+{{- if and .purpose .maxmemoryPolicy (ne (eq (toString .purpose) "store") (eq (toString .maxmemoryPolicy | lower) "noeviction")) -}}
+  {{- fail (printf "purpose=%s contradicts maxmemoryPolicy=%s: a cache evicts, and a store does not" .purpose .maxmemoryPolicy) -}}
+{{- end -}}
+{{- if and (eq (toString .purpose) "store") (eq .durability "memory") -}}
+  {{- fail "purpose=store needs durability=wal or wal-async, because it must not restart empty" -}}
+{{- end -}}
 {{- if and (or .auth.aclKey .auth.clusterSecretKey) (not .auth.existingSecret) -}}
   {{- fail "auth.aclKey and auth.clusterSecretKey need auth.existingSecret" -}}
 {{- end -}}

@@ -18,6 +18,9 @@ spec:
     {{- range $name, $port := omit $ports "peer" }}
     - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
     {{- end }}
+    {{- if .Values.purpose }}
+    - {name: redis, port: 6379, targetPort: resp}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

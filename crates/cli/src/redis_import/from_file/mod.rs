@@ -53,6 +53,7 @@ pub(super) async fn run(
     let mut progress = Progress::new(&mut errors);
     let replay = Box::new(FileReplay::run(&files, &mut progress).map_err(refused)?);
     let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
+    writer.warn_if_cluster_is_presented();
     let mut import = FileImport { writer, options, progress, reported_at: now() };
     let result = Box::pin(import.write_all(&files, &replay)).await;
     let FileImport { writer, progress, .. } = import;

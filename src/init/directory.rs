@@ -1,0 +1,172 @@
+//! Writes the directory of `raftcache init`. It is built and checked under another name, so it appears whole or not at all.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use raftcache_base::auth::User;
+use raftcache_base::auth::password::to_hex;
+use raftcache_cli::cert::{self, PRIVATE, PUBLIC, write_new};
+use raftcache_cli::exit::Error;
+use raftcache_node::config::{self, Override, Sources};
+
+use super::node_toml;
+use super::plan::{ADMIN_USER, GRPC_PORT, HTTP_PORT, Plan, RESP_SENTINEL_PORT};
+
+const OWNER_ONLY: u32 = 0o700;
+
+/// `text` as one word of a POSIX shell.
+pub(super) fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-,:".contains(c)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+pub(super) fn create(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
+    // Without a final slash, behind which a dangling link would look absent.
+    let dir =
+        std::path::absolute(dir).context("--dir")?.components().collect::<std::path::PathBuf>();
+    let Some(parent) = dir.parent().filter(|_| dir.symlink_metadata().is_err()) else {
+        bail!(Error::Usage(format!(
+            "{} exists, and init overwrites nothing; choose another --dir",
+            dir.display()
+        )));
+    };
+    let name = dir.to_str().ok_or_else(|| Error::Usage("--dir is not UTF-8".to_owned()))?;
+    let staged = fs::create_dir_all(parent).and_then(|()| {
+        let mut builder = tempfile::Builder::new();
+        builder
+            .prefix(".raftcache-init-")
+            .permissions(Permissions::from_mode(OWNER_ONLY))
+            .tempdir_in(parent)
+    });
+    let mut staged = staged.with_context(|| format!("cannot create {name}"))?;
+    write_files(staged.path(), name, plan)?;
+    // This fails if a file, or a directory with files, has taken the name meanwhile.
+    fs::rename(staged.path(), &dir).with_context(|| format!("cannot create {name}"))?;
+    staged.disable_cleanup(true);
+    File::open(parent)
+        .and_then(|parent| parent.sync_all())
+        .with_context(|| format!("cannot flush {name}"))
+}
+
+fn new_password() -> Vec<u8> {
+    to_hex(&rand::random::<[u8; 24]>()).into_bytes()
+}
+
+fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> {
+    let names = plan.hosts.iter().map(|host| &host.name).chain(&plan.names).cloned().collect();
+    let certificates = cert::issue_for_cluster(plan.ca_dir.as_deref(), names)?;
+    let password = plan.password.clone().unwrap_or_else(new_password);
+    let users = acl_file(plan, &password)?;
+    let [password, sentinel_password] =
+        [password, new_password()].map(|text| [&text[..], b"\n"].concat());
+    write_new(&dir.join("ca.crt"), &certificates.ca, PUBLIC)?;
+    if let Some(key) = &certificates.ca_key {
+        write_new(&dir.join("ca.key"), key, PRIVATE)?;
+    }
+    write_new(&dir.join("password"), &password, PRIVATE)?;
+    write_new(&dir.join("sentinel-password"), &sentinel_password, PRIVATE)?;
+    write_new(&dir.join("env"), environment(final_name, plan), PUBLIC)?;
+    write_new(&dir.join("haproxy.cfg"), haproxy(plan), PUBLIC)?;
+    write_new(&dir.join("deploy.sh"), include_str!("deploy.sh"), OWNER_ONLY)?;
+
+    let cas = certificates.ca + &plan.client_cas;
+    let of_nodes = [
+        ("password", &password[..], PRIVATE),
+        ("sentinel-password", &sentinel_password[..], PRIVATE),
+        ("users.acl", users.as_bytes(), PRIVATE),
+        ("node.crt", certificates.node.as_bytes(), PUBLIC),
+        ("node.key", certificates.node_key.as_bytes(), PRIVATE),
+        ("ca.crt", cas.as_bytes(), PUBLIC),
+    ];
+    let named = node_toml::files(plan);
+    for (host, id) in plan.hosts.iter().zip(1..) {
+        let node_dir = dir.join("nodes").join(&host.name);
+        let created = DirBuilder::new().recursive(true).mode(OWNER_ONLY).create(&node_dir);
+        created.with_context(|| format!("cannot create {}", node_dir.display()))?;
+        for (name, text, mode) in of_nodes {
+            if named.iter().any(|(_, file)| *file == name) {
+                write_new(&node_dir.join(name), text, mode)?;
+            }
+        }
+        write_new(&node_dir.join("node.toml"), node_toml::render(plan, id, host), PUBLIC)?;
+        write_new(&node_dir.join("install.sh"), include_str!("install.sh"), OWNER_ONLY)?;
+        check(&node_dir, &named, id == 1)
+            .map_err(|problem| Error::Usage(format!("node {id} would not start: {problem}")))?;
+    }
+    Ok(())
+}
+
+/// Reads a node's files as its start does. All nodes have the same users, whose hashing is slow.
+fn check(dir: &Path, files: &[(&str, &str)], reads_users: bool) -> Result<(), String> {
+    let here = |(key, file): &(&str, &str)| Override {
+        flag: String::new(),
+        key: (*key).to_owned(),
+        value: dir.join(file).to_string_lossy().into_owned(),
+    };
+    let sources = Sources {
+        file: Some(dir.join("node.toml")),
+        env: Vec::new(),
+        flags: files.iter().map(here).collect(),
+    };
+    let describe = |config::Error(problems)| {
+        Vec::from_iter(problems.iter().map(|it| format!("{} {}", it.key, it.problem))).join("; ")
+    };
+    let config = config::load(&sources).map_err(describe)?.config;
+    config.load_security().map_err(describe)?;
+    if reads_users {
+        config
+            .auth
+            .new_sources(&Default::default(), &mut Vec::new())
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// The passwords in it are salted hashes.
+fn acl_file(plan: &Plan, password: &[u8]) -> anyhow::Result<String> {
+    let mut users = plan.users.clone();
+    if plan.defines_default_user() {
+        let rule = [b">", password].concat();
+        users.push(User::parse(ADMIN_USER, "on ~* &* +@all")?.with_rules([&rule[..]])?);
+    }
+    Ok(users.iter().map(|user| format!("user {} {}\n", user.name(), user.rules())).collect())
+}
+
+fn environment(dir: &str, plan: &Plan) -> String {
+    let addresses = Vec::from_iter(plan.hosts.iter().map(|host| host.address(GRPC_PORT)));
+    let variables = [
+        ("ADDR", addresses.join(",")),
+        ("CACERT", format!("{dir}/ca.crt")),
+        ("USER", plan.admin().to_owned()),
+        ("PASSWORD_FILE", format!("{dir}/password")),
+    ];
+    let lines =
+        variables.map(|(name, value)| format!("export RAFTCACHE_{name}={}\n", shell_word(&value)));
+    format!(
+        "# Points the raftcache commands at this cluster. Correct the paths if you move the directory.\n{}",
+        lines.concat()
+    )
+}
+
+fn haproxy(plan: &Plan) -> String {
+    let (mut masters, mut fallbacks, mut checks) = (String::new(), String::new(), String::new());
+    let tls = "check-ssl ca-file ca.crt";
+    for (host, id) in plan.hosts.iter().zip(1..) {
+        let (data, http) = (host.address(RESP_SENTINEL_PORT), host.address(HTTP_PORT));
+        masters += &format!(
+            "    server master{id} {data} check port {HTTP_PORT} inter 100ms fall 1 rise 1 {tls}\n"
+        );
+        fallbacks += &format!("    server any{id} {data} backup track ready/node{id}\n");
+        checks += &format!("    server node{id} {http} check inter 200ms fall 1 rise 1 {tls}\n");
+    }
+    format!(
+        include_str!("haproxy.cfg.in"),
+        masters = masters,
+        fallbacks = fallbacks,
+        checks = checks
+    )
+}

@@ -1,0 +1,153 @@
+//! Renders the `node.toml` of one node. The chart has the same choice in `_settings.tpl`.
+
+use raftcache_base::tls::PortTls;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::text::units::size;
+use raftcache_core::types::EvictionPolicy;
+use serde_json::json;
+
+use super::hosts::Host;
+use super::plan::{
+    GRPC_PORT, HTTP_PORT, LEASE_RISK, PEER_PORT, Plan, Purpose, RESP_CLUSTER_PORT, RESP_PORT,
+    RESP_SENTINEL_PORT, SENTINEL_PORT,
+};
+
+/// Where `install.sh` puts the files.
+const INSTALLED: &str = "/etc/raftcache";
+/// Comments begin at this column.
+const SETTING_WIDTH: usize = 38;
+
+struct Text(String);
+
+impl Text {
+    fn section(&mut self, name: &str) {
+        self.0 += &format!("\n[{name}]\n");
+    }
+
+    /// JSON writes these values as TOML does.
+    fn set(&mut self, key: &str, value: impl serde::Serialize, comment: &str) {
+        let setting = format!("{key} = {}", json!(value));
+        self.0 += &match comment {
+            "" => format!("{setting}\n"),
+            _ => format!("{setting:SETTING_WIDTH$}  # {comment}\n"),
+        };
+    }
+}
+
+/// Each setting that names a file, with the name of that file.
+pub(super) fn files(plan: &Plan) -> Vec<(&'static str, &'static str)> {
+    let mut files = Vec::new();
+    files.extend((!plan.defines_default_user()).then_some(("auth.password_file", "password")));
+    files.extend((!plan.users.is_empty()).then_some(("auth.acl_file", "users.acl")));
+    files.push(("sentinel.password_file", "sentinel-password"));
+    files.extend([("tls.cert", "node.crt"), ("tls.key", "node.key"), ("tls.ca", "ca.crt")]);
+    files
+}
+
+pub(super) fn render(plan: &Plan, id: usize, host: &Host) -> String {
+    let mut text = Text(format!(
+        "# Node {id} of {}, written by raftcache init. Most [cluster] settings count only when the cluster forms.\n\
+         # List all settings: raftcache serve --config {INSTALLED}/node.toml --print-config\n\n",
+        plan.hosts.len()
+    ));
+    text.set("durability", "wal", "A write is on the disks of a majority before its reply.");
+    text.section("node");
+    text.set("id", id, "");
+    if let Some(zone) = &host.zone {
+        text.set("zone", zone, "");
+    }
+    text.set("data_dir", "/var/lib/raftcache", "");
+    addresses(&mut text, plan, host);
+    cluster(&mut text, plan);
+    text.section("resp");
+    text.set("standalone", true, "Clients see a plain Redis, not a Redis Cluster.");
+    if plan.purpose == Purpose::Store {
+        text.set("cross_shard", "ordered", "Every pipeline keeps its order.");
+    }
+    security(&mut text, plan);
+    text.0
+}
+
+fn addresses(text: &mut Text, plan: &Plan, host: &Host) {
+    let mut ports = vec![
+        ("resp", RESP_PORT, "Redis clients."),
+        ("sentinel", SENTINEL_PORT, "Sentinel clients ask here for \"mymaster\"."),
+        ("resp_sentinel", RESP_SENTINEL_PORT, "Sentinel clients and HAProxy are sent here."),
+        ("grpc", GRPC_PORT, "gRPC, and the raftcache commands."),
+        ("http", HTTP_PORT, "Console, metrics and health checks."),
+        ("peer", PEER_PORT, "The other nodes."),
+    ];
+    if plan.has_cluster_port {
+        ports.push(("resp_cluster", RESP_CLUSTER_PORT, "Redis Cluster clients."));
+    }
+    text.section("listen");
+    for &(key, port, comment) in &ports {
+        // A node listens on an address, and only its machine knows which one a name stands for.
+        let address =
+            if host.ip.is_some() { host.address(port) } else { format!("0.0.0.0:{port}") };
+        text.set(key, address, comment);
+    }
+    if host.ip.is_none() {
+        text.section("advertise");
+        for (key, port, _) in ports {
+            text.set(key, host.address(port), "");
+        }
+    }
+}
+
+fn cluster(text: &mut Text, plan: &Plan) {
+    text.section("cluster");
+    text.set("seeds", Vec::from_iter(plan.hosts.iter().map(|host| host.address(PEER_PORT))), "");
+    text.set("expected_nodes", plan.hosts.len(), "");
+    text.set("replicas", plan.replicas, "");
+    text.set("shards", "auto", "Begin with one shard, and split as size or load ask for it.");
+    match plan.maxmemory {
+        Some(bytes) => text.set("maxmemory", size::print(bytes), "The data that one node holds."),
+        None => {
+            text.0 += "# maxmemory = \"1GiB\"                    # The default is about a fifth of the smallest node's memory.\n"
+        }
+    }
+    match plan.purpose {
+        Purpose::Cache => {
+            let policy = plan.policy.unwrap_or(EvictionPolicy::Lru);
+            text.set("eviction", policy.name(), "A full cache evicts keys.");
+        }
+        Purpose::Store => {
+            text.set("eviction", "noeviction", "A full store refuses writes.");
+            text.set(
+                "on_majority_loss",
+                "wait",
+                "A shard that has lost a majority of its disks waits for you.",
+            );
+            text.set(
+                "pop_delivery",
+                "at-least-once",
+                "The pops of a dead node are put back, so a job can run twice.",
+            );
+        }
+    }
+    if plan.events != KeyspaceEvents::default() {
+        text.set("notify_keyspace_events", plan.events.to_string(), "");
+    }
+    if plan.lease_reads {
+        text.set("linearizable_reads", "lease", LEASE_RISK);
+    }
+}
+
+fn security(text: &mut Text, plan: &Plan) {
+    let mut open_section = "";
+    for (key, file) in files(plan) {
+        let (section, key) = key.split_once('.').expect("these keys are in sections");
+        if section != open_section {
+            text.section(section);
+            open_section = section;
+            if section == "auth" {
+                text.set("required", true, "No client is served without a login.");
+            }
+        }
+        text.set(key, format!("{INSTALLED}/{file}"), "");
+    }
+    if plan.redis_tls() != PortTls::On {
+        text.set("resp", plan.redis_tls(), "The Redis ports. All others use TLS.");
+    }
+}

@@ -1,0 +1,68 @@
+//! The cluster that `raftcache init` describes.
+
+use std::path::PathBuf;
+
+use raftcache_base::auth::{DEFAULT_USER, User};
+use raftcache_base::tls::PortTls;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::types::EvictionPolicy;
+
+use super::hosts::Host;
+
+pub(super) const RESP_PORT: u16 = 6379;
+pub(super) const GRPC_PORT: u16 = 8080;
+pub(super) const HTTP_PORT: u16 = 8081;
+pub(super) const PEER_PORT: u16 = 9001;
+pub(super) const SENTINEL_PORT: u16 = 26379;
+pub(super) const RESP_SENTINEL_PORT: u16 = 27101;
+pub(super) const RESP_CLUSTER_PORT: u16 = 7101;
+
+/// Runs the commands of a cluster whose user `default` has rules of its own.
+pub(super) const ADMIN_USER: &str = "raftcache-admin";
+pub(super) const LEASE_RISK: &str =
+    "A machine that is paused with its clocks can answer with old values for a moment.";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Purpose {
+    #[default]
+    Cache,
+    Store,
+}
+
+/// It holds a password, so it has no `Debug`. `None` leaves a value to the file of `--from`, and then to its default.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// Node 1 is the first.
+    pub hosts: Vec<Host>,
+    pub purpose: Purpose,
+    pub replicas: u16,
+    pub lease_reads: bool,
+    pub maxmemory: Option<u64>,
+    /// Only for a cache.
+    pub policy: Option<EvictionPolicy>,
+    pub events: KeyspaceEvents,
+    pub has_cluster_port: bool,
+    pub redis_tls: Option<PortTls>,
+    /// Names in the certificate, besides the hosts.
+    pub names: Vec<String>,
+    pub ca_dir: Option<PathBuf>,
+    /// Further CAs of client certificates, in PEM.
+    pub client_cas: String,
+    /// The password of `admin()`.
+    pub password: Option<Vec<u8>>,
+    pub users: Vec<User>,
+}
+
+impl Plan {
+    pub fn redis_tls(&self) -> PortTls {
+        self.redis_tls.unwrap_or(PortTls::On)
+    }
+
+    pub fn defines_default_user(&self) -> bool {
+        self.users.iter().any(|user| user.name() == DEFAULT_USER)
+    }
+
+    pub fn admin(&self) -> &'static str {
+        if self.defines_default_user() { ADMIN_USER } else { DEFAULT_USER }
+    }
+}

@@ -1,0 +1,323 @@
+//! `raftcache init`: its files, the conversion of a `redis.conf`, and the settings that it relies on.
+//! `make test-package` starts three hosts from the package.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::PathBuf;
+use std::process::Command;
+
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+
+use crate::half_a_turn;
+
+const HOSTS: &str = "10.0.0.1,10.0.0.2,10.0.0.3";
+const NODE: &str = "raftcache-cluster/nodes/10.0.0.2";
+
+/// A working directory for the commands.
+struct Scratch(tempfile::TempDir);
+
+impl Scratch {
+    fn with(files: &[(&str, &[u8])]) -> Self {
+        let scratch = Scratch(tempfile::tempdir().unwrap());
+        for (name, bytes) in files {
+            fs::create_dir_all(scratch.path(name).parent().unwrap()).unwrap();
+            fs::write(scratch.path(name), bytes).unwrap();
+        }
+        scratch
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// Runs `raftcache` with the words of `line`. Returns both outputs, on one line.
+    #[track_caller]
+    fn run(&self, line: &str, code: i32) -> String {
+        let mut command = Command::new(raftcache_test_support::binary());
+        let output =
+            command.args(line.split(' ')).current_dir(&self.0).env_clear().output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {said}");
+        Vec::from_iter(said.split_whitespace()).join(" ")
+    }
+
+    #[track_caller]
+    fn convert(&self, flags: &str, code: i32) -> String {
+        self.run(&format!("init --from redis.conf {flags} {HOSTS}"), code)
+    }
+
+    /// The settings of a node, as it reads them.
+    fn settings(&self, node: &str) -> String {
+        self.run(&format!("serve --print-config --config {node}/node.toml"), 0)
+    }
+
+    /// Every file and directory, with its mode and its bytes.
+    fn tree(&self) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+        let (mut all, mut dirs) = (BTreeMap::new(), vec![self.0.path().to_owned()]);
+        while let Some(dir) = dirs.pop() {
+            for path in dir.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
+                let about = path.symlink_metadata().unwrap();
+                let bytes = if about.is_file() { fs::read(&path).unwrap() } else { Vec::new() };
+                dirs.extend(about.is_dir().then(|| path.clone()));
+                all.insert(path, (about.permissions().mode() & 0o777, bytes));
+            }
+        }
+        all
+    }
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in: {text}");
+    }
+}
+
+#[test]
+fn a_store_and_a_cache_get_their_settings() {
+    let plain = ["standalone = true", "required = true", "durability = \"wal\"", "id = 2 "];
+    let store = Scratch::with(&[]);
+    let said =
+        store.run(&format!("init --store --lease-reads --zones a,b,c --maxmemory 2gb {HOSTS}"), 0);
+    assert_has(
+        &said,
+        &["old values", "./raftcache-cluster/deploy.sh . ./raftcache-cluster/env raftcache doctor"],
+    );
+    assert_has(&store.settings(NODE), &plain);
+    assert_has(
+        &store.settings(NODE),
+        &[
+            "resp = \"10.0.0.2:6379\"",
+            "eviction = \"noeviction\"",
+            "on_majority_loss = \"wait\"",
+            "cross_shard = \"ordered\"",
+            "pop_delivery = \"at-least-once\"",
+            "linearizable_reads = \"lease\"",
+            "zone = \"b\"",
+            "maxmemory = \"2GiB\"",
+        ],
+    );
+    let cache = Scratch::with(&[]);
+    cache.run("init --cache A.example. b.example, [FD00::3]", 0);
+    let settings = cache.settings("raftcache-cluster/nodes/b.example");
+    assert_has(&settings, &plain);
+    assert_has(
+        &settings,
+        &[
+            "resp = \"0.0.0.0:6379\"",
+            "resp = \"b.example:6379\"",
+            "eviction = \"lru\"",
+            "linearizable_reads = \"quorum\"",
+            "[\"a.example:9001\", \"b.example:9001\", \"[fd00::3]:9001\"]",
+        ],
+    );
+}
+
+#[test]
+fn secrets_are_private_and_the_key_of_the_ca_goes_to_no_node() {
+    let scratch = Scratch::with(&[]);
+    let said = scratch.run(&format!("init --cache {HOSTS}"), 0);
+    let [password, ca_key] =
+        ["password", "ca.key"].map(|name| scratch.read(&format!("raftcache-cluster/{name}")));
+    assert!(password.len() > 32 && !said.contains(password.trim()));
+    for (path, (mode, bytes)) in scratch.tree() {
+        let text = String::from_utf8(bytes).unwrap();
+        let is_secret = text.contains("PRIVATE KEY")
+            || text.contains(password.trim())
+            || path.ends_with("sentinel-password");
+        assert!(!(is_secret || path.is_dir()) || mode & 0o077 == 0, "{path:?}: {mode:o}");
+        assert_eq!(text.contains(&ca_key), path.ends_with("raftcache-cluster/ca.key"), "{path:?}");
+    }
+}
+
+#[test]
+fn nothing_is_overwritten_and_a_failure_leaves_nothing() {
+    let scratch = Scratch::with(&[("file", b"mine"), ("redis.conf", b"maxmemory 1kb")]);
+    symlink("absent", scratch.path("link")).unwrap();
+    scratch.run(&format!("init --cache {HOSTS}"), 0);
+    let before = scratch.tree();
+    for (arguments, problem) in [
+        ("--cache a,b,c", "exists"),
+        ("--cache --dir file a,b,c", "exists"),
+        ("--cache --dir link/ a,b,c", "exists"),
+        ("--cache --dir . a,b,c", "exists"),
+        // These fail after the first files are written.
+        ("--cache --dir new --from redis.conf a,b,c", "cluster.maxmemory"),
+        ("--cache --dir new --zones a,b, a,b,c", "node 3 would not start: node.zone"),
+        ("--cache --dir new --replicas 5 a,b,c", "cluster.replicas"),
+        ("--cache --dir new --ca absent a,b,c", "ca.key"),
+        ("--dir new a,b,c", "--cache|--store"),
+        ("--cache --store --dir new a,b,c", "cannot be used with"),
+        ("--cache --dir new a,b", "1 or 3 to 64"),
+        ("--cache --dir new a,b,A", "twice"),
+        ("--cache --dir new a,b,c:6379", "without a port"),
+        ("--cache --dir new a,b,../c", "../c"),
+        ("--cache --dir new a,b,0.0.0.0", "one machine"),
+        ("--cache --dir new a,b,localhost", "loopback"),
+        ("--cache --dir new --zones x a,b,c", "one for each"),
+    ] {
+        assert_has(&scratch.run(&format!("init {arguments}"), 2), &[problem]);
+        assert!(scratch.tree() == before, "{arguments}");
+    }
+}
+
+#[test]
+fn the_proxy_has_the_tested_settings_of_the_example() {
+    let scratch = Scratch::with(&[]);
+    scratch.run(&format!("init --cache {HOSTS}"), 0);
+    let (written, example) = (
+        scratch.read("raftcache-cluster/haproxy.cfg"),
+        raftcache_tidy::pages::read("deploy/haproxy.cfg"),
+    );
+    let is_setting = |line: &&str| !line.starts_with('#') && !line.starts_with("server ");
+    assert_has(&written, &Vec::from_iter(example.lines().map(str::trim).filter(is_setting)));
+    assert_eq!(written.matches("    server ").count(), 9);
+}
+
+const REDIS_CONF: &str = "# Speicher f\u{fc}r Sitzungen\nbind 127.0.0.1 -::1\nport 6380\nmaxmemory 1gb\n\tMaxMemory  512m \n\
+    maxmemory-policy Volatile-LFU\nrequirepass \"a b\\x23\\\"c\"\nnotify-keyspace-events \"Exm\"\nsave \"\"\n\
+    masterauth hunter2\nrename-command CONFIG hunter2\nhz 10\ntimeout 300\n";
+
+#[test]
+fn a_redis_conf_converts_also_as_windows_saves_it() {
+    let crlf = REDIS_CONF.replace('\n', "\r\n");
+    let marked = format!("\u{feff}{crlf}");
+    let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+    let ansi = Vec::from_iter(crlf.chars().map(|c| u8::try_from(c).unwrap()));
+    for bytes in [REDIS_CONF.as_bytes(), marked.as_bytes(), &utf16, &ansi] {
+        let scratch = Scratch::with(&[("redis.conf", bytes)]);
+        let said = scratch.convert("--cache", 0);
+        let (_, left) = said.split_once("Left:").unwrap();
+        assert_has(
+            left,
+            &["port 6380", "\"m\"", "masterauth", "rename-command", "hz", "clients.idle_timeout"],
+        );
+        assert!(!said.contains("hunter2") && !said.contains("a b#"), "{said}");
+        assert_eq!(scratch.read(&format!("{NODE}/password")), "a b#\"c\n");
+        assert_has(
+            &scratch.settings(NODE),
+            &[
+                "maxmemory = \"500000KiB\"",
+                "eviction = \"volatile-lfu\"",
+                "notify_keyspace_events = \"xE\"",
+                "resp = \"off\"",
+            ],
+        );
+    }
+    let scratch = Scratch::with(&[("redis.conf", REDIS_CONF.as_bytes())]);
+    assert_has(
+        &scratch.convert("--store --maxmemory 1GiB --redis-tls on", 0),
+        &["a store does not evict"],
+    );
+    let settings = scratch.settings(NODE);
+    assert_has(&settings, &["maxmemory = \"1GiB\"", "eviction = \"noeviction\""]);
+    assert!(!settings.contains("resp = \"off\""), "{settings}");
+}
+
+#[test]
+fn users_and_client_certificates_come_from_the_files_that_it_names() {
+    let conf = b"include conf.d/*.conf\naclfile 'C:\\absent\\users.acl'\nrequirepass old\n";
+    let scratch = Scratch::with(&[
+        ("redis.conf", conf),
+        ("conf.d/tls.conf", b"port 0\ntls-port 6379\ntls-ca-cert-file ../old/ca.crt\n"),
+        ("conf.d/tls.conf.bak", b"port 6379\n"),
+        ("users.acl", b"user default off\r\nuser shop on >hunter2 ~shop:* +@read\r\n"),
+    ]);
+    scratch.run("cert create --dir old", 0);
+    assert_has(&scratch.convert("--cache", 0), &["default, shop", "user raftcache-admin is in"]);
+    let users = scratch.read(&format!("{NODE}/users.acl"));
+    assert_has(
+        &users,
+        &["user default off", "user shop on #", "~shop:*", "user raftcache-admin on #"],
+    );
+    assert!(!users.contains("hunter2"));
+    assert_has(&scratch.settings(NODE), &["resp = \"mutual\""]);
+    let cas = ["raftcache-cluster/ca.crt", "old/ca.crt"].map(|name| scratch.read(name));
+    assert_eq!(scratch.read(&format!("{NODE}/ca.crt")), cas.concat());
+
+    scratch.convert("--cache --ca old --dir signed", 0);
+    assert_eq!(scratch.read("signed/ca.crt"), cas[1]);
+    assert!(!scratch.path("signed/ca.key").exists());
+}
+
+#[test]
+fn a_line_that_cannot_be_carried_over_is_named_without_its_password() {
+    for (conf, problem) in [
+        (&b"\nrequirepass \"hunter2"[..], "line 2: the quotes"),
+        (b"requirepass hunter2 # mine", "line 1: requirepass: expected one value"),
+        (b"requirepass hunter2\xe4", "not UTF-8"),
+        (b"requirepass\xc2\xa0hunter2", "expected a directive"),
+        (b"hunter2", "expected a directive"),
+        (b"maxmemory lots", "maxmemory: the value is not a size"),
+        (b"maxmemory-policy newest", "unknown eviction policy"),
+        (b"user shop on hunter2", "modifier number 2"),
+        (b"user shop on\nuser shop off", "line 2: user: the name shop is taken"),
+        (b"aclfile absent.acl", "cannot find"),
+        (b"include redis.conf", "includes itself"),
+        (b"tls-port 6380", "tls-ca-cert-file"),
+        (b"sentinel monitor mymaster 10.0.0.1 6379 2", "file of a Sentinel"),
+        (b"# port 6379", "no directive"),
+    ] {
+        let scratch = Scratch::with(&[("redis.conf", conf)]);
+        let said = scratch.convert("--cache", 2);
+        assert!(said.contains(problem) && !said.contains("hunter2"), "{said}");
+        assert!(!scratch.path("raftcache-cluster").exists());
+    }
+}
+
+#[test]
+fn a_node_points_from_the_words_of_redis_to_its_own() {
+    for (text, hint) in [
+        (REDIS_CONF, "raftcache init --from"),
+        ("maxmemory-policy = \"noeviction\"", "did you mean cluster.eviction?"),
+        ("[cluster]\nmaxmemory_policy = \"noeviction\"", "did you mean cluster.eviction?"),
+        ("requirepass = \"hunter2\"", "did you mean auth.password?"),
+        ("[cluster]\nnotify-keyspace-events = \"EX\"", "Invalid event class"),
+    ] {
+        let said = Scratch::with(&[("file", text.as_bytes())]).run("config check file", 2);
+        assert!(said.contains(hint) && !said.contains("hunter2"), "{said}");
+    }
+    let broken = Scratch::with(&[("file", b"[cluster]\nmaxmemory = 1gb")]);
+    assert!(!broken.run("config check file", 2).contains("raftcache init"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_turns_on_what_is_off_and_keeps_the_choice_of_an_application() {
+    let _turn = half_a_turn().await;
+    let flags =
+        &["--set=cluster.pop_delivery=at-least-once", "--set=cluster.notify_keyspace_events=Ex"];
+    let mut cluster = ProcessCluster::prepare(Shape { shards: 1, ..Shape::new("wal") });
+    cluster.launch(0);
+    cluster.launch(1);
+    cluster.launch_with(2, flags);
+    cluster.all_ready().await;
+    let url = format!("redis://{}", cluster.members[2].resp);
+    let config = |line: &str| {
+        let mut connection = redis::Client::open(url.as_str())?.get_connection()?;
+        redis::cmd("CONFIG")
+            .arg(Vec::from_iter(line.split(' ')))
+            .query::<redis::Value>(&mut connection)
+    };
+    let shows = async |name: &str, value: &str| {
+        let expected =
+            redis::Value::Array([name, value].map(|it| redis::Value::BulkString(it.into())).into());
+        until(name, FORMS, async || {
+            config(&format!("GET {name}")).ok().filter(|it| *it == expected)
+        })
+        .await;
+    };
+    shows("pop-delivery", "at-least-once").await;
+    shows("notify-keyspace-events", "xE").await;
+    config("SET notify-keyspace-events gK pop-delivery at-most-once").unwrap();
+    cluster.kill(2);
+    cluster.launch_with(2, flags);
+    cluster.all_ready().await;
+    shows("pop-delivery", "at-least-once").await;
+    shows("notify-keyspace-events", "gK").await;
+}
