@@ -87,7 +87,7 @@ enum Command {
     HotKeys(hot_keys::Args),
     /// Show the circuit breakers of all nodes. Exit code 1 if a node is missing.
     CircuitBreakers(target::TargetArgs),
-    /// Create, verify or restore a backup.
+    /// Create, verify or restore a backup, also to a point in time.
     ///
     /// `verify` and `restore` exit with 1 if the backup is damaged; `restore` also if keys were refused or evicted.
     #[command(subcommand)]

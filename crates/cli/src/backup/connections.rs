@@ -110,9 +110,10 @@ impl<'a> Connections<'a> {
         self.level_seen.get()
     }
 
-    /// Warns of each shard that has lost its majority, until an operator acknowledges that. Returns their number.
+    /// Warns of each shard that has lost its majority, until an operator acknowledges that. Returns their number,
+    /// and forgets them.
     pub fn report_losses(&self) -> usize {
-        let losses = self.losses_seen.borrow();
+        let losses = self.losses_seen.take();
         losses.values().for_each(|alarm| eprintln!("warning: {alarm}"));
         losses.len()
     }
@@ -126,6 +127,15 @@ impl<'a> Connections<'a> {
     /// The addresses of `--addr`, and all advertised ones.
     pub fn all_addrs(&self) -> BTreeSet<String> {
         self.target.addrs.iter().chain(self.advertised.values()).cloned().collect()
+    }
+
+    /// The target with all known addresses, for connections on another thread.
+    pub fn whole_target(&self) -> Target {
+        let others = self.advertised.values().filter(|addr| !self.target.addrs.contains(addr));
+        Target {
+            addrs: self.target.addrs.iter().chain(others).cloned().collect(),
+            ..self.target.clone()
+        }
     }
 
     /// A routing table that is as new as any seen so far.
@@ -230,7 +240,7 @@ impl<'a> Connections<'a> {
         }
     }
 
-    async fn connect(&self, addr: &str) -> Result<(NodeConnection, StatusPage), String> {
+    pub async fn connect(&self, addr: &str) -> Result<(NodeConnection, StatusPage), String> {
         let endpoint = Endpoint::from_shared(format!("http://{addr}"));
         let endpoint = endpoint
             .map_err(|error| innermost(&error))?

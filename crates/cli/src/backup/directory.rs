@@ -11,6 +11,8 @@ use raftcache_core::redis::scripts::functions::decode_payload;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{ShardId, SlotSet};
 
+use super::changes::remove_segments;
+use super::key_filter::KeyFilter;
 pub use super::manifest::{BackupManifest, BackupPart};
 use super::manifest::{LIBRARIES, LIBRARIES_FORMAT, MANIFEST, part_key};
 pub use super::part_file::{PartFileReader, PartFileWriter};
@@ -35,6 +37,8 @@ pub struct BackupDirectory {
     manifest: BackupManifest,
     /// Held while the backup is written.
     lock: Option<StoreLock>,
+    /// The keys and libraries that a reader sees.
+    filter: KeyFilter,
 }
 
 impl BackupDirectory {
@@ -61,7 +65,8 @@ impl BackupDirectory {
         let lock = store.lock().map_err(|error| store.failure("lock", "", &error))?;
         let manifest = resumable(&store, cluster_id, unix_ms)?;
         let manifest = manifest.unwrap_or_else(|| BackupManifest::new(cluster_id, unix_ms));
-        let directory = BackupDirectory { store, manifest, lock: Some(lock) };
+        let directory =
+            BackupDirectory { store, manifest, lock: Some(lock), filter: KeyFilter::default() };
         for part in &directory.manifest.parts {
             let checked = directory.part_file(part).and_then(PartFileReader::check);
             interrupt::check()?;
@@ -93,7 +98,9 @@ impl BackupDirectory {
             ),
             None if store.names()?.directories.is_empty() => format!("there is no {MANIFEST}"),
             None => {
-                format!("there is no {MANIFEST}; raftcache backup list shows the backups below it")
+                format!(
+                    "there is no {MANIFEST}; raftcache backup list shows the backups and times below it"
+                )
             }
         };
         Err(Error::Usage(format!("{}: {text}", store.location())).into())
@@ -101,7 +108,15 @@ impl BackupDirectory {
 
     /// Opens a backup read-only whose manifest the caller has read.
     pub(super) fn with_manifest(store: Arc<dyn BackupStore>, manifest: BackupManifest) -> Self {
-        BackupDirectory { store, manifest, lock: None }
+        BackupDirectory { store, manifest, lock: None, filter: KeyFilter::default() }
+    }
+
+    pub(super) fn filtered(self, filter: KeyFilter) -> Self {
+        BackupDirectory { filter, ..self }
+    }
+
+    pub(super) fn store(&self) -> &Arc<dyn BackupStore> {
+        &self.store
     }
 
     pub fn location(&self) -> Location {
@@ -177,9 +192,14 @@ impl BackupDirectory {
     /// # Errors
     /// If the file is missing, damaged, or from another backup.
     pub fn libraries(&self) -> anyhow::Result<Vec<Bytes>> {
-        let Some(digest) = &self.manifest.libraries else { return Ok(Vec::new()) };
-        let payload = self.read_file(LIBRARIES, digest)?;
+        let Some(payload) = self.libraries_payload()?.filter(|_| self.filter.takes_all()) else {
+            return Ok(Vec::new());
+        };
         decode_payload(&payload).map_err(|problem| anyhow::anyhow!("{LIBRARIES}: {problem}"))
+    }
+
+    pub(super) fn libraries_payload(&self) -> anyhow::Result<Option<Vec<u8>>> {
+        self.manifest.libraries.as_ref().map(|digest| self.read_file(LIBRARIES, digest)).transpose()
     }
 
     /// Saves a further file, in place of that of an earlier attempt.
@@ -229,6 +249,9 @@ impl BackupDirectory {
 
     /// Removes the backup.
     pub(super) fn discard(self) -> anyhow::Result<()> {
+        if self.manifest.is_base() {
+            remove_segments(&self.store)?;
+        }
         remove_backup(&self.store, &self.manifest)
     }
 
@@ -246,7 +269,8 @@ impl BackupDirectory {
     /// If the file is missing, damaged, or from another backup.
     pub async fn scan(&self, part: &BackupPart) -> anyhow::Result<Box<PartScanner>> {
         let (store, part) = (Arc::clone(&self.store), part.clone());
-        spawn_blocking(move || PartScanner::open(store, part)).await?
+        let filter = self.filter.clone();
+        spawn_blocking(move || PartScanner::open(store, part, filter)).await?
     }
 
     fn write_manifest(&self) -> anyhow::Result<()> {

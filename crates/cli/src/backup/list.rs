@@ -1,5 +1,6 @@
-//! `raftcache backup list`: the backups at a location and directly below it. Reads only names and manifests.
+//! `raftcache backup list`: the backups at a location and directly below it. It reads no keys.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -7,9 +8,11 @@ use std::sync::Arc;
 use raftcache_core::text::units::size;
 use serde::Serialize;
 
-use super::directory::is_ignored;
+use super::changes::{Changes, TimeRange, exact_utc};
+use super::directory::{BackupDirectory, is_ignored};
 use super::manifest::{BackupManifest, MANIFEST};
 use super::store::{BackupStore, Location};
+use super::verify::only_damage;
 use crate::render::{aligned, utc};
 
 /// What a directory holds.
@@ -56,6 +59,19 @@ struct ListedBackup {
     ended_unix_ms: Option<u64>,
     keys: Option<u64>,
     bytes: Option<u64>,
+    /// What a base of `follow` can restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    times: Vec<TimeRange>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    flushes: Vec<ListedFlush>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+struct ListedFlush {
+    unix_ms: u64,
+    flushed: String,
+    /// If not, a restore goes to the cut of the second before.
+    is_exact: bool,
 }
 
 impl ListedBackup {
@@ -77,7 +93,21 @@ impl ListedBackup {
             ended_unix_ms: manifest.and_then(|manifest| manifest.ended_unix_ms),
             keys: manifest.map(BackupManifest::keys),
             bytes: manifest.map(BackupManifest::bytes),
+            times: Vec::new(),
+            flushes: Vec::new(),
         }
+    }
+
+    fn add_changes(&mut self, base: BackupDirectory) -> anyhow::Result<()> {
+        let Some(changes) = Changes::of(base)? else { return Ok(()) };
+        self.times = changes.ranges();
+        let flushes = changes.flushes()?.into_iter().map(|(flush, _)| ListedFlush {
+            unix_ms: flush.cut.unix_ms,
+            flushed: flush.scope(),
+            is_exact: !flush.cut.shards.is_empty(),
+        });
+        self.flushes = flushes.collect();
+        changes.check_none_missing()
     }
 
     fn row(self) -> Vec<String> {
@@ -102,8 +132,15 @@ pub fn run_list(location: &Location, json: bool, out: &mut impl Write) -> anyhow
     let (root, mut backups) = (location.store()?, Vec::new());
     let names = root.names()?.directories.into_iter().filter(|name| !is_ignored(name));
     for store in names.map(|name| root.child(&name)).chain([Arc::clone(&root)]) {
-        let state = BackupState::of(&store)?;
-        backups.extend(state.map(|state| ListedBackup::new(&store.location(), &state)));
+        let Some(state) = BackupState::of(&store)? else { continue };
+        let mut listed = ListedBackup::new(&store.location(), &state);
+        if let BackupState::Complete(manifest) = state
+            && let Err(damage) =
+                only_damage(listed.add_changes(BackupDirectory::with_manifest(store, manifest)))?
+        {
+            (listed.state, listed.problem) = ("damaged", Some(format!("{damage:#}")));
+        }
+        backups.push(listed);
     }
     backups.sort_by_key(|backup| backup.begun_unix_ms);
     if json {
@@ -111,9 +148,29 @@ pub fn run_list(location: &Location, json: bool, out: &mut impl Write) -> anyhow
     } else if backups.is_empty() {
         writeln!(out, "no backups in {location}")?;
     } else {
+        let times = times_text(&backups);
         let rows = backups.into_iter().map(ListedBackup::row).collect();
         let head = ["LOCATION", "BEGUN", "CLUSTER", "KEYS", "SIZE", "STATE"];
-        out.write_all(aligned(&head, rows).as_bytes())?;
+        out.write_all((aligned(&head, rows) + &times).as_bytes())?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The values that `restore --until` takes.
+fn times_text(backups: &[ListedBackup]) -> String {
+    let mut text = String::new();
+    let times = TimeRange::text(backups.iter().flat_map(|backup| backup.times.clone()).collect());
+    if !times.is_empty() {
+        text += &format!("\nrestore --until takes these times:{times}\n");
+    }
+    // Two bases overlap.
+    let flushes = BTreeSet::from_iter(backups.iter().flat_map(|backup| &backup.flushes));
+    if !flushes.is_empty() {
+        text += "\nand these, for the state just before a flush:\n";
+    }
+    for ListedFlush { unix_ms, flushed, is_exact } in flushes {
+        let remark = if *is_exact { "" } else { " (without the writes since the cut before it)" };
+        text += &format!("  {}  {flushed}{remark}\n", exact_utc(*unix_ms));
+    }
+    text
 }

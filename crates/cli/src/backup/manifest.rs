@@ -13,6 +13,8 @@ use crate::exit::Error;
 pub(super) const MANIFEST: &str = "backup.json";
 /// A payload of `FUNCTION DUMP`.
 pub(super) const LIBRARIES: &str = "functions.dump";
+/// The attachment that makes a backup a base.
+pub(super) const BASE_FILE: &str = "base.json";
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
@@ -77,6 +79,11 @@ impl BackupManifest {
         let formats: Formats = serde_json::from_slice(text).map_err(damaged)?;
         formats.check().map_err(|problem| Error::Usage(format!("{path}: {problem}")))?;
         serde_json::from_slice(text).map_err(damaged)
+    }
+
+    /// Whether `backup follow` has taken it.
+    pub(super) fn is_base(&self) -> bool {
+        self.attachments.contains_key(BASE_FILE)
     }
 
     /// Slots that are in no part.

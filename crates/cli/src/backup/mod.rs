@@ -1,10 +1,13 @@
-//! `raftcache backup create|verify|restore|list`: snapshots of all shards in a directory or in S3 (docs/adr/0015-backups.md).
+//! `raftcache backup create|follow|verify|restore|list`: snapshots of all shards in a directory or in S3 (docs/adr/0015-backups.md).
 
+mod changes;
 mod connections;
 mod counts;
 mod create;
 pub mod directory;
 mod fit;
+mod follow;
+mod key_filter;
 mod list;
 mod manifest;
 mod part_batches;
@@ -16,6 +19,7 @@ mod restore;
 mod restore_settings;
 mod save_settings;
 mod series;
+mod shard_copier;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -24,12 +28,14 @@ pub mod verify;
 use std::io::{stderr, stdout};
 use std::process::ExitCode;
 
+pub use changes::RestoreTime;
 pub use counts::KeyCounts;
 pub use create::{CreateOptions, copy_cluster, run_create};
+pub use follow::{FollowOptions, run_follow};
 pub use list::run_list;
 pub use restore::{RestoreArgs, run_restore};
 pub use store::Location;
-pub use verify::run_verify;
+pub use verify::{run_verify, run_verify_until};
 
 use crate::block_on;
 use crate::connection::target::{Target, TargetArgs};
@@ -44,7 +50,16 @@ pub enum Command {
         #[command(flatten)]
         options: CreateOptions,
     },
-    /// List the backups in a directory or in S3, the oldest first.
+    /// Keep a backup and all changes since, a few seconds behind, so that `restore --until` can undo a mistake.
+    ///
+    /// It runs until Ctrl-C or SIGTERM, and a later run continues it.
+    Follow {
+        #[command(flatten)]
+        args: Args,
+        #[command(flatten)]
+        options: FollowOptions,
+    },
+    /// List the backups in a directory or in S3, the oldest first, and the times that can be restored.
     List {
         /// Directory that holds the backups, or s3://BUCKET/PREFIX
         #[arg(value_hint = clap::ValueHint::DirPath)]
@@ -58,6 +73,9 @@ pub enum Command {
         /// Directory of the backup, or s3://BUCKET/PREFIX
         #[arg(value_hint = clap::ValueHint::DirPath)]
         dir: Location,
+        /// Replay the changes of `backup follow` up to this time, as `restore --until` would
+        #[arg(long, value_name = "TIME")]
+        until: Option<RestoreTime>,
     },
     /// Restore a backup into a cluster with any number of shards. Existing keys are kept; deleted keys come back.
     ///
@@ -87,7 +105,14 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
             block_on(run_create(&target, &dir, options, progress, &mut out))
         }
         Command::List { dir, json } => block_on(async { run_list(&dir, json, &mut out) }),
-        Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
+        Command::Follow { args: Args { dir, target }, options } => {
+            let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
+            block_on(run_follow(&target, &dir, options, progress, &mut out))
+        }
+        Command::Verify { dir, until: None } => block_on(run_verify(&dir, &mut out)),
+        Command::Verify { dir, until: Some(time) } => {
+            block_on(run_verify_until(&dir, time, Progress::new(&mut err), &mut out))
+        }
         Command::Restore { args: Args { dir, target }, options } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
             block_on(run_restore(&target, &dir, options, progress, &mut out))

@@ -160,7 +160,7 @@ pub(super) fn has_room(dir: &Path, bytes: u64) -> bool {
     disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes)
 }
 
-fn temporary_error(error: io::Error) -> Error {
+pub(super) fn temporary_error(error: io::Error) -> Error {
     Error::Unavailable(format!(
         "cannot use a temporary file: {error}; set TMPDIR to a directory with room for the largest shard, and run it again"
     ))

@@ -12,6 +12,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::wire;
 use raftcache_storage::snapshot::files;
 
+use super::key_filter::KeyFilter;
 use super::manifest::{BackupPart, MANIFEST};
 use super::part_file::PartFileReader;
 use super::store::BackupStore;
@@ -19,6 +20,7 @@ use super::store::BackupStore;
 #[derive(Debug)]
 pub struct PartScanner {
     part: BackupPart,
+    filter: KeyFilter,
     path: PathBuf,
     file: PartFileReader,
     /// Invariant: has read the header, once `open` has returned.
@@ -32,11 +34,15 @@ type ScanStep = Option<(Box<PartScanner>, Vec<ScannedEntry>)>;
 
 impl PartScanner {
     /// Blocks.
-    pub(super) fn open(store: Arc<dyn BackupStore>, part: BackupPart) -> anyhow::Result<Box<Self>> {
+    pub(super) fn open(
+        store: Arc<dyn BackupStore>,
+        part: BackupPart,
+        filter: KeyFilter,
+    ) -> anyhow::Result<Box<Self>> {
         let (name, path) = (part.name(), store.location().join(&part.file_name()));
         let (file, scanner) =
             (PartFileReader::open(store, part.clone())?, SnapshotScanner::default());
-        let mut opened = Box::new(PartScanner { part, path, file, scanner, first: None });
+        let mut opened = Box::new(PartScanner { part, filter, path, file, scanner, first: None });
         opened.first = Some(opened.read_chunk()?.with_context(|| format!("{name} is empty"))?);
         opened.file.check_digest(opened.header().digest)?;
         let served = opened.header().ownership.owned().contains_all(&opened.part.slots);
@@ -75,7 +81,9 @@ impl PartScanner {
         let log_time_ms = self.header().log_time_ms;
         entries.retain(|scanned| {
             let entry = scanned.entry.view();
-            entry.is_alive(log_time_ms) && self.part.slots.contains(slot_of(entry.key()))
+            entry.is_alive(log_time_ms)
+                && self.part.slots.contains(slot_of(entry.key()))
+                && self.filter.takes(entry.key())
         });
         Ok(Some((self, entries)))
     }

@@ -11,19 +11,21 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_admin_model::{DATABASE_METADATA, StatusPage};
+use raftcache_admin_model::{DATABASE_METADATA, REPLACE_METADATA, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::{Database, ValueKind};
+use raftcache_core::types::{Database, Level, ValueKind};
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
+use super::changes::{Changes, Replayed, RestoreTime, exact_utc, replay};
 use super::connections::{Connections, NodeConnection, REFUSALS, describe};
 use super::directory::BackupDirectory;
 use super::fit;
+use super::key_filter::KeyFilter;
 use super::part_batches::{Entries, PartBatches, SORT_LIMITS, choose_temp_dir, request_kind};
 use super::reservation::with_reserved;
 use super::restore_settings::{RestoredSettings, SettingKind, SettingsPlan};
@@ -31,6 +33,7 @@ use super::store::Location;
 use super::verify::Inventory;
 use crate::connection::target::{Target, denial, refused};
 use crate::exit::{Error, after_output};
+use crate::interrupt::unless_interrupted;
 use crate::progress::Progress;
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
@@ -44,6 +47,14 @@ const IN_FLIGHT_MAX: usize = 8;
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
+    /// Restore this time from the directory of `backup follow`: one that `backup list` shows, "10m ago", or latest
+    #[arg(long, value_name = "TIME")]
+    until: Option<RestoreTime>,
+    #[command(flatten)]
+    filter: KeyFilter,
+    /// Overwrite the keys that exist. Keys that the backup lacks stay
+    #[arg(long)]
+    replace: bool,
     /// Restore even if the cluster must evict keys to make room
     #[arg(long)]
     allow_eviction: bool,
@@ -56,6 +67,9 @@ pub struct RestoreArgs {
 /// The result of `raftcache backup restore`, also as JSON. The first four counts add up to the backup's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Restored {
+    /// The instant that `--until` has chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_unix_ms: Option<u64>,
     pub written: u64,
     /// Keys that exist, and stay as they are.
     pub present: u64,
@@ -145,7 +159,10 @@ impl Restored {
     fn text(&self) -> String {
         let Restored { written, present, expired, refused, why, locks, evicted, libraries, .. } =
             self;
-        let mut text = format!("restored {written} keys\n");
+        let mut text = format!("restored {written} keys");
+        text += &self
+            .until_unix_ms
+            .map_or("\n".to_owned(), |unix_ms| format!(" as of {}\n", exact_utc(unix_ms)));
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
         }
@@ -180,12 +197,28 @@ impl Restored {
 pub async fn run_restore(
     target: &Target,
     dir: &Location,
-    RestoreArgs { allow_eviction, settings }: RestoreArgs,
+    args: RestoreArgs,
     mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let directory = BackupDirectory::open(dir)?;
-    let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
+    let Some(time) = args.until else {
+        let directory = BackupDirectory::open(dir)?;
+        if directory.manifest().is_base() {
+            eprintln!(
+                "warning: this restores only the base; --until latest adds the changes since"
+            );
+        }
+        let connections = writable_cluster(target).await?;
+        return Box::pin(restore(target, connections, directory, args, progress, out)).await;
+    };
+    let (changes, point) = Changes::find(dir, time)?;
+    let connections = writable_cluster(target).await?;
+    let Replayed { directory, temporary: _temporary } =
+        replay(&changes, &point, &mut progress).context("nothing was restored")?;
+    unless_interrupted(Box::pin(restore(target, connections, directory, args, progress, out))).await
+}
+
+async fn writable_cluster(target: &Target) -> anyhow::Result<Connections<'_>> {
     let connections = Connections::discover(target).await?;
     // A follower would take the settings, but refuse every key.
     if connections.is_follower() {
@@ -193,6 +226,19 @@ pub async fn run_restore(
             "the cluster is a read-only follower; raftcache follow promote makes it writable";
         return Err(Error::Usage(format!("{problem} (nothing was restored)")).into());
     }
+    Ok(connections)
+}
+
+async fn restore(
+    target: &Target,
+    connections: Connections<'_>,
+    directory: BackupDirectory,
+    RestoreArgs { until, filter, replace, allow_eviction, settings }: RestoreArgs,
+    mut progress: Progress<'_>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let directory = directory.filtered(filter);
+    let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     let with_level = async |node: NodeConnection, page: StatusPage| {
         let level = page.status.levels.level;
@@ -202,6 +248,12 @@ pub async fn run_restore(
     let (node, level) =
         node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
     inventory.check_level(level)?;
+    // An older build would ignore the flag.
+    if replace {
+        level
+            .allows(Level::CUTS)
+            .map_err(|error| Error::Usage(format!("--replace: {error} (not restored)")))?;
+    }
     let plan = SettingsPlan::new(&connections, &directory, &settings).await?;
     if let Some(plan) = &plan {
         plan.before_keys(&connections, &node, allow_eviction).await?;
@@ -217,9 +269,10 @@ pub async fn run_restore(
     // Without `--settings`, the first change to the cluster. Every check comes before it.
     let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
     node.admin().versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
-    let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
+    let until_unix_ms = until.map(|_| directory.manifest().begun_unix_ms);
+    let restored = Restored { until_unix_ms, locks: inventory.counts.locks, ..Restored::default() };
     let mut importer =
-        Importer { connections: &connections, node: node.clone(), progress, restored };
+        Importer { connections: &connections, node: node.clone(), replace, progress, restored };
     let work = Box::pin(importer.import_all(&directory, &inventory, temp_dir.as_deref()));
     match reserved {
         Some(bytes) => {
@@ -252,6 +305,7 @@ pub async fn run_restore(
 struct Importer<'a, 'p> {
     connections: &'a Connections<'a>,
     node: NodeConnection,
+    replace: bool,
     progress: Progress<'p>,
     restored: Restored,
 }
@@ -366,7 +420,7 @@ impl Importer<'_, '_> {
             while in_flight.len() < IN_FLIGHT_MAX
                 && let Some(entries) = retries.pop_front().or_else(|| batches.next())
             {
-                in_flight.push(send(self.node.clone(), entries));
+                in_flight.push(send(self.node.clone(), entries, self.replace));
             }
             let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(needed) };
             let answer = answer.map(|(counts, next_pieces)| {
@@ -407,7 +461,7 @@ impl Importer<'_, '_> {
 
 /// Tries an empty request: a node of an older release does not know the call.
 async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConnection, String> {
-    match send(node.clone(), Vec::new()).await.2 {
+    match send(node.clone(), Vec::new(), false).await.2 {
         Ok(_) => Ok(node),
         // Every node would deny it. The next call ends the command with that error.
         Err(status) if status.code() == Code::PermissionDenied => Ok(node),
@@ -432,12 +486,16 @@ pub(super) fn request_in<T>(database: Database, message: T) -> Request<T> {
 async fn send(
     node: NodeConnection,
     entries: Entries,
+    replace: bool,
 ) -> (String, Entries, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
     let now_unix_ms = SystemClock.wall_ms();
     let message =
         pb::RestoreRequest { entries: entries.iter().map(message).collect(), now_unix_ms };
     let (database, is_string) = entries.first().map_or((Database::ZERO, true), request_kind);
-    let request = request_in(database, message);
+    let mut request = request_in(database, message);
+    if replace {
+        request.metadata_mut().insert(REPLACE_METADATA, 1_u16.into());
+    }
     let answer = if is_string {
         node.admin().restore(request).await.map(|answer| (answer.into_inner(), Vec::new()))
     } else {

@@ -1,11 +1,16 @@
-//! `--keep N`: a directory in which each run creates a backup under a new name, and prunes old ones.
+//! `create --keep` and `follow`: a directory in which each backup gets a new name, and old ones are pruned.
 
 use std::cmp::Reverse;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_core::text::units::time::millis;
 use serde::Serialize;
 
+use super::changes::FOLDER;
+use super::changes::segment::SegmentName;
 use super::directory::BackupDirectory;
 use super::list::BackupState;
 use super::manifest::MANIFEST;
@@ -21,7 +26,19 @@ const NAME_PATTERN: &str = "00000000T000000Z-00000000";
 /// The contents that a complete backup may lack.
 const OPTIONAL_CONTENTS: [&str; 3] = ["settings", "users", "scripts"];
 
-/// The fate of the backups beyond the newest N.
+/// Held by a backup with more than twice the keys of every newer one, as after a flush.
+pub(super) const KEYS: &str = "keys";
+const FLUSH: &str = "state before the last flush";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Retention {
+    /// The newest backups of `create`.
+    Count(NonZeroUsize),
+    /// The bases of `follow` that restore this much of the past.
+    Time(Duration),
+}
+
+/// The fate of the backups beyond the retention.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct PruneReport {
     /// Their locations.
@@ -32,24 +49,25 @@ pub(super) struct PruneReport {
 #[derive(PartialEq, Eq, Debug, Serialize)]
 pub(super) struct KeptBackup {
     pub location: String,
-    /// The `OPTIONAL_CONTENTS` that no newer complete backup holds.
+    /// `KEYS`, `FLUSH` and the `OPTIONAL_CONTENTS`, as far as no newer complete backup holds.
     pub last_copy_of: Vec<&'static str>,
 }
 
 #[derive(Debug)]
 pub(super) struct BackupSeries {
     store: Arc<dyn BackupStore>,
-    keep: NonZeroUsize,
+    retention: Retention,
 }
 
 impl BackupSeries {
-    pub(super) fn open(location: &Location, keep: NonZeroUsize) -> anyhow::Result<Self> {
+    pub(super) fn open(location: &Location, retention: Retention) -> anyhow::Result<Self> {
         let store = location.store()?;
         if store.names()?.files.contains(MANIFEST) {
-            let text = format!("{location} is a backup; --keep needs a directory for several");
+            let text =
+                format!("{location} is a backup; --keep and follow need a directory for several");
             return Err(Error::Usage(text).into());
         }
-        Ok(BackupSeries { store, keep })
+        Ok(BackupSeries { store, retention })
     }
 
     /// Starts the next backup.
@@ -59,9 +77,9 @@ impl BackupSeries {
         BackupDirectory::begin_in(self.store.child(&name), cluster_id, unix_ms)
     }
 
-    /// Removes the cluster's finished backups beyond the `keep` complete ones that end with `newest`, except the last
-    /// copy of the settings, users or scripts. Only backups that began earlier count, so two concurrent runs never remove
-    /// each other's.
+    /// Removes the cluster's finished backups beyond the retention, except those that are the last copy of something.
+    /// Only backups that began before `newest` count, so two concurrent runs never remove each other's. Bases and other
+    /// backups never remove one another.
     pub(super) fn prune(&self, newest: &BackupDirectory) -> anyhow::Result<PruneReport> {
         let verified = newest.manifest();
         assert!(verified.ended_unix_ms.is_some(), "only a complete backup replaces others");
@@ -72,9 +90,12 @@ impl BackupSeries {
                 Some(BackupState::Complete(manifest)) => (manifest, true),
                 // An interrupted removal leaves one.
                 Some(BackupState::Damaged(manifest, _)) => (manifest, false),
+                // A killed `follow` leaves one.
+                Some(BackupState::Unfinished(manifest)) if manifest.is_base() => (manifest, false),
                 Some(BackupState::Unfinished(_) | BackupState::Unreadable(_)) | None => continue,
             };
             if manifest.cluster_id == verified.cluster_id
+                && manifest.is_base() == verified.is_base()
                 && manifest.begun_unix_ms < verified.begun_unix_ms
             {
                 older.push((manifest, is_complete, store));
@@ -84,13 +105,34 @@ impl BackupSeries {
         let mut lacking = OPTIONAL_CONTENTS.to_vec();
         take_held(&mut lacking, newest, true)?;
         let (mut kept, mut report) = (1, PruneReport::default());
+        let (mut keys_max, mut covered_from_ms, mut has_flush) =
+            (verified.keys(), verified.begun_unix_ms, holds_flush(newest)?);
         for (manifest, is_complete, store) in older {
+            let (keys, begun_ms) = (manifest.keys(), manifest.begun_unix_ms);
             let backup = BackupDirectory::with_manifest(store, manifest);
             let location = backup.location().to_string();
-            let last_copy_of = take_held(&mut lacking, &backup, is_complete)?;
-            if kept < self.keep.get() {
-                kept += usize::from(is_complete);
-            } else if last_copy_of.is_empty() {
+            let mut last_copy_of = take_held(&mut lacking, &backup, is_complete)?;
+            let is_retained = match self.retention {
+                Retention::Count(keep) => kept < keep.get(),
+                Retention::Time(time) => {
+                    SystemClock.wall_ms().saturating_sub(covered_from_ms) < millis(time)
+                }
+            };
+            if is_complete {
+                last_copy_of.extend((keys > keys_max.saturating_mul(2)).then_some(KEYS));
+                if !has_flush && holds_flush(&backup)? {
+                    has_flush = true;
+                    last_copy_of.push(FLUSH);
+                }
+                (kept, covered_from_ms) = (kept + 1, begun_ms);
+                if is_retained || !last_copy_of.is_empty() {
+                    keys_max = keys_max.max(keys);
+                }
+            }
+            if is_retained {
+                continue;
+            }
+            if last_copy_of.is_empty() {
                 interrupt::check()?;
                 backup.discard()?;
                 report.pruned.push(location);
@@ -100,6 +142,11 @@ impl BackupSeries {
         }
         Ok(report)
     }
+}
+
+fn holds_flush(backup: &BackupDirectory) -> anyhow::Result<bool> {
+    Ok(backup.manifest().is_base()
+        && SegmentName::list(&backup.store().child(FOLDER))?.iter().any(|name| name.has_flush))
 }
 
 /// Returns the `lacking` contents that the backup may hold, and removes those that a restore could read from it.
@@ -151,7 +198,7 @@ mod tests {
     use super::*;
 
     fn series(dir: &Path, keep: usize) -> BackupSeries {
-        BackupSeries::open(&dir.into(), keep.try_into().unwrap()).unwrap()
+        BackupSeries::open(&dir.into(), Retention::Count(keep.try_into().unwrap())).unwrap()
     }
 
     fn complete(series: &BackupSeries, cluster_id: &str, unix_ms: u64) -> BackupDirectory {

@@ -15,10 +15,12 @@ use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
 use raftcache_storage::snapshot::files;
 
+use super::changes::{Changes, Replayed, RestoreTime, check_logs, replay};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
 use super::store::Location;
 use crate::exit::{Error, after_output};
+use crate::interrupt::unless_interrupted;
 use crate::progress::Progress;
 use crate::render::{aligned, utc};
 
@@ -176,7 +178,7 @@ impl Inventory {
 }
 
 /// Fails if the store is unavailable or a newer build wrote the file, which is not damage. Any other result passes through.
-fn only_damage<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
+pub(super) fn only_damage<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
     let Err(error) = read else { return Ok(read) };
     if matches!(error.downcast_ref(), Some(files::Error::Newer { .. })) {
         return Err(Error::Usage(error.to_string()));
@@ -230,7 +232,29 @@ pub async fn run_verify(
     dir: impl Into<Location>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let directory = BackupDirectory::open(dir)?;
+    verify_directory(BackupDirectory::open(dir)?, out).await
+}
+
+/// Replays the changes up to a time, which proves that it can be restored, and writes the state of each shard then.
+///
+/// # Errors
+/// If the time cannot be restored, or a file is damaged or missing.
+pub async fn run_verify_until(
+    dir: &Location,
+    time: RestoreTime,
+    mut progress: Progress<'_>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let (changes, point) = Changes::find(dir, time)?;
+    let Replayed { directory, temporary: _temporary } = replay(&changes, &point, &mut progress)?;
+    drop(progress);
+    unless_interrupted(verify_directory(directory, out)).await
+}
+
+async fn verify_directory(
+    directory: BackupDirectory,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
     let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
     for part in &directory.manifest().parts {
         let counts = only_damage(inventory.add_part(&directory, part).await)?;
@@ -244,6 +268,20 @@ pub async fn run_verify(
         Err(error) => {
             intact = false;
             text += &format!("DAMAGED: {error}\n");
+        }
+    }
+    let checked = Changes::of(directory).and_then(|changes| {
+        changes.map(|changes| Ok((changes.segments.len(), check_logs(&changes)?))).transpose()
+    });
+    match only_damage(checked)? {
+        Ok(None) => {}
+        Ok(Some((segments, bytes))) => {
+            text +=
+                &format!("{segments} segments of changes, {}: intact\n", size::print_rounded(bytes))
+        }
+        Err(error) => {
+            intact = false;
+            text += &format!("DAMAGED: {error:#}\n");
         }
     }
     after_output(out.write_all(text.as_bytes()).map_err(Into::into), intact)

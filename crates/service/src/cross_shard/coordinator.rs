@@ -1,7 +1,7 @@
 //! The coordinator's queue and tasks.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::{BoxFuture, join_all};
@@ -57,6 +57,7 @@ pub struct Coordinator {
     batches: AtomicU64,
     /// A batch or a cut has it while it takes its holds, so that neither waits for the other's. tokio: held across awaits.
     pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) cut_step_ms: AtomicU32,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -112,6 +113,7 @@ impl Coordinator {
             stop: CancellationToken::new(),
             seed,
             batches: AtomicU64::new(1),
+            cut_step_ms: AtomicU32::new(0),
             turn: tokio::sync::Mutex::default(),
             metrics: Arc::clone(metrics),
         })

@@ -1,6 +1,7 @@
 //! The cuts of backups that follow the cluster, and the record of a flush (docs/adr/0076-point-in-time-restore.md).
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_base::log_backup::{Cut, FlushCut};
@@ -13,8 +14,9 @@ use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
 use super::coordinator::{Coordinator, QueuedRequest};
 use super::holds::BatchHolds;
 
-/// The timeout of a step. No shard is held for much longer.
-const STEP_MS: u32 = 200;
+/// The timeout of a step, for which a slow shard can hold up the others. It doubles after each failed hold.
+const STEP_MS_MIN: u32 = 200;
+const STEP_MS_MAX: u32 = 1_600;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a flush waits for its cut.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
@@ -26,11 +28,17 @@ impl Coordinator {
     /// `ReadFailed` with the obstacle. `LevelTooLow` below level 5.
     pub(crate) async fn cut(&self) -> Result<Cut, Error> {
         self.leaders.table().level.allows(Level::CUTS)?;
-        let attempt = BackupAttempt::new(&*self.leaders, STEP_MS);
+        let step_ms = self.cut_step_ms.load(Ordering::Relaxed).clamp(STEP_MS_MIN, STEP_MS_MAX);
+        let attempt = BackupAttempt::new(&*self.leaders, step_ms);
         let cut = async {
             attempt.probe().await?;
             let _turn = self.turn.lock().await;
-            attempt.cut(self.leaders.node).await
+            let cut = attempt.cut(self.leaders.node).await;
+            self.cut_step_ms.store(
+                if cut.is_ok() { step_ms - step_ms / 8 } else { 2 * step_ms },
+                Ordering::Relaxed,
+            );
+            cut
         };
         cut.await.map_err(|detail| Reason::ReadFailed { detail }.into())
     }

@@ -128,6 +128,12 @@ impl dyn BackupStore {
         written.map_err(|error| self.failure("write", name, &error))
     }
 
+    /// Creates and locks a directory. S3 gets no lock, because that would outlive a killed writer.
+    pub(super) fn lock_directory(&self) -> anyhow::Result<Option<StoreLock>> {
+        let lock = (!self.is_remote()).then(|| self.lock()).transpose();
+        lock.map_err(|error| self.failure("lock", "", &error))
+    }
+
     /// Tells how to remove the lock of a remote store, which outlives a killed writer.
     pub(super) fn unlock_advice(&self) -> String {
         let lock = self.location().join(LOCK);

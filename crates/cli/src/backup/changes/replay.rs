@@ -1,0 +1,290 @@
+//! Replays the changes up to a cut, one shard at a time, and writes the result as a temporary backup. All calls block.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use raftcache_base::log_backup::{CutShard, LogChunk, LoggedEntry, ShardLog};
+use raftcache_core::codec::part_record::ShardEntry;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::snapshot::record::Chunk;
+use raftcache_core::shard::snapshot::restore::MachineRestorer;
+use raftcache_core::text::units::size;
+use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
+use tempfile::TempDir;
+
+use super::segment::Record;
+use super::{Changes, RestorePoint};
+use crate::backup::directory::{BackupDirectory, BackupPart};
+use crate::backup::manifest::BASE_FILE;
+use crate::backup::part_batches::{has_room, temporary_error};
+use crate::exit::Error;
+use crate::interrupt;
+use crate::progress::Progress;
+
+/// The state at a cut. Its files are removed with it.
+pub struct Replayed {
+    pub directory: BackupDirectory,
+    pub temporary: TempDir,
+}
+
+/// # Errors
+/// If a file is damaged or missing, or the result is not the state that the cluster had; at a signal.
+pub fn replay(
+    changes: &Changes,
+    point: &RestorePoint,
+    progress: &mut Progress<'_>,
+) -> anyhow::Result<Replayed> {
+    // A signal must not leave the keys in a temporary directory.
+    interrupt::listen()?;
+    let (base, cut) = (&changes.directory, &point.cut);
+    let temporary = temporary_directory(changes, point)?;
+    let mut directory =
+        BackupDirectory::begin(temporary.path(), &base.manifest().cluster_id, cut.unix_ms)?;
+    for name in base.manifest().attachments.keys().filter(|name| *name != BASE_FILE) {
+        directory.attach(name, &base.attachment(name)?.unwrap_or_default())?;
+    }
+    let (mut spools, libraries) = split(changes, point, &temporary, progress)?;
+    if let Some(payload) =
+        libraries.map_or_else(|| base.libraries_payload(), |payload| Ok(Some(payload.into())))?
+    {
+        directory.set_libraries(&payload)?;
+    }
+    for (at, number) in cut.shards.iter().zip(1..) {
+        progress.show(
+            cut.shards.len() + 1 - number,
+            format!("replaying shard {number} of {}", cut.shards.len()),
+        )?;
+        let spool = spools.remove(&at.log).context("the cut names a shard twice")?;
+        let machine = replay_shard(changes, at, spool);
+        let machine =
+            machine.with_context(|| format!("cannot replay {} of {}", at.log, base.location()))?;
+        write_part(&mut directory, at.log, machine, cut.unix_ms)?;
+    }
+    directory.end(cut.unix_ms)?;
+    Ok(Replayed { directory, temporary })
+}
+
+/// In `TMPDIR`, or else beside a local base, because the container image has no `/tmp`.
+fn temporary_directory(changes: &Changes, point: &RestorePoint) -> anyhow::Result<TempDir> {
+    let last =
+        changes.segments[..point.segments].last().map(|name| changes.header(name)).transpose()?;
+    let bytes = changes.directory.manifest().bytes() + last.map_or(0, |header| header.total_bytes);
+    let (preferred, location) = (std::env::temp_dir(), changes.directory.location());
+    let mut candidates = [&*preferred].into_iter().chain(location.directory());
+    let Some(parent) = candidates.find(|dir| has_room(dir, bytes)) else {
+        let (size, preferred) = (size::print_rounded(bytes), preferred.display());
+        bail!(Error::Unavailable(format!(
+            "cannot write {size} to {preferred}; set TMPDIR to a directory with that room"
+        )));
+    };
+    Ok(tempfile::Builder::new()
+        .prefix(".raftcache-replay-")
+        .tempdir_in(parent)
+        .map_err(temporary_error)?)
+}
+
+/// The chunks of one log, each behind its length, in a file without a name.
+type Spool = BufWriter<File>;
+
+/// Reads the segments once. Returns the chunks of each shard of the cut, and the libraries if they have changed.
+fn split(
+    changes: &Changes,
+    point: &RestorePoint,
+    temporary: &TempDir,
+    progress: &mut Progress<'_>,
+) -> anyhow::Result<(BTreeMap<ShardLog, Spool>, Option<Bytes>)> {
+    let (mut spools, mut libraries) = (BTreeMap::new(), None);
+    for at in &point.cut.shards {
+        spools.insert(
+            at.log,
+            BufWriter::new(tempfile::tempfile_in(temporary).map_err(temporary_error)?),
+        );
+    }
+    for (done, name) in changes.segments[..point.segments].iter().enumerate() {
+        interrupt::check()?;
+        progress.show(
+            point.segments - done,
+            format!("reading the changes, {}0 %", 10 * done / point.segments),
+        )?;
+        for record in changes.read(name)?.records {
+            match record {
+                Record::Chunk(log, chunk) => {
+                    let Some(spool) = spools.get_mut(&log) else { continue };
+                    let length = (chunk.len() as u64).to_le_bytes();
+                    spool
+                        .write_all(&length)
+                        .and_then(|()| spool.write_all(&chunk))
+                        .map_err(temporary_error)?;
+                }
+                Record::Libraries(unix_ms, payload)
+                    if (changes.base.cut.unix_ms..=point.cut.unix_ms).contains(&unix_ms) =>
+                {
+                    libraries = Some(payload);
+                }
+                Record::Libraries(..) => {}
+            }
+        }
+    }
+    Ok((spools, libraries))
+}
+
+fn next_chunk(spool: &mut BufReader<File>) -> io::Result<Option<Bytes>> {
+    if spool.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let mut length = [0; 8];
+    spool.read_exact(&mut length)?;
+    let mut chunk = vec![0; u64::from_le_bytes(length) as usize];
+    spool.read_exact(&mut chunk).map(|()| Some(chunk.into()))
+}
+
+fn replay_shard(changes: &Changes, at: &CutShard, spool: Spool) -> anyhow::Result<Box<Machine>> {
+    let rewound = spool
+        .into_inner()
+        .map_err(io::Error::from)
+        .and_then(|mut file| file.rewind().map(|()| file));
+    let mut spool = BufReader::new(rewound.map_err(temporary_error)?);
+    let mut shard =
+        ShardReplay { applied: load_base(changes, at.log)?, restorer: None, end: at.index };
+    while shard.index() != Some(at.index)
+        && let Some(chunk) = next_chunk(&mut spool).map_err(temporary_error)?
+    {
+        interrupt::check()?;
+        shard.push(LogChunk::decode(chunk)?)?;
+    }
+    let (index, machine) = shard.applied.context("it has no snapshot")?;
+    ensure!(index == at.index, "the entries from {} to {} are missing", index + 1, at.index);
+    ensure!(
+        at.digest.is_none_or(|digest| digest == machine.digest()),
+        "the result differs from the cluster's state at index {index}"
+    );
+    Ok(machine)
+}
+
+/// The shard's snapshot in the base, and its index.
+fn load_base(changes: &Changes, log: ShardLog) -> anyhow::Result<Option<(u64, Box<Machine>)>> {
+    let at = changes.base.cut.shards.iter().find(|at| at.log == log);
+    let part = changes.directory.manifest().parts.iter().find(|part| part.shard == log.shard);
+    let Some((at, part)) = at.zip(part) else { return Ok(None) };
+    let (mut file, mut restorer) = (changes.directory.part_file(part)?, MachineRestorer::new());
+    let damaged = || format!("{} is damaged", part.name());
+    while let Some(chunk) = file.next_chunk()? {
+        interrupt::check()?;
+        restorer.push(chunk).with_context(damaged)?;
+    }
+    let machine = Box::new(restorer.finish().with_context(damaged)?);
+    file.check_digest(machine.digest())?;
+    Ok(Some((at.index, machine)))
+}
+
+/// Applies a log as a replica does.
+struct ShardReplay {
+    applied: Option<(u64, Box<Machine>)>,
+    restorer: Option<Box<MachineRestorer>>,
+    /// The last index to apply.
+    end: u64,
+}
+
+impl ShardReplay {
+    fn index(&self) -> Option<u64> {
+        self.applied.as_ref().map(|(index, _)| *index)
+    }
+
+    fn push(&mut self, chunk: LogChunk) -> anyhow::Result<()> {
+        match chunk {
+            LogChunk::Entries { first_index, entries } => {
+                let Some((applied, machine)) = &mut self.applied else { return Ok(()) };
+                // The first entries are older than the base, and a restart may have stored some twice.
+                for (index, entry) in (first_index..=self.end).zip(entries) {
+                    if index == *applied + 1 {
+                        apply(machine, index, entry).with_context(|| format!("entry {index}"))?;
+                        *applied = index;
+                    }
+                }
+            }
+            LogChunk::Snapshot { index, chunk }
+                if Some(index) > self.index() && index <= self.end =>
+            {
+                let Chunk { sequence, last, .. } = Chunk::open(chunk.clone())?;
+                // An interrupted snapshot is followed by another.
+                if sequence == 0 {
+                    (self.applied, self.restorer) = (None, Some(Box::new(MachineRestorer::new())));
+                }
+                self.restorer.as_mut().context("a snapshot lacks its first chunk")?.push(chunk)?;
+                if let Some(restorer) = self.restorer.take_if(|_| last) {
+                    self.applied = Some((index, Box::new(restorer.finish()?)));
+                }
+            }
+            LogChunk::Snapshot { .. } | LogChunk::Purged => {}
+        }
+        Ok(())
+    }
+}
+
+fn apply(machine: &mut Machine, index: u64, entry: LoggedEntry) -> anyhow::Result<()> {
+    match entry {
+        LoggedEntry::Payload(payload) => {
+            machine.apply_entry(index, ShardEntry::decode(payload)?, &mut Vec::new())?
+        }
+        LoggedEntry::TermStart => machine.drop_parts(),
+        LoggedEntry::Membership => {}
+    }
+    drop(machine.take_garbage());
+    Ok(())
+}
+
+fn write_part(
+    directory: &mut BackupDirectory,
+    log: ShardLog,
+    mut machine: Box<Machine>,
+    taken_unix_ms: u64,
+) -> anyhow::Result<()> {
+    let (shard, slots) = (log.shard, machine.ownership().owned().clone());
+    if machine.copying_slots().intersects(&slots) {
+        bail!(Error::Usage(format!(
+            "{log}: the follower cluster had copied some slots only in part; choose another time"
+        )));
+    }
+    let (number, mut writer) = directory.begin_part(shard)?;
+    let (keys, bytes) = (machine.stats().keys, machine.stats().bytes);
+    machine.snapshot_begin();
+    while let Some(chunk) = machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES) {
+        interrupt::check()?;
+        writer.append_chunk(chunk)?;
+    }
+    let (version, digest) = (machine.version(), machine.digest());
+    directory.add(
+        BackupPart { shard, number, slots, taken_unix_ms, keys, bytes, version, digest },
+        writer,
+    )
+}
+
+/// Reads every segment, with one in memory, and checks that no log has a hole. Returns the bytes of the changes.
+///
+/// # Errors
+/// Names the first segment that is damaged or missing.
+pub fn check_logs(changes: &Changes) -> anyhow::Result<u64> {
+    changes.check_none_missing()?;
+    let mut ends = BTreeMap::from_iter(changes.base.cut.shards.iter().map(|at| (at.log, at.index)));
+    let mut total_bytes = 0;
+    for name in &changes.segments {
+        let segment = changes.read(name)?;
+        for record in segment.records {
+            let Record::Chunk(log, chunk) = record else { continue };
+            let end = ends.entry(log).or_default();
+            match LogChunk::decode(chunk).with_context(|| format!("{name} is damaged"))? {
+                LogChunk::Entries { first_index, entries } => {
+                    ensure!(first_index <= *end + 1, "{name} lacks entry {} of {log}", *end + 1);
+                    *end = (*end).max(first_index + entries.len() as u64 - 1);
+                }
+                LogChunk::Snapshot { index, .. } => *end = index.max(*end),
+                LogChunk::Purged => {}
+            }
+        }
+        total_bytes = segment.header.total_bytes;
+    }
+    Ok(total_bytes)
+}
