@@ -576,6 +576,17 @@ groups:
           description: 'The last complete backup of {{ $labels.job }} began {{ $value | humanizeDuration }} ago.'
           runbook_url: docs/operate/runbook.md#raftcachebackupold
 
+      # Only `backup follow` causes this series. The minimum, because an isolated node gets no reports.
+      - alert: RaftcacheBackupLags
+        expr: min by (job) (raftcache_backup_lag_seconds{job=~".*raftcache.*"}) > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The continuous backup is more than a minute behind.
+          description: 'The backup of {{ $labels.job }} lacks the writes of the last {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operate/runbook.md#raftcachebackuplags
+
       # Below level 3, a cluster does not record its backups. The ranges keep a restart from resetting the wait.
       - alert: RaftcacheBackupMissing
         expr: |

@@ -18,6 +18,9 @@ REFUSALS = {
     "backup.url=s3://bucket": "needs credentials",
     f"{BACKUP},backup.url=/tmp": "url",
     f"{BACKUP},backup.keep=0": "keep",
+    "backup.follow=true": "backup.follow needs backup.url",
+    f"{BACKUP},backup.retain=2": "retain",
+    f"{BACKUP},backup.retain=1w": "retain",
     "replicas=5": "replicas",
     "durability=disk": "durability",
     "purpose=queue": "purpose",
@@ -98,6 +101,7 @@ def scale_down_limits(before, after):
 class Chart(unittest.TestCase):
     def test_lint(self):
         output("helm", "lint", "--strict", CHART, "--set", f"{SECURED},{BACKUP}")
+        output("helm", "lint", "--strict", CHART, "--set", f"{SECURED},{BACKUP},backup.follow=true")
 
     def test_the_manifests_are_the_rendered_chart(self):
         manifests = (ROOT / "deploy/kubernetes/raftcache.yaml").read_text()
@@ -163,6 +167,22 @@ class Chart(unittest.TestCase):
         self.assertIn('secretName: "a"', output(*template(f"{SECURED},{BACKUP},backup.userSecret=u")))
         self.assertIn("suspend: true", job("replicaCount=0"))
         self.assertRegex(job(f"fullnameOverride={'a' * 52}"), r"name: \w{45}-backup\n")
+
+    def test_one_following_pod_replaces_the_backup_job(self) -> None:
+        def backup(values: str) -> str:
+            return str(output(*template(f"{SECURED},{BACKUP},{values}"), "--show-only", "templates/backup.yaml"))
+
+        rendered = backup("backup.follow=true,backup.retain=36h,backup.userSecret=u")
+        self.assertEqual(re.findall(r"(?m)^kind: (\w+)", rendered), ["Deployment"])
+        for text in ('["backup","follow","--retain=36h","s3://bucket/shop"]', "replicas: 1\n", "{type: Recreate}",
+                     "restartPolicy: Always", 'secretRef: {name: "s3"}', '{name: "u", key: password}', "RAFTCACHE_CACERT"):
+            self.assertIn(text, rendered)
+        self.assertNotIn("auth", rendered)
+        self.assertEqual(rendered.count("component: backup-follow\n"), 2)
+        self.assertIn("replicas: 0\n", backup("backup.follow=true,replicaCount=0"))
+        # With --reuse-values from an older chart, the keys are absent.
+        self.assertIn('"--retain=2d"', backup("backup.follow=true,backup.retain=null"))
+        self.assertEqual(backup("backup.follow=null,backup.retain=null"), backup("backup.follow=false"))
 
     def test_a_purpose_gives_the_settings_of_init(self) -> None:
         def chosen(*arguments: str, **options) -> list[str]:

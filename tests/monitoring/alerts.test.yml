@@ -513,3 +513,18 @@ tests:
           - {labels: '{alertname="RaftcacheTierNearlyFull", job="raftcache-a", instance="a1"}', value: 1}
           - {labels: '{alertname="RaftcacheTierReadFailed", job="raftcache-a", instance="a1"}', value: 1}
           - {labels: '{alertname="RaftcacheTierWritesFailing", job="raftcache-a", instance="a1"}', value: 1}
+
+  - name: a continuous backup stops and resumes; an isolated node and a short lag are quiet
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_backup_lag_seconds{job="raftcache-a", instance="a1"}', values: 3 63+60x6 3x2}
+      - {series: 'raftcache_backup_lag_seconds{job="raftcache-a", instance="a2"}', values: 3+60x10}
+      - {series: 'raftcache_backup_lag_seconds{job="raftcache-b", instance="b1"}', values: 60 63+60x3 60x5}
+      - {series: 'raftcache_backup_lag_seconds{job="raftcache-b", instance="b2"}', values: 63+60x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheBackupLags", job="raftcache-a"}', value: 1}
+      - {expr: *firing, eval_time: 8m, exp_samples: []}

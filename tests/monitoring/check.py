@@ -21,8 +21,9 @@ SHARDS = 3
 ONE_DOWN = ["NodeDown", "ReplicasMissing"]
 TWO_DOWN = ["ControllerNoQuorum", "NoQuorum", "NodeDown", "NodeDown", "NodeNotReady", "ReplicasMissing"]
 # A busy machine may cause these. And for some minutes after a start, failed probes are still in the range of their rule.
+# The lag of the backup grows after the test has stopped `backup follow`.
 INCIDENTAL = {
-    "DiskFillingUp", "DiskSlow", "HighLatency", "LeaderChurn", "LowHitRatio", "PeerSlow", "PeerUnreachable",
+    "BackupLags", "DiskFillingUp", "DiskSlow", "HighLatency", "LeaderChurn", "LowHitRatio", "PeerSlow", "PeerUnreachable",
     "RequestsFailing", "RequestsRefused",
 }
 # Empty while the cluster is healthy.
@@ -176,7 +177,9 @@ def check_cluster(binary, until_firing):
         load += ["--reads=0.5", "--rate=100", "--keys=100", "--no-fill", "--duration=600"]
         with background(directory / "load.log", binary, "bench", *load):
             expect("targets up", lambda: prometheus.values("up"), [1] * 3)
-            check_data(cluster, prometheus, queries)
+            follow = ["backup", "follow", directory / "changes", f"--addr={cluster.entry.address['grpc']}"]
+            with background(directory / "follow.log", binary, *follow):
+                check_data(cluster, prometheus, queries)
             check_exporter(cluster.entry, next(ports), directory)
         check_follower(binary, cluster, Cluster(binary, 1, ports, directory / "follower"))
         check_failures(cluster, prometheus, queries, until_firing)

@@ -103,12 +103,16 @@ ipv6: false
 podDisruptionBudget:
   enabled: true
 
-# A CronJob: see docs/operate/backup.md.
+# A CronJob, or with `follow` a Deployment: see docs/operate/backup.md.
 backup:
   # s3://BUCKET/PREFIX. Empty: no backups.
   url: ""
   schedule: "0 3 * * *"
   keep: 7
+  # Stores every write, for docs/operate/point-in-time.md. Replaces the CronJob, so `schedule` and `keep` do not apply.
+  follow: false
+  # With `follow`: how far back a restore can go.
+  retain: 2d
   # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   existingSecret: ""
   # Instead of the Secret: a ServiceAccount that has an IAM role.

@@ -1,10 +1,67 @@
-{{- /* The defaults serve `helm upgrade --reuse-values` from a chart without backups. */ -}}
-{{- $backup := .Values.backup | default dict -}}
-{{- if $backup.url -}}
+{{- /* The pod template of the CronJob and of the Deployment. */ -}}
+{{- define "raftcache.backupPod" -}}
+{{- $backup := .Values.backup -}}
 {{- /* With a user of its own, the pod does not get the password of `default`. */ -}}
 {{- $values := deepCopy .Values -}}
 {{- if $backup.userSecret }}{{ $_ := set $values.auth "existingSecret" "" }}{{ end -}}
 {{- $client := dict "Values" $values "Chart" .Chart -}}
+metadata:
+  labels:
+    {{- include "raftcache.labels" . | nindent 4 }}
+    app.kubernetes.io/component: {{ $backup.follow | default false | ternary "backup-follow" "backup" }}
+spec:
+  restartPolicy: {{ $backup.follow | default false | ternary "Always" "Never" }}
+  automountServiceAccountToken: false
+  {{- with $backup.serviceAccountName }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  {{- include "raftcache.pod" $client | nindent 2 }}
+  containers:
+    - name: backup
+      {{- if $backup.follow }}
+      args: {{ list "backup" "follow" (print "--retain=" ($backup.retain | default "2d")) $backup.url | toJson }}
+      {{- else }}
+      args: {{ list "backup" "create" (printf "--keep=%d" ($backup.keep | default 7 | int)) $backup.url | toJson }}
+      {{- end }}
+      {{- include "raftcache.container" $client | nindent 6 }}
+      {{- with $backup.existingSecret }}
+      envFrom:
+        - secretRef: {name: {{ quote . }}}
+      {{- end }}
+      env:
+        {{- include "raftcache.clientEnv" (list $client (include "raftcache.host" .)) | nindent 8 }}
+        {{- with $backup.userSecret }}
+        - name: RAFTCACHE_USER
+          valueFrom: {secretKeyRef: {name: {{ quote . }}, key: username}}
+        - name: RAFTCACHE_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}
+        {{- end }}
+        {{- range $name, $value := $backup.env }}
+        - {name: {{ quote $name }}, value: {{ quote $value }}}
+        {{- end }}
+      resources:
+        requests: {cpu: 100m}
+        limits: {memory: 512Mi}
+{{- end -}}
+
+{{- /* The defaults serve `helm upgrade --reuse-values` from a chart without backups. */ -}}
+{{- $backup := .Values.backup | default dict -}}
+{{- if and $backup.url $backup.follow -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "raftcache.metadata" (list . "-backup") | nindent 2 }}
+spec:
+  # S3 has no lock, so only one pod may write to the location.
+  replicas: {{ min 1 .Values.replicaCount }}
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      {{- include "raftcache.labels" . | nindent 6 }}
+      app.kubernetes.io/component: backup-follow
+  template:
+    {{- include "raftcache.backupPod" . | nindent 4 }}
+{{- else if $backup.url -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -24,37 +81,5 @@ spec:
       # A pod that never starts would block all later backups.
       activeDeadlineSeconds: 82800
       template:
-        metadata:
-          labels:
-            {{- include "raftcache.labels" . | nindent 12 }}
-            app.kubernetes.io/component: backup
-        spec:
-          restartPolicy: Never
-          automountServiceAccountToken: false
-          {{- with $backup.serviceAccountName }}
-          serviceAccountName: {{ quote . }}
-          {{- end }}
-          {{- include "raftcache.pod" $client | nindent 10 }}
-          containers:
-            - name: backup
-              args: {{ list "backup" "create" (printf "--keep=%d" ($backup.keep | default 7 | int)) $backup.url | toJson }}
-              {{- include "raftcache.container" $client | nindent 14 }}
-              {{- with $backup.existingSecret }}
-              envFrom:
-                - secretRef: {name: {{ quote . }}}
-              {{- end }}
-              env:
-                {{- include "raftcache.clientEnv" (list $client (include "raftcache.host" .)) | nindent 16 }}
-                {{- with $backup.userSecret }}
-                - name: RAFTCACHE_USER
-                  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: username}}
-                - name: RAFTCACHE_PASSWORD
-                  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}
-                {{- end }}
-                {{- range $name, $value := $backup.env }}
-                - {name: {{ quote $name }}, value: {{ quote $value }}}
-                {{- end }}
-              resources:
-                requests: {cpu: 100m}
-                limits: {memory: 512Mi}
+        {{- include "raftcache.backupPod" . | nindent 8 }}
 {{- end }}

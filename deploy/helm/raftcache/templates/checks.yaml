@@ -17,6 +17,9 @@
   {{- fail "auth.aclKey and auth.clusterSecretKey need auth.existingSecret" -}}
 {{- end -}}
 {{- with .backup -}}
+{{- if and .follow (not .url) -}}
+  {{- fail "backup.follow needs backup.url" -}}
+{{- end -}}
 {{- if and .url (not .existingSecret) (not .serviceAccountName) -}}
   {{- fail "backup.url needs credentials: backup.existingSecret or backup.serviceAccountName" -}}
 {{- end -}}
