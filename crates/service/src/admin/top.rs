@@ -141,3 +141,17 @@ impl<G: LocalGroup> Inner<G> {
         TopAnswer { top_time: None, top_memory: Some(report) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raftcache_admin_model::NodeStatus;
+
+    use super::*;
+
+    #[test]
+    fn the_status_of_an_older_build_is_an_answer_without_lists() {
+        let status = serde_json::to_vec(&NodeStatus::default()).unwrap();
+        let answer: TopAnswer = serde_json::from_slice(&status).unwrap();
+        assert!(answer.top_time.is_none() && answer.top_memory.is_none());
+    }
+}
