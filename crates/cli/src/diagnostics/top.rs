@@ -168,11 +168,12 @@ fn memory_tables(page: &TopMemoryPage) -> String {
         [vec![share(bytes, page.total.bytes), size::print_rounded(bytes)], rest].concat()
     };
     let keys = page.keys.iter().map(|row| {
+        let key = if row.key.is_empty() { "\"\"" } else { &row.key };
         let rest = vec![
             row.r#type.clone(),
             row.shard.0.to_string(),
             row.database.to_string(),
-            row.key.clone(),
+            key.to_owned(),
         ];
         cells(row.bytes, rest)
     });
