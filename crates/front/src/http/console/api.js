@@ -27,15 +27,15 @@ export const useCredentials = (user, password) => {
 
 /**
  * A GET, or a POST of `body`. Throws `ApiError`. `path` is relative, so that a proxy may add a prefix.
- * @type {(path: string, body?: object) => Promise<any>}
+ * @type {(path: string, body?: object, timeoutMs?: number) => Promise<any>}
  */
-export const request = async (path, body) => {
+export const request = async (path, body, timeoutMs = TIMEOUT_MS) => {
   // X-Requested-With keeps the browser from showing its own password prompt.
   const headers = new Headers({ "X-Requested-With": "console", "Request-Timeout": String(DEADLINE_S) });
   if (authorization) headers.set("Authorization", authorization);
   if (body) headers.set("Content-Type", "application/json");
   const abort = new AbortController();
-  const timer = setTimeout(() => abort.abort(), TIMEOUT_MS);
+  const timer = setTimeout(() => abort.abort(), timeoutMs);
   let response, answer;
   try {
     // The page's own address may hold a user and a password, which `fetch` refuses.
@@ -43,7 +43,7 @@ export const request = async (path, body) => {
     response = await fetch(url, { method: body ? "POST" : "GET", headers, body: JSON.stringify(body), cache: "no-store", signal: abort.signal });
     answer = /json/.test(response.headers.get("Content-Type") || "") ? await response.json() : null;
   } catch (error) {
-    const cause = abort.signal.aborted ? `waited ${TIMEOUT_MS / 1000} s` : messageOf(error);
+    const cause = abort.signal.aborted ? `waited ${timeoutMs / 1000} s` : messageOf(error);
     throw new ApiError({ detail: `no answer from ${location.host} (${cause})` });
   } finally {
     clearTimeout(timer);

@@ -22,11 +22,14 @@ import { banner, button, card, empty, progress, table } from "./widgets.js";
 
 /**
  * @template Page
- * @typedef {{path: string, page: ?Page, failure: string, busy: boolean, readMs: number}} Report
+ * @typedef {{path: string, timeoutMs?: number, page: ?Page, failure: string, busy: boolean, readMs: number}} Report
  */
 
-/** @type {(path: string) => Report<any>} */
-const newReport = (path) => ({ path, page: null, failure: "", busy: false, readMs: 0 });
+/** A node may walk its keys for two minutes, and another one may then stand in for it. */
+const WALK_TIMEOUT_MS = 300000;
+
+/** @type {(path: string, timeoutMs?: number) => Report<any>} */
+const newReport = (path, timeoutMs) => ({ path, timeoutMs, page: null, failure: "", busy: false, readMs: 0 });
 
 /** @type {Report<TopTime>} */
 let time;
@@ -36,7 +39,7 @@ let memory;
 /** An answer that is on its way goes to the old reports. */
 export const forgetTop = () => {
   time = newReport("admin/top/time");
-  memory = newReport("admin/top/memory");
+  memory = newReport("admin/top/memory", WALK_TIMEOUT_MS);
 };
 forgetTop();
 
@@ -45,7 +48,7 @@ const load = async (report) => {
   if (report.busy) return;
   report.busy = true;
   redraw();
-  const outcome = await request(report.path).then(
+  const outcome = await request(report.path, undefined, report.timeoutMs).then(
     (page) => ({ page, failure: "", readMs: Date.now() }),
     (error) => ({ page: null, failure: explain(error, "+@admin and %R~*") }));
   Object.assign(report, outcome, { busy: false });
