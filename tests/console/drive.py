@@ -249,7 +249,7 @@ def a_scan_is_a_sample_until_it_is_complete(ui):
 
 
 def top_names_a_script_its_client_and_a_large_key_as_text(ui):
-    name, script = "<img/src=x>", f"--[[{MARKUP}]] for i = 1, 2e7 do end return 1"
+    name, script = "<img/src=x>", f"--[[{MARKUP}]] for i = 1, 1e6 do end return 1"
     key = MARKUP.encode() + b":\xff"
     ui.call("RPUSH", key, *(f"{n:01000}" for n in range(500)), database=5, integer=500)
     # At another node than that of the console.

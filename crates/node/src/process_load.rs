@@ -54,8 +54,8 @@ pub(crate) async fn run(
         host.is_cpu_busy.store(busy_periods >= BUSY_PERIODS, Ordering::Relaxed);
         if let Some(cpu) = cpu {
             let mut resources = host.metrics.resources.lock();
-            resources.cpu_percent = Some(load.cpu_percent);
-            resources.cpu_millicores = Some((1e3 * cpu.cores()).round() as u32);
+            resources.cpu_percent = Some(percent(cpu.process / cpu.available));
+            resources.cpu_millicores = Some((1e3 * cpu.available).round() as u32);
         }
         // Only changes are published, so a load that a simulation has set stays.
         if std::mem::replace(&mut published, load) != load {

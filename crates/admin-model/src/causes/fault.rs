@@ -68,6 +68,7 @@ impl FaultKind {
         self == other
             || (other == Self::NoControllerQuorum && self.stops_replicas())
             || (other == Self::RefusesForSpace && self == Self::DiskFull)
+            || (other == Self::MemoryLow && self == Self::MemoryFull)
     }
 }
 
@@ -86,7 +87,8 @@ pub(super) const REMEDIES: [Remedy; 16] = [
     Remedy {
         kind: FaultKind::NodeDown,
         title: "No answer from NODES",
-        advice: "Start NODES, or check the network and the `advertise.*` addresses. Stop no other node meanwhile. \
+        advice: "Start NODES, and read the log if that fails. If no process has stopped, check the network and the \
+                 `advertise.*` addresses. Stop no other node meanwhile. \
                  Use `raftcache node replace` only if a disk and its address are gone for good.",
         runbook: "Replace a node",
     },
@@ -169,7 +171,7 @@ pub(super) const REMEDIES: [Remedy; 16] = [
     Remedy {
         kind: FaultKind::MemoryLow,
         title: "Memory is low on NODES",
-        advice: "Add memory and raise `memory.process_max`, add nodes, or lower `maxmemory`.",
+        advice: "Add memory and raise `memory.process_max`, or add nodes.",
         runbook: "RaftcacheMemoryHigh",
     },
     Remedy {
@@ -183,7 +185,7 @@ pub(super) const REMEDIES: [Remedy; 16] = [
         kind: FaultKind::CpuBusy,
         title: "The CPU is fully used on NODES",
         advice: "`raftcache top` names the commands, scripts and clients that take the time. Reduce them, or add cores \
-                 or nodes.",
+                 or nodes. Check that `runtime.worker_threads` uses the cores.",
         runbook: "Requests are slow",
     },
 ];

@@ -22,7 +22,7 @@ pub struct Cause {
     pub kind: FaultKind,
     pub nodes: BTreeSet<NodeId>,
     pub title: String,
-    /// The first messages, each with the nodes that report it.
+    /// The first messages, each with its nodes unless all of them report it.
     pub details: Vec<String>,
     /// Commands and settings are in backticks.
     pub advice: String,
@@ -72,7 +72,7 @@ impl Cause {
     /// The advice for an effect, in a report that begins with the causes.
     pub const SEE_ABOVE: &str = "Remove the cause that is named above.";
 
-    /// `None` if no fault is of the remedy's kind.
+    /// `None` if no fault is of the remedy's kind, or another cause explains them.
     fn new(remedy: &Remedy, faults: &[(NodeId, Fault)]) -> Option<Self> {
         let kind = remedy.kind;
         let mut by_text: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
@@ -80,12 +80,17 @@ impl Cause {
             by_text.entry(&fault.text).or_default().insert(*node);
         }
         let nodes = BTreeSet::from_iter(by_text.values().flatten().copied());
-        if nodes.is_empty() {
+        let is_part = faults.iter().any(|(_, it)| it.kind != kind && it.kind.explains(kind));
+        if nodes.is_empty() || is_part {
             return None;
         }
         let mut messages = Vec::from_iter(by_text);
         messages.sort_by_key(|(_, nodes)| nodes.first().copied());
-        let detail = |(text, nodes): &(&str, _)| format!("{}: {text}", named(nodes));
+        // The error of a call names its node or its address.
+        let detail = |(text, of): &(&str, _)| match *of == nodes || kind == FaultKind::NodeDown {
+            true => (*text).to_owned(),
+            false => format!("{}: {text}", named(of)),
+        };
         let mut details = Vec::from_iter(messages.iter().take(DETAILS_MAX).map(detail));
         if messages.len() > DETAILS_MAX {
             details.push(format!("and {} more", messages.len() - DETAILS_MAX));

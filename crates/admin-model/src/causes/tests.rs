@@ -44,10 +44,18 @@ fn full_disks_are_one_cause_that_explains_the_refusals_of_another_node() {
     let causes = cluster(&[Some(&leader), Some(&full), Some(&full)]).causes();
     let [disk, cpu] = &causes[..] else { panic!("{causes:?}") };
     assert_eq!(disk.title, "The disk is full on nodes 2 and 3");
-    assert_eq!(disk.details, ["nodes 2 and 3: 7 bytes left"]);
+    assert_eq!(disk.details, ["7 bytes left"]);
     assert!(disk.advice.starts_with("Free space") && !disk.advisory && cpu.advisory);
     assert_eq!(Vec::from_iter(&disk.explains), ["7 bytes left", "refused"]);
     assert_eq!(cluster(&[Some(&leader)]).causes(), [], "an effect is no cause");
+}
+
+#[test]
+fn low_memory_is_part_of_full_memory_and_details_are_bounded() {
+    let full = ["a", "b", "c", "d", "e"].map(|text| (FaultKind::MemoryFull, text));
+    let causes = cluster(&[Some(&full), Some(&[full[0], (FaultKind::MemoryLow, "low")])]).causes();
+    let [memory] = &causes[..] else { panic!("{causes:?}") };
+    assert_eq!(memory.details, ["a", "node 1: b", "node 1: c", "and 2 more"]);
 }
 
 #[test]
@@ -65,7 +73,7 @@ fn a_missing_node_is_a_cause_unless_an_operator_took_it_out() {
 fn a_link_is_broken_if_both_ends_answer() {
     let mut status = cluster(&[Some(&[]), Some(&[])]);
     status.nodes[1].status.as_mut().unwrap().peers_unreachable = vec![NodeId(1)];
-    assert_eq!(status.causes()[0].details, ["node 2: cannot connect to node 1"]);
+    assert_eq!(status.causes()[0].details, ["cannot connect to node 1"]);
 }
 
 #[test]

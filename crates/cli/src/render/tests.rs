@@ -122,7 +122,7 @@ fn a_cluster_is_rendered_in_aligned_columns() {
     let golden = "\
 cluster 0123456789abcdef0123456789abcdef epoch 4
 No answer from node 3
-   node 3: cannot ask 127.0.0.1:8085: connection refused
+   cannot ask 127.0.0.1:8085: connection refused
 -> Bring back node 3. If no process has stopped, check the network, and ask another node: this one may be cut off. Recover shards or the controller only if disks are lost for good.
 a shard or the controller has no quorum among the nodes that answered. Start the missing nodes, and wait for their replicas.
 

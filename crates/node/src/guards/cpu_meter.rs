@@ -61,9 +61,9 @@ impl CpuMeter {
 /// The fractional figures are in CPUs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CpuUse {
-    available: f64,
+    pub(crate) available: f64,
     workers: usize,
-    process: f64,
+    pub(crate) process: f64,
     /// A single worker can be saturated while other CPUs are idle.
     only_worker: Option<f64>,
 }

@@ -49,7 +49,10 @@ impl Host {
             (FaultKind::CacheEvicts, eviction_warning(table, &self.registry)),
             (
                 FaultKind::CpuBusy,
-                when(is_busy, "it has used nearly all of its CPU time for 10 s or more"),
+                when(
+                    is_busy,
+                    "the workers have used nearly all of their CPU time for 10 s or more",
+                ),
             ),
         ];
         let found = texts.into_iter().filter_map(|(kind, text)| Some(Fault::new(kind, text?)));

@@ -121,6 +121,7 @@ const ofNode = (node, explained) => {
   const loading = (node.loading || []).map((it) => it.text);
   const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked, ...node.slow_because];
   const warnings = node.warnings.filter((it) => !alarms.includes(it) && !explained.includes(it));
+  const isAdvisory = warnings.every((it) => node.advisories.includes(it));
   return [
     node.error === null && !node.ready && {
       tone: "warn", title: `Node ${id} is not ready`, detail: summary(node.not_ready_because),
@@ -128,9 +129,9 @@ const ofNode = (node, explained) => {
       follows: [explaining(node.not_ready_because), causeOf(STOPPING, [id]), causeOf(["unserved"])],
     },
     warnings.length > 0 && {
-      tone: "warn", isAdvisory: warnings.every((it) => node.advisories.includes(it)),
-      title: `Node ${id} has a warning`, detail: summary(warnings),
-      advice: "Read its log, and run `raftcache doctor` on its machine.", runbook: "Look up a log message",
+      tone: "warn", isAdvisory, title: `Node ${id} has a warning`, detail: summary(warnings),
+      advice: isAdvisory ? "If requests meet a limit, find their commands, scripts and clients under Top." : "Read its log, and run `raftcache doctor` on its machine.",
+      runbook: isAdvisory ? "Requests fail" : "Look up a log message",
     },
     loading.length > 0 && {
       tone: "info", title: `Node ${id} is loading data`, detail: summary(loading),

@@ -30,15 +30,14 @@ const disk = (counters) => (counters && counters.disk_bytes
   : UNKNOWN);
 
 /** @param {import("./types.js").Status} status */
-export const nodesPage = (status) => card(count(status.nodes.length, "node"), button("Rebalance", rebalance), table(
-  ["Node", "State", "Zone", ">Replicas", ">Leads", ">Ops/s", ">p99", ">Clients", ">CPU", ">Memory", ">Disk", ">Uptime", ">Action"],
+export const nodesPage = (status) => card(count(status.nodes.length, "node"), button("Rebalance", rebalance), h("div.nodes", {}, table(
+  ["Node", "State", ">Replicas", ">Leads", ">Ops/s", ">p99", ">Clients", ">CPU", ">Memory", ">Disk", ">Uptime", ">Action"],
   status.nodes.map((node) => {
     const { node: id, counters } = node;
     const isOut = node.state === "draining" || node.state === "maintenance";
     return { key: id, cells: [
-      [h("strong", {}, `Node ${id}`), h("small", {}, node.http_addr)],
+      [h("strong", {}, `Node ${id}`), h("small", {}, node.http_addr), node.zone && h("small", {}, `zone ${node.zone}`)],
       state(node),
-      node.zone || UNKNOWN,
       [node.holds, node.controller && h("small", {}, "+ controller")],
       status.shards.filter((it) => it.leader === id).length,
       compact(rate(latest(id), "operations")),
@@ -50,4 +49,4 @@ export const nodesPage = (status) => card(count(status.nodes.length, "node"), bu
       [duration(counters && counters.time_unix_ms - counters.started_unix_ms), node.version && h("small", {}, `v${node.version}`)],
       isOut ? button("Rejoin", () => rejoin(id), `Rejoin node ${id}`) : button("Drain", () => drain(id), `Drain node ${id}`),
     ] };
-  })));
+  }))));

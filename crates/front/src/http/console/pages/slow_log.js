@@ -69,12 +69,19 @@ const row = (entry) => ({ key: entry.id, cells: [
 /** @param {number} us */
 const threshold = (us) => (us < 0 ? "Turned off" : `Slower than ${micros(us)}`);
 
+/**
+ * The requests that ran long, then those that only waited.
+ * @param {import("./types.js").SlowLog} log
+ */
+const causesFirst = ({ entries, threshold_us }) =>
+  [true, false].flatMap((ranLong) => entries.filter((it) => (Number(it.ran_us) >= threshold_us) === ranLong));
+
 export const slowLogPage = () => [
   failure && banner("bad", h("div.row.apart", {}, failure, h("button", { onclick: () => loadSlowLog(true) }, "Try again"))),
   [...logs.values()].sort((a, b) => a.node - b.node).map((log) =>
     card(`Requests to node ${log.node}`, `${threshold(log.threshold_us)} · read at ${clock(log.readMs)}`, log.entries.length === 0
       ? empty("No slow request")
-      : table(["Time", "Request", ">Ran", ">Waited", ">Duration", "Stages", "Client"], log.entries.map(row)))),
-  h("p.muted", {}, `Each node logs the requests of its own clients. This page shows the newest ${ENTRIES_MAX}. `,
+      : table(["Time", "Request", ">Ran", ">Waited", ">Duration", "Stages", "Client"], causesFirst(log).map(row)))),
+  h("p.muted", {}, `Each node logs the requests of its own clients. This page shows up to ${ENTRIES_MAX}, first those that ran long. `,
     h("a", { href: "#top" }, "Top"), " sums up the time of the whole cluster."),
 ];

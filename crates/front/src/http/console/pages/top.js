@@ -80,8 +80,8 @@ const share = (part, total) => [percent(part / total), progress("Share", part, t
 /** @type {<Row extends Times>(heading: string, rows: Row[], total: Times, label: (row: Row) => View, waits?: boolean) => View} */
 const byTime = (heading, rows, total, label, waits = true) => card(`${heading}s`, null, rows.length === 0
   ? empty(`No ${heading.toLowerCase()} was counted`)
-  : table([heading, ">Calls", ">Ran", ">Per call", ...(waits ? [">Waited"] : []), ">Share"], rows.map((row, key) => ({ key, cells: [
-    label(row), integer(row.calls), h("strong", {}, micros(row.ran_us)), micros(row.ran_us / row.calls),
+  : table([heading, ">Calls", ">Ran", ...(waits ? [">Waited"] : []), ">Share"], rows.map((row, key) => ({ key, cells: [
+    label(row), integer(row.calls), [h("strong", {}, micros(row.ran_us)), h("small", {}, `${micros(row.ran_us / row.calls)} each`)],
     ...(waits ? [micros(row.waited_us)] : []), share(row.ran_us, total.ran_us),
   ] }))));
 
