@@ -41,6 +41,7 @@ mod orders;
 mod otlp;
 mod overload;
 mod pages;
+mod point_in_time;
 mod pubsub;
 mod quotas;
 mod redis_export;

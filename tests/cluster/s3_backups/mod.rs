@@ -5,6 +5,7 @@ mod server;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use server::S3Server;
@@ -97,6 +98,46 @@ async fn a_backup_under_load_restores_whole_and_has_one_writer() {
     assert_eq!((balances.len(), balances.iter().sum::<i64>()), (ACCOUNTS + 1, 0), "{found}");
     assert_pruning(&s3, &target.members[0].grpc);
     assert_refusals(&s3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_is_followed_through_a_kill_of_the_command_and_of_the_server() {
+    let _turn = half_a_turn().await;
+    let Some(mut s3) = S3Server::start().await else { return };
+    let cluster = filled_cluster().await;
+    let mut follow = s3.backup(&format!("follow {NIGHTLY} --addr {}", cluster.members[1].grpc));
+    for round in 0..2 {
+        let mut run = KilledOnDrop(follow.spawn().unwrap());
+        until("the base is complete", FORMS, async || {
+            (!listed(&s3, NIGHTLY, "complete").is_empty()).then_some(())
+        })
+        .await;
+        if round == 1 {
+            s3.kill();
+        }
+        redis(&cluster, &format!("SET round {round}")).await;
+        let written_ms = SystemClock.wall_ms();
+        if round == 1 {
+            s3.launch().await;
+        }
+        let mut verify = s3.backup(&format!("verify {NIGHTLY} --until {written_ms}"));
+        until("the write is stored", FORMS, async || {
+            verify.output().unwrap().status.success().then_some(())
+        })
+        .await;
+        assert!(run.0.try_wait().unwrap().is_none());
+    }
+    assert_eq!(listed(&s3, NIGHTLY, "complete").len(), 1);
+    let target = restored(&s3, &format!("{NIGHTLY} --until latest")).await;
+    assert_eq!(redis(&target, "GET round").await, "$1 1 +OK ");
+}
+
+struct KilledOnDrop(Child);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).unwrap();
+    }
 }
 
 /// Leaves two backups in `NIGHTLY`.

@@ -75,7 +75,7 @@ async fn the_presets_for_copies_allow_nothing_else() {
     for (user, rpcs) in [
         (
             "backup",
-            "Backup BackupBegin BackupComplete BackupLibraries BackupRead BackupSettings Health Routing Status",
+            "Backup BackupBegin BackupComplete BackupCut BackupLibraries BackupLog BackupProgress BackupRead BackupSettings Health Routing Status",
         ),
         ("follower", "Health Replicate Routing"),
     ] {

@@ -41,8 +41,10 @@ pub struct CutShard {
 /// A flush, and the instant before it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FlushCut {
-    /// `None` for all databases.
+    /// `None` for all databases, or several.
     pub database: Option<u8>,
+    /// It flushed only the slots of one node. A cluster client sends such a flush to each node.
+    pub is_partial: bool,
     /// It has no shards if they could not be held together.
     pub cut: Cut,
 }

@@ -75,8 +75,10 @@ impl BackupReaders {
     pub fn on_report(&self, report: ProgressReport) {
         let (mut state, at) = (self.state.lock(), now());
         state.stored.retain(|id, (heard, _)| *id != report.reader && at - *heard < SILENCE_MAX);
-        if let Some(stored) = report.stored.filter(|_| state.stored.len() < READERS_MAX) {
-            state.stored.insert(report.reader, (at, stored));
+        state.stored.extend(report.stored.map(|stored| (report.reader, (at, stored))));
+        let stalest = state.stored.iter().min_by_key(|(_, (heard, _))| *heard).map(|(id, _)| *id);
+        if let Some(id) = stalest.filter(|_| state.stored.len() > READERS_MAX) {
+            state.stored.remove(&id);
         }
         if let Some(lag) = report.lag_ms.map(Duration::from_millis)
             && state.lag.is_none_or(|(least, heard)| lag < least.saturating_add(at - heard))
@@ -154,7 +156,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_flush_is_reported_at_once_and_only_once() {
         let (readers, began, patience) = (BackupReaders::default(), now(), Duration::from_secs(1));
-        let flush = FlushCut { database: None, cut: Cut { unix_ms: 1, shards: Vec::new() } };
+        let flush = FlushCut {
+            database: None,
+            is_partial: false,
+            cut: Cut { unix_ms: 1, shards: Vec::new() },
+        };
         let flushing = async { readers.on_flush(flush.clone()) };
         let ((found, id), ()) = tokio::join!(biased; readers.flushes_after(0, patience), flushing);
         assert_eq!((found, now()), (vec![flush], began));

@@ -103,7 +103,7 @@ impl ListedBackup {
         self.times = changes.ranges();
         let flushes = changes.flushes()?.into_iter().map(|(flush, _)| ListedFlush {
             unix_ms: flush.cut.unix_ms,
-            flushed: flush.scope(),
+            flushed: flush.scope() + if flush.is_partial { ", node by node" } else { "" },
             is_exact: !flush.cut.shards.is_empty(),
         });
         self.flushes = flushes.collect();

@@ -195,7 +195,11 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
+    use raftcache_core::types::{ShardId, SlotSet, Version};
+
     use super::*;
+    use crate::backup::directory::BackupPart;
+    use crate::backup::tests::machine;
 
     fn series(dir: &Path, keep: usize) -> BackupSeries {
         BackupSeries::open(&dir.into(), Retention::Count(keep.try_into().unwrap())).unwrap()
@@ -227,6 +231,40 @@ mod tests {
         for kept in [renamed, newer_build, new, concurrent, foreign, unfinished] {
             assert!(kept.location().join(MANIFEST).exists(), "{}", kept.location());
         }
+    }
+
+    #[test]
+    fn backups_of_a_flushed_cache_spare_the_last_full_one_until_it_has_refilled() {
+        let dir = tempfile::tempdir().unwrap();
+        let series = series(dir.path(), 2);
+        let with_keys = |(unix_ms, keys): (u64, u64)| {
+            let mut backup = complete(&series, "ours", unix_ms);
+            let (number, mut writer) = backup.begin_part(ShardId(0)).unwrap();
+            let mut machine = machine(SlotSet::all());
+            machine.snapshot_begin();
+            writer.append_chunk(machine.snapshot_chunk(1 << 20).unwrap()).unwrap();
+            let (shard, slots, version) = (ShardId(0), SlotSet::all(), Version(0));
+            let part = BackupPart {
+                shard,
+                number,
+                slots,
+                taken_unix_ms: 0,
+                keys,
+                bytes: 0,
+                version,
+                digest: 0,
+            };
+            backup.add(part, writer).unwrap();
+            backup
+        };
+        let [older, good, _, flushed] = [(1, 1_100), (2, 1_000), (3, 0), (4, 499)].map(with_keys);
+        let (report, location) = (series.prune(&flushed).unwrap(), good.location().to_string());
+        assert_eq!(report.pruned, [older.location().to_string()]);
+        assert_eq!(
+            report.kept,
+            [KeptBackup { location: location.clone(), last_copy_of: vec![KEYS] }]
+        );
+        assert!(series.prune(&with_keys((5, 500))).unwrap().pruned.contains(&location));
     }
 
     #[test]

@@ -29,7 +29,7 @@ fn half(shard: u16) -> SlotSet {
 }
 
 /// Holds all keys and a lock, as a shard does that has not dropped the slots that moved away.
-fn machine(owned: SlotSet) -> Machine {
+pub(super) fn machine(owned: SlotSet) -> Machine {
     let mut machine = Machine::new(MachineConfig {
         bytes_max: 1 << 20,
         hash_seed: 1,

@@ -20,19 +20,22 @@ pub struct BackupRetention {
 }
 
 impl BackupRetention {
-    /// The highest index that no backup needs.
-    pub(super) fn stored_index(&self) -> u64 {
-        self.shard.and_then(|shard| self.readers.stored_index(shard)).unwrap_or(u64::MAX)
+    /// The highest index that no backup needs. A log that is short of room keeps nothing for them.
+    pub(super) fn stored_index(&self, log: &LogStore) -> u64 {
+        self.shard
+            .filter(|_| !log.is_short_of_room())
+            .and_then(|shard| self.readers.stored_index(shard))
+            .unwrap_or(u64::MAX)
     }
 
     /// The live bytes that give the log a budget whose kept half has the unstored entries.
     pub(super) fn as_live_bytes(&self, log: &LogStore) -> u64 {
-        4 * log.bytes_after(self.stored_index()).min(UNSTORED_BYTES_MAX)
+        4 * log.bytes_after(self.stored_index(log)).min(UNSTORED_BYTES_MAX)
     }
 
     /// The highest index that a log above its budget may purge. A backup that needs more than `bytes_max` loses entries.
     pub(super) fn purge_limit(&self, log: &LogStore, bytes_max: u64) -> u64 {
-        let index = self.stored_index();
+        let index = self.stored_index(log);
         if log.bytes_after(index) < bytes_max.min(UNSTORED_BYTES_MAX) { index } else { u64::MAX }
     }
 }

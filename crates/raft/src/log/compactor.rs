@@ -111,7 +111,7 @@ fn trim_points<M: StateMachine>(
         }
         // One entry stays: openraft sends a snapshot if it has no entry to probe a follower with.
         let wanted =
-            log.purge_candidate(reserve)?.min(last.checked_sub(1)?).min(backups.stored_index());
+            log.purge_candidate(reserve)?.min(last.checked_sub(1)?).min(backups.stored_index(log));
         if wanted <= log.purged_index() {
             return None;
         }
@@ -231,7 +231,7 @@ pub async fn run<M: StateMachine>(
         }
         let (live, applied) =
             (budgeted(machine.live_bytes()), machine.applied().map(|id| id.index));
-        let limits = (applied, backups.stored_index());
+        let limits = (applied, backups.stored_index(&log));
         let Ok(next) = purge_early(&raft, &context, limits, &builds).await else { return };
         let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
         next_check = next;

@@ -181,7 +181,7 @@ impl LogStore {
         self.shared.state.lock().bytes()
     }
 
-    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
         self.shared.state.lock().bytes_after(index)
     }
 
@@ -223,6 +223,13 @@ impl LogStore {
     pub(crate) fn budget_without_tier(&self) -> Option<u64> {
         let spill = self.shared.spill.as_ref()?;
         (spill.is_failing() && !spill.is_scratch()).then(|| spill.memory_budget())
+    }
+
+    /// Whether entries cannot spill, or the node is short of memory.
+    pub(super) fn is_short_of_room(&self) -> bool {
+        let is_short =
+            |spill: &LogSpill| spill.is_failing() || spill.resident_bytes_max() < spill.share();
+        self.shared.spill.as_ref().is_some_and(is_short)
     }
 
     fn scratch(&self) -> Option<&LogSpill> {

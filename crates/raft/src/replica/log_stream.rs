@@ -13,7 +13,7 @@ use super::{Chunks, Replica, StateMachine, internal};
 /// Entries of one chunk; a larger one goes alone.
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// A reader that has caught up waits this long, so that its chunks are few and large.
-const BATCH_PAUSE: Duration = Duration::from_millis(100);
+const BATCH_PAUSE: Duration = Duration::from_millis(50);
 /// An idle stream sends an empty chunk after this time.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
@@ -21,15 +21,21 @@ impl<M: StateMachine> Replica<M> {
     /// Encoded `LogChunk`s of the entries after `index`, without end. Without an index, a snapshot comes first.
     pub fn log_chunks(&self, after: Option<u64>) -> Chunks {
         let Some(index) = after else { return self.snapshot_and_log() };
-        let chunks = try_unfold((self.clone(), Some(index)), async |(replica, after)| {
-            let Some(after) = after else { return Ok(None) };
-            let chunk = replica.chunk_after(after).await?;
-            let next = match &chunk {
-                LogChunk::Entries { entries, .. } => Some(after + entries.len() as u64),
-                LogChunk::Snapshot { .. } | LogChunk::Purged => None,
-            };
-            Ok(Some((chunk.encode(), (replica, next))))
-        });
+        // Beside the last index that was sent, the one to reach before the next pause.
+        let chunks =
+            try_unfold((self.clone(), Some(index), 0), async |(replica, after, mut goal)| {
+                let Some(after) = after else { return Ok(None) };
+                if after >= goal {
+                    sleep(BATCH_PAUSE).await;
+                    goal = replica.applied_index();
+                }
+                let chunk = replica.chunk_after(after).await?;
+                let next = match &chunk {
+                    LogChunk::Entries { entries, .. } => Some(after + entries.len() as u64),
+                    LogChunk::Snapshot { .. } | LogChunk::Purged => None,
+                };
+                Ok(Some((chunk.encode(), (replica, next, goal))))
+            });
         chunks.boxed()
     }
 
@@ -47,10 +53,6 @@ impl<M: StateMachine> Replica<M> {
 
     async fn chunk_after(&self, index: u64) -> Result<LogChunk, Error> {
         let first_index = index.saturating_add(1);
-        let is_behind = self.inner.log.bytes_after(index) >= CHUNK_BYTES;
-        if !is_behind {
-            sleep(BATCH_PAUSE).await;
-        }
         let applied = timeout(IDLE_MAX, self.applied_past(index)).await;
         self.check_running()?;
         let Ok(applied) = applied else {

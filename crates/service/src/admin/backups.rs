@@ -43,7 +43,7 @@ impl<G: LocalGroup> Inner<G> {
         self.dispatcher.placed(deadline).await?.level.allows(Level::CUTS)?;
         match snapshots {
             true => self.snapshot_all(deadline).await,
-            false => self.dispatcher.coordinator.cut().await.map(|cut| (0, cut)),
+            false => self.dispatcher.coordinator.cut(deadline).await.map(|cut| (0, cut)),
         }
     }
 

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -16,13 +17,17 @@ use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Command, Condition, Consistency, Delete, Error, Expiry, Fill, FillAnswer, GetOrFill,
+    Answer, Command, Condition, Consistency, Database, Error, Expiry, Fill, FillAnswer, GetOrFill,
     Inspect, Outcome, Query, Reason, Reply, RequestLimits, Resource, RestorePiece, Set,
     ShardAnswer, ShardOp, TransactionStep,
 };
+use xxhash_rust::xxh3::xxh3_128;
 
+use super::import_keys::replace_by_staged;
 use crate::execute::Inner;
 use crate::request::{Multi, Operation, Request, Response};
 use crate::routing::local_group::LocalGroup;
@@ -31,6 +36,8 @@ use crate::routing::local_group::LocalGroup;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Requests of one import that are in flight at once.
 const IN_FLIGHT_MAX: usize = 32;
+/// The steps of a piece that replaces a key.
+const STEPS_OF_STAGED: usize = 3;
 
 /// Entries to import.
 #[derive(Clone, Debug)]
@@ -39,7 +46,7 @@ pub struct Import {
     pub entries: Vec<ExportedEntry>,
     /// The wall time now, by the clock that the entries' times refer to, milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
-    /// Deletes each key first, unless it is a lock. A key is absent until its last piece, or its fill, has come.
+    /// Replaces each key that is no lock, at one point. A filled value then loses its soft expiry and its cost.
     pub replaces: bool,
 }
 
@@ -90,6 +97,7 @@ impl QueuedImport {
     fn needs_fill(&self) -> bool {
         let ExportedEntry { stale_at_ms, expire_at_ms, cost_ms, .. } = self.entry;
         self.entry.form == ExportedForm::String
+            && !self.replaces
             && (stale_at_ms.is_some() || (cost_ms > 0 && expire_at_ms.is_some()))
     }
 
@@ -101,9 +109,22 @@ impl QueuedImport {
         }
     }
 
-    fn set(&self, now_unix_ms: u64) -> Command {
-        let (key, value) = (self.entry.key.clone(), self.entry.value.clone());
-        let (expiry, condition) = (self.expiry(now_unix_ms), Condition::IfAbsent);
+    /// Returns the number of added steps.
+    fn add_steps(&self, now_unix_ms: u64, steps: &mut Vec<TransactionStep>) -> usize {
+        let (key, before) = (self.entry.key.clone(), steps.len());
+        if self.replaces && self.entry.form != ExportedForm::String {
+            let staging = staging_key(&key);
+            steps.push(TransactionStep::Write(self.set(staging.clone(), now_unix_ms)));
+            steps.extend(replace_by_staged(staging, key).map(TransactionStep::Write));
+        } else {
+            steps.push(TransactionStep::Write(self.set(key, now_unix_ms)));
+        }
+        steps.len() - before
+    }
+
+    fn set(&self, key: Bytes, now_unix_ms: u64) -> Command {
+        let (value, expiry) = (self.entry.value.clone(), self.expiry(now_unix_ms));
+        let condition = if self.replaces { Condition::Always } else { Condition::IfAbsent };
         match self.entry.form {
             ExportedForm::String => Command::Set(Set { key, value, expiry, condition }),
             ExportedForm::Piece | ExportedForm::Tree(_) => {
@@ -114,11 +135,6 @@ impl QueuedImport {
                 Command::RestorePiece(RestorePiece { key, piece, expiry })
             }
         }
-    }
-
-    fn delete(&self) -> Option<Command> {
-        let (key, condition) = (self.entry.key.clone(), Condition::Always);
-        self.replaces.then_some(Command::Delete(Delete { key, condition }))
     }
 
     fn fill(&self, token: u64, now_unix_ms: u64) -> Command {
@@ -145,6 +161,13 @@ impl QueuedImport {
         }
         true
     }
+}
+
+/// The key under which a collection is uploaded before it replaces `key`. It has the same slot and database.
+fn staging_key(key: &[u8]) -> Bytes {
+    let name = format!("}}:restore:{:032x}", xxh3_128(key));
+    Database::of(key)
+        .stored_key([b"{", &key_in_slot(slot_of(key))[..], name.as_bytes()].concat().into())
 }
 
 /// At least 1: commands refuse a time to live of 0.
@@ -242,8 +265,9 @@ impl<G: LocalGroup> Inner<G> {
             .within(RequestLimits::SMALL)
             .transaction_operations_max
             .min(options.admission.requests_max);
-        let batch_max =
-            batch_max.div_ceil(1 + usize::from(pending.iter().any(|entry| entry.replaces)));
+        let steps_each =
+            if pending.iter().any(|entry| entry.replaces) { STEPS_OF_STAGED } else { 1 };
+        let batch_max = (batch_max / steps_each).max(1);
         let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
         for entry in pending {
             if entry.needs_fill() {
@@ -276,36 +300,31 @@ impl<G: LocalGroup> Inner<G> {
         // The largest piece exceeds the limit of a request with several operations.
         if let [only] = &batch[..]
             && only.entry.form == ExportedForm::Piece
+            && !only.replaces
         {
-            let answer = async {
-                self.delete_replaced(only, deadline).await?;
-                self.execute_unchanged(only.set(now_unix_ms).into(), deadline).await
-            };
-            let answer = answer.await;
+            let piece = only.set(only.entry.key.clone(), now_unix_ms);
+            let answer = self.execute_unchanged(piece.into(), deadline).await;
             return batch
                 .into_iter()
                 .zip([stored(answer.and_then(Response::into_shard))])
                 .collect();
         }
-        let commands = batch
-            .iter()
-            .flat_map(|entry| entry.delete().into_iter().chain([entry.set(now_unix_ms)]));
-        let steps = Vec::from_iter(commands.map(TransactionStep::Write));
-        let (count, each) = (steps.len(), steps.len() / batch.len());
+        let mut steps = Vec::with_capacity(batch.len());
+        let counts =
+            Vec::from_iter(batch.iter().map(|entry| entry.add_steps(now_unix_ms, &mut steps)));
+        let count = steps.len();
         let operation = Operation::Multi(Multi { steps, ..Multi::default() });
         let answers = match self.execute_unchanged(operation, deadline).await {
-            Ok(Response::Multi(answers)) if answers.len() == count => {
-                answers.into_iter().skip(each - 1).step_by(each).collect()
-            }
-            Ok(_) => vec![Err(ShardAnswer::mismatch()); batch.len()],
-            Err(error) => vec![Err(error); batch.len()],
+            Ok(Response::Multi(answers)) if answers.len() == count => answers,
+            Ok(_) => vec![Err(ShardAnswer::mismatch()); count],
+            Err(error) => vec![Err(error); count],
         };
-        batch.into_iter().zip(answers.into_iter().map(stored)).collect()
-    }
-
-    async fn delete_replaced(&self, entry: &QueuedImport, deadline: Instant) -> Result<(), Error> {
-        let Some(delete) = entry.delete() else { return Ok(()) };
-        self.execute_unchanged(delete.into(), deadline).await.map(drop)
+        let mut left = &answers[..];
+        let results = counts.into_iter().map(|steps| {
+            let own = left.split_off(..steps).expect("each step has an answer");
+            stored(own.iter().find(|answer| answer.is_err()).unwrap_or(&own[0]).clone())
+        });
+        batch.into_iter().zip(results).collect()
     }
 
     async fn attempt_fill(
@@ -326,7 +345,6 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Stored, Error> {
         if entry.token.is_none() {
-            self.delete_replaced(entry, deadline).await?;
             entry.token = self.token_if_absent(&entry.entry, deadline).await?;
         }
         let Some(token) = entry.token else { return Ok(Stored::Present) };

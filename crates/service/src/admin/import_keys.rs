@@ -80,14 +80,20 @@ impl ImportWrite {
             ImportForm::Piece => add(restore(key, value)),
             ImportForm::ReplacingPiece { staging_key } => {
                 add(restore(staging_key.clone(), value));
-                let condition = Condition::Always;
-                add(Command::Rename(CopyKey { key: staging_key.clone(), to: key, condition }));
-                // The rename fails if the key is a lock.
-                add(Command::Delete(Delete { key: staging_key, condition: Condition::Always }));
+                replace_by_staged(staging_key, key).into_iter().for_each(add);
             }
         }
         steps.len() - before
     }
+}
+
+/// The steps behind each piece of a replacing collection. They change nothing until the last piece has made `staging`.
+pub(super) fn replace_by_staged(staging: Bytes, key: Bytes) -> [Command; 2] {
+    // The rename fails if the key is a lock.
+    [
+        Command::Rename(CopyKey { key: staging.clone(), to: key, condition: Condition::Always }),
+        Command::Delete(Delete { key: staging, condition: Condition::Always }),
+    ]
 }
 
 /// `answers` are those of one write's steps.

@@ -10,6 +10,7 @@ use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_core::shard::machine::ShardEffects;
 use raftcache_core::types::{Command, Database, Error, Level, Reason, Reply, ShardId};
 use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
+use tokio::time::{sleep, timeout_at};
 
 use super::coordinator::{Coordinator, QueuedRequest};
 use super::holds::BatchHolds;
@@ -22,17 +23,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Coordinator {
-    /// Takes a cut between two batches. Beside the batches of another node, an attempt is more likely to fail.
+    /// Takes a cut between two batches. It waits for a batch until `turn_until`.
+    /// Beside the batches of another node, an attempt is more likely to fail.
     ///
     /// # Errors
     /// `ReadFailed` with the obstacle. `LevelTooLow` below level 5.
-    pub(crate) async fn cut(&self) -> Result<Cut, Error> {
+    pub(crate) async fn cut(&self, turn_until: Instant) -> Result<Cut, Error> {
         self.leaders.table().level.allows(Level::CUTS)?;
         let step_ms = self.cut_step_ms.load(Ordering::Relaxed).clamp(STEP_MS_MIN, STEP_MS_MAX);
         let attempt = BackupAttempt::new(&*self.leaders, step_ms);
         let cut = async {
             attempt.probe().await?;
-            let _turn = self.turn.lock().await;
+            let turn = timeout_at(turn_until, self.turn.lock()).await;
+            let _turn = turn.map_err(|_| "a request over several shards is running".to_owned())?;
             let cut = attempt.cut(self.leaders.node).await;
             self.cut_step_ms.store(
                 if cut.is_ok() { step_ms - step_ms / 8 } else { 2 * step_ms },
@@ -43,24 +46,25 @@ impl Coordinator {
         cut.await.map_err(|detail| Reason::ReadFailed { detail }.into())
     }
 
-    /// Takes the cut before a flush that runs shard by shard, if a backup follows.
+    pub(crate) fn is_followed(&self) -> bool {
+        self.metrics.backup_readers.is_followed()
+    }
+
+    /// Takes the cut before a flush of some slots, which runs shard by shard.
     pub(crate) async fn cut_before_flush(&self, database: Option<Database>, deadline: Instant) {
-        let readers = &self.metrics.backup_readers;
-        if !readers.is_followed() {
-            return;
-        }
         let until = now() + FLUSH_PATIENCE.min(deadline.saturating_duration_since(now()) / 4);
         let cut = loop {
-            match self.cut().await {
+            match self.cut(until).await {
                 Ok(cut) => break cut,
-                Err(_) if now() < until => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) if now() < until => sleep(RETRY_PAUSE).await,
                 Err(error) => {
                     tracing::debug!(%error, "a flush has no cut");
                     break Cut { unix_ms: SystemClock.wall_ms(), shards: Vec::new() };
                 }
             }
         };
-        readers.on_flush(FlushCut { database: database.map(Database::number), cut });
+        let database = database.map(Database::number);
+        self.metrics.backup_readers.on_flush(FlushCut { database, is_partial: true, cut });
     }
 }
 
@@ -93,7 +97,7 @@ impl BatchFlush {
             .iter()
             .filter(|(one, _)| matches!(one.request.write.command, Command::Flush(_)));
         Some(Box::new(BatchFlush {
-            flush: FlushCut { database: database.map(Database::number), cut },
+            flush: FlushCut { database: database.map(Database::number), is_partial: false, cut },
             is_nested: databases.len() > plain.count(),
         }))
     }

@@ -118,14 +118,21 @@ impl<G: LocalGroup> Dispatcher<G> {
         slots: Option<SlotSet>,
         caller: Caller,
     ) -> Result<Response, Error> {
-        if slots.is_none() && caller.span == ShardSpan::Whole && self.may_span(&caller) {
+        // A backup that follows needs the instant before the flush.
+        let is_followed = self.coordinator.is_followed();
+        if slots.is_none()
+            && (caller.span == ShardSpan::Whole || is_followed)
+            && self.may_span(&caller)
+        {
             let flush = Flush {
                 slots: SlotSet::all(),
                 target: flush_target(database, Level::CROSS_SHARD_COMMITS),
             };
             return self.ask_coordinator(Command::Flush(flush), caller).await.map(Response::Shard);
         }
-        Box::pin(self.coordinator.cut_before_flush(database, caller.deadline)).await;
+        if is_followed {
+            Box::pin(self.coordinator.cut_before_flush(database, caller.deadline)).await;
+        }
         let (mut left, mut flushed, mut errors) =
             (slots.unwrap_or_else(SlotSet::all), 0, Vec::new());
         let mut request_id = caller.request_id;

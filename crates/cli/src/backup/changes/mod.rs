@@ -27,6 +27,8 @@ use crate::exit::Error;
 pub(super) const FOLDER: &str = "changes";
 /// Two cuts that are further apart have times between them that cannot be restored.
 const CUT_DISTANCE_MS_MAX: u64 = 10_000;
+/// The parts of one cluster client's flush come within this time. Each may wait a second for its cut.
+const PARTIAL_FLUSHES_MS: u64 = 3_000;
 
 /// The contents of `base.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -206,6 +208,13 @@ impl Changes {
         });
         // A command that restarts hears of them again.
         flushes.dedup_by(|later, first| later.0 == first.0);
+        // Only the first part of a cluster client's flush has all keys before it.
+        flushes.dedup_by(|(later, _), (first, _)| {
+            later.is_partial
+                && first.is_partial
+                && later.database == first.database
+                && later.cut.unix_ms - first.cut.unix_ms < PARTIAL_FLUSHES_MS
+        });
         Ok(flushes)
     }
 

@@ -31,8 +31,10 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Cuts are asked for at this millisecond of each second, so that a whole second has a cut just before it.
 const CUT_AT_MS: u64 = 900;
-/// After a slow cut, the next waits ten times as long, but no longer than this.
-const CUT_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// The next cut waits ten times as long as the last took, so that writes lose at most a tenth of the time. A cut that
+/// succeeds holds the shards for only a part of its time, so its limit is lower.
+const CUT_PAUSE_MAX: Duration = Duration::from_secs(3);
+const FAILED_CUT_PAUSE_MAX: Duration = Duration::from_secs(20);
 /// A gap is certain if no replica has shown the entry for this long.
 const GAP_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -196,7 +198,8 @@ impl<'a> ClusterReader<'a> {
             }
             let asked_at = now();
             let taken = self.take_cut(asked_at).await;
-            earliest = now() + CUT_PAUSE_MAX.min(10 * asked_at.elapsed());
+            let pause_max = if taken.is_ok() { CUT_PAUSE_MAX } else { FAILED_CUT_PAUSE_MAX };
+            earliest = now() + pause_max.min(10 * asked_at.elapsed());
             if let Err(error) = taken
                 && let Some(error) = self.survive("cannot take a cut", error).await
             {

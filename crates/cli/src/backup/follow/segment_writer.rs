@@ -165,7 +165,7 @@ mod tests {
         };
         let header = SegmentHeader::after(1, &cut(10, &[5, 5]));
         let mut writer = SegmentWriter::new(Location::from("unused").store().unwrap(), header, 10);
-        let flush = FlushCut { database: None, cut: cut(25, &[7, 6]) };
+        let flush = FlushCut { database: None, is_partial: false, cut: cut(25, &[7, 6]) };
         for (arrival, times, has_flush) in [
             (Arrival::Cut(cut(20, &[6, 6]), now()), &[][..], false),
             (Arrival::Flush(flush), &[], false),
