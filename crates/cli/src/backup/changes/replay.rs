@@ -8,8 +8,9 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_base::log_backup::{CutShard, LogChunk, LoggedEntry, ShardLog};
 use raftcache_core::codec::part_record::ShardEntry;
+use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::shard::snapshot::record::Chunk;
+use raftcache_core::shard::snapshot::record::{Chunk, Header};
 use raftcache_core::shard::snapshot::restore::MachineRestorer;
 use raftcache_core::text::units::size;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
@@ -17,6 +18,7 @@ use tempfile::TempDir;
 
 use super::segment::Record;
 use super::{Changes, RestorePoint};
+use crate::backup::counts::KeyCounts;
 use crate::backup::directory::{BackupDirectory, BackupPart};
 use crate::backup::manifest::BASE_FILE;
 use crate::backup::part_batches::{has_room, temporary_error};
@@ -107,7 +109,7 @@ fn split(
         interrupt::check()?;
         progress.show(
             point.segments - done,
-            format!("reading the changes, {}0 %", 10 * done / point.segments),
+            format!("reading the changes, {} %", 10 * done / point.segments * 10),
         )?;
         for record in changes.read(name)?.records {
             match record {
@@ -243,18 +245,24 @@ fn write_part(
     taken_unix_ms: u64,
 ) -> anyhow::Result<()> {
     let (shard, slots) = (log.shard, machine.ownership().owned().clone());
-    if machine.copying_slots().intersects(&slots) {
-        bail!(Error::Usage(format!(
-            "{log}: the follower cluster had copied some slots only in part; choose another time"
-        )));
-    }
     let (number, mut writer) = directory.begin_part(shard)?;
-    let (keys, bytes) = (machine.stats().keys, machine.stats().bytes);
+    let (mut counts, mut follower) = (KeyCounts::default(), None);
     machine.snapshot_begin();
-    while let Some(chunk) = machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES) {
+    while let Some(bytes) = machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES) {
         interrupt::check()?;
-        writer.append_chunk(chunk)?;
+        let mut chunk = Chunk::open(bytes.clone())?;
+        if chunk.sequence == 0 {
+            Header::decode(&mut chunk.records, chunk.level)?;
+        }
+        follower = follower.or(counts.add_records(chunk.records, &slots, machine.log_time_ms())?);
+        writer.append_chunk(bytes)?;
     }
+    if follower.map(incomplete_slots).transpose()?.is_some_and(|some| some.intersects(&slots)) {
+        let problem =
+            "the follower cluster had copied some slots only in part; choose another time";
+        bail!(Error::Usage(format!("{log}: {problem}")));
+    }
+    let KeyCounts { keys, bytes, .. } = counts;
     let (version, digest) = (machine.version(), machine.digest());
     directory.add(
         BackupPart { shard, number, slots, taken_unix_ms, keys, bytes, version, digest },
