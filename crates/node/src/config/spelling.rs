@@ -129,7 +129,7 @@ fn respelled(key: &str, default: &Value, given: &Value) -> Option<Value> {
             Some("off".into())
         }
         // Its letters differ by case.
-        _ if key == "cluster.notify_keyspace_events" => None,
+        _ if key == "cluster.notify_keyspace_events" => Some(unquoted(&plain(given)).into()),
         // `node.id` may be a word.
         (Value::Integer(_), _) => {
             to_integer(given).map(Value::Integer).or_else(|| given.as_str().map(word))

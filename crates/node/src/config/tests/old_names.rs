@@ -92,6 +92,8 @@ const KEYS_ADDED_SINCE: &[&str] = &[
     "cluster.eviction",
     "cluster.linearizable_reads",
     "cluster.maxmemory",
+    "cluster.notify_keyspace_events",
+    "cluster.pop_delivery",
     "cluster.on_majority_loss",
     "cluster.replace_after",
     "cluster.secret",
