@@ -77,18 +77,28 @@ impl<'a> Connections<'a> {
             return Err(Error::Unavailable("the cluster has not formed yet".to_owned()).into());
         }
         let advertised = table.nodes.into_iter().map(|node| (node.node.0, node.grpc_addr));
-        let (advertised, epoch_seen) = (advertised.collect(), Cell::new(table.epoch.0));
         Ok(Connections {
-            target,
-            cluster_id: table.cluster_id,
             is_follower: !table.follows.is_empty(),
-            advertised,
-            epoch_seen,
+            advertised: advertised.collect(),
+            epoch_seen: Cell::new(table.epoch.0),
             level_seen,
+            ..Connections::of_cluster(target, table.cluster_id)
+        })
+    }
+
+    /// Knows only the addresses of `target`, and asks no node yet.
+    pub fn of_cluster(target: &'a Target, cluster_id: String) -> Self {
+        Connections {
+            target,
+            cluster_id,
+            is_follower: false,
+            advertised: BTreeMap::new(),
+            epoch_seen: Cell::default(),
+            level_seen: Cell::default(),
             losses_seen: RefCell::default(),
             ping_timeout: target.timeout.max(PING_TIMEOUT_MIN),
             order_node: RefCell::default(),
-        })
+        }
     }
 
     /// Lets the calls of later connections outlast a stall of this length. `first` still waits for no stalled node.

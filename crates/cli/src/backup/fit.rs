@@ -54,14 +54,17 @@ async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Resu
     Ok((json(&restore_check(node, Database::ZERO, message).await?.json)?, reserved))
 }
 
-/// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips.
+/// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips unless
+/// it `replaces` them.
 pub(super) async fn check_backup(
     node: &NodeConnection,
     directory: &BackupDirectory,
     inventory: &Inventory,
+    replaces: bool,
 ) -> anyhow::Result<CheckedNeeds> {
     let (with_all_keys, reserved) = check_limits(node, inventory.needs.clone()).await?;
     if with_all_keys.shortage.is_none()
+        || replaces
         || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
     {
         return Ok((with_all_keys, reserved));

@@ -260,7 +260,7 @@ async fn restore(
     }
     let (before, reserved) = match allow_eviction {
         true => (fit::check(&node, Vec::new()).await?, None),
-        false => fit::check_backup(&node, &directory, &inventory).await?,
+        false => fit::check_backup(&node, &directory, &inventory, replace).await?,
     };
     if let Some(bytes_max) = before.collection_bytes_max.filter(|_| !allow_eviction) {
         inventory.check_collections(bytes_max)?;

@@ -9,8 +9,8 @@ use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::time::millis;
 use serde::Serialize;
 
-use super::changes::FOLDER;
-use super::changes::segment::SegmentName;
+use super::changes::Changes;
+use super::verify::only_damage;
 use super::directory::BackupDirectory;
 use super::list::BackupState;
 use super::manifest::MANIFEST;
@@ -144,9 +144,11 @@ impl BackupSeries {
     }
 }
 
+/// Whether it is a base whose changes list a flush. A damaged one does not count.
 fn holds_flush(backup: &BackupDirectory) -> anyhow::Result<bool> {
-    Ok(backup.manifest().is_base()
-        && SegmentName::list(&backup.store().child(FOLDER))?.iter().any(|name| name.has_flush))
+    let base = BackupDirectory::with_manifest(Arc::clone(backup.store()), backup.manifest().clone());
+    let flushes = Changes::of(base).and_then(|changes| changes.map(|changes| changes.flushes()).transpose());
+    Ok(matches!(only_damage(flushes)?, Ok(Some(flushes)) if !flushes.is_empty()))
 }
 
 /// Returns the `lacking` contents that the backup may hold, and removes those that a restore could read from it.

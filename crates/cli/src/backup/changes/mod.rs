@@ -9,7 +9,7 @@ pub(super) mod segment;
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use raftcache_base::log_backup::{Cut, FlushCut};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,8 @@ pub(super) use self::restore_time::exact_utc;
 use self::segment::{Segment, SegmentHeader, SegmentName};
 use super::directory::{BackupDirectory, is_ignored};
 use super::list::BackupState;
-use super::manifest::BASE_FILE;
+use super::manifest::{BASE_FILE, MANIFEST};
+use super::verify::only_damage;
 use super::store::{BackupStore, LOCK, Location};
 use crate::exit::Error;
 
@@ -93,66 +94,86 @@ impl Changes {
         Ok(Some(Changes { segments: SegmentName::list(&store)?, directory, base, store }))
     }
 
-    /// The finished backups at a location and directly below it that are bases, the newest first. Warns of
-    /// unreadable backups.
-    pub fn bases(location: &Location) -> anyhow::Result<Vec<BackupDirectory>> {
-        let (root, mut bases) = (location.store()?, Vec::new());
+    /// The finished bases at a location and directly below it, the newest first; and an error for one whose manifest is
+    /// lost.
+    pub fn bases(location: &Location) -> anyhow::Result<(Vec<BackupDirectory>, Option<anyhow::Error>)> {
+        let (root, mut bases, mut damage) = (location.store()?, Vec::new(), None);
         let names = root.names()?.directories.into_iter().filter(|name| !is_ignored(name));
         for store in names.map(|name| root.child(&name)).chain([Arc::clone(&root)]) {
-            match BackupState::of(&store)? {
-                Some(BackupState::Complete(manifest) | BackupState::Damaged(manifest, _))
-                    if manifest.is_base() =>
-                {
+            let problem = match BackupState::of(&store)? {
+                Some(BackupState::Complete(manifest) | BackupState::Damaged(manifest, _)) if manifest.is_base() => {
                     bases.push(BackupDirectory::with_manifest(store, manifest));
+                    continue;
                 }
-                Some(BackupState::Unreadable(problem)) => {
-                    eprintln!("warning: {}: {problem}", store.location())
-                }
-                _ => {}
+                Some(BackupState::Unreadable(problem)) => problem,
+                None => format!("{MANIFEST} is missing"),
+                Some(_) => continue,
+            };
+            // The directory of another user cannot be listed either.
+            if store.list().is_ok_and(|names| names.files.contains(BASE_FILE)) {
+                damage = Some(anyhow!("{}: {problem}", store.location()));
             }
         }
         bases.sort_by_key(|base| std::cmp::Reverse(base.manifest().begun_unix_ms));
-        Ok(bases)
+        Ok((bases, damage))
     }
 
     /// The base and the cut that give the state at a time.
     ///
     /// # Errors
-    /// If no base can restore it; the error lists the times that can.
+    /// If no base can restore it; the error names a damaged file, or else lists the times that can.
     pub fn find(location: &Location, time: RestoreTime) -> anyhow::Result<(Changes, RestorePoint)> {
-        let (bases, mut ranges, mut damage) = (Changes::bases(location)?, Vec::new(), None);
-        if let [first, others @ ..] = &bases[..]
-            && let Some(other) =
-                others.iter().find(|base| base.manifest().cluster_id != first.manifest().cluster_id)
-        {
-            let (first, other) = (first.location(), other.location());
-            bail!(Error::Usage(format!(
-                "{first} and {other} are of different clusters: give the location of one base"
-            )));
-        }
+        let (bases, mut damage) = Changes::bases(location)?;
+        let RestoreTime::At(unix_ms) = time else {
+            // An older base must not stand in for a damaged one.
+            damage.map_or(Ok(()), Err)?;
+            return Changes::find_latest(location, bases);
+        };
+        let mut ranges = Vec::new();
         for base in bases {
-            let found = Changes::of(base).and_then(|changes| {
-                let changes = changes.context("it is no base")?;
+            let found = Changes::of_base(base).and_then(|changes| {
                 ranges.extend(changes.ranges());
-                Ok(changes.point(time)?.map(|point| (changes, point)))
+                Ok(changes.point(unix_ms)?.map(|point| (changes, point)))
             });
             match found {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => {}
-                // An older base must not stand in for the newest time.
-                Err(error) if time == RestoreTime::Latest => return Err(error),
                 Err(error) => damage = damage.or(Some(error)),
             }
         }
         damage.map_or(Ok(()), Err)?;
-        ensure!(
-            !ranges.is_empty(),
-            Error::Usage(format!("{location} has no base of raftcache backup follow"))
-        );
-        let ranges = TimeRange::text(ranges);
-        bail!(Error::Usage(format!(
-            "{time} cannot be restored from {location}; these times can:{ranges}"
-        )))
+        ensure!(!ranges.is_empty(), no_base(location));
+        let (time, ranges) = (exact_utc(unix_ms), TimeRange::text(ranges));
+        bail!(Error::Usage(format!("{time} cannot be restored from {location}; these times can:{ranges}")))
+    }
+
+    fn find_latest(location: &Location, bases: Vec<BackupDirectory>) -> anyhow::Result<(Changes, RestorePoint)> {
+        let mut bases = bases.into_iter();
+        let newest = bases.next().ok_or_else(|| no_base(location))?;
+        let cluster_id = &newest.manifest().cluster_id;
+        // An empty replacement cluster must not stand in for the lost one.
+        if let Some(other) = bases.as_slice().iter().find(|base| base.manifest().cluster_id != *cluster_id) {
+            let (newest, other) = (newest.location(), other.location());
+            bail!(Error::Usage(format!("{newest} and {other} are of different clusters: give a time, or one of them")));
+        }
+        let mut changes = Changes::of_base(newest)?;
+        changes.check_none_missing()?;
+        // The changes of the base before go on while the newest is taken. Its damage does not matter otherwise.
+        if let Some(Ok(before)) = bases.next().map(Changes::of_base).map(only_damage).transpose()?
+            && before.end_ms() > changes.end_ms()
+        {
+            changes = before;
+        }
+        let point = changes.point(changes.end_ms())?.expect("the end of a range is in it");
+        Ok((changes, point))
+    }
+
+    pub fn of_base(base: BackupDirectory) -> anyhow::Result<Self> {
+        Changes::of(base)?.context("it is no base")
+    }
+
+    fn end_ms(&self) -> u64 {
+        self.ranges().last().expect("the base is a range").to_unix_ms
     }
 
     /// The number of the first segment that is missing, and how many come before it.
@@ -194,14 +215,20 @@ impl Changes {
 
     /// The flushes since the base, oldest first, each with the number of segments that lead up to it.
     pub fn flushes(&self) -> anyhow::Result<Vec<(FlushCut, usize)>> {
+        self.flushes_up_to(u64::MAX)
+    }
+
+    /// Skips a damaged segment that follows one with a cut after `unix_ms`.
+    fn flushes_up_to(&self, unix_ms: u64) -> anyhow::Result<Vec<(FlushCut, usize)>> {
         let mut flushes = Vec::new();
-        for (name, count) in self.usable().iter().zip(1..).filter(|(name, _)| name.has_flush) {
-            let since = self
-                .header(name)?
-                .flushes
-                .into_iter()
-                .filter(|flush| self.follows_base(&flush.cut));
-            flushes.extend(since.map(|flush| (flush, count)));
+        let needed = self.usable().iter().position(|name| name.last_ms > unix_ms).unwrap_or(usize::MAX);
+        for (at, name) in self.usable().iter().enumerate().filter(|(_, name)| name.has_flush) {
+            let header = match only_damage(self.header(name))? {
+                Err(_) if at > needed => continue,
+                header => header?,
+            };
+            let since = header.flushes.into_iter().filter(|flush| self.follows_base(&flush.cut));
+            flushes.extend(since.map(|flush| (flush, at + 1)));
         }
         flushes.sort_by_key(|(flush, _)| {
             (flush.cut.unix_ms, flush.cut.shards.iter().map(|shard| shard.index).sum::<u64>())
@@ -228,18 +255,14 @@ impl Changes {
     }
 
     /// The last cut up to a time; `None` if the time is in no range.
-    fn point(&self, time: RestoreTime) -> anyhow::Result<Option<RestorePoint>> {
-        let ranges = self.ranges();
-        let end_ms = ranges.last().map_or(0, |range| range.to_unix_ms);
-        let unix_ms = match time {
-            RestoreTime::At(unix_ms) if unix_ms < self.base.cut.unix_ms => return Ok(None),
-            RestoreTime::At(unix_ms) => unix_ms,
-            RestoreTime::Latest => end_ms,
-        };
-        if time == RestoreTime::Latest || unix_ms > end_ms {
+    fn point(&self, unix_ms: u64) -> anyhow::Result<Option<RestorePoint>> {
+        if unix_ms < self.base.cut.unix_ms {
+            return Ok(None);
+        }
+        if unix_ms > self.end_ms() {
             self.check_none_missing()?;
         }
-        let flushes = self.flushes()?;
+        let (ranges, flushes) = (self.ranges(), self.flushes_up_to(unix_ms)?);
         let is_listed =
             ranges.iter().any(|range| (range.from_unix_ms..=range.to_unix_ms).contains(&unix_ms))
                 || flushes.iter().any(|(flush, _)| flush.cut.unix_ms == unix_ms);
@@ -272,6 +295,10 @@ impl Changes {
     pub fn read(&self, name: &SegmentName) -> anyhow::Result<Segment> {
         segment::read(&self.store, name, self.base.id)
     }
+}
+
+fn no_base(location: &Location) -> Error {
+    Error::Usage(format!("{location} has no base of raftcache backup follow"))
 }
 
 /// Removes the segments of a backup, the last first: the rest stays usable if this is interrupted.

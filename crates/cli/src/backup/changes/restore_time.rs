@@ -1,6 +1,5 @@
 //! The value of `--until`.
 
-use std::fmt;
 use std::str::FromStr;
 
 use chrono::{DateTime, Local, NaiveDateTime, SecondsFormat, TimeZone as _};
@@ -25,15 +24,6 @@ pub fn exact_utc(unix_ms: u64) -> String {
         || unix_ms.to_string(),
         |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
     )
-}
-
-impl fmt::Display for RestoreTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RestoreTime::At(unix_ms) => f.write_str(&exact_utc(*unix_ms)),
-            RestoreTime::Latest => f.write_str("the latest time"),
-        }
-    }
 }
 
 impl FromStr for RestoreTime {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow};
 use raftcache_base::log_backup::ProgressReport;
 use raftcache_base::runtime::clock::{Instant, now};
 use tokio::sync::mpsc;
@@ -16,7 +16,6 @@ use super::cluster_reader::{ClusterReader, Gap};
 use super::segment_writer::{Arrival, SegmentWriter};
 use crate::backup::connections::Connections;
 use crate::connection::target::Target;
-use crate::exit::Error;
 
 /// A segment is written this often. With the cuts of each second, the changes stay about five seconds behind.
 const SEGMENT_INTERVAL: Duration = Duration::from_secs(4);
@@ -98,11 +97,7 @@ async fn archive(
     mut writer: SegmentWriter,
     state: &ArchiveState,
 ) -> anyhow::Result<()> {
-    let connections = Connections::discover(target).await?;
-    ensure!(
-        connections.cluster_id() == cluster_id,
-        Error::Usage("another cluster answers at these addresses".to_owned())
-    );
+    let connections = Connections::of_cluster(target, cluster_id.to_owned());
     let (sender, mut arrivals) = mpsc::channel(ARRIVALS_MAX);
     let (reader, stored) = (ClusterReader::new(connections, sender), writer.header.logs.clone());
     publish(&writer, &reader, state);

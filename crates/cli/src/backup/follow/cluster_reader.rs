@@ -31,10 +31,10 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Cuts are asked for at this millisecond of each second, so that a whole second has a cut just before it.
 const CUT_AT_MS: u64 = 900;
-/// The next cut waits ten times as long as the last took, so that writes lose at most a tenth of the time. A cut that
+/// The next cut waits ten times as long as the last took, so that writes lose little time to a sick shard. A cut that
 /// succeeds holds the shards for only a part of its time, so its limit is lower.
 const CUT_PAUSE_MAX: Duration = Duration::from_secs(3);
-const FAILED_CUT_PAUSE_MAX: Duration = Duration::from_secs(20);
+const FAILED_CUT_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// A gap is certain if no replica has shown the entry for this long.
 const GAP_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -283,7 +283,7 @@ impl<'a> ClusterReader<'a> {
                     purged.insert(node.addr.clone());
                     return Ok(());
                 }
-                (LogChunk::Entries { entries, .. }, _) if entries.is_empty() => {}
+                (LogChunk::Entries { entries, .. }, _) if entries.is_empty() => purged.clear(),
                 (LogChunk::Entries { first_index, entries }, Some(stored)) => {
                     ensure!(
                         first_index == stored.end + 1,

@@ -7,7 +7,7 @@ mod archiver;
 mod cluster_reader;
 mod segment_writer;
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -44,7 +44,8 @@ const CHANGES_BYTES_MIN: u64 = 1 << 30;
 const CHANGES_PER_BASE: u64 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause doubles with each failure, because a base loads the cluster. It is reset after twice the longest.
+/// The pause doubles with each failure, because a base loads the cluster. It is reset once changes have been stored
+/// for twice the longest.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -77,6 +78,8 @@ struct Follower<'a, 'p, W> {
     current: Option<FollowedBase>,
     /// The changes of the newest base cannot be continued.
     has_gap: bool,
+    /// After the last failure.
+    pause: Duration,
     progress: Progress<'p>,
     out: W,
 }
@@ -109,10 +112,10 @@ pub async fn run_follow(
         base_interval,
         current: None,
         has_gap: false,
+        pause: Duration::ZERO,
         progress,
         out,
     };
-    let (mut pause, mut failed_at) = (Duration::ZERO, now());
     loop {
         let error = match Box::pin(follower.follow_base()).await {
             Ok(()) => continue,
@@ -122,16 +125,13 @@ pub async fn run_follow(
         if error.is::<Gap>() {
             eprintln!("warning: the changes have a gap, so a new base follows: {error}");
             follower.has_gap = true;
-        } else if exit::code(&error) == exit::UNAVAILABLE {
-            eprintln!("warning: retrying: {error:#}");
-        } else {
+        } else if exit::code(&error) == exit::USAGE || error.is::<io::Error>() {
             return Err(error);
+        } else {
+            eprintln!("warning: retrying: {error:#}");
         }
-        pause = match failed_at.elapsed() > 2 * RETRY_PAUSE_MAX {
-            true => RETRY_PAUSE_MIN,
-            false => (2 * pause).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX),
-        };
-        failed_at = now();
+        let pause = (2 * follower.pause).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        follower.pause = pause;
         let pausing = async {
             sleep(pause).await;
             Ok(())
@@ -145,21 +145,42 @@ pub async fn run_follow(
 impl<W: Write> Follower<'_, '_, W> {
     /// Follows the newest base until the next is due, and takes that.
     async fn follow_base(&mut self) -> anyhow::Result<()> {
+        if self.current.is_none() {
+            self.make_room(false).await?;
+        }
         if self.current.is_none() && !self.has_gap {
             self.current = self.resume()?;
         }
-        unless_interrupted(self.wait_until_due()).await?;
+        let began = now();
+        let waited = unless_interrupted(self.wait_until_due()).await;
+        if began.elapsed() > 2 * RETRY_PAUSE_MAX {
+            self.pause = Duration::ZERO;
+        }
+        waited?;
+        self.make_room(true).await?;
         self.take_base().await
+    }
+
+    fn newest_base(&self) -> anyhow::Result<Option<BackupDirectory>> {
+        let mut bases = Changes::bases(self.location)?.0.into_iter();
+        Ok(bases.find(|base| base.manifest().cluster_id == self.connections.cluster_id()))
+    }
+
+    /// Fails if a directory lacks space, even after the bases beyond the retention are pruned.
+    async fn make_room(&mut self, for_base: bool) -> anyhow::Result<()> {
+        let Some(dir) = self.location.directory() else { return Ok(()) };
+        let Some(newest) = self.newest_base()? else { return check_free_space(dir, 0) };
+        let bytes = if for_base { newest.manifest().bytes() } else { 0 };
+        // The nodes that answer tell of lost majorities, after which nothing is pruned.
+        if check_free_space(dir, bytes).is_err() && self.connections.routing().await.is_ok() && self.connections.report_losses() == 0 {
+            self.series.prune(&newest)?.pruned.iter().for_each(|base| eprintln!("pruned {base}"));
+        }
+        check_free_space(dir, bytes)
     }
 
     /// Continues the changes of the cluster's newest base, unless that is damaged.
     fn resume(&mut self) -> anyhow::Result<Option<FollowedBase>> {
-        let mut bases = Changes::bases(self.location)?.into_iter();
-        let Some(directory) =
-            bases.find(|base| base.manifest().cluster_id == self.connections.cluster_id())
-        else {
-            return Ok(None);
-        };
+        let Some(directory) = self.newest_base()? else { return Ok(None) };
         let (location, manifest) = (directory.location(), directory.manifest().clone());
         let (writer, lock) = match continue_changes(directory) {
             Err(error) if !error.is::<Error>() => {
@@ -209,7 +230,6 @@ impl<W: Write> Follower<'_, '_, W> {
     }
 
     async fn take_base(&mut self) -> anyhow::Result<()> {
-        self.location.directory().map_or(Ok(()), check_free_space)?;
         let call =
             async |mut admin: Admin, request: tonic::Request<_>| admin.backup_cut(request).await;
         let first = async {
@@ -255,11 +275,15 @@ impl<W: Write> Follower<'_, '_, W> {
         directory.attach(BASE_FILE, &serde_json::to_vec(&base)?)?;
         let store = directory.store().child(FOLDER);
         let lock = store.lock_directory()?;
-        let writer = SegmentWriter::new(store, SegmentHeader::after(base.id, &base.cut), 0);
-        let archiver = Archiver::start(&self.connections, writer)?;
+        let writer = SegmentWriter::new(store, SegmentHeader::after(base.id, &base.cut), base.cut.unix_ms..=base.cut.unix_ms);
+        let mut archiver = Archiver::start(&self.connections, writer)?;
         archiver.state.is_abandoned.store(true, Ordering::Relaxed);
         let cut = copy_whole(&mut self.connections, directory, CopyMode::Base, &mut self.progress)
             .await?;
+        if archiver.has_ended() {
+            // Not a `Gap`: the changes of the base before may be whole.
+            archiver.stop().map_err(|error| Error::Unavailable(format!("{error:#}")))?;
+        }
         let cut: Cut = cut.context("the node named no instant")?;
         let has_part = |log| {
             cut.shards.iter().any(|at| {
@@ -295,7 +319,7 @@ fn continue_changes(
 ) -> anyhow::Result<(SegmentWriter, Option<StoreLock>)> {
     let (present, needed) = (directory.store().names()?.files, directory.manifest().file_names());
     ensure!(needed.is_subset(&present), "a file of the base is missing");
-    let changes = Changes::of(directory)?.context("it is no base")?;
+    let changes = Changes::of_base(directory)?;
     changes.check_none_missing()?;
     let lock = changes.store.lock_directory()?;
     let mut header = SegmentHeader::after(changes.base.id, &changes.base.cut);
@@ -303,6 +327,6 @@ fn continue_changes(
         header = changes.read(last)?.header;
         header.advance();
     }
-    let last_ms = changes.segments.iter().map(|name| name.last_ms).max().unwrap_or(0);
-    Ok((SegmentWriter::new(changes.store, header, last_ms), lock))
+    let last_ms = changes.segments.iter().map(|name| name.last_ms).fold(changes.base.cut.unix_ms, u64::max);
+    Ok((SegmentWriter::new(changes.store, header, changes.base.cut.unix_ms..=last_ms), lock))
 }

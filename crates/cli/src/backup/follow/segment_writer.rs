@@ -1,6 +1,7 @@
 //! Collects chunks and cuts into segments. A cut enters one only with all the entries before it.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ pub(super) struct SegmentWriter {
     records: Vec<u8>,
     cuts: VecDeque<(Cut, Instant)>,
     flushes: VecDeque<FlushCut>,
+    /// The time of the base, or a little earlier.
+    since_ms: u64,
     /// Invariant: the times of the cuts only grow, even if the nodes' clocks differ.
     last_ms: u64,
     /// When the newest cut in a header was asked for.
@@ -45,10 +48,11 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// `last_ms` is the time of the last cut before.
-    pub fn new(store: Arc<dyn BackupStore>, header: SegmentHeader, last_ms: u64) -> Self {
+    /// `times_ms` go from the base to the last stored cut.
+    pub fn new(store: Arc<dyn BackupStore>, header: SegmentHeader, times_ms: RangeInclusive<u64>) -> Self {
+        let (since_ms, last_ms) = times_ms.into_inner();
         let (records, cuts, flushes) = Default::default();
-        SegmentWriter { store, header, records, cuts, flushes, last_ms, newest_cut: None }
+        SegmentWriter { store, header, records, cuts, flushes, since_ms, last_ms, newest_cut: None }
     }
 
     pub fn add(&mut self, arrival: Arrival) {
@@ -64,6 +68,8 @@ impl SegmentWriter {
                 self.cuts.drain(..self.cuts.len().saturating_sub(WAITING_MAX));
                 self.cuts.push_back((cut, asked_at));
             }
+            // The nodes tell each new reader of all flushes that they remember.
+            Arrival::Flush(flush) if flush.cut.unix_ms < self.since_ms => {}
             Arrival::Flush(flush) => {
                 self.flushes.drain(..self.flushes.len().saturating_sub(WAITING_MAX));
                 self.flushes.push_back(flush);
@@ -114,7 +120,7 @@ impl SegmentWriter {
             (self.header.name().to_string(), segment::encode(&self.header, &self.records)?);
         let store = Arc::clone(&self.store);
         let write = move || {
-            store.location().directory().map_or(Ok(()), check_free_space)?;
+            store.location().directory().map_or(Ok(()), |dir| check_free_space(dir, 0))?;
             store.write(&name, &bytes)
         };
         spawn_blocking(write).await??;
@@ -124,10 +130,11 @@ impl SegmentWriter {
     }
 }
 
-pub(super) fn check_free_space(dir: &Path) -> anyhow::Result<()> {
+/// Fails unless the directory can take so many bytes, and keep its reserve.
+pub(super) fn check_free_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
     let disk = rustix::fs::statvfs(dir)
         .map_err(|error| Error::Unavailable(format!("cannot use {}: {error}", dir.display())))?;
-    let needed = FREE_BYTES_MIN.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
+    let needed = bytes + FREE_BYTES_MIN.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
         let (dir, needed) = (dir.display(), size::print_rounded(needed));
         bail!(Error::Unavailable(format!(
@@ -164,7 +171,7 @@ mod tests {
             )
         };
         let header = SegmentHeader::after(1, &cut(10, &[5, 5]));
-        let mut writer = SegmentWriter::new(Location::from("unused").store().unwrap(), header, 10);
+        let mut writer = SegmentWriter::new(Location::from("unused").store().unwrap(), header, 10..=10);
         let flush = FlushCut { database: None, is_partial: false, cut: cut(25, &[7, 6]) };
         for (arrival, times, has_flush) in [
             (Arrival::Cut(cut(20, &[6, 6]), now()), &[][..], false),
