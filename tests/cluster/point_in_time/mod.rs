@@ -91,6 +91,8 @@ async fn each_kind_of_flush_is_listed_and_undone_with_the_write_before_it() {
         .await;
         assert!(!redis(&cluster, flush).await.contains('-'));
     }
+    let are_listed = async || (listed(&following.dir, "flushes").len() == 3).then_some(());
+    until("the flushes are listed", FORMS, are_listed).await;
     redis(&cluster, "SET last 1").await;
     let dir = following.stop().await;
     let listed = listed(&dir, "flushes");

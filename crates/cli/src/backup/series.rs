@@ -10,12 +10,12 @@ use raftcache_core::text::units::time::millis;
 use serde::Serialize;
 
 use super::changes::Changes;
-use super::verify::only_damage;
 use super::directory::BackupDirectory;
 use super::list::BackupState;
 use super::manifest::MANIFEST;
 use super::save_settings::{SCRIPTS_FILE, SETTINGS_FILE, SettingsCopy};
 use super::store::{BackupStore, Location};
+use super::verify::only_damage;
 use crate::exit::Error;
 use crate::interrupt;
 use crate::render::utc;
@@ -146,8 +146,10 @@ impl BackupSeries {
 
 /// Whether it is a base whose changes list a flush. A damaged one does not count.
 fn holds_flush(backup: &BackupDirectory) -> anyhow::Result<bool> {
-    let base = BackupDirectory::with_manifest(Arc::clone(backup.store()), backup.manifest().clone());
-    let flushes = Changes::of(base).and_then(|changes| changes.map(|changes| changes.flushes()).transpose());
+    let base =
+        BackupDirectory::with_manifest(Arc::clone(backup.store()), backup.manifest().clone());
+    let flushes =
+        Changes::of(base).and_then(|changes| changes.map(|changes| changes.flushes()).transpose());
     Ok(matches!(only_damage(flushes)?, Ok(Some(flushes)) if !flushes.is_empty()))
 }
 

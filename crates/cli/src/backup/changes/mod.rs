@@ -20,8 +20,8 @@ use self::segment::{Segment, SegmentHeader, SegmentName};
 use super::directory::{BackupDirectory, is_ignored};
 use super::list::BackupState;
 use super::manifest::{BASE_FILE, MANIFEST};
-use super::verify::only_damage;
 use super::store::{BackupStore, LOCK, Location};
+use super::verify::only_damage;
 use crate::exit::Error;
 
 /// The folder of the segments, in the base's directory.
@@ -96,12 +96,16 @@ impl Changes {
 
     /// The finished bases at a location and directly below it, the newest first; and an error for one whose manifest is
     /// lost.
-    pub fn bases(location: &Location) -> anyhow::Result<(Vec<BackupDirectory>, Option<anyhow::Error>)> {
+    pub fn bases(
+        location: &Location,
+    ) -> anyhow::Result<(Vec<BackupDirectory>, Option<anyhow::Error>)> {
         let (root, mut bases, mut damage) = (location.store()?, Vec::new(), None);
         let names = root.names()?.directories.into_iter().filter(|name| !is_ignored(name));
         for store in names.map(|name| root.child(&name)).chain([Arc::clone(&root)]) {
             let problem = match BackupState::of(&store)? {
-                Some(BackupState::Complete(manifest) | BackupState::Damaged(manifest, _)) if manifest.is_base() => {
+                Some(BackupState::Complete(manifest) | BackupState::Damaged(manifest, _))
+                    if manifest.is_base() =>
+                {
                     bases.push(BackupDirectory::with_manifest(store, manifest));
                     continue;
                 }
@@ -144,17 +148,26 @@ impl Changes {
         damage.map_or(Ok(()), Err)?;
         ensure!(!ranges.is_empty(), no_base(location));
         let (time, ranges) = (exact_utc(unix_ms), TimeRange::text(ranges));
-        bail!(Error::Usage(format!("{time} cannot be restored from {location}; these times can:{ranges}")))
+        bail!(Error::Usage(format!(
+            "{time} cannot be restored from {location}; these times can:{ranges}"
+        )))
     }
 
-    fn find_latest(location: &Location, bases: Vec<BackupDirectory>) -> anyhow::Result<(Changes, RestorePoint)> {
+    fn find_latest(
+        location: &Location,
+        bases: Vec<BackupDirectory>,
+    ) -> anyhow::Result<(Changes, RestorePoint)> {
         let mut bases = bases.into_iter();
         let newest = bases.next().ok_or_else(|| no_base(location))?;
         let cluster_id = &newest.manifest().cluster_id;
         // An empty replacement cluster must not stand in for the lost one.
-        if let Some(other) = bases.as_slice().iter().find(|base| base.manifest().cluster_id != *cluster_id) {
+        if let Some(other) =
+            bases.as_slice().iter().find(|base| base.manifest().cluster_id != *cluster_id)
+        {
             let (newest, other) = (newest.location(), other.location());
-            bail!(Error::Usage(format!("{newest} and {other} are of different clusters: give a time, or one of them")));
+            bail!(Error::Usage(format!(
+                "{newest} and {other} are of different clusters: give a time, or one of them"
+            )));
         }
         let mut changes = Changes::of_base(newest)?;
         changes.check_none_missing()?;
@@ -221,7 +234,8 @@ impl Changes {
     /// Skips a damaged segment that follows one with a cut after `unix_ms`.
     fn flushes_up_to(&self, unix_ms: u64) -> anyhow::Result<Vec<(FlushCut, usize)>> {
         let mut flushes = Vec::new();
-        let needed = self.usable().iter().position(|name| name.last_ms > unix_ms).unwrap_or(usize::MAX);
+        let needed =
+            self.usable().iter().position(|name| name.last_ms > unix_ms).unwrap_or(usize::MAX);
         for (at, name) in self.usable().iter().enumerate().filter(|(_, name)| name.has_flush) {
             let header = match only_damage(self.header(name))? {
                 Err(_) if at > needed => continue,

@@ -172,7 +172,10 @@ impl<W: Write> Follower<'_, '_, W> {
         let Some(newest) = self.newest_base()? else { return check_free_space(dir, 0) };
         let bytes = if for_base { newest.manifest().bytes() } else { 0 };
         // The nodes that answer tell of lost majorities, after which nothing is pruned.
-        if check_free_space(dir, bytes).is_err() && self.connections.routing().await.is_ok() && self.connections.report_losses() == 0 {
+        if check_free_space(dir, bytes).is_err()
+            && self.connections.routing().await.is_ok()
+            && self.connections.report_losses() == 0
+        {
             self.series.prune(&newest)?.pruned.iter().for_each(|base| eprintln!("pruned {base}"));
         }
         check_free_space(dir, bytes)
@@ -275,7 +278,11 @@ impl<W: Write> Follower<'_, '_, W> {
         directory.attach(BASE_FILE, &serde_json::to_vec(&base)?)?;
         let store = directory.store().child(FOLDER);
         let lock = store.lock_directory()?;
-        let writer = SegmentWriter::new(store, SegmentHeader::after(base.id, &base.cut), base.cut.unix_ms..=base.cut.unix_ms);
+        let writer = SegmentWriter::new(
+            store,
+            SegmentHeader::after(base.id, &base.cut),
+            base.cut.unix_ms..=base.cut.unix_ms,
+        );
         let mut archiver = Archiver::start(&self.connections, writer)?;
         archiver.state.is_abandoned.store(true, Ordering::Relaxed);
         let cut = copy_whole(&mut self.connections, directory, CopyMode::Base, &mut self.progress)
@@ -327,6 +334,7 @@ fn continue_changes(
         header = changes.read(last)?.header;
         header.advance();
     }
-    let last_ms = changes.segments.iter().map(|name| name.last_ms).fold(changes.base.cut.unix_ms, u64::max);
+    let last_ms =
+        changes.segments.iter().map(|name| name.last_ms).fold(changes.base.cut.unix_ms, u64::max);
     Ok((SegmentWriter::new(changes.store, header, changes.base.cut.unix_ms..=last_ms), lock))
 }

@@ -49,7 +49,11 @@ pub(super) struct SegmentWriter {
 
 impl SegmentWriter {
     /// `times_ms` go from the base to the last stored cut.
-    pub fn new(store: Arc<dyn BackupStore>, header: SegmentHeader, times_ms: RangeInclusive<u64>) -> Self {
+    pub fn new(
+        store: Arc<dyn BackupStore>,
+        header: SegmentHeader,
+        times_ms: RangeInclusive<u64>,
+    ) -> Self {
         let (since_ms, last_ms) = times_ms.into_inner();
         let (records, cuts, flushes) = Default::default();
         SegmentWriter { store, header, records, cuts, flushes, since_ms, last_ms, newest_cut: None }
@@ -171,7 +175,8 @@ mod tests {
             )
         };
         let header = SegmentHeader::after(1, &cut(10, &[5, 5]));
-        let mut writer = SegmentWriter::new(Location::from("unused").store().unwrap(), header, 10..=10);
+        let mut writer =
+            SegmentWriter::new(Location::from("unused").store().unwrap(), header, 10..=10);
         let flush = FlushCut { database: None, is_partial: false, cut: cut(25, &[7, 6]) };
         for (arrival, times, has_flush) in [
             (Arrival::Cut(cut(20, &[6, 6]), now()), &[][..], false),
