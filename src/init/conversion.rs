@@ -5,12 +5,11 @@ use std::path::Path;
 
 use raftcache_base::auth::{DEFAULT_USER, User};
 use raftcache_base::tls::PortTls;
-use raftcache_cli::cert;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::stored_users::USERS_MAX;
 use raftcache_core::text::units::size;
 use raftcache_core::types::EvictionPolicy;
-use raftcache_node::config::{read_text, setting_of_directive};
+use raftcache_node::config::setting_of_directive;
 
 use super::plan::{ADMIN_USER, Plan, Purpose, RESP_CLUSTER_PORT, RESP_PORT};
 use super::redis_conf::{self, Directive};
@@ -146,11 +145,13 @@ impl Conversion<'_> {
         if let Some(line) = lines.get(USERS_MAX) {
             return Err(line.error(format!("a cluster has at most {USERS_MAX} users")));
         }
+        let channels = self.choice("acl-pubsub-default", &["resetchannels", "allchannels"])?;
         let mut names = BTreeSet::from([ADMIN_USER.to_owned()]);
         for line in lines {
             let (name, rules) = line.exact_values()?.split_first().expect("a line has a value");
-            let user =
-                User::new(name).and_then(|user| user.with_rules(rules.iter().map(Vec::as_slice)));
+            let user = User::new(name)
+                .and_then(|user| user.with_rules([channels.as_bytes()]))
+                .and_then(|user| user.with_rules(rules.iter().map(Vec::as_slice)));
             let user = user.map_err(|why| line.error(why))?;
             let name = user.name();
             if !names.insert(name.to_owned()) {
@@ -162,6 +163,11 @@ impl Conversion<'_> {
             }
             if user.is_open() {
                 self.left.push(format!("nopass of the user {name}: it admits nobody until you run raftcache user passwd for it"));
+            }
+            if user.is_enabled() && !user.rules().contains(" &") {
+                self.carried.push(format!(
+                    "the user {name} has no channel, as from Redis 7 on; Redis 6 gave it &*"
+                ));
             }
             self.plan.users.push(user);
         }
@@ -260,23 +266,15 @@ impl Conversion<'_> {
             "tls-cert-file, tls-key-file: the nodes have a new certificate, because they also prove themselves to each \
              other with it. Add the names that clients use with --name.{trust}"
         ));
-        if verifies == "no" {
-            return Ok(());
+        // That CA may sign for a whole company, so only the operator's --ca makes the nodes trust it.
+        self.take("tls-ca-cert-file");
+        if verifies != "no" {
+            self.left.push(
+                "tls-ca-cert-file: the nodes accept only the client certificates of their own CA, because one logs in \
+                 as the user of its common name. Issue them with raftcache cert create --client, or give their CA as --ca."
+                    .to_owned(),
+            );
         }
-        let line = self.take("tls-ca-cert-file").ok_or(
-            "client certificates need tls-ca-cert-file; name their CA there, or pass --redis-tls on to go without them",
-        )?;
-        let file = line.named_file()?;
-        let (pem, _) =
-            read_text(&file).map_err(|problem| line.error(format!("{file:?} {problem}")))?;
-        self.plan.client_cas = cert::certificates_in(&pem);
-        if self.plan.client_cas.is_empty() {
-            return Err(line.error(format!("{file:?} has no certificate in PEM")));
-        }
-        self.carried.push(format!(
-            "tls-ca-cert-file: the nodes trust {file:?}. Its certificates log in as the user of their common name, and \
-             whoever has its key can pose as a node."
-        ));
         Ok(())
     }
 

@@ -73,14 +73,13 @@ fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> 
     write_new(&dir.join("haproxy.cfg"), haproxy(plan), PUBLIC)?;
     write_new(&dir.join("deploy.sh"), include_str!("deploy.sh"), OWNER_ONLY)?;
 
-    let cas = certificates.ca + &plan.client_cas;
     let of_nodes = [
         ("password", &password[..], PRIVATE),
         ("sentinel-password", &sentinel_password[..], PRIVATE),
         ("users.acl", users.as_bytes(), PRIVATE),
         ("node.crt", certificates.node.as_bytes(), PUBLIC),
         ("node.key", certificates.node_key.as_bytes(), PRIVATE),
-        ("ca.crt", cas.as_bytes(), PUBLIC),
+        ("ca.crt", certificates.ca.as_bytes(), PUBLIC),
     ];
     let named = node_toml::files(plan);
     for (host, id) in plan.hosts.iter().zip(1..) {

@@ -58,13 +58,22 @@ fi
 [ -d "$to" ] || install -d -m 755 "$to"
 [ -d "$data" ] || install -d -m 750 -o raftcache -g raftcache "$data"
 staged="$(mktemp -d "$to/.install-XXXXXX")"
-trap 'rm -rf "$staged"' EXIT
+# Without its node.toml, this run's files would only stop the installation of another cluster.
+clean_up() {
+  if ! is_installed node.toml; then
+    for file in $linked; do rm -f "$to/$file"; done
+  fi
+  rm -rf "$staged"
+}
+linked=''
+trap clean_up EXIT
 trap 'exit 1' HUP INT TERM
 chmod 755 "$staged"
 for file in $files; do
   stage "$file"
   # Unlike mv, ln fails if the name is taken.
   ln "$staged/$file" "$to/$file"
+  linked="$linked $file"
 done
 if ! is_installed node.toml; then
   stage node.toml

@@ -60,7 +60,7 @@ pub(crate) struct Args {
     /// A further name or address for the certificate, such as that of a load balancer
     #[arg(long = "name", value_name = "HOST", value_delimiter = ',', value_parser = cert::host)]
     names: Vec<String>,
-    /// Sign with ca.crt and ca.key of this directory, instead of a new CA
+    /// Sign with ca.crt and ca.key of this directory, instead of a new CA. Its certificates log in as their common name
     #[arg(long, value_name = "DIR")]
     ca: Option<PathBuf>,
 }

@@ -46,8 +46,6 @@ pub(super) struct Plan {
     /// Names in the certificate, besides the hosts.
     pub names: Vec<String>,
     pub ca_dir: Option<PathBuf>,
-    /// Further CAs of client certificates, in PEM.
-    pub client_cas: String,
     /// The password of `admin()`.
     pub password: Option<Vec<u8>>,
     pub users: Vec<User>,

@@ -133,9 +133,10 @@ def a_converted_cache_after_failures(hosts):
         assert message in hosts.shell("raftcache-cluster/deploy.sh", code=1)
         assert_equal(hosts.at(last, FILES), before)
         hosts.at(last, remedy)
-    # This one fails after the secrets are installed.
+    # This one fails after the secrets are installed, and removes them again.
     hosts.at(last, "chmod 500 /var/lib/raftcache")
     assert "cannot write in /var/lib/raftcache" in hosts.shell("raftcache-cluster/deploy.sh", code=1)
+    assert_equal(hosts.at(last, "ls -A /etc/raftcache"), "backup.env\nnode.toml\n")
     assert_equal(hosts.at(last, "chmod 750 /var/lib/raftcache; cat /etc/raftcache/node.toml"), packaged)
     hosts.shell("raftcache-cluster/deploy.sh")
     assert_equal(hosts.at(last, "cat /etc/raftcache/node.toml.packaged"), packaged)

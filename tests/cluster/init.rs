@@ -221,8 +221,8 @@ fn a_redis_conf_converts_also_as_windows_saves_it() {
 }
 
 #[test]
-fn users_and_client_certificates_come_from_the_files_that_it_names() {
-    let conf = b"include conf.d/*.conf\naclfile 'C:\\absent\\users.acl'\nrequirepass old\n";
+fn users_and_the_choice_of_tls_come_from_the_files_that_it_names() {
+    let conf = b"include conf.d/*.conf\naclfile 'C:\\absent\\users.acl'\nrequirepass old\nacl-pubsub-default allchannels";
     let scratch = Scratch::with(&[
         ("redis.conf", conf),
         ("conf.d/tls.conf", b"port 0\ntls-port 6379\ntls-ca-cert-file ../old/ca.crt\n"),
@@ -234,15 +234,15 @@ fn users_and_client_certificates_come_from_the_files_that_it_names() {
     let users = scratch.read(&format!("{NODE}/users.acl"));
     assert_has(
         &users,
-        &["user default off", "user shop on #", "~shop:*", "user raftcache-admin on #"],
+        &["user default off", "user shop on #", "~shop:* &*", "user raftcache-admin on #"],
     );
     assert!(!users.contains("hunter2"));
     assert_has(&scratch.settings(NODE), &["resp = \"mutual\""]);
     let cas = ["raftcache-cluster/ca.crt", "old/ca.crt"].map(|name| scratch.read(name));
-    assert_eq!(scratch.read(&format!("{NODE}/ca.crt")), cas.concat());
+    assert_eq!(scratch.read(&format!("{NODE}/ca.crt")), cas[0], "only --ca widens the trust");
 
     scratch.convert("--cache --ca old --dir signed", 0);
-    assert_eq!(scratch.read("signed/ca.crt"), cas[1]);
+    assert_eq!(scratch.read("signed/nodes/10.0.0.1/ca.crt"), cas[1]);
     assert!(!scratch.path("signed/ca.key").exists());
 }
 
@@ -260,7 +260,6 @@ fn a_line_that_cannot_be_carried_over_is_named_without_its_password() {
         (b"user shop on\nuser shop off", "line 2: user: the name shop is taken"),
         (b"aclfile absent.acl", "cannot find"),
         (b"include redis.conf", "includes itself"),
-        (b"tls-port 6380", "tls-ca-cert-file"),
         (b"sentinel monitor mymaster 10.0.0.1 6379 2", "file of a Sentinel"),
         (b"# port 6379", "no directive"),
     ] {

@@ -304,7 +304,7 @@ pub fn issue_for_cluster(
 }
 
 /// The certificates of a PEM text alone. A private key may stand beside them, and must not be handed out.
-pub fn certificates_in(pem: &str) -> String {
+fn certificates_in(pem: &str) -> String {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let bodies = pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));

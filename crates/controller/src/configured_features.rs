@@ -47,12 +47,14 @@ impl Controller {
             let attempt = Box::pin(async {
                 // The table of a node that has just started may be outdated.
                 let table = self.current_table(deadline).await?;
-                match is_off(&table) {
-                    true => {
-                        self.propose_for_table(ClusterCommand::Reconfigure(change), deadline).await
-                    }
-                    false => Ok(table),
+                if !is_off(&table) {
+                    return Ok(table);
                 }
+                tracing::info!(
+                    ?change,
+                    "turning on a feature of the cluster, as this node's settings ask"
+                );
+                self.propose_for_table(ClusterCommand::Reconfigure(change), deadline).await
             });
             let Err(error) = attempt.await else { return };
             tracing::debug!(%error, ?change, "cannot apply a setting to the cluster; will retry");

@@ -71,7 +71,8 @@ section! {
         /// Allowed: `at-most-once`, `at-least-once`.
         pop_delivery: PopDelivery = PopDelivery::AtMostOnce;
         /// The classes of [keyspace notifications](docs/guide/pubsub.md#receive-keyspace-notifications), such as `Ex`. A starting node gives them to a
-        /// cluster that has none. To change them later, use `CONFIG SET`. Allowed: letters as in Redis.
+        /// cluster that has none, also after a `CONFIG SET` has turned them off. `CONFIG SET` changes them.
+        /// Allowed: letters as in Redis.
         #[serde(serialize_with = "print_events", deserialize_with = "parse_events")]
         notify_keyspace_events: KeyspaceEvents = KeyspaceEvents::default();
         /// After a node is unreachable for this time, the cluster moves its replicas to other nodes, if there are
