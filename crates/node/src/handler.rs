@@ -69,10 +69,7 @@ impl Handler for PeerHandler {
                 self.service.busy_shards().on_announced(group);
                 Box::pin(std::future::ready(Ok(Bytes::new())))
             }
-            FrameKind::Clock => {
-                let answer = self.host.cluster_clock.answer();
-                Box::pin(async move { Ok(answer) })
-            }
+            FrameKind::Clock => Box::pin(std::future::ready(Ok(self.host.cluster_clock.answer()))),
             FrameKind::WaitCheck | FrameKind::WaitNotices | FrameKind::WaitRenewals => {
                 let waiters = self.service.waiters().expect("a node's service has waiters");
                 waiters.handle(from, group, kind, payload)

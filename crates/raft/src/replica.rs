@@ -317,14 +317,12 @@ impl<M: StateMachine> Replica<M> {
             let compact = || {
                 let (raft, context, machine) =
                     (raft.clone(), context.clone(), Arc::clone(&machine));
-                compactor::run(
-                    raft,
-                    context,
-                    machine,
-                    log_bytes,
-                    Arc::clone(&builds),
-                    backups.clone(),
-                )
+                let (builds, backups) = (Arc::clone(&builds), backups.clone());
+                async move {
+                    let Err(stopped) =
+                        compactor::run(raft, context, machine, log_bytes, builds, backups).await;
+                    tracing::debug!(%stopped, "the compactor ends with Raft");
+                }
             };
             let compact = machine.between_long_entries(task::restarted("compactor", compact));
             cancel.run_until_cancelled(compact).await;

@@ -131,14 +131,13 @@ impl<G: LocalGroup> Service<G> {
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
         let broker =
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
-        let (wire, users) = (Arc::clone(&transport), parts.control.users());
+        let (wire, users, busy) = (Arc::clone(&transport), parts.control.users(), Arc::default());
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
         let waiters = Waiters::new(node, router.clone(), &transport, &users, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let replica_counter = ReplicaCounter::new(node, router.clone(), &transport);
         let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
-        let (learner, busy) = (Arc::clone(&router), Arc::<BusyShards>::default());
-        let replicas = router.registry().clone();
+        let (learner, replicas) = (Arc::clone(&router), router.registry().clone());
         let forwarder = Forwarder::new(Links {
             node,
             transport: Arc::clone(&transport),

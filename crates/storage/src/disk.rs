@@ -326,8 +326,7 @@ impl Disk for RealDisk {
     fn drop_cached(&self, dir: &Path) -> io::Result<()> {
         each_file(dir, &mut |path| {
             let file = with_path(path, File::open(path))?;
-            let advice = rustix::fs::Advice::DontNeed;
-            with_path(path, rustix::fs::fadvise(&file, 0, None, advice).map_err(io::Error::from))
+            with_path(path, crate::page_cache::drop_pages(&file))
         })
     }
 

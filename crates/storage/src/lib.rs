@@ -15,6 +15,7 @@ pub mod fuzzing;
 pub mod health;
 pub mod identity;
 pub mod metrics;
+mod page_cache;
 pub mod replicas_started;
 pub mod scratch_file;
 pub mod set_aside;

@@ -10,7 +10,8 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use bytes::Bytes;
-use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
+
+use crate::page_cache;
 
 /// Alignment of the addresses, offsets and lengths of direct I/O.
 const BLOCK_BYTES: usize = 4096;
@@ -38,10 +39,7 @@ impl RealScratchFile {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
-        let is_direct = fcntl_setfl(&file, OFlags::DIRECT).is_ok();
-        if !is_direct {
-            fadvise(&file, 0, None, Advice::Random)?;
-        }
+        let is_direct = page_cache::bypass(&file)?;
         Ok(RealScratchFile { file, is_direct })
     }
 }
@@ -72,7 +70,7 @@ impl ScratchFile for RealScratchFile {
         self.file.write_all_at(blocks, offset)?;
         if !self.is_direct {
             self.file.sync_data()?;
-            fadvise(&self.file, 0, None, Advice::DontNeed)?;
+            page_cache::drop_pages(&self.file)?;
         }
         Ok(())
     }
@@ -87,7 +85,7 @@ impl ScratchFile for RealScratchFile {
         let blocks = blocks(buffer, skipped + len);
         self.file.read_exact_at(blocks, offset - skipped as u64)?;
         if !self.is_direct {
-            fadvise(&self.file, 0, None, Advice::DontNeed)?;
+            page_cache::drop_pages(&self.file)?;
         }
         Ok(&blocks[skipped..][..len])
     }

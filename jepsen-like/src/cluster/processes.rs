@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::proxy::Proxy;
 use super::{ClientSettings, Cuts, Impairment, Node, Reset, SlowDisk};
@@ -497,8 +497,7 @@ impl Processes {
 
     /// Nothing can be written to files by a node any more, or again.
     pub(super) fn fill_disk(&mut self, at: usize, full: bool) -> anyhow::Result<()> {
-        let limit = Rlimit { current: full.then_some(0), maximum: None };
-        prlimit(Some(self.process(at)?), Resource::Fsize, limit)
+        limit_file_size(self.process(at)?, full.then_some(0))
             .with_context(|| format!("the limit for files of {}", self.members[at].node.name))?;
         self.members[at].full = full;
         Ok(())
@@ -557,6 +556,18 @@ impl Processes {
         }
         Ok(())
     }
+}
+
+#[cfg(target_os = "linux")]
+fn limit_file_size(process: Pid, bytes: Option<u64>) -> anyhow::Result<()> {
+    use rustix::process::{Resource, Rlimit, prlimit};
+    prlimit(Some(process), Resource::Fsize, Rlimit { current: bytes, maximum: None })?;
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_file_size(_process: Pid, _bytes: Option<u64>) -> anyhow::Result<()> {
+    anyhow::bail!("the fault `disk` needs Linux, which can change the limits of another process")
 }
 
 #[cfg(test)]

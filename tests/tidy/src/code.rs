@@ -26,7 +26,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
         &[
             &["runtime"],
             &["byte_budget"],
-            &["spare_memory", "script_memory", "script_calls"],
+            &["spare_memory", "script_memory", "script_calls", "log_backup"],
             &["metrics"],
             &["reply_budget", "tls", "auth", "diagnostics", "trace"],
             &["transport"],

@@ -6,6 +6,7 @@
 //! A log in memory alone needs no snapshot file. So it is also trimmed to a small reserve once every member has applied it.
 //! Before it would spill, it is trimmed past the members that are down.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -187,7 +188,7 @@ async fn compact_all<M: StateMachine>(
     raft.trigger().purge_log(index.min(context.purge_limit().unwrap_or(index))).await
 }
 
-/// Runs until dropped.
+/// Runs until dropped, or until Raft stops.
 pub async fn run<M: StateMachine>(
     raft: Raft<TypeConfig, StateStore<M>>,
     context: NetworkContext,
@@ -195,7 +196,7 @@ pub async fn run<M: StateMachine>(
     log_bytes: u64,
     builds: Arc<BuildStatus>,
     backups: BackupRetention,
-) {
+) -> Result<Infallible, Fatal<TypeConfig>> {
     let log = context.log.clone();
     let mut purger = Purger::new(&raft, &context);
     // Log size of the next check, while followers need the whole log.
@@ -213,28 +214,23 @@ pub async fn run<M: StateMachine>(
         let trim_point = tokio::select! {
             biased;
             () = builds.compaction_wanted.notified() => {
-                if compact_all(&raft, &context, &machine, &builds).await.is_err() {
-                    return;
-                }
+                compact_all(&raft, &context, &machine, &builds).await?;
                 continue;
             }
             () = log.grown_over(due.max(next_check)) => None,
             Some(point) = trim_points.next() => point,
-            _ = purger.release() => return,
+            stopped = purger.release() => return Err(stopped),
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
         };
-        if let Some(index) = trim_point.filter(|index| *index > log.purged_index())
-            && trim(&raft, log.purged_index(), index, &builds).await.is_err()
-        {
-            return;
+        if let Some(index) = trim_point.filter(|index| *index > log.purged_index()) {
+            trim(&raft, log.purged_index(), index, &builds).await?;
         }
         let (live, applied) =
             (budgeted(machine.live_bytes()), machine.applied().map(|id| id.index));
         let limits = (applied, backups.stored_index(&log));
-        let Ok(next) = purge_early(&raft, &context, limits, &builds).await else { return };
+        next_check = purge_early(&raft, &context, limits, &builds).await?;
         let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
-        next_check = next;
         purger.set_urgent(bytes > threshold.max(kept_max));
         if bytes <= threshold {
             continue;
@@ -246,22 +242,15 @@ pub async fn run<M: StateMachine>(
         }
         let kept = kept(threshold, log.is_durable());
         if let Some(index) = covered_by_last_snapshot(&raft, &log, kept, threshold) {
-            if purger.purge(index).await.is_err() {
-                return;
-            }
+            purger.purge(index).await?;
             continue;
         }
         // Any newer snapshot frees some of the log, also one that a backup has begun earlier.
         let wanted = applied.min(Some(last_snapshot(&raft).map_or(0, |index| index + 1)));
         let snapshot = pin!(snapshot_past(&raft, wanted, &builds, build_allowance(live)));
-        let Ok(snapshot) = purger.release_during(snapshot).await else { return };
-        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
-            && purger
-                .purge(candidate.min(snapshot).min(backups.purge_limit(&log, threshold)))
-                .await
-                .is_err()
-        {
-            return;
+        let snapshot = purger.release_during(snapshot).await?;
+        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept)) {
+            purger.purge(candidate.min(snapshot).min(backups.purge_limit(&log, threshold))).await?;
         }
     }
 }
