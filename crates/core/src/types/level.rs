@@ -391,6 +391,7 @@ mod tests {
         (5, Level::has_swaps_by_database),
         (5, Level::has_brief_metadata),
         (5, Level::has_run_times),
+        (5, Level::has_cuts),
     ];
 
     #[test]
