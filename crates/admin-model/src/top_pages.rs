@@ -63,7 +63,7 @@ pub struct TopMemoryPage {
     pub total: MemoryHeld,
     pub keys: Vec<TopKey>,
     pub prefixes: Vec<TopPrefix>,
-    /// Their keys are not counted.
+    /// Some or all of their keys are not counted.
     pub missing_shards: Vec<ShardId>,
     /// Other replicas stand in for theirs, unless `missing_shards` says otherwise.
     pub missing_nodes: Vec<MissingNode>,

@@ -92,14 +92,16 @@ impl Handler for PeerHandler {
             FrameKind::MoveProgress => {
                 Box::pin(std::future::ready(Ok(self.move_alarm.progress().report())))
             }
-            FrameKind::Status if payload.starts_with(TOP_TAG) => self.top(payload),
-            FrameKind::Status => Box::pin(std::future::ready(self.status(&payload))),
+            FrameKind::Status => self.serve_status(payload),
         }
     }
 }
 
 impl PeerHandler {
-    fn top(&self, payload: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+    fn serve_status(&self, payload: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        if !payload.starts_with(TOP_TAG) {
+            return Box::pin(std::future::ready(self.status(&payload)));
+        }
         let service = std::sync::Arc::clone(&self.service);
         Box::pin(async move { service.serve_top(&payload[TOP_TAG.len()..]).await })
     }

@@ -135,7 +135,6 @@ impl<G: LocalGroup> Service<G> {
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
         let waiters = Waiters::new(node, router.clone(), &transport, &users, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
-        let replica_counter = ReplicaCounter::new(node, router.clone(), &transport);
         let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
         let (learner, replicas) = (Arc::clone(&router), router.registry().clone());
         let forwarder = Forwarder::new(Links {
@@ -154,6 +153,7 @@ impl<G: LocalGroup> Service<G> {
             waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
         let inner = Inner {
+            replica_counter: ReplicaCounter::new(node, router.clone(), &transport),
             admission: Admission::new(options.admission, raft.queue_delay_interval, &metrics),
             batch_queue: BatchQueue::new(&options.admission, raft.queue_delay_target),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
@@ -186,7 +186,6 @@ impl<G: LocalGroup> Service<G> {
             broker,
             waiters,
             feed,
-            replica_counter,
             metrics: Arc::clone(&metrics),
             key_census: KeyCensus::default(),
             backing_up: Arc::default(),

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::ops::AddAssign;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -108,7 +108,7 @@ pub trait EffortSource: Send + Sync {
     fn collect(&self);
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Period {
     began: Instant,
     commands: Heaviest<&'static str, Effort>,
@@ -119,8 +119,8 @@ struct Period {
 #[derive(Debug)]
 pub struct TimeLedger {
     started: Instant,
-    /// Oldest first. parking_lot: held for one batch of additions, or one report.
-    periods: Mutex<VecDeque<Period>>,
+    /// Oldest first. parking_lot: held for one batch of additions, or a copy of the pointers.
+    periods: Mutex<VecDeque<Arc<Period>>>,
     /// parking_lot: held for a copy.
     sources: Mutex<Vec<Weak<dyn EffortSource>>>,
 }
@@ -131,7 +131,7 @@ impl Default for TimeLedger {
     }
 }
 
-fn forget_old(periods: &mut VecDeque<Period>, at: Instant) {
+fn forget_old(periods: &mut VecDeque<Arc<Period>>, at: Instant) {
     while periods.pop_front_if(|oldest| oldest.began + PERIOD + WINDOW <= at).is_some() {}
 }
 
@@ -153,9 +153,9 @@ impl TimeLedger {
         if periods.back().is_none_or(|last| last.began + PERIOD <= at) {
             forget_old(&mut periods, at);
             let (commands, scripts, clients) = Default::default();
-            periods.push_back(Period { began: at, commands, scripts, clients });
+            periods.push_back(Arc::new(Period { began: at, commands, scripts, clients }));
         }
-        add(periods.back_mut().expect("a period was just added"));
+        add(Arc::make_mut(periods.back_mut().expect("a period was just added")));
     }
 
     /// Counts requests that have ended by `at`, once by command and once by client.
@@ -184,7 +184,7 @@ impl TimeLedger {
 
     pub fn report(&self) -> TimeReport {
         self.collect();
-        let (mut periods, at) = (self.periods.lock(), now());
+        let (mut periods, at) = (self.periods.lock().clone(), now());
         forget_old(&mut periods, at);
         let oldest = periods.front().map_or(Duration::ZERO, |oldest| at - oldest.began);
         let window = oldest.max(WINDOW).min(at - self.started);
@@ -199,7 +199,7 @@ impl TimeLedger {
 }
 
 fn top_of<K: Ord + Clone>(
-    periods: &VecDeque<Period>,
+    periods: &VecDeque<Arc<Period>>,
     table: impl Fn(&Period) -> &Heaviest<K, Effort>,
 ) -> Vec<(K, Effort)> {
     let mut rows = ranked(periods.iter().flat_map(|period| table(period).iter()));

@@ -16,12 +16,14 @@ use raftcache_core::text::units::time;
 use raftcache_core::types::NodeId;
 
 use super::stages::{StageTimes, Wait, WaitKind, micros};
-use crate::runtime::clock::Instant;
+use crate::runtime::clock::{Instant, now};
 
 /// Upper bound of `slowlog.entries_max`.
 pub const SLOW_ENTRIES_MAX: usize = 10_000;
 /// Bytes that are kept of a key, as of an argument in Redis.
 const TEXT_BYTES_MAX: usize = 128;
+/// For so long, a listing prefers a cause to newer entries.
+const CAUSE_RECENT: Duration = Duration::from_secs(60 * 60);
 
 section! {
     /// The slow log: section `slowlog`.
@@ -177,12 +179,21 @@ impl SlowLog {
         ring.next_id += 1;
     }
 
-    /// The newest causes and waiters, as `causes_first` divides `count`. Newest first.
+    /// The newest entry, whose id monitors poll, then recent causes as `causes_first` allows, then the newest others.
+    /// Sorted newest first.
     pub fn newest(&self, count: usize) -> Vec<SlowEntry> {
-        let ring = self.ring.lock();
-        let (causes, waiters) = causes_first(count, ring.causes.len(), ring.waiters.len());
-        let entries = ring.causes.iter().take(causes).chain(ring.waiters.iter().take(waiters));
-        let mut entries = Vec::from_iter(entries.cloned());
+        let (ring, at) = (self.ring.lock(), now());
+        let is_recent = |(_, cause): &&SlowEntry| at < cause.summary.ended + CAUSE_RECENT;
+        let recent = ring.causes.iter().take_while(is_recent).count();
+        let (preferred, _) = causes_first(count, recent, ring.waiters.len());
+        let causes = ring.causes.iter().take(count).enumerate();
+        let causes = causes.map(|(place, entry)| (place >= preferred, entry));
+        let waiters = ring.waiters.iter().take(count).map(|entry| (true, entry));
+        let mut ranked = Vec::from_iter(causes.chain(waiters));
+        let newest = ranked.iter().map(|(_, (id, _))| *id).max();
+        ranked.sort_by_key(|(is_other, (id, _))| (Some(*id) != newest, *is_other, Reverse(*id)));
+        let mut entries =
+            Vec::from_iter(ranked.into_iter().take(count).map(|(_, entry)| entry.clone()));
         drop(ring);
         entries.sort_by_key(|(id, _)| Reverse(*id));
         entries

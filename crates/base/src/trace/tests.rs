@@ -75,8 +75,8 @@ fn stages_add_up_to_the_duration_whatever_the_peer_says() {
     assert_eq!(stages(ServedTimes([u32::MAX; 8])), format!("{here} batch_wait=94 "));
 }
 
-#[test]
-fn waiters_displace_no_cause_from_three_quarters_of_the_log() {
+#[tokio::test(start_paused = true)]
+async fn waiters_displace_no_cause_from_three_quarters_of_the_log() {
     let (tracer, arrived) = (tracer("", 0), now());
     let push = |command, ran_ns| {
         let summary = RequestSummary {
@@ -109,10 +109,12 @@ fn waiters_displace_no_cause_from_three_quarters_of_the_log() {
     };
     push("eval", 10_000_000);
     (0..1_000).for_each(|_| push("set", 9_999_000));
-    assert_eq!([listed(1), listed(10), listed(usize::MAX)], [(1, 0), (1, 9), (1, 127)]);
+    assert_eq!([listed(1), listed(10), listed(usize::MAX)], [(0, 1), (1, 9), (1, 127)]);
     (0..1_000).for_each(|_| push("eval", 10_000_000));
     (0..1_000).for_each(|_| push("set", 0));
     assert_eq!([listed(10), listed(usize::MAX)], [(8, 2), (96, 32)]);
+    tokio::time::advance(Duration::from_secs(2 * 60 * 60)).await;
+    assert_eq!([listed(10), listed(usize::MAX)], [(0, 10), (96, 32)]);
 }
 
 #[tokio::test]

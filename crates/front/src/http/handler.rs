@@ -24,6 +24,8 @@ use crate::front_end::{Checked, FrontEnd};
 
 /// Callers that ask the other nodes at the same time; the next is refused.
 pub(super) const GATHERS_MAX: usize = 8;
+/// Callers that wait for a walk of all keys. It can take minutes, so they take no permit of the others.
+pub(super) const WALKS_MAX: usize = 4;
 
 pub(super) struct Http {
     pub(super) front: FrontEnd,
@@ -33,6 +35,7 @@ pub(super) struct Http {
     pub(super) bodies: Bodies,
     /// How many may ask the whole cluster at the same time.
     pub(super) gathers: Semaphore,
+    pub(super) walks: Semaphore,
     pub(super) refused_gathers: IntCounter,
 }
 
@@ -51,6 +54,7 @@ impl Http {
             scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
             bodies: Bodies::new(&limits.clients, metrics),
             gathers: Semaphore::new(GATHERS_MAX),
+            walks: Semaphore::new(WALKS_MAX),
             refused_gathers: metrics.refused.with_label_values(&["cluster_status"]),
         }
     }

@@ -108,7 +108,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether this replica votes, by its own log. One that does not yet may show next to nothing.
-    pub(crate) fn votes(&self) -> bool {
+    pub fn votes(&self) -> bool {
         let metrics = self.inner.raft.server_metrics();
         let seen = metrics.borrow_watched();
         let sets = seen.membership_config.membership().get_joint_config();

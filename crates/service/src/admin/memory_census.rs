@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 use raftcache_base::metrics::heaviest::{Heaviest, Weight, ranked};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::keyspace::{EntryId, EntryRef};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::database::split_stored_key;
 use raftcache_core::types::{KeyType, ShardId};
 use raftcache_raft::replica::Replica;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout_at;
 
 /// The most rows of a list of `raftcache top`.
 pub const TOP_ROWS_MAX: usize = 100;
@@ -149,10 +151,14 @@ impl Tally {
     }
 }
 
-/// Visits every key of a replica.
-pub(super) async fn walk(shard: ShardId, replica: &Replica<Machine>) -> MemoryReport {
+/// Visits every key of a replica. After `deadline` it reports what it has found, without naming the shard as walked.
+pub(super) async fn walk(
+    shard: ShardId,
+    replica: &Replica<Machine>,
+    deadline: Instant,
+) -> MemoryReport {
     let (mut tally, mut next) = (Tally::default(), Some(0));
-    while let Some(first) = next {
+    while let Some(first) = next.filter(|_| now() < deadline) {
         let step = replica.try_with_machine(|machine| {
             let end = machine.places().min(EntryId::saturating_add(first, STEP_IDS));
             machine.served_entries(first..end).for_each(|entry| tally.add(shard, entry));
@@ -160,13 +166,15 @@ pub(super) async fn walk(shard: ShardId, replica: &Replica<Machine>) -> MemoryRe
         });
         match step {
             Some(end) => next = end,
-            None => replica.machine_free().await,
+            None if timeout_at(deadline, replica.machine_free()).await.is_err() => break,
+            None => {}
         }
         tokio::task::yield_now().await;
     }
     let prefixes = tally.prefixes.iter().map(|(name, sum)| ((name[0], name[1..].to_vec()), sum));
     let prefixes = prefixes.collect();
-    MemoryReport { shards: [shard].into(), total: tally.total, keys: tally.keys, prefixes }
+    let shards = BTreeSet::from_iter(next.is_none().then_some(shard));
+    MemoryReport { shards, total: tally.total, keys: tally.keys, prefixes }
 }
 
 #[cfg(test)]

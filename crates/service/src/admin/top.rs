@@ -13,7 +13,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use super::memory_census::{MemoryReport, walk};
 use crate::execute::Inner;
@@ -22,7 +22,7 @@ use crate::routing::local_group::LocalGroup;
 /// Begins the payload of a status frame. A `TopQuestion` in JSON follows.
 pub const TOP_TAG: &[u8] = b"top";
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node reports the shards that it has finished by then.
+/// A node reports what it has found by then.
 const WALK_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ impl<G: LocalGroup> Inner<G> {
             match answer {
                 Ok(report) => {
                     let reason =
-                        format!("a replica does not run, or its walk took over {WALK_TIMEOUT:?}");
+                        format!("a replica is not ready, or its walk took over {WALK_TIMEOUT:?}");
                     missing
                         .extend((report.shards != shards).then_some(MissingNode { node, reason }));
                     all.add(report);
@@ -125,18 +125,16 @@ impl<G: LocalGroup> Inner<G> {
                 top_memory: None,
             };
         };
-        let mut report = MemoryReport::default();
-        let walks = async {
-            for shard in shards {
-                let local = self.dispatcher.router.registry().get(GroupId::of_shard(shard));
-                if let Some(group) = local.and_then(LocalGroup::into_shard_group) {
-                    let _turn = self.walking.lock().await;
-                    report.add(walk(shard, group.replica()).await);
-                }
+        let (mut report, deadline) = (MemoryReport::default(), now() + WALK_TIMEOUT);
+        for shard in shards {
+            let local = self.dispatcher.router.registry().get(GroupId::of_shard(shard));
+            // A learner may still be receiving its copy.
+            if let Some(group) = local.and_then(LocalGroup::into_shard_group)
+                && group.replica().votes()
+                && let Ok(_turn) = timeout_at(deadline, self.walking.lock()).await
+            {
+                report.add(walk(shard, group.replica(), deadline).await);
             }
-        };
-        if timeout(WALK_TIMEOUT, walks).await.is_err() {
-            tracing::debug!("the walk of the keys has timed out, and its report is partial");
         }
         TopAnswer { top_time: None, top_memory: Some(report) }
     }

@@ -55,17 +55,8 @@ pub fn forward_frames() -> Target {
         [&[0][..], &frame.encode()].concat()
     };
     let answers = |results| {
-        [
-            &[1][..],
-            &forward::Response {
-                epoch,
-                results,
-                times: Some(Default::default()),
-                ran: Some(Default::default()),
-            }
-            .encode(),
-        ]
-        .concat()
+        let (times, ran) = (Some(Default::default()), Some(Default::default()));
+        [&[1][..], &forward::Response { epoch, results, times, ran }.encode()].concat()
     };
     let reads = |consistency| forward::Operations::Reads { consistency, queries: queries() };
     let key = Bytes::from_static(b"key");

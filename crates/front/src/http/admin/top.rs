@@ -9,11 +9,11 @@ use raftcache_admin_model::{
     TopTimePage,
 };
 use raftcache_base::metrics::time_ledger::{ClientLabel, Effort, ScriptLabel, keep_top};
-use raftcache_core::types::Error;
+use raftcache_core::types::{Error, Resource};
 use raftcache_service::{KeyBytes, LargeKey, TOP_ROWS_MAX};
 
 use crate::admin::hot_keys_page::escaped;
-use crate::http::handler::{Http, Shared, respond};
+use crate::http::handler::{Http, Shared, WALKS_MAX, respond};
 use crate::http::request::head::RequestHead;
 use crate::http::request::path::Parameters;
 use crate::validate;
@@ -94,7 +94,11 @@ fn key_row(LargeKey { database, start, key_bytes, key_type, shard, bytes }: Larg
 }
 
 async fn memory_page(http: &Http, head: &RequestHead) -> Result<TopMemoryPage, Error> {
-    let (count, _permit) = (count(head)?, http.admit_gather()?);
+    let count = count(head)?;
+    let _permit = http.walks.try_acquire().map_err(|_| {
+        http.refused_gathers.inc();
+        Error::exhausted(Resource::StatusCallers, WALKS_MAX)
+    })?;
     let table = http.admin.table();
     let (report, missing_nodes) = http.admin.top_memory().await;
     let held = |KeyBytes { keys, bytes }| MemoryHeld { keys, bytes };

@@ -29,11 +29,10 @@ impl EffortCollector {
 
 impl EffortSource for EffortCollector {
     fn collect(&self) {
-        let (commands, clients) = {
-            let mut departed = self.clients.departed.lock();
-            self.clients.by_id.lock().values().for_each(|client| departed.take_usage(client));
-            std::mem::take(&mut departed.uncollected)
-        };
+        // One client at a time, so that others can connect and leave meanwhile.
+        let connected = Vec::from_iter(self.clients.by_id.lock().values().cloned());
+        connected.iter().for_each(|client| self.clients.departed.lock().take_usage(client));
+        let (commands, clients) = std::mem::take(&mut self.clients.departed.lock().uncollected);
         let (commands, own) = (commands.sorted(), self.metrics.of::<FrontMetrics>());
         for (name, calls) in &commands {
             let (label, effort) = (&[*name], calls.effort());
