@@ -55,7 +55,7 @@ pub enum FaultKind {
 impl FaultKind {
     /// The cluster serves, and survives failures, as it would without the fault.
     pub fn is_advisory(self) -> bool {
-        matches!(self, Self::MemoryLow | Self::CpuBusy)
+        matches!(self, Self::ClocksDisagree | Self::MemoryLow | Self::CpuBusy)
     }
 
     /// The fault can take replicas out of their quorums.
