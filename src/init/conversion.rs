@@ -66,7 +66,8 @@ pub(super) fn convert(file: &Path, plan: &mut Plan) -> Result<String, String> {
     conversion.explain_rest();
     let list = |lines: &[String]| String::from_iter(lines.iter().map(|line| wrap(line)));
     let (carried, left) = (list(&conversion.carried), list(&conversion.left));
-    Ok(format!("Carried over from {}:\n{carried}\nLeft:\n{left}\n", file.display()))
+    let left = if left.is_empty() { left } else { format!("Left:\n{left}\n") };
+    Ok(format!("Carried over from {}:\n{carried}\n{left}", file.display()))
 }
 
 fn wrap(line: &str) -> String {

@@ -446,5 +446,8 @@ async fn nothing_is_pruned_until_a_loss_is_acknowledged() {
     raftcache(&cluster, 0, &["alarm", "ack", "--all"]);
     let is_acknowledged = async || cluster.status(0).await.table.alarms.is_empty().then_some(());
     until("the alarm is gone", FORMS, is_acknowledged).await;
+    // The only backup with keys is spared until the cache has some again.
+    assert_eq!(backups_after_create(&cluster), 2);
+    fill(&connect(&cluster).await, 1).await;
     assert_eq!(backups_after_create(&cluster), 1);
 }

@@ -133,7 +133,7 @@ async fn assert_selection(cluster: &ProcessCluster, dir: &Path, time: &Value) {
 }
 
 fn assert_refusals(cluster: &ProcessCluster, dir: &Path) {
-    let (from, to) = times(dir)[0];
+    let (from, to) = (times(dir)[0].0, times(dir).last().unwrap().1);
     let refused = |time: u64| {
         let output = ask(
             cluster,

@@ -99,7 +99,7 @@ impl BackupDirectory {
             None if store.names()?.directories.is_empty() => format!("there is no {MANIFEST}"),
             None => {
                 format!(
-                    "there is no {MANIFEST}; raftcache backup list shows the backups and times below it"
+                    "there is no {MANIFEST}; raftcache backup list shows the backups below it, and the times for --until"
                 )
             }
         };

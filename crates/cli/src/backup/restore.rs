@@ -163,6 +163,9 @@ impl Restored {
         text += &self
             .until_unix_ms
             .map_or("\n".to_owned(), |unix_ms| format!(" as of {}\n", exact_utc(unix_ms)));
+        if written + present + expired + refused + locks == 0 {
+            text += "the backup has no key, or none that --match and --database choose\n";
+        }
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
         }

@@ -27,7 +27,9 @@ use crate::exit::Error;
 /// The folder of the segments, in the base's directory.
 pub(super) const FOLDER: &str = "changes";
 /// Two cuts that are further apart have times between them that cannot be restored.
-const CUT_DISTANCE_MS_MAX: u64 = 10_000;
+const CUT_DISTANCE_MS_MAX: u64 = 5_000;
+/// A cut that is further before the wanted time gets a warning.
+const CUT_DISTANCE_MS_USUAL: u64 = 2_000;
 /// The parts of one cluster client's flush come within this time. Each may wait a second for its cut.
 const PARTIAL_FLUSHES_MS: u64 = 3_000;
 
@@ -140,7 +142,10 @@ impl Changes {
                 Ok(changes.point(unix_ms)?.map(|point| (changes, point)))
             });
             match found {
-                Ok(Some(found)) => return Ok(found),
+                Ok(Some((changes, point))) => {
+                    warn_of_distance(point.cut.unix_ms, unix_ms);
+                    return Ok((changes, point));
+                }
                 Ok(None) => {}
                 Err(error) => damage = damage.or(Some(error)),
             }
@@ -308,6 +313,15 @@ impl Changes {
 
     pub fn read(&self, name: &SegmentName) -> anyhow::Result<Segment> {
         segment::read(&self.store, name, self.base.id)
+    }
+}
+
+fn warn_of_distance(cut_ms: u64, wanted_ms: u64) {
+    if wanted_ms - cut_ms > CUT_DISTANCE_MS_USUAL {
+        let (cut, wanted) = (exact_utc(cut_ms), exact_utc(wanted_ms));
+        eprintln!(
+            "warning: no instant is stored between {cut} and {wanted}, so the writes of that time are left out"
+        );
     }
 }
 

@@ -18,7 +18,6 @@ use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::Level;
-use tokio::time::sleep;
 
 use self::archiver::Archiver;
 use self::cluster_reader::Gap;
@@ -132,10 +131,13 @@ pub async fn run_follow(
         }
         let pause = (2 * follower.pause).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         follower.pause = pause;
-        let pausing = async {
-            sleep(pause).await;
-            Ok(())
-        };
+        // The nodes keep the changes only for a while, so freed space ends the pause.
+        let lacks_space =
+            || location.directory().is_some_and(|dir| check_free_space(dir, 0).is_err());
+        let (until, lacked_space) = (now() + pause, lacks_space());
+        let pausing = poll_until(RETRY_PAUSE_MIN, async |_| {
+            Ok((now() >= until || lacked_space && !lacks_space()).then_some(()))
+        });
         if unless_interrupted(pausing).await.is_err() {
             return follower.stop();
         }
@@ -310,7 +312,10 @@ impl<W: Write> Follower<'_, '_, W> {
     }
 
     fn stop(mut self) -> anyhow::Result<ExitCode> {
-        let Some(mut base) = self.current.take() else { return Ok(ExitCode::SUCCESS) };
+        let Some(mut base) = self.current.take() else {
+            let text = "stopped before the present was stored; raftcache backup list shows the times that are";
+            bail!(Error::Unavailable(text.to_owned()));
+        };
         base.archiver.stop()?;
         let stored_ms = base.archiver.state.stored_ms.load(Ordering::Relaxed);
         if stored_ms > 0 {
