@@ -18,6 +18,8 @@ use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
 const WHAT: &str = "wait frame";
 /// Stands before the tag of `Awaited`, and begins a `CheckMode` other than the default.
 const MODE_TAG: u8 = 0x80;
+/// Stands before the tag of `Awaited`, and begins `GroupReader::min_idle_ms`.
+const CLAIM_TAG: u8 = 0x81;
 
 /// The answer to a check: one readiness for each key.
 pub type CheckAnswer = Result<Vec<KeyReadiness>, Error>;
@@ -29,8 +31,12 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
     if check.mode != CheckMode::default() {
         out.put_slice(&[MODE_TAG, check.mode.barrier as u8, check.mode.wakes_early.into()]);
     }
+    if let Some(min_idle_ms) = check.reader.as_ref().and_then(|reader| reader.min_idle_ms) {
+        out.put_u8(CLAIM_TAG);
+        put_varint(&mut out, min_idle_ms);
+    }
     out.put_u8(check.awaited as u8);
-    if let Some(GroupReader { group, consumer }) = &check.reader {
+    if let Some(GroupReader { group, consumer, .. }) = &check.reader {
         put_bounded(&mut out, group, SHORT_KEY_BYTES_MAX);
         put_bounded(&mut out, consumer, SHORT_KEY_BYTES_MAX);
     }
@@ -45,13 +51,20 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
 pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
     let (waiter, age_us) = (get_varint(&mut input, WHAT)?, get_varint(&mut input, WHAT)?);
     let mode = get_mode(&mut input)?;
+    let mut min_idle_ms = None;
+    if input.first() == Some(&CLAIM_TAG) {
+        get_u8(&mut input, WHAT)?;
+        min_idle_ms = Some(get_varint(&mut input, WHAT)?);
+    }
     let awaited = get_tagged(
         &mut input,
         [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::ConsumerGroup],
     )?;
     let mut name = || get_bounded(&mut input, WHAT, SHORT_KEY_BYTES_MAX);
     let reader = match awaited {
-        Awaited::ConsumerGroup => Some(GroupReader { group: name()?, consumer: name()? }),
+        Awaited::ConsumerGroup => {
+            Some(GroupReader { group: name()?, consumer: name()?, min_idle_ms })
+        }
         Awaited::List | Awaited::SortedSet | Awaited::Stream => None,
     };
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
@@ -225,8 +238,12 @@ mod tests {
         };
         let answer = Ok(vec![key(None), key(Some(5))]);
         pinned((&answer, encode_answer(&answer)), &[0, 2, 0, 0, 1, 1, 0, 5], decode_answer);
-        let reader = Some(GroupReader { group: "g".into(), consumer: "".into() });
-        let check = WaitCheck { awaited: Awaited::ConsumerGroup, reader, ..check };
+        let reader =
+            |min_idle_ms| Some(GroupReader { group: "g".into(), consumer: "".into(), min_idle_ms });
+        let check = WaitCheck { awaited: Awaited::ConsumerGroup, reader: reader(Some(5)), ..check };
+        let bytes = [7, 9, 0x81, 5, 3, 1, b'g', 0, 1, 1, b'k', 3, 4];
+        pinned((&check, encode_check(&check)), &bytes, decode_check);
+        let check = WaitCheck { reader: reader(None), ..check };
         pinned(
             (&check, encode_check(&check)),
             &[7, 9, 3, 1, b'g', 0, 1, 1, b'k', 3, 4],

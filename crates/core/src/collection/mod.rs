@@ -35,6 +35,7 @@ mod sorted_set;
 mod stream;
 mod stream_groups;
 mod stream_id;
+mod stream_producers;
 mod string_value;
 mod summary;
 mod tree;
@@ -60,6 +61,7 @@ pub use stream_groups::{
     ConsumerId, ConsumerRef, ConsumerTimes, GroupPosition, GroupRef, PendingEntry, StreamGroupId,
 };
 pub use stream_id::{StreamId, StreamMeta};
+pub use stream_producers::{ProducerSettings, RememberedMessage};
 pub use string_value::StringValue;
 pub use summary::logical_bytes as elements_bytes;
 pub use tree::relocate::{RelocationCounts, Relocator};

@@ -6,6 +6,7 @@
 //! | --- | --- | --- |
 //! | 0 | group name | `g`, last delivered id, entries read |
 //! | 1, 2 | | the last id given to a group, to a consumer |
+//! | 3 | see `stream_producers.rs` | |
 //! | 4g | consumer name | consumer id, seen time, active time |
 //! | 4g + 1 | consumer id | consumer name |
 //! | 4g + 2 | entry id | consumer id, delivery time, deliveries |
@@ -26,6 +27,7 @@ use crate::types::wire::put_varint;
 const GROUPS: u8 = 0;
 const LAST_GROUP_ID: u8 = 1;
 const LAST_CONSUMER_ID: u8 = 2;
+pub(super) const PRODUCERS: u8 = 3;
 /// Holds all records without names.
 const RECORD_CAPACITY: usize = 48;
 /// A scan passes about so many records in the time of one search.
@@ -46,6 +48,11 @@ pub struct StreamGroupId(u64);
 /// Stands for a consumer's name within one stream.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConsumerId(u64);
+
+impl ConsumerId {
+    /// Owns the entries that `XNACK` has released. It has no record and an empty name. Level 5.
+    pub const NOBODY: ConsumerId = ConsumerId(0);
+}
 
 /// How far a group has read.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -87,25 +94,25 @@ pub struct ConsumerRef<'a> {
     pub times: ConsumerTimes,
 }
 
-fn numbers(numbers: &[u64]) -> Vec<u8> {
+pub(super) fn numbers(numbers: &[u64]) -> Vec<u8> {
     let mut out = Vec::with_capacity(RECORD_CAPACITY);
     numbers.iter().for_each(|number| put_varint(&mut out, *number));
     out
 }
 
-fn take_numbers<const N: usize>(mut input: &[u8]) -> ([u64; N], &[u8]) {
+pub(super) fn take_numbers<const N: usize>(mut input: &[u8]) -> ([u64; N], &[u8]) {
     let numbers = std::array::from_fn(|_| take_varint(&mut input).unwrap_or(0));
     (numbers, input)
 }
 
 /// An id, then fields of a fixed width: an update never makes the record grow, so a full shard accepts it.
-fn fixed_record(id: u64, fields: &[u64]) -> Vec<u8> {
+pub(super) fn fixed_record(id: u64, fields: &[u64]) -> Vec<u8> {
     let mut out = numbers(&[id]);
     fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
     out
 }
 
-fn read_fixed_record<const N: usize>(value: &[u8]) -> (u64, [u64; N]) {
+pub(super) fn read_fixed_record<const N: usize>(value: &[u8]) -> (u64, [u64; N]) {
     let ([id], rest) = take_numbers(value);
     let fields = rest.as_chunks::<8>().0;
     (id, std::array::from_fn(|at| fields.get(at).copied().map_or(0, u64::from_le_bytes)))
@@ -117,7 +124,7 @@ fn optional(number: Option<u64>) -> u64 {
 
 /// Each half is its length and its significant bytes. That keeps the order, and puts the time into the first 8 bytes of
 /// a key, which the tree compares fastest.
-fn with_entry_id(mut key: Vec<u8>, id: StreamId) -> Vec<u8> {
+pub(super) fn with_entry_id(mut key: Vec<u8>, id: StreamId) -> Vec<u8> {
     for half in [id.ms, id.seq] {
         let zeros = half.leading_zeros() as usize / 8;
         key.push(8 - zeros as u8);
@@ -126,7 +133,7 @@ fn with_entry_id(mut key: Vec<u8>, id: StreamId) -> Vec<u8> {
     key
 }
 
-fn read_entry_id(mut input: &[u8]) -> StreamId {
+pub(super) fn read_entry_id(mut input: &[u8]) -> StreamId {
     let mut half = || {
         let len = input.split_off_first().map_or(0, |len| usize::from(*len));
         let bytes = input.split_off(..len).unwrap_or_default();
@@ -185,6 +192,15 @@ impl ElementBatch {
 }
 
 impl PendingEntry {
+    pub fn is_released(self) -> bool {
+        self.consumer == ConsumerId::NOBODY
+    }
+
+    /// A released entry has been idle for any time.
+    pub fn idle_since_ms(self) -> u64 {
+        if self.is_released() { 0 } else { self.delivered_ms }
+    }
+
     fn record(self) -> Vec<u8> {
         numbers(&[self.consumer.0, self.delivered_ms, self.deliveries])
     }
@@ -326,7 +342,9 @@ impl StreamMut<'_> {
         }
         // The counters go with the last group, so that the stream has its old size again.
         if side.view().prefix_ranks(&[GROUPS]).is_empty() {
-            side.remove_range(0..usize::MAX);
+            let producers = side.view().prefix_ranks(&[PRODUCERS]);
+            side.remove_range(producers.end..usize::MAX);
+            side.remove_range(0..producers.start);
         }
         true
     }

@@ -7,7 +7,10 @@ use super::packed_list::{PackedItem, to_listpack};
 use super::parts::{ENTRY_HAS_NODE_FIELDS, FIELD_DEADLINE_MS_MAX, RdbClock, implied_entries_read};
 use super::primitives::{put_number, put_string};
 use super::value_type::RdbType;
-use crate::collection::{CollectionRef, GroupRef, HashRef, StreamId, StreamRef, StringValue};
+use crate::collection::{
+    CollectionRef, ConsumerId, ConsumerRef, ConsumerTimes, GroupRef, HashRef, StreamId, StreamRef,
+    StringValue,
+};
 use crate::types::CollectionType;
 
 /// Redis's defaults for the size of a stream's node. It trims whole nodes.
@@ -262,16 +265,26 @@ impl<'a, E> RdbWriter<'a, E> {
         self.count(group.pending(StreamId::ALL).len());
         for entry in group.pending(StreamId::ALL) {
             self.fixed_id(entry.id)?;
-            self.out.extend(wall_ms(entry.delivered_ms).to_le_bytes());
+            self.out.extend(wall_ms(entry.idle_since_ms()).to_le_bytes());
             put_number(&mut self.out, entry.deliveries);
         }
-        self.count(group.consumers().len());
-        for consumer in group.consumers() {
+        // These layouts need an owner for each entry, so the consumer with the empty name takes the released ones.
+        let released = group.pending_of(ConsumerId::NOBODY, StreamId::ALL);
+        let times = ConsumerTimes::default();
+        let nobody = (released.len() > 0 && group.consumer(b"").is_none()).then_some(ConsumerRef {
+            name: b"",
+            id: ConsumerId::NOBODY,
+            times,
+        });
+        self.count(usize::from(nobody.is_some()) + group.consumers().len());
+        for consumer in nobody.into_iter().chain(group.consumers()) {
             self.text(consumer.name)?;
             self.out.extend(wall_ms(consumer.times.seen_ms).to_le_bytes());
-            let mut owned = group.pending_of(consumer.id, StreamId::ALL);
-            self.count(owned.len());
-            owned.try_for_each(|id| self.fixed_id(id))?;
+            let owned = group.pending_of(consumer.id, StreamId::ALL);
+            let adopts = consumer.name.is_empty() && nobody.is_none();
+            let adopted = released.clone().take(if adopts { usize::MAX } else { 0 });
+            self.count(owned.len() + adopted.len());
+            owned.chain(adopted).try_for_each(|id| self.fixed_id(id))?;
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::parse::is;
 use super::plan::{Context, Plan};
 use super::row::Row;
 use super::streams::arguments;
-use super::streams::group_read::readiness_call;
+use super::streams::group_read::{idle_call, readiness_call};
 use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
 use crate::types::commands::level_with_keys;
@@ -109,6 +109,11 @@ impl BlockingCommand {
 
     pub fn level(&self) -> Level {
         level_with_keys(self.call.level, &self.call.keys)
+    }
+
+    /// Whether it is an `XREADGROUP` with `CLAIM`.
+    pub fn claims(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| reader.min_idle_ms.is_some())
     }
 
     /// Makes a consumer ask for fewer entries. Returns false if it cannot, or the command is no `XREADGROUP`.
@@ -245,6 +250,11 @@ pub fn seen_query(stored_key: &Bytes, reader: &GroupReader) -> Query {
         stored_key,
         &[reader.group.clone(), reader.consumer.clone()],
     )))
+}
+
+/// The read of how many entries a consumer with `CLAIM` can take over.
+pub fn idle_query(stored_key: &Bytes, reader: &GroupReader) -> Option<Query> {
+    Some(Query::Call(Arc::new(idle_call(stored_key, reader, reader.min_idle_ms?))))
 }
 
 /// See `KeyReadiness::available`.

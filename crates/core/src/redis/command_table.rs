@@ -12,8 +12,8 @@ use super::keys::{dump, expiry, scan, sort, swapdb};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::scripts::functions;
-use super::streams::{acks, claims, group_read, groups, info};
-use super::strings::{bits, counters, lcs};
+use super::streams::{acks, claims, group_read, groups, info, producers, releases};
+use super::strings::{bits, bounded_counter, counters, lcs};
 use super::{
     bloom, geo, hashes, hyperloglog, json, keys, lists, modules, pubsub, scripts, server, sets,
     sorted_sets, streams, strings, unsupported,
@@ -23,6 +23,7 @@ use crate::types::{Call, RespValue};
 const FAMILIES: &[&[Row]] = &[
     bits::ROWS,
     bloom::ROWS,
+    bounded_counter::ROWS,
     counters::ROWS,
     dump::ROWS,
     expiry::ROWS,
@@ -47,6 +48,8 @@ const FAMILIES: &[&[Row]] = &[
     group_read::ROWS,
     groups::ROWS,
     info::ROWS,
+    producers::ROWS,
+    releases::ROWS,
     streams::ROWS,
     strings::ROWS,
     swapdb::ROWS,
@@ -56,6 +59,7 @@ const CAUSES: &[&[CauseRow]] = &[
     cause::CAUSES,
     bits::CAUSES,
     bloom::CAUSES,
+    bounded_counter::CAUSES,
     field_expiry::CAUSES,
     geo::CAUSES,
     hashes::CAUSES,

@@ -26,6 +26,7 @@ pub(super) const REFUSED: &[(&str, &[&str])] = &[
     ("load is measured by shard; use `raftcache status` or `CLUSTER COUNTKEYSINSLOT`", &["cluster|slot-stats"]),
     ("there is no cluster bus; use `raftcache status`", &["cluster|count-failure-reports", "cluster|links"]),
     ("JSON and Bloom filters are built in, and no module can be loaded; use `FUNCTION LOAD`", &["module|load", "module|loadex", "module|unload"]),
+    ("it belongs to Redis's append-only files; use `XADD` with `IDMP`", &["xidmprecord"]),
     ("it belongs to Redis's own tests; use `BF.INFO`", &["bf.debug"]),
     ("it belongs to Redis's own tests; use `GET` for the bytes of a HyperLogLog", &["pfdebug", "pfselftest"]),
 ];

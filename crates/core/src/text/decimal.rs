@@ -75,15 +75,24 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 impl Decimal {
+    pub const ZERO: Decimal = Decimal { negative: false, digits: Vec::new(), exponent: 0 };
+
+    pub fn negated(self) -> Self {
+        Decimal { negative: !self.negative, ..self }
+    }
+
+    pub fn is_below(&self, other: &Decimal) -> bool {
+        let (a, b) = self.aligned_with(other).1;
+        match (self.negative && !a.is_empty(), other.negative && !b.is_empty()) {
+            (false, false) => less(&a, &b),
+            (true, true) => less(&b, &a),
+            (is_negative, _) => is_negative,
+        }
+    }
+
     /// The sum as text, rounded half to even; `None` if it has too many digits.
     pub fn sum(&self, other: &Decimal) -> Option<String> {
-        let exponent = match (self.digits.is_empty(), other.digits.is_empty()) {
-            (true, true) => 0,
-            (true, false) => other.exponent,
-            (false, true) => self.exponent,
-            (false, false) => self.exponent.min(other.exponent),
-        };
-        let (a, b) = (self.aligned(exponent), other.aligned(exponent));
+        let (exponent, (a, b)) = self.aligned_with(other);
         let (negative, digits) = if self.negative == other.negative {
             (self.negative, add(&a, &b))
         } else if less(&a, &b) {
@@ -92,6 +101,17 @@ impl Decimal {
             (self.negative, subtract(&a, &b))
         };
         text_of(negative, digits, exponent)
+    }
+
+    /// The lower exponent, and the digits of both numbers for it.
+    fn aligned_with(&self, other: &Decimal) -> (i64, (Vec<u8>, Vec<u8>)) {
+        let exponent = match (self.digits.is_empty(), other.digits.is_empty()) {
+            (true, true) => 0,
+            (true, false) => other.exponent,
+            (false, true) => self.exponent,
+            (false, false) => self.exponent.min(other.exponent),
+        };
+        (exponent, (self.aligned(exponent), other.aligned(exponent)))
     }
 
     /// Digits from the lowest up, the lowest standing for `10^exponent`.

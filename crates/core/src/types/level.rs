@@ -276,6 +276,8 @@ rules! {
     RUN_TIMES, has_run_times;
     /// Leaders confirm the cuts of a backup that follows the cluster.
     CUTS, has_cuts;
+    /// Streams, `BITOP` and the unions of sorted sets take the options of Redis 8.2 to 8.8.
+    REDIS_8_OPTIONS, has_redis_8_options;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -392,6 +394,7 @@ mod tests {
         (5, Level::has_brief_metadata),
         (5, Level::has_run_times),
         (5, Level::has_cuts),
+        (5, Level::has_redis_8_options),
     ];
 
     #[test]

@@ -25,6 +25,8 @@ impl Awaited {
 pub struct GroupReader {
     pub group: Bytes,
     pub consumer: Bytes,
+    /// With `CLAIM`, the consumer also waits for pending entries that are idle so long. Level 5.
+    pub min_idle_ms: Option<u64>,
 }
 
 /// One key of a waiter.

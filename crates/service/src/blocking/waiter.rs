@@ -32,6 +32,8 @@ use crate::request::{Multi, Operation, Response};
 /// For a waiter whose node does not renew its places.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const _: () = assert!(2 * CHECK_INTERVAL.as_micros() <= PLACE_TTL_US as u128);
+/// For a consumer with `CLAIM`: no write tells that an entry has become idle.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(256));
 /// Far above an election. A client of an isolated node must learn that it should connect to another.
 pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(30);
@@ -457,6 +459,7 @@ impl Waiter {
             Some(error) => self.after_failure(error, at)?,
             // Only a check with a barrier makes nil a true reply.
             None if ready.is_empty() && !self.was_empty => at,
+            None if self.command.claims() => (at + CLAIM_INTERVAL).min(self.until),
             None if self.was_empty && !places.is_empty() => {
                 self.waiters.rest(self.number, places);
                 self.until

@@ -21,7 +21,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
 use raftcache_base::transport::{FrameKind, PeerRefusal, SharedTransport};
 use raftcache_core::codec::wait_frames::{self, CheckAnswer};
-use raftcache_core::redis::blocking_command::{readiness_query, seen_query};
+use raftcache_core::redis::blocking_command::{idle_query, readiness_query, seen_query};
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::waiting::{Awaited, CheckBarrier, KeyReadiness, WaitCheck, WaitNotice};
 use raftcache_core::types::{Consistency, Error, GroupId, NodeId, Reason, Resource, ShardId};
@@ -356,6 +356,7 @@ impl Waiters {
         }
         if let Some(reader) = &check.reader {
             queries.extend(names.iter().map(|name| seen_query(&name.key, reader)));
+            queries.extend(names.iter().filter_map(|name| idle_query(&name.key, reader)));
         }
         {
             let state = &mut *self.state.lock();
@@ -384,7 +385,13 @@ impl Waiters {
             if !has_turn {
                 list.miss_turn(id, name).iter().for_each(|key| self.changed.add(key));
             }
-            KeyReadiness { available, has_turn, is_unseen: seen.get(at) == Some(&Some(0)) }
+            // Idle entries have no queue, because each consumer has its own limit.
+            let idle = seen.get(names.len() + at).copied().flatten().unwrap_or(0);
+            KeyReadiness {
+                available: available.map(|count| count + idle),
+                has_turn: has_turn || idle > 0,
+                is_unseen: seen.get(at) == Some(&Some(0)),
+            }
         });
         Ok(keys.collect())
     }

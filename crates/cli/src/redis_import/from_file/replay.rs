@@ -26,7 +26,7 @@ use crate::redis_import::{PROGRESS_INTERVAL, parse_number};
 
 /// Writes of Redis 8 that raftcache lacks, and whose first argument is their only key.
 const FOREIGN_WRITES: &str = "ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr \
-    xcfgset xidmprecord xnack";
+    xidmprecord";
 
 /// The data after the last command.
 pub(super) struct FileReplay {

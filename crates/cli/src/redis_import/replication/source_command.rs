@@ -283,7 +283,11 @@ impl SourceWrite {
                 }
                 self.kind = WriteKind::Transfers;
             }
-            b"xadd" | b"xtrim" => drop_spent_trim_options(args),
+            b"xadd" | b"xtrim" => {
+                if !drop_spent_trim_options(args) {
+                    self.kind = WriteKind::Foreign;
+                }
+            }
             b"zremrangebylex" => self.lexical_set_at = Some(1),
             b"zrangestore" if args[5..].iter().any(|arg| is(arg, "bylex")) => {
                 self.lexical_set_at = Some(2)
@@ -333,12 +337,18 @@ impl SourceWrite {
 }
 
 /// A master makes an approximate trim exact but keeps its `LIMIT`, which no client may send. `KEEPREF` is the default.
-fn drop_spent_trim_options(args: &mut Vec<Bytes>) {
-    let mut at = 2;
+///
+/// Returns false for `ACKED` with a `MINID` that the master may have replaced by its first id, which says nothing of the
+/// entries that it has removed behind that one.
+fn drop_spent_trim_options(args: &mut Vec<Bytes>) -> bool {
+    let (mut at, mut is_acked, mut is_replaced) = (2, false, false);
     while let Some(option) = args.get(at) {
         if is_any(option, &["maxlen", "minid"]) {
-            at += 2 + usize::from(args.get(at + 1).is_some_and(|sign| sign == "="));
-        } else if is(option, "nomkstream") {
+            let has_sign = args.get(at + 1).is_some_and(|sign| sign == "=");
+            is_replaced = has_sign && is(option, "minid");
+            at += 2 + usize::from(has_sign);
+        } else if is_any(option, &["nomkstream", "delref", "acked"]) {
+            is_acked |= is(option, "acked");
             at += 1;
         } else if is(option, "keepref") {
             args.remove(at);
@@ -348,4 +358,5 @@ fn drop_spent_trim_options(args: &mut Vec<Bytes>) {
             break;
         }
     }
+    !(is_acked && is_replaced)
 }

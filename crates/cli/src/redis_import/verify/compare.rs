@@ -269,7 +269,9 @@ fn groups(source: GroupRef<'_>, cluster: GroupRef<'_>) -> Option<String> {
     unequal("the last delivered id", source.position.last_id, cluster.position.last_id)
         .or_else(|| one_sided(source, cluster, surplus))
         .or_else(|| {
-            let ours = cluster.consumers().find(|ours| source.consumer(ours.name).is_none())?;
+            // The consumer with the empty name may only stand for entries that `XNACK` had released.
+            let mut named_consumers = cluster.consumers().filter(|ours| !ours.name.is_empty());
+            let ours = named_consumers.find(|ours| source.consumer(ours.name).is_none())?;
             Some(format!("{} {ONLY_IN_CLUSTER}", named("consumer", ours.name)))
         })
         .or_else(|| {

@@ -201,6 +201,9 @@ pub trait Db: View {
         bytes: &[(usize, u8)],
     ) -> Result<(), RespValue>;
 
+    /// False if the key is absent, or never expires.
+    fn has_deadline(&self, key: &[u8]) -> bool;
+
     /// Counts as a use of the key for eviction, for a write that changes nothing.
     fn touch(&mut self, key: &[u8]);
 
@@ -271,6 +274,8 @@ pub enum Ttl {
     /// The key gets the deadline that a new key would get.
     Reset,
     AfterMs(u64),
+    /// No deadline, whatever the default is.
+    Never,
 }
 
 /// Runs a write on its keys and its other arguments. It must be deterministic, and its behaviour is part of the log

@@ -10,8 +10,8 @@ use crate::redis::arguments::at_least;
 use crate::redis::call::{Db, View, wrong_type};
 use crate::redis::elements::{merged, number};
 use crate::redis::parse::{is, syntax_error};
-use crate::types::RespValue;
 use crate::types::double::parse_double;
+use crate::types::{Level, RespValue};
 
 /// Scratch memory of a member and its score.
 const SCORED_BYTES: usize = 24;
@@ -30,10 +30,15 @@ enum ScoreAggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights.
+    Count,
 }
 
 impl ScoreAggregate {
-    fn parse(arg: &[u8]) -> Result<Self, RespValue> {
+    fn parse(arg: &[u8], level: Level) -> Result<Self, RespValue> {
+        if is(arg, "count") && level.has_redis_8_options() {
+            return Ok(Self::Count);
+        }
         let names = [("sum", Self::Sum), ("min", Self::Min), ("max", Self::Max)];
         let found = names.into_iter().find(|(name, _)| is(arg, name));
         found.map(|(_, aggregate)| aggregate).ok_or_else(syntax_error)
@@ -42,7 +47,7 @@ impl ScoreAggregate {
     /// `f64::min` and `f64::max` may return either of 0 and -0, so replicas could differ.
     fn apply(self, total: f64, score: f64) -> f64 {
         match self {
-            Self::Sum => zero_if_nan(total + score),
+            Self::Sum | Self::Count => zero_if_nan(total + score),
             Self::Min if score < total => score,
             Self::Max if score > total => score,
             Self::Min | Self::Max => total,
@@ -64,6 +69,8 @@ struct WeightedOperand<'a> {
     members: OperandMembers<'a>,
     len: usize,
     weight: f64,
+    /// False if each score counts as 1.
+    has_scores: bool,
     /// Of a plain set that is searched.
     index: Option<Box<SetIndex<'a>>>,
 }
@@ -81,6 +88,7 @@ impl<'a> WeightedOperand<'a> {
             members,
             len: found.map_or(0, |found| found.len()),
             weight: 1.0,
+            has_scores: true,
             index: None,
         })
     }
@@ -89,6 +97,9 @@ impl<'a> WeightedOperand<'a> {
     fn iter(&self) -> Box<dyn Iterator<Item = Scored<'a>> + 'a> {
         let weight = self.weight;
         match self.members {
+            OperandMembers::Sorted(set) if !self.has_scores => {
+                Box::new(set.iter().map(move |(member, _)| (member, weight)))
+            }
             OperandMembers::Sorted(set) => Box::new(
                 set.iter().map(move |(member, score)| (member, zero_if_nan(score * weight))),
             ),
@@ -100,7 +111,9 @@ impl<'a> WeightedOperand<'a> {
     fn look_up(&self, view: &dyn View, member: &[u8]) -> Result<Option<f64>, RespValue> {
         view.charge_lookups(1, member.len())?;
         Ok(match (self.members, &self.index) {
-            (OperandMembers::Sorted(set), _) => set.score(member).map(|score| score * self.weight),
+            (OperandMembers::Sorted(set), _) => set
+                .score(member)
+                .map(|score| if self.has_scores { score } else { 1.0 } * self.weight),
             (OperandMembers::Plain(_), Some(index)) => {
                 index.contains(member).then_some(self.weight)
             }
@@ -121,6 +134,11 @@ fn index_others(operands: &mut [WeightedOperand<'_>]) {
             other.index = Some(Box::new(set.indexed(first.len)));
         }
     }
+}
+
+/// `AGGREGATE COUNT` needs level 5.
+pub(super) fn level_of_options(args: &[Bytes]) -> Level {
+    if args.iter().any(|arg| is(arg, "count")) { Level::REDIS_8_OPTIONS } else { Level::TWO }
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`.
@@ -183,12 +201,16 @@ fn combine<'a>(
             }
             options = &rest[keys.len()..];
         } else if combines_scores && is(option, "aggregate") && !rest.is_empty() {
-            (aggregate, options) = (ScoreAggregate::parse(&rest[0])?, &rest[1..]);
+            (aggregate, options) =
+                (ScoreAggregate::parse(&rest[0], view.call_level())?, &rest[1..]);
         } else if !stores && is(option, "withscores") {
             (with_scores, options) = (true, rest);
         } else {
             return Err(syntax_error());
         }
+    }
+    if matches!(aggregate, ScoreAggregate::Count) {
+        operands.iter_mut().for_each(|operand| operand.has_scores = false);
     }
     let mut members = match combination {
         Combination::Union => union(view, operands, aggregate),

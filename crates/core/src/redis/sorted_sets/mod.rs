@@ -93,7 +93,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zinter", -3, 409, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Intersection))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the intersection of sorted sets"),
+        .about(GROUP, "Get the intersection of sorted sets").level_of_options(algebra::level_of_options),
     Row::read("zintercard", -3, 410, Level::TWO, algebra::count_common)
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
@@ -101,7 +101,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zinterstore", -4, 411, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Intersection))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Store the intersection of sorted sets")
+        .about(GROUP, "Store the intersection of sorted sets").level_of_options(algebra::level_of_options)
         .effect(Stores).cause(Cause::ZINTERSTORE),
     Row::read("zlexcount", 4, 412, Level::TWO, |view, keys, args| ranges::count(view, keys, args, RangeBy::Lex))
         .flags(&["readonly", "fast"]).key(&[READ])
@@ -189,11 +189,11 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zunion", -3, 433, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Union))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the union of sorted sets"),
+        .about(GROUP, "Get the union of sorted sets").level_of_options(algebra::level_of_options),
     Row::write("zunionstore", -4, 434, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Union))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Store the union of sorted sets")
+        .about(GROUP, "Store the union of sorted sets").level_of_options(algebra::level_of_options)
         .effect(Stores).cause(Cause::ZUNIONSTORE),
 ];
 

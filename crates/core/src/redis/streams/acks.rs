@@ -51,10 +51,21 @@ fn acknowledge(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespVa
 
 /// What a deletion does about the groups that have not acknowledged an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum IfUnacknowledged {
+pub(super) enum IfUnacknowledged {
     StaysPending,
     Acknowledge,
     KeepEntry,
+}
+
+impl IfUnacknowledged {
+    pub(super) fn parse(option: &[u8]) -> Option<Self> {
+        let rules = [
+            ("keepref", Self::StaysPending),
+            ("delref", Self::Acknowledge),
+            ("acked", Self::KeepEntry),
+        ];
+        rules.into_iter().find(|(name, _)| is(option, name)).map(|(_, rule)| rule)
+    }
 }
 
 /// Parses `[KEEPREF | DELREF | ACKED] IDS count id...`, in any order.
@@ -72,17 +83,18 @@ fn deletion_options(mut args: &[Bytes]) -> Result<(IfUnacknowledged, &[Bytes]), 
                 (ids, args) = (Some(named), rest);
             }
             _ if rule.is_some() => return Err(syntax_error()),
-            _ if is(option, "keepref") => rule = Some(IfUnacknowledged::StaysPending),
-            _ if is(option, "delref") => rule = Some(IfUnacknowledged::Acknowledge),
-            _ if is(option, "acked") => rule = Some(IfUnacknowledged::KeepEntry),
-            _ => return Err(syntax_error()),
+            _ => rule = Some(IfUnacknowledged::parse(option).ok_or_else(syntax_error)?),
         }
     }
     Ok((rule.unwrap_or(IfUnacknowledged::StaysPending), ids.ok_or_else(syntax_error)?))
 }
 
 /// Whether a group has yet to read the entry, or one other than `acknowledging` has it pending.
-fn is_needed(stream: StreamRef<'_>, id: StreamId, acknowledging: Option<StreamGroupId>) -> bool {
+pub(super) fn is_needed(
+    stream: StreamRef<'_>,
+    id: StreamId,
+    acknowledging: Option<StreamGroupId>,
+) -> bool {
     stream.groups().any(|group| {
         id > group.position.last_id
             || (Some(group.id) != acknowledging && group.pending_entry(id).is_some())

@@ -4,11 +4,13 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::acks::IfUnacknowledged;
+use super::producers::Idempotence;
 use crate::collection::{StreamId, StreamRef};
 use crate::redis::arguments;
 use crate::redis::parse::{c_string, is, parse_i64, printable, syntax_error};
-use crate::types::RespValue;
 use crate::types::limits::SHORT_KEY_BYTES_MAX;
+use crate::types::{Level, RespValue};
 
 /// The longest id that Redis parses.
 const ID_BYTES_MAX: usize = 127;
@@ -104,6 +106,8 @@ pub(in crate::redis) struct StreamWrite<'a> {
     threshold: Option<TrimThreshold>,
     approximate: bool,
     limit: Option<usize>,
+    pub(super) if_unacknowledged: Option<IfUnacknowledged>,
+    pub(super) idempotence: Option<Idempotence<'a>>,
     /// `NOMKSTREAM`.
     pub(in crate::redis) must_exist: bool,
     pub(in crate::redis) id: NewEntryId,
@@ -112,8 +116,25 @@ pub(in crate::redis) struct StreamWrite<'a> {
 }
 
 impl<'a> StreamWrite<'a> {
-    pub(in crate::redis) fn parse(mut args: &'a [Bytes], adds: bool) -> Result<Self, RespValue> {
-        let mut write = StreamWrite::default();
+    /// The level that the options need. A field that looks like an option may raise it, which does no harm.
+    pub(super) fn level(args: &[Bytes]) -> Level {
+        let is_newer = |arg: &Bytes| {
+            matches!(arg.first(), Some(b'A'..))
+                && arg.len() <= "idmpauto".len()
+                && (IfUnacknowledged::parse(arg).is_some()
+                    || is(arg, "idmp")
+                    || is(arg, "idmpauto"))
+        };
+        let mut options = args.iter().take_while(|arg| arg[..] != *b"*");
+        if options.any(is_newer) { Level::REDIS_8_OPTIONS } else { Level::TWO }
+    }
+
+    pub(in crate::redis) fn parse(
+        mut args: &'a [Bytes],
+        adds: bool,
+        level: Level,
+    ) -> Result<Self, RespValue> {
+        let (mut write, is_newer) = (StreamWrite::default(), level.has_redis_8_options());
         while let [option, rest @ ..] = args {
             match rest {
                 [_, ..] if is(option, "maxlen") || is(option, "minid") => {
@@ -122,7 +143,21 @@ impl<'a> StreamWrite<'a> {
                 [limit, rest @ ..] if is(option, "limit") => {
                     (write.limit, args) = (Some(not_negative(limit, "LIMIT")?), rest);
                 }
+                _ if is_newer
+                    && write.if_unacknowledged.is_none()
+                    && let Some(rule) = IfUnacknowledged::parse(option) =>
+                {
+                    (write.if_unacknowledged, args) = (Some(rule), rest);
+                }
                 _ if !adds => return Err(syntax_error()),
+                [producer, name, rest @ ..] if is_newer && is(option, "idmp") => {
+                    write.set_producer(producer, Some(name))?;
+                    args = rest;
+                }
+                [producer, rest @ ..] if is_newer && is(option, "idmpauto") => {
+                    write.set_producer(producer, None)?;
+                    args = rest;
+                }
                 _ if is(option, "nomkstream") => (write.must_exist, args) = (true, rest),
                 _ => {
                     (write.id, write.fields) = (NewEntryId::parse(option)?, rest);
@@ -131,6 +166,9 @@ impl<'a> StreamWrite<'a> {
             }
         }
         let problem = match (write.threshold, write.limit) {
+            _ if write.idempotence.is_some() && write.id != NewEntryId::Now => {
+                "IDMP/IDMPAUTO can be used only with auto-generated IDs"
+            }
             (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
             (None, _) if !adds => "XTRIM must be called with a trimming strategy",
             (_, Some(_)) if !write.approximate => {
@@ -139,6 +177,27 @@ impl<'a> StreamWrite<'a> {
             _ => return Ok(write),
         };
         Err(RespValue::error(format!("ERR syntax error, {problem}")))
+    }
+
+    fn set_producer(
+        &mut self,
+        producer: &'a [u8],
+        name: Option<&'a [u8]>,
+    ) -> Result<(), RespValue> {
+        if self.idempotence.is_some() {
+            return Err(RespValue::error(
+                "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+            ));
+        }
+        self.idempotence = Some(Idempotence::new(producer, name)?);
+        Ok(())
+    }
+
+    pub(super) fn min_id(&self) -> Option<StreamId> {
+        match self.threshold? {
+            TrimThreshold::MinId(min) => Some(min),
+            TrimThreshold::MaxLen(_) => None,
+        }
     }
 
     /// Returns the arguments after the threshold.
@@ -202,6 +261,8 @@ pub(in crate::redis) struct StreamRead<'a> {
     /// With `BLOCK`: its timeout in milliseconds, or `None` for no end.
     pub(in crate::redis) block: Option<Option<u64>>,
     names: Option<[&'a Bytes; 2]>,
+    /// With `CLAIM`: pending entries that have been idle so long come first.
+    pub(in crate::redis) min_idle_ms: Option<u64>,
     /// `NOACK`.
     pub(in crate::redis) skips_ack: bool,
     /// The arguments after `STREAMS`.
@@ -209,9 +270,15 @@ pub(in crate::redis) struct StreamRead<'a> {
 }
 
 impl<'a> StreamRead<'a> {
+    /// `CLAIM` needs level 5. A name that looks like it may raise the level, which does no harm.
+    pub(super) fn level(args: &[Bytes]) -> Level {
+        if args.iter().any(|arg| is(arg, "claim")) { Level::REDIS_8_OPTIONS } else { Level::TWO }
+    }
+
     pub(in crate::redis) fn parse(
         mut args: &'a [Bytes],
         has_group: bool,
+        level: Level,
     ) -> Result<Self, RespValue> {
         let needs_group = |option| match has_group {
             true => Ok(()),
@@ -236,6 +303,12 @@ impl<'a> StreamRead<'a> {
                     needs_group("GROUP")?;
                     (read.names, args) = (Some([group, consumer]), rest);
                 }
+                [option, value, rest @ ..]
+                    if level.has_redis_8_options() && is(option, "claim") =>
+                {
+                    needs_group("CLAIM")?;
+                    (read.min_idle_ms, args) = (Some(min_idle_ms(value)?), rest);
+                }
                 [option, rest @ ..] if is(option, "noack") => {
                     needs_group("NOACK")?;
                     (read.skips_ack, args) = (true, rest);
@@ -253,6 +326,12 @@ impl<'a> StreamRead<'a> {
         check_name("consumer", names[1])?;
         Ok(names)
     }
+}
+
+pub(super) fn min_idle_ms(arg: &[u8]) -> Result<u64, RespValue> {
+    let invalid = |problem| RespValue::error(format!("ERR min-idle-time {problem}"));
+    let number = parse_i64(arg).map_err(|_| invalid("is not an integer or out of range"))?;
+    u64::try_from(number).map_err(|_| invalid("must be a positive integer"))
 }
 
 /// A blocked consumer sends both names with each check, so they are bounded as keys are.

@@ -1,16 +1,17 @@
-//! `XCLAIM` and `XAUTOCLAIM`: a consumer takes over pending entries.
+//! `XCLAIM`, `XAUTOCLAIM` and the `CLAIM` of `XREADGROUP`: a consumer takes over pending entries.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::access::{StreamItem, charged_id, entry_reply, existing_group};
+use super::access::{StreamItem, charged_id, entry_reply, existing_group, now_ms};
 use super::arguments::{entry_id, id_range};
 use super::delivery::{AssignedEntry, GroupDelivery};
-use crate::collection::{GroupPosition, StreamId};
+use crate::collection::{GroupPosition, GroupRef, PendingEntry, StreamId, StreamRef};
 use crate::redis::call::{Db, View};
 use crate::redis::cause::Cause;
 use crate::redis::parse::{is, parse_i64, printable, syntax_error};
+use crate::redis::plan::render::integer;
 use crate::redis::row::Row;
 use crate::redis::row::access::{DELETE, UPDATE};
 use crate::types::CallEffect::Delivers;
@@ -31,6 +32,8 @@ const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 /// `XAUTOCLAIM` looks at this many pending entries for each that it may claim.
 const SCANNED_PER_CLAIM: usize = 10;
+/// Scratch memory of a pending entry that may be claimed.
+const CANDIDATE_BYTES: usize = 40;
 
 fn number(arg: &[u8], what: &str, command: &str) -> Result<i64, RespValue> {
     parse_i64(arg)
@@ -128,7 +131,7 @@ fn claim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, R
         };
         let last_delivery = match claimed.get(&id).map(|at| &delivery.assigned[*at]) {
             Some(entry) => Some((entry.delivered_ms, entry.deliveries)),
-            None => group.pending_entry(id).map(|entry| (entry.delivered_ms, entry.deliveries)),
+            None => group.pending_entry(id).map(|entry| (entry.idle_since_ms(), entry.deliveries)),
         };
         let deliveries = match last_delivery {
             Some((at_ms, deliveries)) if options.is_idle(&delivery, at_ms) => deliveries,
@@ -172,7 +175,7 @@ fn claim_idle(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespVal
                 delivery.dropped.push(pending.id);
                 deleted.push(charged_id(db, pending.id)?);
             }
-            Some(fields) if options.is_idle(&delivery, pending.delivered_ms) => {
+            Some(fields) if options.is_idle(&delivery, pending.idle_since_ms()) => {
                 let entry = (pending.id, fields);
                 entries.push(options.assign(db, &mut delivery, entry, pending.deliveries)?);
             }
@@ -183,4 +186,65 @@ fn claim_idle(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespVal
     delivery.check(db, &keys[0], 0)?;
     delivery.commit(db, &keys[0])?;
     Ok(RespValue::Array(vec![cursor, RespValue::Array(entries), RespValue::Array(deleted)]))
+}
+
+/// The pending entries that the stream still has, and that have been idle for `min_idle_ms`. No index has them by time.
+pub(super) fn idle_entries(
+    view: &dyn View,
+    (stream, group): (StreamRef<'_>, GroupRef<'_>),
+    min_idle_ms: u64,
+) -> Result<Vec<PendingEntry>, RespValue> {
+    let (pending, now_ms) = (group.pending(StreamId::ALL), now_ms(view, stream));
+    view.charge_scan(pending.len(), 0)?;
+    let mut idle = Vec::new();
+    for entry in pending.filter(|it| now_ms.saturating_sub(it.idle_since_ms()) >= min_idle_ms) {
+        view.charge_lookups(1, 0)?;
+        view.charge_scratch(CANDIDATE_BYTES)?;
+        idle.extend(stream.get(entry.id).map(|_| entry));
+    }
+    Ok(idle)
+}
+
+/// Claims up to `count` entries for `XREADGROUP`: the released ones first, and then those that have been idle the longest.
+pub(super) fn take_idle(
+    view: &dyn View,
+    source: (StreamRef<'_>, GroupRef<'_>),
+    (min_idle_ms, count): (u64, usize),
+    delivery: &mut GroupDelivery<'_>,
+) -> Result<Vec<RespValue>, RespValue> {
+    let (mut idle, mut entries) = (idle_entries(view, source, min_idle_ms)?, Vec::new());
+    idle.sort_unstable_by_key(|entry| (!entry.is_released(), entry.delivered_ms, entry.id));
+    for entry in idle.into_iter().take(count) {
+        let (id, delivered_ms) = (entry.id, delivery.now_ms);
+        let fields = source.0.get(id).expect("the stream has each idle entry");
+        let idle_ms = match entry.is_released() {
+            true => view.wall_ms()?,
+            false => delivered_ms.saturating_sub(entry.delivered_ms),
+        };
+        entries.push(with_history(
+            view,
+            entry_reply(view, (id, fields))?,
+            idle_ms,
+            entry.deliveries,
+        )?);
+        let deliveries = entry.deliveries.saturating_add(1);
+        delivery.assigned.push(AssignedEntry { id, delivered_ms, deliveries });
+    }
+    Ok(entries)
+}
+
+/// Adds the two numbers that each entry has in the reply to `XREADGROUP CLAIM`.
+pub(super) fn with_history(
+    view: &dyn View,
+    mut entry: RespValue,
+    idle_ms: u64,
+    deliveries: u64,
+) -> Result<RespValue, RespValue> {
+    view.charge_reply(2, 2 * size_of::<u64>())?;
+    view.charge_scratch(2 * CANDIDATE_BYTES)?;
+    if let RespValue::Array(items) = &mut entry {
+        items.reserve_exact(2);
+        items.extend([integer(idle_ms), integer(deliveries)]);
+    }
+    Ok(entry)
 }

@@ -14,7 +14,7 @@ use crate::types::RespValue;
 /// A pending entry and a consumer each have two records in the side tree.
 pub(super) const RECORDS_EACH: usize = 2;
 /// The memory of the records of one pending entry.
-const PENDING_BYTES: usize = 128;
+pub(super) const PENDING_BYTES: usize = 128;
 
 /// A pending entry that the consumer gets.
 pub(in crate::redis) struct AssignedEntry {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::access::{entry_reply, id_reply, no_key_or_group, now_ms, stream};
-use super::arguments::{StreamRead, entry_id};
+use super::arguments::{StreamRead, entry_id, min_idle_ms};
+use super::claims::{idle_entries, take_idle, with_history};
 use super::delivery::{AssignedEntry, GroupDelivery, RECORDS_EACH};
 use super::lag::StreamCounts;
 use crate::collection::{Collection, GroupRef, StreamId, StreamRef};
@@ -36,9 +37,10 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .stream_keys(&[READ]).keys_error(keys_error)
         .about("stream", "Take new entries for a consumer of a group, wait for them, or read its pending entries")
         .effect(CallEffect::Delivers).cause(Cause::GROUP_PROGRESS).if_abandoned(Cancel)
-        .blocking(blocking_read).key_calls(read_each_stream)
+        .blocking(blocking_read).key_calls(read_each_stream).level_of_options(StreamRead::level)
         .note("See [consumer groups](../guide/job-queues.md#use-consumer-groups) and \
-            [blocking commands](blocking.md#consumer-groups). It lacks `CLAIM` of Redis 8: use `XAUTOCLAIM`."),
+            [blocking commands](blocking.md#consumer-groups). `CLAIM` needs level 5, and looks at every pending \
+            entry of the group."),
 ];
 
 /// Only nodes send this call: the table finds it by its id, but not by its name.
@@ -60,9 +62,18 @@ pub(in crate::redis) fn readiness_call(key: &Bytes, names: &[Bytes]) -> Call {
     }
 }
 
+/// Counts the entries that `CLAIM` would take.
+pub(in crate::redis) fn idle_call(key: &Bytes, reader: &GroupReader, min_idle_ms: u64) -> Call {
+    let args = [reader.group.clone(), reader.consumer.clone(), min_idle_ms.to_string().into()];
+    Call { level: Level::REDIS_8_OPTIONS, ..readiness_call(key, &args) }
+}
+
 fn readiness(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let stream = stream(view, &keys[0])?.unwrap_or_default();
     let group = group_of(stream, &keys[0], &args[0])?;
+    if let Some(limit) = args.get(2).filter(|_| view.call_level().has_redis_8_options()) {
+        return Ok(integer(idle_entries(view, (stream, group), min_idle_ms(limit)?)?.len() as u64));
+    }
     let Some(consumer) = args.get(1) else {
         return Ok(integer(stream.ranks_after(group.position.last_id).len() as u64));
     };
@@ -97,7 +108,7 @@ fn replay_start(arg: &[u8]) -> Result<Option<StreamId>, RespValue> {
 
 /// `XREADGROUP`, without the wait.
 fn read(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let options = StreamRead::parse(args, true)?;
+    let options = StreamRead::parse(args, true, db.call_level())?;
     let names = options.names()?.map(|name| &name[..]);
     let (mut found, mut deliveries) = (Vec::new(), Vec::with_capacity(keys.len()));
     // A key that is named again is planned on a copy with its earlier deliveries, beside the count of their new entries.
@@ -135,10 +146,18 @@ fn take_new(
     options: &StreamRead<'_>,
     delivery: &mut GroupDelivery<'_>,
 ) -> Result<Vec<RespValue>, RespValue> {
-    let (counts, mut entries) = (StreamCounts::of(stream), Vec::new());
+    let mut entries = match options.min_idle_ms {
+        Some(min_ms) => take_idle(view, (stream, group), (min_ms, options.count), delivery)?,
+        None => Vec::new(),
+    };
+    let (counts, claimed) = (StreamCounts::of(stream), entries.len());
     let undelivered = stream.range(stream.ranks_after(group.position.last_id));
-    for (id, fields) in undelivered.take(options.count) {
-        entries.push(entry_reply(view, (id, fields))?);
+    for (id, fields) in undelivered.take(options.count - claimed) {
+        let entry = entry_reply(view, (id, fields))?;
+        entries.push(match options.min_idle_ms {
+            Some(_) => with_history(view, entry, 0, 0)?,
+            None => entry,
+        });
         delivery.position = Some(counts.advance(delivery.position.unwrap_or(group.position), id));
         if !options.skips_ack {
             delivery.assigned.push(AssignedEntry {
@@ -148,7 +167,7 @@ fn take_new(
             });
         }
     }
-    delivery.added = delivery.assigned.len();
+    delivery.added = delivery.assigned.len() - claimed;
     Ok(entries)
 }
 
@@ -186,7 +205,7 @@ fn replay(
 
 /// An error takes back no earlier call, so every stream is checked before the first delivers.
 fn read_each_stream(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, RespValue> {
-    let options = StreamRead::parse(&call.args, true)?;
+    let options = StreamRead::parse(&call.args, true, call.level)?;
     let [group, _] = options.names()?;
     for (key, id) in call.keys.iter().zip(options.ids) {
         run(readiness_call(key, std::slice::from_ref(group)))?;
@@ -196,7 +215,7 @@ fn read_each_stream(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, RespVal
 }
 
 fn keys_error(_: &Row, command: &[Bytes]) -> RespValue {
-    StreamRead::parse(&command[1..], true).err().unwrap_or_else(|| {
+    StreamRead::parse(&command[1..], true, Level::MAX).err().unwrap_or_else(|| {
         RespValue::error(
             "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
         )
@@ -205,12 +224,17 @@ fn keys_error(_: &Row, command: &[Bytes]) -> RespValue {
 
 /// A read of pending entries always has a reply, so it never waits.
 fn blocking_read(call: Arc<Call>) -> Option<BlockingCommand> {
-    let options = StreamRead::parse(&call.args, true).ok()?;
-    let (timeout_ms, count) = (options.block?, options.count);
+    let options = StreamRead::parse(&call.args, true, call.level).ok()?;
+    let (timeout_ms, count, min_idle_ms) = (options.block?, options.count, options.min_idle_ms);
     let [group, consumer] = options.names().ok()?.map(Bytes::clone);
     let waits = options.ids.iter().all(|id| matches!(replay_start(id), Ok(None)));
     waits.then(|| {
-        BlockingCommand::of_group(call, GroupReader { group, consumer }, count, timeout_ms)
+        BlockingCommand::of_group(
+            call,
+            GroupReader { group, consumer, min_idle_ms },
+            count,
+            timeout_ms,
+        )
     })
 }
 
@@ -218,7 +242,7 @@ fn blocking_read(call: Arc<Call>) -> Option<BlockingCommand> {
 pub fn delivery_growth(call: &Call, stream: StreamRef<'_>) -> u64 {
     let (entries, consumer) = match call.id {
         READ_GROUP_ID => {
-            let Ok(options) = StreamRead::parse(&call.args, true) else { return 0 };
+            let Ok(options) = StreamRead::parse(&call.args, true, call.level) else { return 0 };
             let Ok([group, consumer]) = options.names() else { return 0 };
             let undelivered =
                 |group: GroupRef<'_>| stream.ranks_after(group.position.last_id).len();

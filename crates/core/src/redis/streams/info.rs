@@ -8,7 +8,8 @@ use super::access::{
 };
 use super::arguments::{id_range, subcommand_error};
 use super::lag::StreamCounts;
-use crate::collection::{ConsumerRef, GroupRef, PendingEntry, StreamId, StreamRef};
+use super::producers::producer_fields;
+use crate::collection::{ConsumerId, ConsumerRef, GroupRef, PendingEntry, StreamId, StreamRef};
 use crate::redis::call::View;
 use crate::redis::parse::{is, parse_i64, syntax_error};
 use crate::redis::plan::render::integer;
@@ -37,7 +38,8 @@ const XINFO: &[Row] = &[
         .about("stream", "List the subcommands"),
     Row::read("xinfo|stream", -3, 508, Level::TWO, info).flags(&["readonly"]).keys(2, 2, 1, &[READ])
         .about("stream", "Describe a stream")
-        .note("`radix-tree-keys` and `radix-tree-nodes` are 0: a stream is no radix tree here."),
+        .note("`radix-tree-keys` and `radix-tree-nodes` are 0: a stream is no radix tree here. The fields for \
+            `IDMP` and `XNACK` appear only in a stream that uses them."),
 ];
 
 /// Entries that `XINFO STREAM FULL` lists without `COUNT`.
@@ -94,6 +96,8 @@ fn info(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
         ("entries-added", integer(meta.entries_added)),
         ("recorded-first-entry-id", id_reply(stream.at(0).map_or(StreamId::MIN, |(id, _)| id))),
     ];
+    let producers = producer_fields(view, stream)?;
+    fields.extend(producers.into_iter().map(|(name, number)| (name, integer(number))));
     let entry =
         |rank| stream.at(rank).map_or(Ok(RespValue::Null), |entry| entry_reply(view, entry));
     match listed {
@@ -152,7 +156,7 @@ fn full_group(
     };
     let list = |entries: &mut dyn Iterator<Item = PendingEntry>, has_names: bool| {
         let reply = |entry: PendingEntry| {
-            pending_reply(view, has_names.then_some(group), entry, wall(entry.delivered_ms)?)
+            pending_reply(view, has_names.then_some(group), entry, wall(entry.idle_since_ms())?)
         };
         entries.take(count).map(reply).collect::<Result<_, _>>().map(RespValue::Array)
     };
@@ -169,11 +173,10 @@ fn full_group(
     let mut pending = group.pending(StreamId::ALL);
     let mut fields = vec![("name", view.bulk(group.name)?)];
     fields.extend(position_fields(stream, group));
-    fields.extend([
-        ("pel-count", integer(pending.len() as u64)),
-        ("pending", list(&mut pending, true)?),
-        ("consumers", consumers),
-    ]);
+    fields.push(("pel-count", integer(pending.len() as u64)));
+    let released = group.pending_of(ConsumerId::NOBODY, StreamId::ALL).len() as u64;
+    fields.extend((released > 0).then(|| ("nacked-count", integer(released))));
+    fields.extend([("pending", list(&mut pending, true)?), ("consumers", consumers)]);
     Ok(fields)
 }
 
@@ -232,7 +235,9 @@ fn pending(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
         view.charge_scan(1, 0)?;
         view.charge_lookups(consumer.len().min(1), 0)?;
         let idle_ms = now_ms.saturating_sub(entry.delivered_ms);
-        if idle_ms >= min_idle_ms {
+        if entry.is_released() {
+            entries.push(pending_reply(view, Some(group), entry, RespValue::Integer(-1))?);
+        } else if idle_ms >= min_idle_ms {
             entries.push(pending_reply(view, Some(group), entry, integer(idle_ms))?);
         }
     }

@@ -2,8 +2,10 @@
 //!
 //! `XGROUP` creates a consumer group (`groups.rs`). A consumer reads entries (`group_read.rs`) or takes over those of
 //! another (`claims.rs`). Both plan their change before they apply it (`delivery.rs`). An entry then stays pending
-//! until it is acknowledged (`acks.rs`). `info.rs` and `lag.rs` report on that state. The commands share `arguments.rs`
-//! and `access.rs`.
+//! until it is acknowledged (`acks.rs`), or is given back (`releases.rs`). `info.rs` and `lag.rs` report on that state.
+//!
+//! `XADD` can trim (`trim.rs`) and recognise a repeated message (`producers.rs`). The commands share `arguments.rs` and
+//! `access.rs`.
 
 mod access;
 pub(super) mod acks;
@@ -14,6 +16,9 @@ pub(super) mod group_read;
 pub(super) mod groups;
 pub(super) mod info;
 mod lag;
+pub(super) mod producers;
+pub(super) mod releases;
+mod trim;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,6 +27,8 @@ use bytes::Bytes;
 
 use self::access::{change, entries_reply, existing_stream, id_reply, stream};
 use self::arguments::{NewEntryId, StreamRead, StreamWrite, entry_id, entry_ids, id_range};
+use self::producers::{Idempotence, ProducedMessage};
+use self::trim::Trim;
 use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
@@ -32,7 +39,6 @@ use super::row::access::{DELETE, LENGTH, READ, UPDATE};
 use crate::collection::{StreamId, StreamMeta, StreamMut};
 use crate::types::CallEffect::{Adds, Removes};
 use crate::types::database::client_key;
-use crate::types::limits::WORK_SCAN_BYTES;
 use crate::types::{Call, Level, RespValue};
 
 causes! {
@@ -47,10 +53,10 @@ causes! {
 pub(super) const ROWS: &[Row] = &[
     Row::write("xadd", -5, 500, Level::TWO, add).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about("stream", "Append an entry")
-        .effect(Adds).cause(Cause::XADD)
+        .effect(Adds).cause(Cause::XADD).level_of_options(StreamWrite::level).makes_length(producer_bytes)
         .note("The id `*` takes its time from the log entry. Ids grow even if a clock goes back. It trims as `XTRIM` \
             does. If `ms-*` has no sequence number left, the error says that the id is too small; Redis 7.0 says \
-            that the elements are too large."),
+            that the elements are too large. `IDMP` and `IDMPAUTO` need level 5, and take names of up to 4,096 bytes."),
     Row::write("xdel", -3, 501, Level::TWO, delete).flags(&["write", "fast"]).key(&[DELETE])
         .about("stream", "Remove entries by their ids")
         .effect(Removes).cause(Cause::XDEL),
@@ -74,14 +80,14 @@ pub(super) const ROWS: &[Row] = &[
             deleted entry."),
     Row::write("xtrim", -4, 507, Level::TWO, trim).flags(&["write"]).key(&[DELETE])
         .about("stream", "Remove the oldest entries")
-        .effect(Removes).cause(Cause::XTRIM)
+        .effect(Removes).cause(Cause::XTRIM).level_of_options(StreamWrite::level)
         .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more, \
             by the layout of its memory. \
-            It lacks `KEEPREF`, `DELREF` and `ACKED` of Redis 8: use `XDELEX`."),
+            `KEEPREF`, `DELREF` and `ACKED` need level 5."),
 ];
 
 fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let write = StreamWrite::parse(args, true)?;
+    let write = StreamWrite::parse(args, true, db.call_level())?;
     let (key, fields) = (&keys[0], write.fields);
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err(RespValue::error("ERR wrong number of arguments for 'xadd' command"));
@@ -93,15 +99,27 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
         None if write.must_exist => return Ok(RespValue::Null),
         found => found.unwrap_or_default(),
     };
+    let (mut elements, mut bytes) = (fields.len() / 2, fields.iter().map(Bytes::len).sum());
+    let mut message = None;
+    if let Some(idempotence) = write.idempotence {
+        let produced = message.insert(ProducedMessage::new(db, stream, idempotence, fields)?);
+        if let Some(original) = produced.original {
+            return produced.count_duplicate(db, key).map(|()| id_reply(original));
+        }
+        elements += producers::RECORDS;
+        bytes += idempotence.bytes();
+    }
     let id = next_id(db, write.id, stream.meta().last_id)?;
-    let trimmed = write.entries_to_trim(stream, Some(id));
-    db.charge_trim(trimmed * WORK_SCAN_BYTES)?;
-    let bytes = fields.iter().map(Bytes::len).sum();
+    let trim = Trim::plan(db, &write, stream, Some(id))?;
+    let trimmed = trim.entries();
     let mut edit = |stream: &mut StreamMut<'_>| {
         let appended = stream.append(id, fields);
-        stream.remove_range(0..trimmed) > 0 || appended
+        if let Some(message) = &message {
+            message.remember(stream, id);
+        }
+        trim.apply(stream) || appended
     };
-    if let Err(full) = db.check_growth(key, fields.len() / 2, bytes) {
+    if let Err(full) = db.check_growth(key, elements, bytes) {
         if trimmed == 0 || stream.is_empty() {
             return Err(full);
         }
@@ -117,6 +135,13 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     db.set_cause(if trimmed > 0 { Cause::XADD_XTRIM } else { Cause::XADD });
     change(db, key, &mut edit)?;
     Ok(id_reply(id))
+}
+
+fn producer_bytes(args: &[Bytes]) -> u64 {
+    let level = Some(StreamWrite::level(args)).filter(|level| level.has_redis_8_options());
+    let idempotence =
+        level.and_then(|level| StreamWrite::parse(args, true, level).ok()?.idempotence);
+    idempotence.map_or(0, Idempotence::bytes) as u64
 }
 
 /// The id of a new entry. It is above `last`, also if the clock went back.
@@ -137,13 +162,12 @@ fn next_id(view: &dyn View, wanted: NewEntryId, last: StreamId) -> Result<Stream
 }
 
 fn trim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let write = StreamWrite::parse(args, false)?;
-    let trimmed = write.entries_to_trim(stream(db, &keys[0])?.unwrap_or_default(), None);
-    if trimmed > 0 {
-        db.charge_trim(trimmed * WORK_SCAN_BYTES)?;
-        change(db, &keys[0], &mut |stream| stream.remove_range(0..trimmed) > 0)?;
+    let write = StreamWrite::parse(args, false, db.call_level())?;
+    let trim = Trim::plan(db, &write, stream(db, &keys[0])?.unwrap_or_default(), None)?;
+    if trim.entries() > 0 {
+        change(db, &keys[0], &mut |stream| trim.apply(stream))?;
     }
-    Ok(integer(trimmed as u64))
+    Ok(integer(trim.entries() as u64))
 }
 
 fn delete(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
@@ -227,7 +251,7 @@ fn range(
 
 /// `XREAD`, without the wait.
 fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let StreamRead { count, ids, .. } = StreamRead::parse(args, false)?;
+    let StreamRead { count, ids, .. } = StreamRead::parse(args, false, view.call_level())?;
     let mut found = Vec::new();
     for (key, id) in keys.iter().zip(ids) {
         let stream = stream(view, key)?.unwrap_or_default();
@@ -252,7 +276,7 @@ fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
 }
 
 fn read_keys_error(_: &Row, command: &[Bytes]) -> RespValue {
-    StreamRead::parse(&command[1..], false).err().unwrap_or_else(|| {
+    StreamRead::parse(&command[1..], false, Level::MAX).err().unwrap_or_else(|| {
         RespValue::error(
             "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
         )
@@ -261,14 +285,15 @@ fn read_keys_error(_: &Row, command: &[Bytes]) -> RespValue {
 
 /// The blocking form of `XREAD`.
 fn blocking_read(call: Arc<Call>) -> Option<BlockingCommand> {
-    let timeout_ms = StreamRead::parse(&call.args, false).ok()?.block?;
+    let timeout_ms = StreamRead::parse(&call.args, false, call.level).ok()?.block?;
     BlockingCommand::of_streams(call, timeout_ms)
 }
 
 /// The id `+` needs level 3.
 fn level_of_read(args: &[Bytes]) -> Level {
-    match StreamRead::parse(args, false) {
+    match StreamRead::parse(args, false, Level::MAX) {
+        Err(_) => StreamRead::level(args),
         Ok(options) if options.ids.iter().any(|id| is(id, "+")) => Level::NEWER_READ_OPTIONS,
-        _ => Level::TWO,
+        Ok(_) => Level::TWO,
     }
 }

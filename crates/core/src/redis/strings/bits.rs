@@ -2,12 +2,12 @@
 //!
 //! These are call rows: they run at apply, and check their arguments there, in the order of Redis 7.0.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::bit_operations::{bit_op, level_of_operation};
 use crate::collection::StringValue;
 use crate::redis::call::{Db, View};
 use crate::redis::cause::{Cause, causes};
@@ -44,8 +44,9 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::write("bitop", -4, 5, Level::TWO, bit_op).flags(&["write", "denyoom"])
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result")
-        .effect(Strings).cause(Cause::SET)
-        .note("[Large bitmaps](../guide/collections.md#keep-large-bitmaps) need a common hash tag."),
+        .effect(Strings).cause(Cause::SET).level_of_options(level_of_operation)
+        .note("[Large bitmaps](../guide/collections.md#keep-large-bitmaps) need a common hash tag. `DIFF`, `DIFF1`, \
+            `ANDOR` and `ONE` need level 5."),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")
@@ -205,64 +206,6 @@ fn split(bits: Range<u64>) -> (Range<u64>, Range<usize>, Range<u64>) {
     let first = bits.start.next_multiple_of(8).min(bits.end);
     let last = (bits.end / 8 * 8).max(first);
     (bits.start..first, (first / 8) as usize..(last / 8) as usize, last..bits.end)
-}
-
-/// Changes the part of the result of `BITOP` at an offset by a source.
-type AddSource = fn(&mut [u8], usize, &StringValue);
-
-/// `BITOP AND|OR|XOR|NOT destination key [key ...]`. Shorter values are padded with zeros.
-fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let (destination, sources) = (&keys[0], &keys[1..]);
-    // The result starts as `initial` in every byte.
-    let (initial, add): (u8, AddSource) = match &args[0] {
-        name if is(name, "and") => (0xff, |result, at, source| {
-            combine(result, at, source, |a, b| a & b);
-            let end = source.len().saturating_sub(at).min(result.len());
-            result[end..].fill(0);
-        }),
-        name if is(name, "or") => {
-            (0, |result, at, source| combine(result, at, source, |a, b| a | b))
-        }
-        name if is(name, "xor") => {
-            (0, |result, at, source| combine(result, at, source, |a, b| a ^ b))
-        }
-        name if !is(name, "not") => return Err(syntax_error()),
-        _ if sources.len() == 1 => (0, |result, at, source| combine(result, at, source, |_, b| !b)),
-        _ => {
-            return Err(RespValue::error("ERR BITOP NOT must be called with a single source key."));
-        }
-    };
-    let value_of = |key: &Bytes| db.string(key).map(Option::unwrap_or_default);
-    let mut values = sources.iter().map(value_of).collect::<Result<Vec<_>, RespValue>>()?;
-    let length = values.iter().map(StringValue::len).max().unwrap_or(0);
-    if length > 0 {
-        // Longest first, so that each part skips the sources that have ended. One of those gives all their zeros.
-        values.sort_by_key(|value| Reverse(value.len()));
-        db.build_string(destination, length, &|at, part| {
-            part.fill(initial);
-            let reaching = values.partition_point(|value| value.len() > at);
-            values.iter().take(reaching + 1).for_each(|value| add(part, at, value));
-        })?;
-    } else if db.string(destination)?.is_some() {
-        db.delete(destination)?;
-    }
-    Ok(RespValue::Integer(length as i64))
-}
-
-/// Inlined with its `operation`, so that the compiler vectorizes the loop.
-#[inline]
-fn combine(
-    result: &mut [u8],
-    offset: usize,
-    source: &StringValue,
-    operation: impl Fn(u8, u8) -> u8,
-) {
-    let mut at = 0;
-    for slice in source.slices(offset..offset + result.len()) {
-        let pairs = result[at..].iter_mut().zip(slice);
-        pairs.for_each(|(byte, other)| *byte = operation(*byte, *other));
-        at += slice.len();
-    }
 }
 
 /// `BITFIELD key [GET type offset | SET type offset value | INCRBY type offset increment | OVERFLOW mode] ...`.

@@ -1,8 +1,11 @@
 //! String commands: the `GET` and `SET` families, `APPEND`, `GETRANGE`, `MGET`, `MSET`.
 //!
-//! Other commands treat a string as a number (`counters.rs`) or as bits (`bits.rs`), or compare two strings (`lcs.rs`).
+//! Other commands treat a string as a number (`counters.rs`, `bounded_counter.rs`) or as bits (`bits.rs`), or compare two
+//! strings (`lcs.rs`).
 
+mod bit_operations;
 pub(super) mod bits;
+pub(super) mod bounded_counter;
 pub(super) mod counters;
 pub(super) mod lcs;
 

@@ -47,6 +47,8 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("getex", "key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]"),
     ("getrange substr", "key start end"),
     ("incrbyfloat", "key increment"),
+    ("increx", "key [BYINT amount | BYFLOAT increment] [SATURATE] [LBOUND lower] [UBOUND upper] \
+        [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST] [ENX]"),
     ("lcs", "key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]"),
     ("mget", "key..."),
     ("mset msetnx", "(key value)..."),
@@ -62,7 +64,7 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("bitfield", "key [GET encoding position | SET encoding position number | INCRBY encoding position amount | OVERFLOW \
         (WRAP | SAT | FAIL)]..."),
     ("bitfield_ro", "key [GET encoding position]..."),
-    ("bitop", "(AND | OR | XOR | NOT) destination key..."),
+    ("bitop", "(AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destination key..."),
     ("bitpos", "key bit [start [end [BYTE | BIT]]]"),
     ("getbit", "key offset"),
     ("setbit", "key offset bit"),
@@ -124,9 +126,9 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("zdiff", "numkeys key... [WITHSCORES]"),
     ("zdiffstore", "destination numkeys key..."),
     ("zincrby", "key increment member"),
-    ("zinter zunion", "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX)] [WITHSCORES]"),
+    ("zinter zunion", "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)] [WITHSCORES]"),
     ("zintercard", "numkeys key... [LIMIT count]"),
-    ("zinterstore zunionstore", "destination numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX)]"),
+    ("zinterstore zunionstore", "destination numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)]"),
     ("zmpop", "numkeys key... (MIN | MAX) [COUNT count]"),
     ("zmscore zrem", "key member..."),
     ("zpopmax zpopmin", "key [count]"),
@@ -165,8 +167,10 @@ pub(super) const LINES: &[(&str, &str)] = &[
     // Streams
     ("xack", "key group id..."),
     ("xackdel", "key group [KEEPREF | DELREF | ACKED] IDS numids id..."),
-    ("xadd", "key [NOMKSTREAM] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value)..."),
+    ("xadd", "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer message] \
+        [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value)..."),
     ("xautoclaim", "key group consumer min-idle-ms from [COUNT count] [JUSTID]"),
+    ("xcfgset", "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]"),
     ("xclaim", "key group consumer min-idle-ms id... [IDLE milliseconds] [TIME unix-milliseconds] [RETRYCOUNT count] \
         [FORCE] [JUSTID] [LASTID id]"),
     ("xdel", "key id..."),
@@ -177,13 +181,14 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("xgroup|setid", "key group (id | $) [ENTRIESREAD count]"),
     ("xinfo|groups xlen", "key"),
     ("xinfo|stream", "key [FULL [COUNT count]]"),
+    ("xnack", "key group (SILENT | FAIL | FATAL) IDS numids id... [RETRYCOUNT count] [FORCE]"),
     ("xpending", "key group [[IDLE min-idle-ms] min max count [consumer]]"),
     ("xrange", "key min max [COUNT count]"),
     ("xread", "[COUNT count] [BLOCK milliseconds] STREAMS key... id..."),
-    ("xreadgroup", "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id..."),
+    ("xreadgroup", "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-ms] [NOACK] STREAMS key... id..."),
     ("xrevrange", "key max min [COUNT count]"),
     ("xsetid", "key id [ENTRIESADDED count] [MAXDELETEDID id]"),
-    ("xtrim", "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count]"),
+    ("xtrim", "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]"),
     // JSON
     ("json.arrappend", "key path json..."),
     ("json.arrindex", "key path json [start [end]]"),

@@ -17,7 +17,7 @@ use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::redis::cause::Cause;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::edited::EDITED_CHUNK_BYTES;
-use crate::shard::keyspace::{Entry, EntryId, EntryParts, LARGE_BYTES, Shape};
+use crate::shard::keyspace::{Entry, EntryId, EntryParts, LARGE_BYTES, NEVER, Shape};
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::types::limits::{
     DRAIN_RESERVE_SHARE, ORDINARY_COMPUTATION_BYTES_MAX, WORK_LOOKUP_BYTES, WORK_SCAN_BYTES,
@@ -207,6 +207,7 @@ impl CallScope<'_, &mut Machine> {
             Ttl::Keep => self.deadline_ms(found),
             Ttl::Reset => self.deadline_ms(None),
             Ttl::AfterMs(ttl_ms) => self.machine.deadline_after(Some(ttl_ms)),
+            Ttl::Never => NEVER,
         }
     }
 
@@ -470,6 +471,10 @@ impl Db for CallScope<'_, &mut Machine> {
             string.set_bytes(bytes);
         });
         Ok(())
+    }
+
+    fn has_deadline(&self, key: &[u8]) -> bool {
+        self.machine.live_entry(key).is_some_and(|entry| entry.deadline_ms != NEVER)
     }
 
     fn touch(&mut self, key: &[u8]) {

@@ -84,9 +84,13 @@ fn elements(entry: Option<EntryRef<'_>>) -> usize {
 
 /// Whether a request has delivered, claimed or acknowledged entries of a stream, or changed its groups otherwise.
 fn changes_groups<'a>(old: Option<EntryRef<'a>>, new: Option<EntryRef<'a>>) -> bool {
-    let [old, new] =
-        [old, new].map(|entry| Some(entry?.collection()?.stream()?.collection().side()));
-    old.zip(new).is_some_and(|(old, new)| !old.is_empty() && !old.has_same_elements(new))
+    let [old, new] = [old, new].map(|entry| entry?.collection()?.stream());
+    old.zip(new).is_some_and(|(old, new)| {
+        // An idempotent producer changes the side tree too, but must leave the reserve to the consumers.
+        let is_produced = new.producer_settings() != old.producer_settings();
+        let (old, new) = (old.collection().side(), new.collection().side());
+        !is_produced && !old.is_empty() && !old.has_same_elements(new)
+    })
 }
 
 /// Whether a request has given deadlines to fields of a hash, and has added no field. That frees memory later.
