@@ -140,7 +140,8 @@ impl<'a> Node<'a> {
         self.equals_by(other, |a, b| a.compare(b).is_eq())
     }
 
-    fn equals_by(
+    /// Deep equality, in any order of members. `are_equal` gets the number of `self` first.
+    pub fn equals_by(
         &self,
         other: &Node<'_>,
         are_equal: fn(Number, Number) -> bool,

@@ -92,6 +92,9 @@ async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
 
     let verify = format!("import --verify --from {url}");
     ours.run("JSON.DEL cart $.z, JSON.SET cart $.z 7");
+    // RedisJSON misreads the last digit.
+    ours.run("JSON.ARRAPPEND other $ 0.9578604552347343");
+    source().keys.run("JSON.ARRAPPEND other $ 0.9578604552347344");
     run(&cluster, &verify, 0, "verified 3 keys").await;
     ours.run("JSON.SET cart $.z 7.0, BF.ADD seen ours");
     source().keys.run("BF.ADD seen theirs");

@@ -9,6 +9,8 @@ use raftcache_core::redis::is_same_hyperloglog;
 use raftcache_core::types::CollectionType;
 use raftcache_json::{self as json, Node, Unlimited};
 
+use super::json_numbers::is_same_number;
+
 pub(super) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
 pub(super) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
 /// Bytes of a field's or a member's name in a message.
@@ -198,7 +200,8 @@ fn documents(
     cluster: RecordsRef<'_>,
 ) -> Result<Option<String>, json::Error> {
     json::validate(&cluster, cluster.len())?;
-    let is_same = Node::root(&source, &Unlimited)?.equals(&Node::root(&cluster, &Unlimited)?)?;
+    let ours = Node::root(&cluster, &Unlimited)?;
+    let is_same = Node::root(&source, &Unlimited)?.equals_by(&ours, is_same_number)?;
     Ok((!is_same).then(|| "the document differs".to_owned()))
 }
 

@@ -4,6 +4,7 @@
 //! lacks. Between the two, memory holds a hash of each key's name.
 
 mod compare;
+mod json_numbers;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::{self, stderr, stdout};
