@@ -49,6 +49,16 @@ async fn documents_and_filters_pass_through_a_file() {
     ours.run("FLUSHALL");
     run(&cluster, &import, 0, "copied 4 keys").await;
     assert!(payloads(&mut ours) == expected);
+    for levels in [127, 128] {
+        let (open, close) = ("[".repeat(levels), "]".repeat(levels));
+        ours.ask::<()>(&format!("JSON.SET deep{levels} $ {open}{close}"));
+    }
+    let deep = format!("{export}.deep --match deep*");
+    for format in ["portable", "redis-7.4"] {
+        let said = run(&cluster, &format!("{deep} --format {format}"), 1, "exported 1 keys").await;
+        assert!(said.contains("\"deep128\": the document is in the file of commands"), "{said}");
+    }
+    run(&cluster, &format!("{deep} --format valkey-9"), 0, "exported 2 keys").await;
     drop(cluster);
     let old = crate::released_levels::start_on(3, "raft-engine").await;
     let said = run(&old, &import, 1, "4 keys were NOT COPIED").await;

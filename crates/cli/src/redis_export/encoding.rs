@@ -9,6 +9,7 @@ use raftcache_core::collection::{RecordsRef, StreamRef, StringValue};
 use raftcache_core::rdb::{self, RdbClock, RdbDialect, RdbWriter, document_text};
 use raftcache_core::types::CollectionType;
 use raftcache_core::types::double::DoubleText;
+use raftcache_json::{Kind, Node, Unlimited};
 
 use crate::cluster_snapshot::SnapshotKey;
 use crate::redis_server::connection::command;
@@ -16,12 +17,28 @@ use crate::redis_server::connection::command;
 /// A command or a pipeline ends at either limit. The bytes are the least that `proto-max-bulk-len` can be.
 const PAGE_WORDS: usize = 8_192;
 const PAGE_BYTES: usize = 1 << 20;
+/// The nested arrays and objects that RedisJSON holds.
+const REDIS_DEPTH_MAX: usize = 127;
 
 type RedisCommands<'a> = Box<dyn Iterator<Item = Vec<Bytes>> + 'a>;
 
 /// The key's type, if a server needs a module for it.
 pub(super) fn module_type(key: &SnapshotKey) -> Option<CollectionType> {
     Some(key.entry.view().collection()?.collection_type()).filter(|of| of.is_record_map())
+}
+
+/// Whether the key is a document that RedisJSON refuses. Call it after `payload`, which reports a damaged document.
+pub(super) fn is_too_deep_for_redis(key: &SnapshotKey) -> bool {
+    let value = key.entry.view().collection();
+    let document = value.filter(|value| value.collection_type() == CollectionType::Json);
+    document.and_then(|value| value.records()).is_some_and(|records| {
+        Node::root(&records, &Unlimited).is_ok_and(|root| is_deeper(root, REDIS_DEPTH_MAX))
+    })
+}
+
+fn is_deeper(node: Node<'_>, levels: usize) -> bool {
+    matches!(node.kind(), Kind::Array | Kind::Object)
+        && (levels == 0 || node.children(0).flatten().any(|child| is_deeper(child, levels - 1)))
 }
 
 /// About the size of the key's payload. A filter does not store the bits that no item has reached.

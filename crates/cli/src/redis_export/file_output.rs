@@ -12,7 +12,8 @@ use tempfile::NamedTempFile;
 
 use super::ExportOutput;
 use super::encoding::{
-    ValueCommands, field_ttl_commands, loses_field_ttls, module_type, payload, ttl_command,
+    ValueCommands, field_ttl_commands, is_too_deep_for_redis, loses_field_ttls, module_type,
+    payload, ttl_command,
 };
 use super::totals::{ExportResult, ExportTotals};
 use crate::cluster_snapshot::SnapshotKey;
@@ -174,6 +175,11 @@ impl FileOutput {
             }
             Err(error) => return Ok(error.into()),
         };
+        // One value that does not load makes Redis refuse the whole file.
+        if self.dialect != RdbDialect::Valkey && is_too_deep_for_redis(key) {
+            let why = "the document is in the file of commands, and Redis will refuse it: RedisJSON holds only 127 levels";
+            return self.write_as_commands(key, why);
+        }
         head.clear();
         let database = key.entry.view().database().number();
         if self.selected.replace(database) != Some(database) {
