@@ -21,6 +21,31 @@ pub(super) const NEWER_NAMES: &str = "\
     @bloom @json client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
     cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog sentinel waitaof";
 
+/// The categories and commands of Redis 8 that raftcache lacks. A rule that names one has no effect.
+const ABSENT_NAMES: &str = "\
+    @array @cms @cuckoo @search @tdigest @timeseries @topk \
+    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring \
+    arscan arseek arset \
+    cf.add cf.addnx cf.compact cf.count cf.debug cf.del cf.exists cf.info cf.insert cf.insertnx cf.loadchunk cf.mexists \
+    cf.reserve cf.scandump \
+    cluster|migration \
+    cms.incrby cms.info cms.initbydim cms.initbyprob cms.merge cms.query \
+    ft._aliasaddifnx ft._aliasdelifx ft._alterifnx ft._createifnx ft._dropifx ft._dropindexifx ft._list ft._restoreifnx \
+    ft.add ft.aggregate ft.aliasadd ft.aliasdel ft.aliaslist ft.aliasupdate ft.alter ft.config ft.config|get \
+    ft.config|help ft.config|set ft.create ft.cursor ft.cursor|del ft.cursor|gc ft.cursor|profile ft.cursor|read ft.debug \
+    ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop ft.dropindex ft.explain ft.explaincli ft.get ft.hybrid ft.info \
+    ft.mget ft.profile ft.safeadd ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.synadd ft.syndump \
+    ft.synupdate ft.tagvals search.clusterinfo search.clusterrefresh search.clusterset \
+    hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop \
+    tdigest.add tdigest.byrank tdigest.byrevrank tdigest.cdf tdigest.create tdigest.info tdigest.max tdigest.merge \
+    tdigest.min tdigest.quantile tdigest.rank tdigest.reset tdigest.revrank tdigest.trimmed_mean \
+    topk.add topk.count topk.incrby topk.info topk.list topk.query topk.reserve \
+    trimslots \
+    ts.add ts.alter ts.create ts.createrule ts.decrby ts.del ts.deleterule ts.get ts.incrby ts.info ts.madd ts.mget \
+    ts.mrange ts.mrevrange ts.nrange ts.nrevrange ts.queryindex ts.querylabels ts.range ts.read ts.revrange \
+    timeseries.clusterset timeseries.refreshcluster \
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim";
+
 /// Whether `name` is `command`, or one of its subcommands.
 pub(super) fn is_within(name: &str, command: &str) -> bool {
     name.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -31,7 +56,21 @@ fn is_listed(name: &str, list: &str) -> bool {
 }
 
 fn is_newer(name: &str) -> bool {
-    is_listed(name, NEWER_NAMES) || module_of(name).is_some()
+    is_listed(name, NEWER_NAMES) || module_of(name).is_some() || is_absent(name, true)
+}
+
+/// Whether a name, in lower case, is one that only Redis 8 has. A rule that `allows` may add a first argument.
+pub(super) fn is_absent(name: &str, allows: bool) -> bool {
+    // The search module registers its commands again, as `_FT.*`.
+    let name = name.strip_prefix('_').filter(|name| name.starts_with("ft.")).unwrap_or(name);
+    let names = || ABSENT_NAMES.split(' ');
+    let takes_argument = |command: &str| {
+        !command.starts_with('@') && names().filter(|it| is_within(it, command)).eq([command])
+    };
+    names().any(|it| it == name)
+        || name.split_once('|').is_some_and(|(command, argument)| {
+            allows && !argument.is_empty() && takes_argument(command)
+        })
 }
 
 /// Whether a rule may name this command or subcommand, in lower case.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::command_names::{is_acl_name, is_within, newer_name, stored_prefix};
+use super::command_names::{is_absent, is_acl_name, is_within, newer_name, stored_prefix};
 use super::denial::{Access, CopyRight};
 use crate::redis::command_table;
 use crate::redis::pubsub::ChannelKind;
@@ -61,6 +61,10 @@ enum Commands {
 
 impl Commands {
     fn parse(name: &str, allows: bool) -> Result<Self, RuleError> {
+        // No row has such a name, so the rule matches nothing.
+        if is_absent(name, allows) {
+            return Ok(Commands::Named(name.to_owned()));
+        }
         if let Some(name) = name.strip_prefix('@') {
             return category(name.as_bytes()).map(Commands::Category).ok_or(RuleError::UnknownName);
         }

@@ -198,3 +198,23 @@ fn a_denied_newer_category_is_stored_as_older_builds_accept_it() {
     assert_eq!(format!("{given:#}"), "~* &* +@all -sync|@json -sync|bf.add");
     assert_eq!(rights(&format!("{given:#}")), given);
 }
+
+#[test]
+fn rules_for_what_only_redis_8_has_are_kept_without_effect() {
+    let names = "@search @timeseries @cuckoo @cms @topk @tdigest @array ts.add ft.search _ft.create ft.cursor|read \
+        cf.add cms.query topk.list tdigest.add vsim arset hotkeys hotkeys|get trimslots cluster|migration";
+    for name in names.split(' ') {
+        assert_eq!(denied(&format!("~* +@all -{name}"), "get a"), "", "{name}");
+        assert_eq!(denied(&format!("~* +{name}"), "get a"), "get", "{name}");
+        let given = rights(&format!("&* -{name}"));
+        assert_eq!(given.to_string(), format!("&* -@all -{name}"));
+        assert_eq!(format!("{given:#}"), format!("&* -@all -sync|{name}"));
+        assert_eq!(rights(&format!("{given:#}")), given);
+    }
+    assert_eq!(format!("{:#}", rights("&* +FT.SEARCH|idx")), "&* -@all +sync|ft.search|idx");
+    let typos =
+        "-@serach +ts.ad +ts. +_ts.add +hotkeys|gett +cluster|migrations -vsim|k +vsim| +@search|x";
+    for rule in typos.split(' ') {
+        assert_eq!(Rights::parse(rule.as_bytes()), Err(RuleError::UnknownName), "{rule}");
+    }
+}
