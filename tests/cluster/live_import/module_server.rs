@@ -56,7 +56,9 @@ impl ModuleServer {
     /// Runs commands that `; ` separates, and replicates them verbatim, as the modules do.
     pub fn write(&mut self, lines: &str) {
         for line in lines.split("; ") {
-            self.keys.ask::<()>(line);
+            if !line.starts_with("_FT.") {
+                self.keys.ask::<()>(line);
+            }
             let packed =
                 redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).get_packed_command();
             self.replica.as_mut().unwrap().write_all(&packed).unwrap();

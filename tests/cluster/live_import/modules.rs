@@ -88,6 +88,7 @@ async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
     source().write("BF.ADD seen a; JSON.MSET cart $.z 2 other $ []; JSON.ARRAPPEND other $ 1 2");
     until("the filter arrives", FORMS, async || ours.ask::<bool>("EXISTS seen").then_some(()))
         .await;
+    source().write("_FT._CREATEIFNX carts ON JSON SCHEMA $.z NUMERIC");
     source().write("BF.MADD seen b c d e; JSON.NUMINCRBY cart $.z 5; JSON.DEL cart $.a[0]");
     {
         // As a server that keeps an emptied document.

@@ -52,6 +52,9 @@ pub(super) async fn run(
     let mut errors = stderr();
     let mut progress = Progress::new(&mut errors);
     let replay = Box::new(FileReplay::run(&files, &mut progress).map_err(refused)?);
+    for warning in &replay.warnings {
+        writeln!(stderr(), "{warning}").map_err(io::Error::other)?;
+    }
     let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
     writer.warn_if_cluster_is_presented();
     let mut import = FileImport { writer, options, progress, reported_at: now() };

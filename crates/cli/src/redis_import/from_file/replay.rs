@@ -25,13 +25,15 @@ use crate::redis_import::replication::source_command::{
 use crate::redis_import::{PROGRESS_INTERVAL, parse_number};
 
 /// Writes of Redis 8 that raftcache lacks, and whose first argument is their only key.
-const FOREIGN_WRITES: &str = "ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr \
+const FOREIGN_WRITES: &str = "ardel ardelrange arinsert armset arring arseek arset ft.sugadd ft.sugdel vadd vrem vsetattr \
     xcfgset xidmprecord xnack";
 
 /// The data after the last command.
 pub(super) struct FileReplay {
     /// The code of each function library, by name.
     pub libraries: BTreeMap<Bytes, Bytes>,
+    /// A line for each skipped command on a search index.
+    pub warnings: BTreeSet<String>,
     shard: LocalShard,
     key_ranges: SourceKeyRanges,
     /// Hashes of the names that commands use, in any database.
@@ -53,6 +55,7 @@ impl FileReplay {
         let foreign = FOREIGN_WRITES.split_whitespace();
         let mut replay = FileReplay {
             libraries: BTreeMap::new(),
+            warnings: BTreeSet::new(),
             shard: LocalShard::new(SystemClock.wall_ms()),
             key_ranges: foreign.map(|name| (name.into(), [1, 1, 1])).collect(),
             named: HashSet::new(),
@@ -161,6 +164,7 @@ impl FileReplay {
             args[at] = self.place_of(other).to_string().into();
         }
         match self.parse(args, self.place_of(*database))? {
+            SourceCommand::SearchIndex(warning) => _ = self.warnings.insert(warning),
             SourceCommand::Select(selected) => *database = selected,
             SourceCommand::Databases(DatabaseChange::Flush(place)) => {
                 self.shard.flush(place);

@@ -60,7 +60,8 @@ fn read(path: &Path) -> Result<(String, String), String> {
             }
         }
         keys.sort();
-        anyhow::Ok((keys.join(" "), files.notes.join("\n")))
+        let notes = Vec::from_iter(files.notes.iter().chain(&replay.warnings).cloned());
+        anyhow::Ok((keys.join(" "), notes.join("\n")))
     };
     read().map_err(|error| format!("{error:#}"))
 }
@@ -229,4 +230,17 @@ fn an_emptied_document_is_named() {
     let lines =
         "JSON.MSET a $ [1] b $ [1] c $ [[1]], JSON.FORGET a $[0], JSON.DEL b $, JSON.DEL c $[0][0]";
     assert_eq!(keys_after("", lines), "0:a=! 0:c=Json");
+}
+
+#[test]
+fn a_command_on_a_search_index_is_skipped_unless_it_changes_keys() {
+    let lines = "_FT._CREATEIFNX i ON HASH SCHEMA t TEXT, SET a 1, FT.CREATE j SCHEMA t TEXT, \
+        FT._ALTERIFNX i SCHEMA ADD u TAG, _FT._ALIASADDIFNX k i, ft.dropindex j, FT.DROP l KEEPDOCS, \
+        MULTI, SET b 1, DEL b, _FT._DROPINDEXIFX i _FORCEKEEPDOCS, EXEC, FT.SUGADD s word 1";
+    let (keys, notes) = read_bytes(&log(lines)).unwrap();
+    assert_eq!((&*keys, notes.lines().count()), ("0:a=1 0:s=!", 7), "{notes}");
+    assert!(notes.contains("warning: FT.CREATE j is skipped"), "{notes}");
+    for line in ["FT._DROPINDEXIFX i DD", "FT.DROP i", "_FT._DROPIFX i", "FT.DEL i a"] {
+        assert!(read_bytes(&log(line)).unwrap_err().contains("cannot replay"), "{line}");
+    }
 }

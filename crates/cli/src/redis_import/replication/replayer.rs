@@ -203,6 +203,7 @@ impl Replayer<'_> {
             };
             match SourceCommand::parse(args, self.database, &self.import.key_ranges)? {
                 SourceCommand::Ignored => {}
+                SourceCommand::SearchIndex(warning) => self.import.note(&warning)?,
                 SourceCommand::Select(database) => self.database = database,
                 SourceCommand::Multi => self.transaction = Some(self.batch.len()),
                 SourceCommand::Exec => self.transaction = None,

@@ -6,10 +6,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_core::redis::command_table;
-use raftcache_core::redis::parse::is;
+use raftcache_core::redis::parse::{is, printable};
 
 use super::SLOTS_MOVE;
 use super::followed_keys::SourceKey;
@@ -19,6 +19,9 @@ use crate::redis_import::parse_number;
 /// Lua's `unpack` takes fewer than 8,000 values.
 const REPLAYED_ARGS_MAX: usize = 7_000;
 const REPLAYED_BYTES_MAX: usize = 16 << 20;
+/// The commands `FT.*` that change only an index, or its aliases, synonyms or dictionaries.
+const INDEX_DEFINITIONS: &str = "create _createifnx _restoreifnx alter _alterifnx aliasadd _aliasaddifnx aliasdel \
+    _aliasdelifx aliasupdate synupdate dictadd dictdel";
 
 /// For each command in lower case: the first key, the last key and the step, as the source's `COMMAND` names them.
 pub(in crate::redis_import) type SourceKeyRanges = HashMap<Vec<u8>, [i64; 3]>;
@@ -27,6 +30,8 @@ pub(in crate::redis_import) type SourceKeyRanges = HashMap<Vec<u8>, [i64; 3]>;
 pub(in crate::redis_import) enum SourceCommand {
     /// It changes no data.
     Ignored,
+    /// It changes only a search index. The text is the warning for the user.
+    SearchIndex(String),
     Select(u32),
     Multi,
     Exec,
@@ -89,6 +94,28 @@ fn counted(args: &[Bytes], at: usize, step: usize) -> anyhow::Result<Range<usize
     Ok(at + 1..(at + 1 + number_at(args, at)? as usize * step).min(args.len()))
 }
 
+/// Whether a command, whose `name` is in lower case, changes a search index and no key.
+///
+/// # Errors
+/// If it also deletes the keys of the index. Redis 8 sends those as `DEL`, and then a drop with `_FORCEKEEPDOCS`.
+fn changes_only_index(name: &[u8], args: &[Bytes]) -> anyhow::Result<bool> {
+    let Some(verb) = name.strip_prefix(b"_").unwrap_or(name).strip_prefix(b"ft.") else {
+        return Ok(false);
+    };
+    let keeps_by_default = match verb {
+        b"dropindex" | b"_dropindexifx" => true,
+        b"drop" | b"_dropifx" => false,
+        _ => return Ok(INDEX_DEFINITIONS.split(' ').any(|word| is(verb, word))),
+    };
+    let keeps = |option: &Bytes| is_any(option, &["keepdocs", "_forcekeepdocs"]);
+    ensure!(
+        args.get(2).map_or(keeps_by_default, keeps),
+        "the source ran {}, which deletes the keys of a search index without naming them",
+        args[0].escape_ascii()
+    );
+    Ok(true)
+}
+
 impl SourceCommand {
     /// # Errors
     /// If the command may have changed any key.
@@ -106,6 +133,11 @@ impl SourceCommand {
             )
         };
         let name = args[0].to_ascii_lowercase();
+        if changes_only_index(&name, &args)? {
+            let words = Vec::from_iter(args.iter().take(2).map(|word| printable(word))).join(" ");
+            let warning = format!("warning: {words} is skipped: raftcache has no search indexes");
+            return Ok(Self::SearchIndex(warning));
+        }
         Ok(match &name[..] {
             // `PFCOUNT` only caches its result.
             b"ping" | b"replconf" | b"publish" | b"spublish" | b"script" | b"pfcount" => {
