@@ -62,13 +62,16 @@ pub fn address_list(mut items: Vec<String>) -> Vec<String> {
     split_again(&items).unwrap_or(items)
 }
 
+/// The items of a list that commas, spaces or semicolons separate. It may stand in quotes or brackets.
+pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
+    let text = unquoted(text);
+    let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    text.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|item| !item.is_empty())
+}
+
 /// The addresses of a list that is separated by spaces or semicolons, or stands in brackets without quotes.
 pub fn split_again(seeds: &[String]) -> Option<Vec<String>> {
     let all = seeds.join(",");
-    let all = unquoted(&all);
-    let all = all.strip_prefix('[').and_then(|all| all.strip_suffix(']')).unwrap_or(all);
-    let items = all.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
-    let items: Vec<String> =
-        items.filter(|item| !item.is_empty()).map(|item| without_scheme(item).to_owned()).collect();
+    let items = Vec::from_iter(list_items(&all).map(|item| without_scheme(item).to_owned()));
     (!items.is_empty() && items.iter().all(|item| is_host_port(item))).then_some(items)
 }

@@ -1,5 +1,6 @@
 //! Settings of the HTTP front end alone.
 
+use raftcache_admin_model::user_input::list_items;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -13,7 +14,7 @@ pub struct HttpOptions {
     pub allowed_hosts: Vec<String>,
 }
 
-/// A list of names, or one text with commas between them.
+/// A list of names, or one text that lists them.
 fn host_names<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a list of host names")]
@@ -23,10 +24,7 @@ fn host_names<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Err
     }
     let names = match HostNames::deserialize(input)? {
         HostNames::List(names) => names,
-        HostNames::Text(text) => {
-            let names = text.split(',').map(str::trim);
-            names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
-        }
+        HostNames::Text(text) => list_items(&text).map(str::to_owned).collect(),
     };
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     match names.iter().all(|name| !name.is_empty() && name.bytes().all(allowed)) {
@@ -46,7 +44,9 @@ mod tests {
             options.ok().map(|options| options.allowed_hosts.join(" "))
         };
         assert_eq!(read("['a.example', 'b']").as_deref(), Some("a.example b"));
-        assert_eq!(read("'a.example, b'").as_deref(), Some("a.example b"));
+        for text in ["'a.example, b'", "'a.example b'", "'a.example;b'", "'[a.example, b]'"] {
+            assert_eq!(read(text).as_deref(), Some("a.example b"), "{text}");
+        }
         assert_eq!(read("''").as_deref(), Some(""));
         for bad in ["'https://a.example'", "'a.example:443'", "'*.example'", "['']", "7"] {
             assert_eq!(read(bad), None, "{bad}");

@@ -60,6 +60,11 @@ impl Config {
                 ));
             }
         }
+        if self.sentinel.master_names.contains([';', '[', ']', '"', '\'']) {
+            let warning = "sentinel.master_names has a semicolon, bracket or quote, which the node takes as part of a \
+                name: separate names with commas";
+            warnings.push(warning.to_owned());
+        }
         for (key, secret) in [
             ("auth.password", &self.auth.password),
             ("cluster.secret", &self.cluster.secret),
@@ -96,6 +101,8 @@ mod tests {
             ("tier.dir", "gs://bucket", "its files are in ./gs:"),
             ("node.data_dir", "/data/${POD}", "expands no variables"),
             ("node.zone", "$(ZONE)", "expands no variables"),
+            ("sentinel.master_names", "a;b", "separate names with commas"),
+            ("sentinel.master_names", "[a, b]", "separate names with commas"),
             ("auth.password", "${PASSWORD}", "looks like a variable"),
             ("advertise.resp", "$(POD_IP):7001", "no host name"),
             ("advertise.grpc", "<host>:8080", "no host name"),

@@ -403,6 +403,8 @@ impl SourceReader {
         let Some(default) = self.defaults.get(key) else {
             return self.unknown(key, readings, &origin);
         };
+        let joined = spelling::joined(key, &readings[0]);
+        let readings = joined.as_ref().map_or(readings, std::slice::from_ref);
         if let Some(problem) = secret_problem(key, &readings[0]) {
             let from = origin.to_string();
             return self.problems.push(Problem { from, ..Problem::of(key, problem.to_owned()) });

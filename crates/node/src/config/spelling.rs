@@ -14,6 +14,8 @@ use super::keys::{Values, plain, read};
 const SURELY_BYTES: u64 = 1_000_000;
 /// A float represents every integer up to this value exactly.
 const FLOAT_EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+/// The lists that their sections read as one text with commas.
+const COMMA_LISTS: [&str; 3] = ["log.filter", "sentinel.master_names", "tracing.headers"];
 
 /// `Node.Data-Dir` is `node.data_dir`.
 pub(super) fn key(written: &str) -> String {
@@ -34,6 +36,18 @@ pub(super) fn readings(text: &str) -> Vec<Value> {
         Some(value) => vec![itself, value],
         None => vec![itself],
     }
+}
+
+/// The text for an array of strings, if `key` is a list that is kept as text.
+pub(super) fn joined(key: &str, given: &Value) -> Option<Value> {
+    if !COMMA_LISTS.contains(&key) {
+        return None;
+    }
+    // A secret arrives as text, also if it is written as an array.
+    let parsed = given.as_str().and_then(literal);
+    let items = parsed.as_ref().unwrap_or(given).as_array()?;
+    let items: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+    Some(Value::String(items?.join(",")))
 }
 
 /// `12`, `"12"`, `012`, `12.0`, and `1e+06`, which is what Helm makes of a million.

@@ -66,7 +66,8 @@ pub struct Sentinel {
 
 impl Sentinel {
     pub fn new(options: &SentinelOptions) -> Self {
-        let names = options.master_names.split(',').map(str::trim).filter(|name| !name.is_empty());
+        // No name has a space (`is_master_name`), but one may have a semicolon.
+        let names = options.master_names.split(',').flat_map(str::split_whitespace);
         let listed_names = names.map(|name| Bytes::from(name.to_owned())).collect();
         Sentinel { listed_names, ..Sentinel::default() }
     }
@@ -201,10 +202,10 @@ mod tests {
     #[test]
     fn only_the_latest_names_are_kept() {
         let sentinel = Sentinel::new(&SentinelOptions {
-            master_names: "a, b,".to_owned(),
+            master_names: "a, b c,".to_owned(),
             ..SentinelOptions::default()
         });
-        assert_eq!(sentinel.listed_names, ["a", "b"]);
+        assert_eq!(sentinel.listed_names, ["a", "b", "c"]);
         let others = ["a".to_owned(), "7".to_owned(), "x".repeat(SENTINEL_NAME_BYTES_MAX + 1)];
         for name in (0..=SENTINEL_NAMES_MAX).map(|n| n.to_string()).chain(others) {
             sentinel.on_command(Some(&Bytes::from(name)), None);

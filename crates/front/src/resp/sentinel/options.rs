@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields, default)]
 pub struct SentinelOptions {
     /// The names that `SENTINEL MASTERS` lists. redis-py looks for its name there. The other subcommands take any name.
-    /// Allowed: names with commas between them.
+    /// Allowed: a list, or names with commas or spaces between them.
     pub master_names: String,
     /// Password of `listen.sentinel`. Without one, that port serves every client, also in a cluster with users.
     /// Allowed: text.

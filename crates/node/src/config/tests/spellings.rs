@@ -119,6 +119,27 @@ fn seeds_may_be_separated_in_other_ways() {
 }
 
 #[test]
+fn every_list_may_be_an_array_in_every_source() {
+    for (key, first, second) in [
+        ("cluster.seeds", "a:1", "b:2"),
+        ("http.allowed_hosts", "a", "b"),
+        ("log.filter", "warn", "raftcache=debug"),
+        ("sentinel.master_names", "a", "b"),
+        ("tracing.headers", "a=1", "b=2"),
+    ] {
+        let expected = loaded(vec![set(key, &format!("{first},{second}"))]).config;
+        let array = format!("['{first}', '{second}']");
+        for given in [
+            with_file(format!("{key} = {array}").as_bytes(), &[]).unwrap(),
+            with_variables(&[(env_text::variable(key).as_str(), array.as_str())]),
+            loaded(vec![set(key, &array)]),
+        ] {
+            assert_eq!(given.config, expected, "{key}");
+        }
+    }
+}
+
+#[test]
 fn short_variables_count_seconds_and_bytes() {
     let on = ("RAFTCACHE_SHORT_ENV", "1");
     let send = |value| ("MAX_SEND_MSG_SIZE", value);
