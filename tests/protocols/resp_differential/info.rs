@@ -17,8 +17,7 @@ const LEFT_OUT: [&str; 8] = [
     "cmdstat_",
 ];
 /// Fields that have the same value after the same commands.
-const SAME: [&str; 11] = [
-    "redis_version",
+const SAME: [&str; 10] = [
     "arch_bits",
     "connected_clients",
     "blocked_clients",

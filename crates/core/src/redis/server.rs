@@ -105,8 +105,8 @@ pub(super) const ROWS: &[Row] = &[
             every replica holds a transaction in memory."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
-        .note("Reports version 7.4.0 in RESP3, because redis-py refuses [client-side \
-            caching](../guide/client-caching.md) below that."),
+        .note("Reports the [version of `INFO`](redis-tools.md#read-info). In RESP3 it is always 7.4.0, because \
+            redis-py refuses [client-side caching](../guide/client-caching.md) below that."),
     Row::server("info", -1, Info).flags(&["loading", "stale"])
         .about("server", "Get information and statistics about the server")
         .categories(&["@dangerous"])

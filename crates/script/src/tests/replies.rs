@@ -145,7 +145,7 @@ fn the_redis_table_is_complete() {
         return {redis.replicate_commands(),redis.breakpoint(),redis.debug()} => [1 Null]
         return redis.acl_check_cmd('get','a') => 1
         return redis.acl_check_cmd('del','a') => Null
-        return {redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} => ['7.0.15' 458767]
+        return {redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} => ['7.4.0' 459776]
         return {redis.call('echo',0.1),redis.call('echo',1e17)} => ['0.10000000000000001' '1e+17']
         return redis.call('echo',1700000000123456) => '1700000000123456'
         ",

@@ -13,10 +13,13 @@ use super::client::set_name;
 use crate::resp::action::Action;
 use crate::resp::session::Session;
 
-/// The version of Redis whose behaviour clients may expect.
-pub(in crate::resp) const REDIS_VERSION: &str = "7.0.15";
-/// The version in the reply to `HELLO 3`. redis-py refuses client-side caching with a lower one.
-const RESP3_HELLO_VERSION: &str = "7.4.0";
+/// The highest version of Redis whose commands are served. Redis 8.0 includes search and time series.
+pub(in crate::resp) const REDIS_VERSION: &str = "7.4.0";
+
+/// The version to report at a level. Clients choose commands by it, and those of 7.2 and 7.4 need level 3.
+pub(super) fn redis_version(level: Level) -> &'static str {
+    if level.has_side_trees() && level.has_newer_read_options() { REDIS_VERSION } else { "7.0.15" }
+}
 
 pub(in crate::resp) fn ping(is_in_subscribed_mode: bool, args: &[Bytes]) -> RespValue {
     match args {
@@ -173,7 +176,11 @@ pub(in crate::resp) fn greet(
     }
     session.registration.client.update(|state| state.protocol = protocol);
     let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
-    let version = if protocol == Protocol::Resp3 { RESP3_HELLO_VERSION } else { REDIS_VERSION };
+    let version = match data_node {
+        Some((_, level)) if protocol != Protocol::Resp3 => redis_version(level),
+        // redis-py refuses client-side caching, which level 2 has, with a lower version.
+        _ => REDIS_VERSION,
+    };
     let pair = |key: &str, value| (RespValue::text(key), value);
     let mut fields = vec![
         pair("server", RespValue::text("redis")),
@@ -186,4 +193,15 @@ pub(in crate::resp) fn greet(
     let modules = data_node.map_or(RespValue::Array(Vec::new()), |(_, level)| module_list(level));
     fields.push(pair("modules", modules));
     RespValue::Map(fields)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_follows_the_commands_of_the_level() {
+        let levels = [Level::TWO, Level::THREE, Level::MAX];
+        assert_eq!(levels.map(redis_version), ["7.0.15", "7.4.0", "7.4.0"]);
+    }
 }
