@@ -61,17 +61,14 @@ enum Commands {
 
 impl Commands {
     fn parse(name: &str, allows: bool) -> Result<Self, RuleError> {
-        // No row has such a name, so the rule matches nothing.
-        if is_absent(name, allows) {
-            return Ok(Commands::Named(name.to_owned()));
-        }
-        if let Some(name) = name.strip_prefix('@') {
-            return category(name.as_bytes()).map(Commands::Category).ok_or(RuleError::UnknownName);
+        if let Some(known) = name.strip_prefix('@').and_then(|name| category(name.as_bytes())) {
+            return Ok(Commands::Category(known));
         }
         if let Some(Ok(newer)) = newer_name(name).map(|name| Self::parse(name, allows)) {
             return Ok(newer);
         }
-        if is_acl_name(name) {
+        // No row has an absent name, so its rule matches nothing.
+        if is_acl_name(name) || is_absent(name, allows) {
             return Ok(Commands::Named(name.to_owned()));
         }
         let (command, argument) =
