@@ -13,6 +13,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
+use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
 use super::{Description, MetricDescriptor, Section};
 use crate::runtime::clock::{Clock, SystemClock};
@@ -48,8 +49,13 @@ pub struct CpuUsage {
 /// Clock ticks per second in `/proc` (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The CPU time of this process; `None` without Linux's `/proc`.
-pub fn cpu_used() -> Option<CpuUsage> {
+/// The CPU time of this process. Without Linux's `/proc`, all of it counts as user time.
+pub fn cpu_used() -> CpuUsage {
+    cpu_used_by_mode()
+        .unwrap_or_else(|| CpuUsage { user_seconds: cpu_seconds(), system_seconds: 0.0 })
+}
+
+fn cpu_used_by_mode() -> Option<CpuUsage> {
     // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -62,10 +68,21 @@ pub fn cpu_used() -> Option<CpuUsage> {
     })
 }
 
-/// The resident memory of this process, with mapped files; `None` without Linux's `/proc`.
+/// The resident memory of this process, with mapped files.
 pub fn resident_with_files_bytes() -> Option<u64> {
+    if cfg!(not(target_os = "linux")) {
+        return portable_resident_bytes();
+    }
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     Some(status_field(&status, "VmRSS:")? * 1024)
+}
+
+fn portable_resident_bytes() -> Option<u64> {
+    let own = [sysinfo::get_current_pid().ok()?];
+    let memory = ProcessRefreshKind::nothing().with_memory();
+    let mut system = System::new();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&own), false, memory);
+    Some(system.process(own[0])?.memory())
 }
 
 /// The number after `name` in the text of `/proc/self/status`. Sizes are in KiB.
@@ -105,8 +122,9 @@ pub fn gather() -> Vec<MetricFamily> {
     let bytes = |name: &str| field(name).map(|kib| kib * 1024.0);
     let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
     let files_max = getrlimit(Resource::Nofile).current.map(|files| files as f64);
+    let resident = bytes("VmRSS:").or_else(|| Some(resident_with_files_bytes()? as f64));
     let values: [_; GAUGES.len()] =
-        [files, files_max, bytes("VmRSS:"), bytes("VmSize:"), Some(started()), field("Threads:")];
+        [files, files_max, resident, bytes("VmSize:"), Some(started()), field("Threads:")];
     let mut families = processor_seconds().collect();
     for ((name, _, help), value) in GAUGES.into_iter().zip(values) {
         let Some(value) = value else { continue };
@@ -143,7 +161,8 @@ mod tests {
         }
         std::hint::black_box(sum);
         assert!(resident_with_files_bytes().is_some_and(|bytes| bytes > 1 << 20));
-        let used = cpu_used().expect("Linux");
+        assert!(portable_resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+        let used = cpu_used();
         let seconds = used.user_seconds + used.system_seconds;
         let counted = processor_seconds().get();
         // Both are cut to ticks.

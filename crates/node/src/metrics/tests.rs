@@ -50,7 +50,7 @@ fn heading(section: Section) -> &'static str {
         Section::Faults => "Faults",
         Section::Process => {
             "Process\n\n\
-             The `process_` metrics exist only on Linux. `raftcache dev` runs all nodes in one process, so they report the same values."
+             Some `process_` metrics exist only on Linux. `raftcache dev` runs all nodes in one process, so they report the same values."
         }
     }
 }

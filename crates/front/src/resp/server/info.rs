@@ -191,15 +191,14 @@ fn clients(resp: &Resp, status: &NodeStatus) -> Fields {
 }
 
 pub(in crate::resp) fn cpu() -> Fields {
-    process::cpu_used().map_or_else(Vec::new, |used| {
-        fields! {
-            used_cpu_sys: format!("{:.6}", used.system_seconds),
-            used_cpu_user: format!("{:.6}", used.user_seconds),
-            // A node starts no process.
-            used_cpu_sys_children: "0.000000",
-            used_cpu_user_children: "0.000000",
-        }
-    })
+    let used = process::cpu_used();
+    fields! {
+        used_cpu_sys: format!("{:.6}", used.system_seconds),
+        used_cpu_user: format!("{:.6}", used.user_seconds),
+        // A node starts no process.
+        used_cpu_sys_children: "0.000000",
+        used_cpu_user_children: "0.000000",
+    }
 }
 
 /// A node sends no replication stream of Redis, so it has no offset and no backlog.
