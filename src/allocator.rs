@@ -172,7 +172,6 @@ fn purge() {
 }
 
 #[cfg(test)]
-#[cfg(target_os = "linux")]
 mod tests {
     use std::sync::{Arc, Barrier};
 
@@ -203,6 +202,7 @@ mod tests {
 
     /// INV-8.
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn blocking_threads_keep_no_memory_that_another_thread_has_freed() {
         start().unwrap();
         let before = resident_mib();

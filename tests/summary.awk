@@ -45,6 +45,7 @@ repeats { next }
 /^ +Running .*\(.*\)$/ { current = $2; next }
 /^ +Doc-tests / { current = "doc tests of " $2; next }
 /^test .* \.\.\. FAILED$/ { sub(/^test /, ""); sub(/ \.\.\. FAILED$/, ""); fail(current, $0); next }
+/^test .* \.\.\. ignored, needs / { sub(/^test /, "SKIPPED "); sub(/ \.\.\. ignored,/, ""); notes[++count] = $0; skipped++; next }
 /^test result: / { add(current, $NF + 0, $4, $6); next }
 # A binary that did not come to its result.
 /^error: test failed, to rerun pass / || /^  *process didn.t exit successfully/ { notes[++count] = $0 }

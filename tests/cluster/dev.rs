@@ -147,7 +147,7 @@ fn a_refused_cert_create_changes_no_file() {
         && cp a/ca.crt keyless && cp a/ca.crt mixed && cp a/node.key mixed/ca.key \
         && cp a/node.crt leaf/ca.crt && cp a/node.key leaf/ca.key";
     assert_shell(dir.path(), prepare, 0, "");
-    let before = shell(dir.path(), "grep -r ''");
+    let before = shell(dir.path(), "grep -r '' .");
     for (args, why) in [
         ("a", "a/node.key exists"),
         ("a --node new --client app", "a/client-app.key exists"),
@@ -162,7 +162,7 @@ fn a_refused_cert_create_changes_no_file() {
     ] {
         assert_shell(dir.path(), &format!("raftcache cert create --dir {args}"), 2, why);
     }
-    assert_eq!(shell(dir.path(), "grep -r ''"), before);
+    assert_eq!(shell(dir.path(), "grep -r '' ."), before);
 }
 
 fn shows_only_ports_progress_and_examples(dev: &Dev) {

@@ -30,7 +30,7 @@ fn expect(cluster: &ProcessCluster, line: &str, code: i32, parts: &[&str]) {
 }
 
 #[tokio::test]
-#[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), ignore = "no CPU profiles here")]
+#[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), ignore = "needs x86-64 Linux")]
 async fn one_profile_runs_at_a_time_and_ends_with_its_client() {
     const SHORT: &str = "/debug/pprof/profile?seconds=0.3&format=svg";
     let _turn = half_a_turn().await;

@@ -132,8 +132,7 @@ async fn a_data_directory_that_may_not_be_written_is_named() {
     command.args(["--set", "cluster.replicas=1", "--set"]);
     command.arg(format!("node.data_dir={}", data.display())).env_clear();
     // Permissions do not bind root; nobody is 65534 wherever there is one.
-    if std::fs::metadata("/proc/self").is_ok_and(|me| std::os::unix::fs::MetadataExt::uid(&me) == 0)
-    {
+    if rustix::process::geteuid().is_root() {
         command.uid(65_534);
     }
     let out = match command.output() {

@@ -100,6 +100,10 @@ async fn lower_limits_are_announced_and_a_full_cache_is_not_healthy() {
 
 /// The output of a command whose user answers "n".
 fn declined_at_a_terminal(cluster: &ProcessCluster, args: &str) -> Option<String> {
+    if cfg!(not(target_os = "linux")) {
+        raftcache_test_support::skip::unsupported("the flags of `script` are those of Linux");
+        return None;
+    }
     let line = format!("\"$BINARY\" {args} --addr {}", cluster.members[0].grpc);
     let mut script = Command::new("script");
     script.args(["-qc", &line, "/dev/null"]).env("BINARY", raftcache_test_support::binary());
@@ -111,8 +115,8 @@ fn declined_at_a_terminal(cluster: &ProcessCluster, args: &str) -> Option<String
     Some(String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap())
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn nodes_above_their_memory_limit_are_not_healthy() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "memory.process_max=64MiB"];

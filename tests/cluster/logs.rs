@@ -88,6 +88,7 @@ impl Drop for Killed {
 
 /// What a node says is often written to the disk that is full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_node_whose_log_cannot_be_written_goes_on() {
     let _turn = half_a_turn().await;
     let cluster = ProcessCluster::prepare(Shape { nodes: 1, shards: 1, ..Shape::new("wal") });

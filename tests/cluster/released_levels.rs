@@ -427,8 +427,10 @@ async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]
     let status = raftcache(cluster, 0, &["upgrade", "status"]);
     let due = format!("at level {level}\nready for {}: run raftcache upgrade finish\n", Level::MAX);
     assert!(status.ends_with(&due), "{status}");
-    let build = cluster.status(0).await.status.build.expect("a build id");
-    assert!(status.contains(&build), "{status}");
+    let build = cluster.status(0).await.status.build;
+    assert_eq!(build.is_some(), cfg!(target_os = "linux"), "only Linux has build ids");
+    assert!(build.as_ref().is_none_or(|build| status.contains(build)), "{status}");
+    let build = build.as_deref().unwrap_or("unknown");
     let version = raftcache(cluster, 0, &["--version"]);
     assert!(version.ends_with(&format!("({}, build {build})\n", Level::MAX)), "{version}");
     until("the metric shows that finish is due", FORMS, async || {

@@ -76,6 +76,7 @@ async fn a_script_that_meets_a_limit_leaves_nothing() {
 
 /// INV-8, with the limit of a container of 256 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn parallel_scripts_share_the_memory_of_their_node() {
     let _turn = half_a_turn().await;
     let flags = &[

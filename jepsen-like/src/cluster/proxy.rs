@@ -345,7 +345,7 @@ fn inode(table: &str, own: SocketAddr, other: SocketAddr) -> Option<u64> {
     table.lines().find_map(of_line)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use raftcache_client::shared::clock::now;
 
@@ -353,6 +353,7 @@ mod tests {
 
     /// Node 0 is this process, node 1 an echo of it.
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn a_cut_link_is_silent_and_loses_nothing() {
         let echo = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let own: SocketAddr = "127.0.0.1:9".parse().unwrap();
@@ -387,6 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn a_reset_reaches_one_end_or_both_and_may_close_the_port() {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = Proxy::start(&[node.local_addr().unwrap(); 2]).await.unwrap();
@@ -410,6 +412,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn a_port_closes_and_opens_while_a_copy_of_its_socket_exists() {
         let reserved = bound(([127, 0, 0, 1], 0).into()).unwrap();
         let address = reserved.local_addr().unwrap();
@@ -423,6 +426,7 @@ mod tests {
 
     /// On average, 1,500 of 2,000 pieces pass at once and 31 are lost.
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn a_lossy_link_holds_some_pieces_up_and_loses_a_few() {
         let mut pieces = tokio::task::JoinSet::new();
         for _ in 0..2_000 {

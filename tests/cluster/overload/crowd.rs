@@ -24,6 +24,7 @@ const AT_ONCE: usize = 200;
 const RUDE: Duration = Duration::from_secs(4);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn ten_thousand_idle_connections_harm_nobody() {
     let _turn = turn().await;
     let limit = getrlimit(Resource::Nofile);
@@ -121,6 +122,7 @@ impl Rude {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn rude_clients_are_dropped_and_harm_nobody() {
     let _turn = turn().await;
     let flags = &[

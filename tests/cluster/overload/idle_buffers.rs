@@ -43,6 +43,7 @@ async fn assert_small<T>(cluster: &mut ProcessCluster, kind: &str, connect: impl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn waiting_connections_of_every_protocol_are_small() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "runtime.worker_threads=1"];
@@ -87,6 +88,7 @@ async fn waiting_connections_of_every_protocol_are_small() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn an_idle_redis_connection_holds_less_than_6_kib() {
     const IDLE_CONNECTIONS: u64 = 800;
     let _turn = half_a_turn().await;

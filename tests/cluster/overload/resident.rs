@@ -14,6 +14,7 @@ fn largest(cluster: &mut ProcessCluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn the_memory_of_keys_and_logs_returns_to_the_system() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "runtime.worker_threads=1"];
@@ -33,6 +34,7 @@ async fn the_memory_of_keys_and_logs_returns_to_the_system() {
 
 /// Each round leaves a value in every page of its size, and together these pages exceed the process's limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn sizes_that_drift_evict_nothing_and_leave_no_memory_behind() {
     const ROUND_BYTES: usize = 36 << 20;
     const KEPT_EVERY: usize = 16;

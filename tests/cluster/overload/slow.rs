@@ -146,6 +146,7 @@ async fn steady(cluster: &mut ProcessCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn slow_readers_cost_no_more_than_the_budgets() {
     let _turn = turn().await;
     let flags = &[

@@ -158,6 +158,7 @@ async fn recovery(clients: &[Client], before: &Capacity) -> Duration {
 
 /// The processors are the bottleneck: how fast callers can ask depends on them as well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn ten_times_more_load_than_the_processors_take() {
     let _turn = turn().await;
     storm(Shape { shards: 4, ..Shape::new("memory") }, false).await;
@@ -166,6 +167,7 @@ async fn ten_times_more_load_than_the_processors_take() {
 /// The shards are the bottleneck, as with a slow log: entries of two operations, one at a time. A
 /// thousand operations wait at each, whatever the processors do, and that is too many for any target.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn ten_times_more_load_than_capacity() {
     let _turn = turn().await;
     let flags = &["--set", "raft.batch_operations_max=2", "--set", "raft.batches_in_flight=1"];

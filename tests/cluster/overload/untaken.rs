@@ -42,6 +42,7 @@ async fn replies_refused(cluster: &ProcessCluster, at: usize) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn replies_that_nobody_takes_are_bounded_and_harm_nobody() {
     let _turn = turn().await;
     let flags = &[

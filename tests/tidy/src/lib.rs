@@ -13,7 +13,7 @@ pub mod generated;
 mod grpc_reference;
 #[cfg(test)]
 mod manifests;
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod packages;
 pub mod pages;
 pub mod source;

@@ -46,6 +46,7 @@ fn every_crate_has_and_requires_the_version_of_the_workspace() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn licences_are_collected_and_a_crate_without_one_is_refused() {
     let script = crate::repository().join("tests/licences.sh");
     let output = Command::new(script).output().expect("bash runs");

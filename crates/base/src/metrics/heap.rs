@@ -118,6 +118,7 @@ mod tests {
     use crate::metrics::Metrics;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn resident_bytes_are_read_from_the_kernel() {
         let status =
             "VmRSS:\t 900 kB\nRssAnon:\t     500 kB\nRssFile:\t 300 kB\nRssShmem:\t 100 kB\n";

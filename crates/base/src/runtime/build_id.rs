@@ -35,11 +35,11 @@ fn read(path: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn each_program_has_its_own_id() {
         assert_eq!(build_id().unwrap().len(), 2 * SHOWN_BYTES);
         assert_ne!(read("/bin/sh").as_deref(), build_id());

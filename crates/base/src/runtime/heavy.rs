@@ -84,8 +84,8 @@ mod tests {
         assert_ne!(run(thread).await, thread());
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn work_has_a_lower_priority_and_the_runtime_of_its_caller() {
         use_threads();
         let nice = || rustix::process::getpriority_process(None).unwrap();
