@@ -7,6 +7,16 @@ SHELL := /bin/bash
 .ONESHELL:
 .DEFAULT_GOAL := help
 
+# These targets suit macOS: make 3.81, which ignores .ONESHELL and .SHELLFLAGS, bash 3.2 and BSD's tools.
+# So each line of their recipes must work in a shell of its own.
+PORTABLE := help build run start-cluster stop-cluster run-local stop-local down fmt tidy check test test-all test-one \
+  test-unit test-chaos docs dashboards bench bench-load
+ifneq ($(shell uname -s) $(filter oneshell,$(.FEATURES)),Linux oneshell)
+  ifneq ($(filter-out $(PORTABLE),$(MAKECMDGOALS)),)
+    $(error $(filter-out $(PORTABLE),$(MAKECMDGOALS)): needs Linux and GNU make 4. These targets work here: $(PORTABLE))
+  endif
+endif
+
 CARGO ?= cargo
 # Compiles some test binaries without optimisation. Set it for cargo's own commands too, so that they share the build.
 export RUSTC_WORKSPACE_WRAPPER ?= $(CURDIR)/.ci/rustc
@@ -43,7 +53,7 @@ PROFILE ?= release
 SHARDS ?=
 NODES := 1 2 3
 # Threads of each node: the three share this machine's cores.
-WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))
+WORKERS ?= $(shell echo $$(( ($$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 2) / 3 )))
 # Name of the container image.
 IMAGE ?= raftcache:local
 # The raftcache of every target that starts a node or packs one (empty: build one). Cargo's tests build their own.
@@ -118,8 +128,8 @@ run: ## Run a cluster of three nodes in one process, in the foreground (PROFILE=
 	@exec $(if $(BINARY),"$(BINARY)",$(CARGO) run --profile $(PROFILE) --locked --) dev
 
 start-cluster: ## Start three nodes as background processes, wait until each is ready
-	@$(SERVER)
-	$(call with,NODES RUN_DIR WAIT_S DURABILITY SHARDS WORKERS GRPC_PORT HTTP_PORT PEER_PORT RESP_PORT RESP_CLUSTER_PORT SENTINEL_PORT) \
+	@$(SERVER) && \
+	  $(call with,NODES RUN_DIR WAIT_S DURABILITY SHARDS WORKERS GRPC_PORT HTTP_PORT PEER_PORT RESP_PORT RESP_CLUSTER_PORT SENTINEL_PORT) \
 	  scripts/cluster.sh start "$$binary"
 
 stop-cluster: ## Stop the nodes that start-cluster started

@@ -44,6 +44,7 @@ default_sentinel_port() {
 
 # configuration NODE DATA_DIR. The hand-over is short because all nodes stop together: the last have no successor.
 configuration() {
+  local quote='"'
   set_addresses "$1"
   cat << TOML
 durability = "$DURABILITY"
@@ -57,8 +58,8 @@ http = "$http"
 peer = "$peer"
 resp = "$resp"
 resp_cluster = "$resp_cluster"
-${sentinel:+sentinel = \"$sentinel\"}
-${resp_sentinel:+resp_sentinel = \"$resp_sentinel\"}
+${sentinel:+sentinel = $quote$sentinel$quote}
+${resp_sentinel:+resp_sentinel = $quote$resp_sentinel$quote}
 [cluster]
 seeds = ["127.0.0.1:$((PEER_PORT))", "127.0.0.1:$((PEER_PORT + 1))", "127.0.0.1:$((PEER_PORT + 2))"]
 expected_nodes = 3

@@ -12,9 +12,11 @@ output="$(mktemp -d)"
 export TEST_SKIPS="$output/skips"
 : > "$TEST_SKIPS"
 lanes=()
-trap 'for lane in "${lanes[@]}"; do kill -- "-$lane" 2> /dev/null; done; rm -rf "$output"' EXIT
+trap 'for lane in ${lanes[@]+"${lanes[@]}"}; do kill -- "-$lane" 2> /dev/null; done; rm -rf "$output"' EXIT
 started=$SECONDS
 status=0
+# The default of macOS, which is too low for a cluster in one process.
+if [[ "$(ulimit -n)" == 256 ]]; then ulimit -Sn 10240; fi
 
 run() {
   "$cargo" test "${workspace[@]}" --no-fail-fast "$@" 2>&1
@@ -57,7 +59,7 @@ select_tier() {
     quick) export SEEDS="${SEEDS:-10}" ;;
   esac
   tier=(--exact) filter='all()'
-  while read -r name; do tier+=(--skip "$name") filter+=" - test(=$name)"; done < <(grep -vxFf "$kept" "$output/long")
+  while read -r name; do tier+=(--skip "$name") filter+=" - test(=$name)"; done < <(grep -vxF -e '#' -f "$kept" "$output/long")
 }
 
 # Without cargo-nextest. Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep
