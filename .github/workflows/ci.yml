@@ -1,4 +1,5 @@
-# Runs .ci/run, and for a tag attaches the packages to a draft release. CONTRIBUTING.md describes a release.
+# Runs .ci/run, and the quick tier on macOS and arm64. For a tag, it attaches the packages to a draft release
+# (CONTRIBUTING.md).
 # actionlint accepts this file, but it has not run on GitHub yet.
 name: CI
 
@@ -45,6 +46,24 @@ jobs:
           apt-get install --yes --no-install-recommends procps python3-venv
           rustup component add clippy rustfmt
       - run: .ci/run
+
+  # The quick tier, with the system's own make and bash. Tests that lack Linux or a program are skipped.
+  other-systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: make start-cluster stop-cluster PROFILE=dev DURABILITY=wal
+      - run: make test
 
   package:
     if: github.ref_type == 'tag'
