@@ -19,7 +19,8 @@ const REFUSED_AT_LEVEL_2: &str = "\
 /// Names that level 2 does not know, besides the commands of modules. A container stands for its subcommands too.
 pub(super) const NEWER_NAMES: &str = "\
     @bloom @json client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
-    cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog sentinel waitaof";
+    cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog increx sentinel waitaof \
+    xcfgset xidmprecord xnack";
 
 /// The categories and commands of Redis 8 that raftcache lacks. A rule that names one has no effect.
 const ABSENT_NAMES: &str = "\

@@ -75,7 +75,7 @@ pub fn depends_on_timing(command: &Words) -> bool {
             .is_ok_and(|ms: i64| (1..IDLE_UNIT_MS).contains(&ms))
 }
 
-fn normalize(command: &Words, mut reply: Reply) -> Reply {
+pub(super) fn normalize(command: &Words, mut reply: Reply) -> Reply {
     if command[0].starts_with(b"X") {
         round_times(&mut reply, command[0] == b"XPENDING");
     }

@@ -3,7 +3,7 @@
 use super::collection_limits::{assert_refused, command, step};
 use crate::redis::pops::is_pop;
 use crate::shard::machine::Machine;
-use crate::shard::machine::tests::call_rows::{redis, restored};
+use crate::shard::machine::tests::call_rows::{redis, restored, run_at};
 use crate::shard::machine::tests::policies::change;
 use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
 use crate::shard::machine::tests::transfers::must;
@@ -36,6 +36,8 @@ fn a_retry_at_another_replica_gets_the_first_reply() {
         "xreadgroup group g c count 1 noack streams s >",
         "xclaim s g d 0 1-0",
         "xautoclaim s g c 0 0",
+        "xnack s g silent ids 1 1-0",
+        "xreadgroup group g c count 1 claim 9000 streams s >",
         "xack s g 1-0",
     ];
     for (line, sequence) in lines.into_iter().zip(1..) {
@@ -111,4 +113,39 @@ fn idle_times_grow_without_writes() {
     }
     let logged = request(1, &format!("multi: {line}; xclaim s g d 40 1-0"));
     assert_eq!(send(machine, logged.clone()), send(replica, logged));
+}
+
+#[test]
+fn released_entries_survive_a_dump() {
+    for own in ["c", ""] {
+        let machine = &mut shard(1 << 24, 3, 1);
+        let read = ["xreadgroup", "group", "g", own, "streams", "s", ">"].map(str::as_bytes);
+        run_at(machine, 0, &read);
+        assert_eq!(redis(machine, "xnack s g fail ids 2 1-0 1-2"), Integer(2));
+        let RespValue::Bulk(payload) = redis(machine, "dump s") else { panic!() };
+        assert_eq!(run_at(machine, 0, &[b"restore", b"copy", b"0", &payload]), RespValue::OK);
+        let claimed = redis(machine, "xautoclaim copy g d 60000 0 justid");
+        assert_eq!(claimed, redis(machine, "xautoclaim s g d 60000 0 justid"));
+        let Array(parts) = claimed.expanded() else { panic!() };
+        assert_eq!(parts[1], Array(["1-0", "1-2"].map(RespValue::text).into()));
+    }
+}
+
+#[test]
+fn a_message_is_remembered_by_every_replica_until_its_time_ends() {
+    let machine = &mut shard(1 << 24, 0, 1);
+    let add = |machine: &mut Machine, at_ms, name: &str| {
+        run_at(machine, at_ms, &["xadd", "s", "idmp", "p", name, "*", "f", "v"].map(str::as_bytes))
+    };
+    let first = add(machine, 0, "a");
+    add(machine, 0, "b");
+    let replica = &mut restored(machine);
+    for machine in [&mut *machine, &mut *replica] {
+        assert_eq!(add(machine, 100_000, "a"), first);
+        assert_ne!(add(machine, 100_001, "a"), first);
+        assert_eq!(redis(machine, "xlen s"), Integer(3));
+        let entry = machine.live_entry(b"s").unwrap();
+        assert_eq!(entry.collection().unwrap().stream().unwrap().remembered_messages().len(), 1);
+    }
+    assert_eq!(replica.digest(), machine.digest());
 }
