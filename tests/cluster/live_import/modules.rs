@@ -49,6 +49,16 @@ async fn documents_and_filters_pass_through_a_file() {
     ours.run("FLUSHALL");
     run(&cluster, &import, 0, "copied 4 keys").await;
     assert!(payloads(&mut ours) == expected);
+    for levels in [127, 128] {
+        let (open, close) = ("[".repeat(levels), "]".repeat(levels));
+        ours.ask::<()>(&format!("JSON.SET deep{levels} $ {open}{close}"));
+    }
+    let deep = format!("{export}.deep --match deep*");
+    for format in ["portable", "redis-7.4"] {
+        let said = run(&cluster, &format!("{deep} --format {format}"), 1, "exported 1 keys").await;
+        assert!(said.contains("\"deep128\": the document is in the file of commands"), "{said}");
+    }
+    run(&cluster, &format!("{deep} --format valkey-9"), 0, "exported 2 keys").await;
     drop(cluster);
     let old = crate::released_levels::start_on(3, "raft-engine").await;
     let said = run(&old, &import, 1, "4 keys were NOT COPIED").await;
@@ -78,6 +88,7 @@ async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
     source().write("BF.ADD seen a; JSON.MSET cart $.z 2 other $ []; JSON.ARRAPPEND other $ 1 2");
     until("the filter arrives", FORMS, async || ours.ask::<bool>("EXISTS seen").then_some(()))
         .await;
+    source().write("_FT._CREATEIFNX carts ON JSON SCHEMA $.z NUMERIC");
     source().write("BF.MADD seen b c d e; JSON.NUMINCRBY cart $.z 5; JSON.DEL cart $.a[0]");
     {
         // As a server that keeps an emptied document.
@@ -92,6 +103,9 @@ async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
 
     let verify = format!("import --verify --from {url}");
     ours.run("JSON.DEL cart $.z, JSON.SET cart $.z 7");
+    // RedisJSON misreads the last digit.
+    ours.run("JSON.ARRAPPEND other $ 0.9578604552347343");
+    source().keys.run("JSON.ARRAPPEND other $ 0.9578604552347344");
     run(&cluster, &verify, 0, "verified 3 keys").await;
     ours.run("JSON.SET cart $.z 7.0, BF.ADD seen ours");
     source().keys.run("BF.ADD seen theirs");

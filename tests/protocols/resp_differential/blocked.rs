@@ -111,3 +111,20 @@ async fn compare(oracle: Oracle, scenarios: &[&str], expand: fn(&str) -> String)
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_consumer_claims_entries_that_become_idle_or_are_released() {
+    let ours = ProcessCluster::start(Shape { nodes: 1, shards: 4, ..Shape::new("memory") }).await;
+    let port = ours.members[0].resp.rsplit_once(':').unwrap().1.parse().unwrap();
+    for (min_idle_ms, step) in
+        [(500_000, "XNACK a g FAIL IDS 1 7"), (500_000, "XCLAIM a g c 0 7 IDLE 499700")]
+    {
+        // The older waiter does not claim, and must not stand in the way.
+        let scenario = format!(
+            "{GROUP_SETUP} | XADD a 7 f v | XREADGROUP GROUP g c STREAMS a > | 1> XREADGROUP GROUP g e BLOCK 0 STREAMS a > \
+             | 0> XREADGROUP GROUP g d BLOCK 0 CLAIM {min_idle_ms} STREAMS b a > > | {step} | 0< | 1x | XACK a g 7"
+        );
+        let replies = replies(port, "2", &scenario).await;
+        assert!(replies[replies.len() - 2].contains("7-0"), "{replies:?}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::command_names::{is_acl_name, is_within, newer_name, stored_prefix};
+use super::command_names::{is_absent, is_acl_name, is_within, newer_name, stored_prefix};
 use super::denial::{Access, CopyRight};
 use crate::redis::command_table;
 use crate::redis::pubsub::ChannelKind;
@@ -61,13 +61,14 @@ enum Commands {
 
 impl Commands {
     fn parse(name: &str, allows: bool) -> Result<Self, RuleError> {
-        if let Some(name) = name.strip_prefix('@') {
-            return category(name.as_bytes()).map(Commands::Category).ok_or(RuleError::UnknownName);
+        if let Some(known) = name.strip_prefix('@').and_then(|name| category(name.as_bytes())) {
+            return Ok(Commands::Category(known));
         }
         if let Some(Ok(newer)) = newer_name(name).map(|name| Self::parse(name, allows)) {
             return Ok(newer);
         }
-        if is_acl_name(name) {
+        // No row has an absent name, so its rule matches nothing.
+        if is_acl_name(name) || is_absent(name, allows) {
             return Ok(Commands::Named(name.to_owned()));
         }
         let (command, argument) =

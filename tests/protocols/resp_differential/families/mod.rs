@@ -13,6 +13,7 @@ mod lcs;
 mod mixed_pipelines;
 mod newer_options;
 mod payloads;
+mod redis_8_forms;
 mod sort;
 mod sorted_families;
 mod swapdb;

@@ -148,6 +148,27 @@ proptest! {
 }
 
 #[test]
+fn a_record_of_level_4_does_not_know_the_options_of_redis_8() {
+    let invalid_id = "ERR Invalid stream ID specified as stream command argument";
+    for (line, error) in [
+        ("bitop one d a", "ERR syntax error"),
+        ("zunionstore d 1 z aggregate count", "ERR syntax error"),
+        ("xtrim s maxlen 0 acked", "ERR syntax error"),
+        ("xreadgroup group g c claim x streams s >", "ERR syntax error"),
+        ("xadd s delref * f v", invalid_id),
+        ("xadd s idmp p m * f v", invalid_id),
+    ] {
+        let mut machine = Machine::new(config_at(Level::FOUR, 1 << 20));
+        let plan = planned(&Vec::from_iter(line.split(' ').map(str::as_bytes))).unwrap();
+        let mut call = crate::types::Call::clone(plan.steps()[0].call().unwrap());
+        assert_eq!(std::mem::replace(&mut call.level, Level::FOUR), Level::FIVE, "{line}");
+        let reply = super::run(&mut machine, crate::types::Command::Call(call.into()));
+        let expected = crate::types::PackedResp::new(&RespValue::error(error));
+        assert_eq!(reply, crate::types::Reply::Resp(expected), "{line}");
+    }
+}
+
+#[test]
 fn a_record_of_level_2_does_not_know_newer_options() {
     let mut machine = Machine::new(config_at(Level::TWO, 1 << 20));
     for line in ["zadd z 1 a", "hset h a 1", "set s a"] {
