@@ -97,7 +97,11 @@ pub(super) fn bit_op(
     let mut values = sources.iter().map(value_of).collect::<Result<Vec<_>, RespValue>>()?;
     let length = values.iter().map(StringValue::len).max().unwrap_or(0);
     if length > 0 {
-        let first = operation.sets_first_apart().then(|| values.swap_remove(0)).unwrap_or_default();
+        let first = if operation.sets_first_apart() {
+            values.swap_remove(0)
+        } else {
+            StringValue::default()
+        };
         values.sort_by_key(|value| Reverse(value.len()));
         db.build_string(destination, length, &|at, part| {
             operation.fill(part, at, &first, &values)

@@ -162,7 +162,10 @@ fn a_record_of_level_4_does_not_know_the_options_of_redis_8() {
         let plan = planned(&Vec::from_iter(line.split(' ').map(str::as_bytes))).unwrap();
         let mut call = crate::types::Call::clone(plan.steps()[0].call().unwrap());
         assert_eq!(std::mem::replace(&mut call.level, Level::FOUR), Level::FIVE, "{line}");
-        let reply = super::run(&mut machine, crate::types::Command::Call(call.into()));
+        let reply = crate::shard::machine::commands::tests::run(
+            &mut machine,
+            crate::types::Command::Call(call.into()),
+        );
         let expected = crate::types::PackedResp::new(&RespValue::error(error));
         assert_eq!(reply, crate::types::Reply::Resp(expected), "{line}");
     }
