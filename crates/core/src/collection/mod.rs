@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes
+//! stream_side                           the consumer groups and idempotent producers of a stream
 //! records                               the records of a JSON document or a Bloom filter
 //! element_batch                         a whole value, built at once
 //! paged_string, string_value            a long string as a list of chunks; a string in either form
@@ -33,9 +34,8 @@ mod side_tree;
 mod small;
 mod sorted_set;
 mod stream;
-mod stream_groups;
 mod stream_id;
-mod stream_producers;
+mod stream_side;
 mod string_value;
 mod summary;
 mod tree;
@@ -57,11 +57,11 @@ pub use side_tree::{SIDE_TREE_BYTES, SideMut, SideRef};
 pub use small::{SMALL_BYTES_MAX, small_level, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};
 pub use stream::{StreamFields, StreamMut, StreamRef};
-pub use stream_groups::{
+pub use stream_id::{StreamId, StreamMeta};
+pub use stream_side::groups::{
     ConsumerId, ConsumerRef, ConsumerTimes, GroupPosition, GroupRef, PendingEntry, StreamGroupId,
 };
-pub use stream_id::{StreamId, StreamMeta};
-pub use stream_producers::{ProducerSettings, RememberedMessage};
+pub use stream_side::producers::{ProducerSettings, RememberedMessage};
 pub use string_value::StringValue;
 pub use summary::logical_bytes as elements_bytes;
 pub use tree::relocate::{RelocationCounts, Relocator};

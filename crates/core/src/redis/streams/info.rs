@@ -256,10 +256,11 @@ fn pending_summary(view: &dyn View, group: GroupRef<'_>) -> Result<RespValue, Re
     let mut all = group.pending(StreamId::ALL);
     let id =
         |entry: Option<PendingEntry>| entry.map_or(RespValue::Null, |entry| id_reply(entry.id));
+    let count = all.len() as u64;
     Ok(RespValue::Array(vec![
-        integer(all.len() as u64),
+        integer(count),
         id(all.clone().next()),
         id(all.next_back()),
-        if owners.is_empty() { RespValue::NullArray } else { RespValue::Array(owners) },
+        if count == 0 { RespValue::NullArray } else { RespValue::Array(owners) },
     ]))
 }

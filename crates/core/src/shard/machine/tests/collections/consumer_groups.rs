@@ -22,6 +22,10 @@ fn shard(bytes_max: u64, entries: usize, entry_bytes: usize) -> Machine {
     machine
 }
 
+fn timed_shard(entries: usize) -> Machine {
+    Machine { wall_offset_ms: Some(1_700_000_000_000), ..shard(1 << 24, entries, 1) }
+}
+
 fn pending(machine: &mut Machine) -> RespValue {
     let Array(mut summary) = redis(machine, "xpending s g").expanded() else { panic!() };
     summary.remove(0)
@@ -118,7 +122,7 @@ fn idle_times_grow_without_writes() {
 #[test]
 fn released_entries_survive_a_dump() {
     for own in ["c", ""] {
-        let machine = &mut shard(1 << 24, 3, 1);
+        let machine = &mut timed_shard(3);
         let read = ["xreadgroup", "group", "g", own, "streams", "s", ">"].map(str::as_bytes);
         run_at(machine, 0, &read);
         assert_eq!(redis(machine, "xnack s g fail ids 2 1-0 1-2"), Integer(2));
@@ -133,7 +137,7 @@ fn released_entries_survive_a_dump() {
 
 #[test]
 fn a_message_is_remembered_by_every_replica_until_its_time_ends() {
-    let machine = &mut shard(1 << 24, 0, 1);
+    let machine = &mut timed_shard(0);
     let add = |machine: &mut Machine, at_ms, name: &str| {
         run_at(machine, at_ms, &["xadd", "s", "idmp", "p", name, "*", "f", "v"].map(str::as_bytes))
     };

@@ -6,7 +6,7 @@
 //! | --- | --- | --- |
 //! | 0 | group name | `g`, last delivered id, entries read |
 //! | 1, 2 | | the last id given to a group, to a consumer |
-//! | 3 | see `stream_producers.rs` | |
+//! | 3 | see `producers.rs` | |
 //! | 4g | consumer name | consumer id, seen time, active time |
 //! | 4g + 1 | consumer id | consumer name |
 //! | 4g + 2 | entry id | consumer id, delivery time, deliveries |
@@ -16,20 +16,19 @@
 
 use std::ops::{Bound, Range, RangeInclusive};
 
-use super::element::take_varint;
-use super::element_batch::ElementBatch;
-use super::forms::ElementIter;
-use super::side_tree::{SideMut, SideRef};
-use super::stream::{StreamMut, StreamRef};
-use super::stream_id::StreamId;
-use crate::types::wire::put_varint;
+use super::{
+    PRODUCERS, fixed_record, numbers, read_entry_id, read_fixed_record, take_numbers, with_entry_id,
+};
+use crate::collection::element::take_varint;
+use crate::collection::element_batch::ElementBatch;
+use crate::collection::forms::ElementIter;
+use crate::collection::side_tree::{SideMut, SideRef};
+use crate::collection::stream::{StreamMut, StreamRef};
+use crate::collection::stream_id::StreamId;
 
 const GROUPS: u8 = 0;
 const LAST_GROUP_ID: u8 = 1;
 const LAST_CONSUMER_ID: u8 = 2;
-pub(super) const PRODUCERS: u8 = 3;
-/// Holds all records without names.
-const RECORD_CAPACITY: usize = 48;
 /// A scan passes about so many records in the time of one search.
 const SCANNED_PER_SEARCH: usize = 32;
 
@@ -94,52 +93,8 @@ pub struct ConsumerRef<'a> {
     pub times: ConsumerTimes,
 }
 
-pub(super) fn numbers(numbers: &[u64]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(RECORD_CAPACITY);
-    numbers.iter().for_each(|number| put_varint(&mut out, *number));
-    out
-}
-
-pub(super) fn take_numbers<const N: usize>(mut input: &[u8]) -> ([u64; N], &[u8]) {
-    let numbers = std::array::from_fn(|_| take_varint(&mut input).unwrap_or(0));
-    (numbers, input)
-}
-
-/// An id, then fields of a fixed width: an update never makes the record grow, so a full shard accepts it.
-pub(super) fn fixed_record(id: u64, fields: &[u64]) -> Vec<u8> {
-    let mut out = numbers(&[id]);
-    fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
-    out
-}
-
-pub(super) fn read_fixed_record<const N: usize>(value: &[u8]) -> (u64, [u64; N]) {
-    let ([id], rest) = take_numbers(value);
-    let fields = rest.as_chunks::<8>().0;
-    (id, std::array::from_fn(|at| fields.get(at).copied().map_or(0, u64::from_le_bytes)))
-}
-
 fn optional(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
-}
-
-/// Each half is its length and its significant bytes. That keeps the order, and puts the time into the first 8 bytes of
-/// a key, which the tree compares fastest.
-pub(super) fn with_entry_id(mut key: Vec<u8>, id: StreamId) -> Vec<u8> {
-    for half in [id.ms, id.seq] {
-        let zeros = half.leading_zeros() as usize / 8;
-        key.push(8 - zeros as u8);
-        key.extend_from_slice(&half.to_be_bytes()[zeros..]);
-    }
-    key
-}
-
-pub(super) fn read_entry_id(mut input: &[u8]) -> StreamId {
-    let mut half = || {
-        let len = input.split_off_first().map_or(0, |len| usize::from(*len));
-        let bytes = input.split_off(..len).unwrap_or_default();
-        bytes.iter().fold(0, |half: u64, byte| half << 8 | u64::from(*byte))
-    };
-    StreamId { ms: half(), seq: half() }
 }
 
 fn group_key(name: &[u8]) -> Vec<u8> {

@@ -11,13 +11,13 @@
 
 use std::ops::Range;
 
-use super::forms::ElementIter;
-use super::side_tree::SideRef;
-use super::stream::{StreamMut, StreamRef};
-use super::stream_groups::{
+use super::{
     PRODUCERS, fixed_record, numbers, read_entry_id, read_fixed_record, take_numbers, with_entry_id,
 };
-use super::stream_id::StreamId;
+use crate::collection::forms::ElementIter;
+use crate::collection::side_tree::SideRef;
+use crate::collection::stream::{StreamMut, StreamRef};
+use crate::collection::stream_id::StreamId;
 
 const SETTINGS: [u8; 2] = [PRODUCERS, 0];
 const BY_NAME: u8 = 1;
