@@ -102,7 +102,8 @@ async fn what_raftcache_lacks_is_read_again_or_named() {
     let long = "k".repeat(20_000);
     theirs.run(&format!(
         "XADD x 1 a 1, XADD x 2 a 2, XGROUP CREATE x g 0, XREADGROUP GROUP g c STREAMS x >, XTRIM x MAXLEN 1 DELREF,
-        XCFGSET x IDMP-DURATION 9, SET bits a, BITOP ONE one bits bits, VADD vectors VALUES 1 1 e, ARSET array 1 a,
+        XADD y IDMP p m * a 1, XADD y IDMPAUTO p MAXLEN ~ 9 * a 2, XNACK x g FAIL IDS 1 2, XADD z 1 a 1, XADD z 2 a 2,
+        XTRIM z MINID ~ 2 DELREF, XCFGSET x IDMP-DURATION 9, SET bits a, BITOP ONE one bits bits, VADD vectors VALUES 1 1 e, ARSET array 1 a,
         SET {long} 1, SELECT 16, SET far 1, SELECT 0, SET last 1"
     ));
     import.process.signal("TERM");
@@ -111,6 +112,7 @@ async fn what_raftcache_lacks_is_read_again_or_named() {
         ["\"vectors\"", "\"array\"", "\"far\"", "\"kkk"].iter().all(|key| said.contains(key)),
         "{said}"
     );
+    assert_eq!(said.matches("without what XADD IDMP").count(), 1, "{said}");
     theirs.run(&format!("DEL vectors array {long}"));
     assert_same(&ours.contents(1), &theirs.contents(1));
 

@@ -41,8 +41,9 @@ async fn a_file_of_each_server_arrives_and_a_damaged_one_writes_nothing() {
         assert_eq!(ours.ask::<u64>("DBSIZE"), 0);
         std::fs::write(&path, whole).unwrap();
         let said = RunningCommand::start(&cluster, &line).expect(code, text).await;
-        assert_eq!(said.contains("3 keys were NOT COPIED"), code == 1, "{said}");
-        ours.run("DEL once");
+        assert_eq!(said.contains("2 keys were NOT COPIED"), code == 1, "{said}");
+        assert_eq!(said.contains("without what XADD IDMP"), code == 1, "{said}");
+        assert_eq!(ours.ask::<u8>("DEL once"), u8::from(code == 1));
         assert_same(&ours.contents(4), &expected);
         assert_eq!(ours.ask::<u32>("FCALL tools 0"), 7);
     }

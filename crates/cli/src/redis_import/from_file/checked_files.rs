@@ -46,6 +46,8 @@ pub(super) struct CheckedFiles {
     pub libraries: Vec<Bytes>,
     /// The bytes of an unfinished command or transaction at the end.
     pub bytes_left_out: u64,
+    /// See `RdbFile::had_producers`.
+    pub had_producers: bool,
     /// Lines for standard error.
     pub notes: Vec<String>,
     /// The server wrote the snapshot for an append-only directory.
@@ -130,6 +132,7 @@ impl CheckedFiles {
                 RdbItem::ModuleData(_) => {}
             }
         }
+        self.had_producers = snapshot.had_producers;
         Ok(snapshot.position())
     }
 }

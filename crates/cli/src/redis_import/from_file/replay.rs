@@ -17,7 +17,7 @@ use super::checked_files::{CheckedFiles, CommandLog};
 use super::local_shard::LocalShard;
 use crate::cluster_snapshot::library_name;
 use crate::progress::Progress;
-use crate::redis_import::rdb_file::{RdbItem, RdbKey};
+use crate::redis_import::rdb_file::{PRODUCERS_WARNING, RdbItem, RdbKey};
 use crate::redis_import::replication::followed_keys::SourceKey;
 use crate::redis_import::replication::source_command::{
     DatabaseChange, SourceCommand, SourceKeyRanges, SourceWrite, WriteKind,
@@ -25,14 +25,14 @@ use crate::redis_import::replication::source_command::{
 use crate::redis_import::{PROGRESS_INTERVAL, parse_number};
 
 /// Writes of Redis 8 that raftcache lacks, and whose first argument is their only key.
-const FOREIGN_WRITES: &str = "ardel ardelrange arinsert armset arring arseek arset ft.sugadd ft.sugdel vadd vrem vsetattr \
-    xidmprecord";
+const FOREIGN_WRITES: &str =
+    "ardel ardelrange arinsert armset arring arseek arset ft.sugadd ft.sugdel vadd vrem vsetattr";
 
 /// The data after the last command.
 pub(super) struct FileReplay {
     /// The code of each function library, by name.
     pub libraries: BTreeMap<Bytes, Bytes>,
-    /// A line for each skipped command on a search index.
+    /// What the commands have changed besides keys, and is not copied.
     pub warnings: BTreeSet<String>,
     shard: LocalShard,
     key_ranges: SourceKeyRanges,
@@ -64,6 +64,7 @@ impl FileReplay {
             flushed: BTreeSet::new(),
             failed: BTreeMap::new(),
         };
+        replay.warnings.extend(files.had_producers.then(|| PRODUCERS_WARNING.to_owned()));
         replay.add_libraries(files.libraries.iter().cloned());
         for log in &files.logs {
             for_each_command(log, "checking", progress, |args| replay.note_names(args))?;
@@ -164,7 +165,7 @@ impl FileReplay {
             args[at] = self.place_of(other).to_string().into();
         }
         match self.parse(args, self.place_of(*database))? {
-            SourceCommand::SearchIndex(warning) => _ = self.warnings.insert(warning),
+            SourceCommand::Skipped(warning) => _ = self.warnings.insert(warning),
             SourceCommand::Select(selected) => *database = selected,
             SourceCommand::Databases(DatabaseChange::Flush(place)) => {
                 self.shard.flush(place);
@@ -184,6 +185,11 @@ impl FileReplay {
     fn write(&mut self, mut write: SourceWrite) {
         let args = std::mem::take(&mut write.args);
         let name = args[0].clone();
+        if write.had_producer {
+            self.warnings.insert(PRODUCERS_WARNING.to_owned());
+        }
+        let is_inexact_trim =
+            write.kind == WriteKind::Foreign && (is(&name, "xadd") || is(&name, "xtrim"));
         let replaces = write.kind == WriteKind::Replaces;
         let lexical_set = write.lexical_set_at.map(|at| &args[at]);
         let is_undefined =
@@ -196,7 +202,7 @@ impl FileReplay {
                  import again"
                     .to_owned(),
             ),
-            None if depends_on_server_order(&args) => Err(format!(
+            None if is_inexact_trim || depends_on_server_order(&args) => Err(format!(
                 "{} with these options has no defined result; run BGREWRITEAOF, and import again",
                 name.escape_ascii()
             )),

@@ -21,6 +21,8 @@ pub(super) struct FileCursor<R> {
     /// Number and checksum of the bytes before the buffer.
     passed: u64,
     checksum: FileChecksum,
+    /// The position of the last value's idempotent producers, if it has any, or settings for them.
+    pub producers_at: Option<u64>,
 }
 
 impl<R: Read> FileCursor<R> {
@@ -34,6 +36,7 @@ impl<R: Read> FileCursor<R> {
             record_bytes_max,
             passed: 0,
             checksum: FileChecksum::default(),
+            producers_at: None,
         }
     }
 

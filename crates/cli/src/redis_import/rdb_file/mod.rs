@@ -25,6 +25,11 @@ const KNOWN_VERSIONS: [RangeInclusive<u16>; 2] = [1..=14, 80..=80];
 const COMPACT_HASH_VERSIONS: RangeInclusive<u16> = 15..=79;
 const COMPACT_HASH_TYPES: [u8; 5] = [242, 29, 30, 31, 32];
 
+/// The end of a stream without idempotent producers: two settings, their number, and two counters.
+const NO_PRODUCERS: [u8; 5] = [0; 5];
+pub(super) const PRODUCERS_WARNING: &str = "warning: streams are copied without what XADD IDMP and XCFGSET have stored, \
+    so a message that is sent again may be added again";
+
 /// Tells a type of a later server from damage.
 pub(super) fn check_type_known(type_byte: u8, version: u16) -> anyhow::Result<()> {
     const WAY_OUT: &str = "the plain import from a running server, with --from, reads";
@@ -87,6 +92,8 @@ pub(super) struct RdbFile<R> {
     version: u16,
     is_valkey: bool,
     database: u32,
+    /// A stream so far had idempotent producers, which its key lacks.
+    pub had_producers: bool,
 }
 
 impl RdbFile<File> {
@@ -121,7 +128,13 @@ impl<R: Read> RdbFile<R> {
         let header: [u8; 9] = cursor.array().context(NO_HEADER)?;
         let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
         let version = digits.and_then(super::parse_number).context(NO_HEADER)?;
-        Ok(RdbFile { cursor, version, is_valkey: header[0] == b'V', database: 0 })
+        Ok(RdbFile {
+            cursor,
+            version,
+            is_valkey: header[0] == b'V',
+            database: 0,
+            had_producers: false,
+        })
     }
 
     /// Bytes read so far.
@@ -170,7 +183,14 @@ impl<R: Read> RdbFile<R> {
         let key = cursor.string()?;
         let value = match cursor.skip_any_value(type_byte, version)? {
             Ok(layout) => {
-                let value = cursor.cut().map(|bytes| (layout, bytes));
+                let tail = cursor.producers_at.take().map(|at| (cursor.position() - at) as usize);
+                self.had_producers |= tail.is_some();
+                let value = cursor.cut().map(|bytes| match tail {
+                    Some(tail) => {
+                        (layout, [&bytes[..bytes.len() - tail], &NO_PRODUCERS].concat().into())
+                    }
+                    None => (layout, bytes),
+                });
                 value.ok_or_else(|| {
                     format!("its value has more than {} bytes", cursor.record_bytes_max)
                 })

@@ -4,6 +4,7 @@
 use std::io::Read;
 
 use anyhow::bail;
+use raftcache_core::collection::ProducerSettings;
 use raftcache_core::rdb::{ModuleId, RdbType};
 
 use super::cursor::FileCursor;
@@ -98,8 +99,11 @@ impl<R: Read> FileCursor<R> {
             if layout >= RdbType::StreamWithReleased { skip_ids(group) } else { Ok(()) }
         })?;
         if layout >= RdbType::StreamWithProducers {
-            self.skip_numbers(2)?;
+            let (start, settings) = (self.position(), (self.number()?, self.number()?));
+            let ProducerSettings { duration_s, messages_max, .. } = ProducerSettings::default();
+            self.producers_at = (settings != (duration_s, messages_max)).then_some(start);
             self.repeat(|producer| {
+                producer.producers_at = Some(start);
                 producer.skip_string()?;
                 producer.repeat(|entry| entry.skip_string().and_then(|()| entry.skip_numbers(2)))
             })?;

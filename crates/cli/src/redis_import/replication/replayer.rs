@@ -1,5 +1,6 @@
 //! Brings what was received from one master into the cluster: a snapshot, and then the commands behind it.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::File;
 
@@ -18,7 +19,7 @@ use super::source_command::{DatabaseChange, SourceCommand};
 use super::spool::disk_error;
 use super::volatile_keys::{VolatileKeys, Volatility};
 use super::{LiveImport, Outage, RETRY_PAUSE, is_unavailable};
-use crate::redis_import::rdb_file::{RdbFile, RdbItem, name_module_data};
+use crate::redis_import::rdb_file::{PRODUCERS_WARNING, RdbFile, RdbItem, name_module_data};
 use crate::redis_import::{RETRY_TIME_MAX, parse_number};
 use crate::redis_server::connection::RedisConnection;
 
@@ -71,6 +72,7 @@ pub(super) async fn replay(
             master: None,
             reread_at: now(),
             outage: Outage::default(),
+            warned: BTreeSet::new(),
         };
         Box::pin(replayer.load(file)).await?;
         Box::pin(replayer.follow()).await?;
@@ -102,9 +104,18 @@ struct Replayer<'a> {
     master: Option<RedisConnection>,
     reread_at: Instant,
     outage: Outage,
+    warned: BTreeSet<String>,
 }
 
 impl Replayer<'_> {
+    fn warn_once(&mut self, warning: &str) -> anyhow::Result<()> {
+        if !self.warned.contains(warning) {
+            self.warned.insert(warning.to_owned());
+            self.import.note(warning)?;
+        }
+        Ok(())
+    }
+
     async fn load(&mut self, file: File) -> anyhow::Result<()> {
         const WHAT: &str = "the source's snapshot";
         let Replayer { import, link, followed, .. } = *self;
@@ -137,6 +148,9 @@ impl Replayer<'_> {
                     Some(RdbItem::Key(_) | RdbItem::Property(..) | RdbItem::Library(_)) => {}
                 }
             }
+        }
+        if file.had_producers {
+            self.warn_once(PRODUCERS_WARNING)?;
         }
         import.writer.lock().await.flush().await?;
         link.state.lock().copy_step = None;
@@ -203,7 +217,7 @@ impl Replayer<'_> {
             };
             match SourceCommand::parse(args, self.database, &self.import.key_ranges)? {
                 SourceCommand::Ignored => {}
-                SourceCommand::SearchIndex(warning) => self.import.note(&warning)?,
+                SourceCommand::Skipped(warning) => self.warn_once(&warning)?,
                 SourceCommand::Select(database) => self.database = database,
                 SourceCommand::Multi => self.transaction = Some(self.batch.len()),
                 SourceCommand::Exec => self.transaction = None,
@@ -217,6 +231,9 @@ impl Replayer<'_> {
                 SourceCommand::Writes(writes) => {
                     let first = self.transaction.unwrap_or(self.batch.len());
                     for write in writes {
+                        if write.had_producer {
+                            self.warn_once(PRODUCERS_WARNING)?;
+                        }
                         let continues = self.batch.len() > first;
                         let admitted = self.plan.admit(write, self.stream.offset, self.followed);
                         self.batch

@@ -15,6 +15,7 @@ use super::SLOTS_MOVE;
 use super::followed_keys::SourceKey;
 use super::volatile_keys::Volatility;
 use crate::redis_import::parse_number;
+use crate::redis_import::rdb_file::PRODUCERS_WARNING;
 
 /// Lua's `unpack` takes fewer than 8,000 values.
 const REPLAYED_ARGS_MAX: usize = 7_000;
@@ -30,8 +31,8 @@ pub(in crate::redis_import) type SourceKeyRanges = HashMap<Vec<u8>, [i64; 3]>;
 pub(in crate::redis_import) enum SourceCommand {
     /// It changes no data.
     Ignored,
-    /// It changes only a search index. The text is the warning for the user.
-    SearchIndex(String),
+    /// It changes only something that is not copied, such as a search index. The text is the warning for the user.
+    Skipped(String),
     Select(u32),
     Multi,
     Exec,
@@ -73,6 +74,8 @@ pub(in crate::redis_import) struct SourceWrite {
     pub volatility: Volatility,
     /// The place in `args` of a sorted set that it selects from by name. Redis defines that only for equal scores.
     pub lexical_set_at: Option<usize>,
+    /// It was an `XADD` of an idempotent producer.
+    pub had_producer: bool,
 }
 
 fn is_any(arg: &[u8], words: &[&str]) -> bool {
@@ -136,7 +139,7 @@ impl SourceCommand {
         if changes_only_index(&name, &args)? {
             let words = Vec::from_iter(args.iter().take(2).map(|word| printable(word))).join(" ");
             let warning = format!("warning: {words} is skipped: raftcache has no search indexes");
-            return Ok(Self::SearchIndex(warning));
+            return Ok(Self::Skipped(warning));
         }
         Ok(match &name[..] {
             // `PFCOUNT` only caches its result.
@@ -147,6 +150,7 @@ impl SourceCommand {
             b"multi" => Self::Multi,
             b"exec" => Self::Exec,
             b"function" => Self::Function,
+            b"xcfgset" | b"xidmprecord" => Self::Skipped(PRODUCERS_WARNING.to_owned()),
             b"flushall" => Self::Databases(DatabaseChange::Flush(None)),
             b"flushdb" => Self::Databases(DatabaseChange::Flush(Some(database))),
             b"swapdb" => {
@@ -315,11 +319,7 @@ impl SourceWrite {
                 }
                 self.kind = WriteKind::Transfers;
             }
-            b"xadd" | b"xtrim" => {
-                if !drop_spent_trim_options(args) {
-                    self.kind = WriteKind::Foreign;
-                }
-            }
+            b"xadd" | b"xtrim" => self.drop_spent_stream_options(),
             b"zremrangebylex" => self.lexical_set_at = Some(1),
             b"zrangestore" if args[5..].iter().any(|arg| is(arg, "bylex")) => {
                 self.lexical_set_at = Some(2)
@@ -366,29 +366,32 @@ impl SourceWrite {
             _ => {}
         }
     }
-}
 
-/// A master makes an approximate trim exact but keeps its `LIMIT`, which no client may send. `KEEPREF` is the default.
-///
-/// Returns false for `ACKED` with a `MINID` that the master may have replaced by its first id, which says nothing of the
-/// entries that it has removed behind that one.
-fn drop_spent_trim_options(args: &mut Vec<Bytes>) -> bool {
-    let (mut at, mut is_acked, mut is_replaced) = (2, false, false);
-    while let Some(option) = args.get(at) {
-        if is_any(option, &["maxlen", "minid"]) {
-            let has_sign = args.get(at + 1).is_some_and(|sign| sign == "=");
-            is_replaced = has_sign && is(option, "minid");
-            at += 2 + usize::from(has_sign);
-        } else if is_any(option, &["nomkstream", "delref", "acked"]) {
-            is_acked |= is(option, "acked");
-            at += 1;
-        } else if is(option, "keepref") {
-            args.remove(at);
-        } else if is(option, "limit") && at + 1 < args.len() {
-            args.drain(at..at + 2);
-        } else {
-            break;
+    /// A master makes an approximate trim exact but keeps its `LIMIT`, and fills in the id but keeps `IDMP`. No client may
+    /// send those. `KEEPREF` is the default.
+    fn drop_spent_stream_options(&mut self) {
+        let (args, mut at, mut has_rule, mut is_replaced) = (&mut self.args, 2, false, false);
+        while let Some(option) = args.get(at) {
+            let spent = [("keepref", 1), ("limit", 2), ("idmpauto", 2), ("idmp", 3)];
+            let spent =
+                spent.into_iter().find(|(name, len)| is(option, name) && at + len <= args.len());
+            if let Some((name, len)) = spent {
+                self.had_producer |= matches!(name, "idmp" | "idmpauto");
+                args.drain(at..at + len);
+            } else if is_any(option, &["maxlen", "minid"]) {
+                let has_sign = args.get(at + 1).is_some_and(|sign| sign == "=");
+                is_replaced = has_sign && is(option, "minid");
+                at += 2 + usize::from(has_sign);
+            } else if is_any(option, &["nomkstream", "delref", "acked"]) {
+                has_rule |= !is(option, "nomkstream");
+                at += 1;
+            } else {
+                break;
+            }
+        }
+        // With these rules, Redis 8.8 replaces `MINID ~` by an id that may be below the entries that it has removed.
+        if has_rule && is_replaced {
+            self.kind = WriteKind::Foreign;
         }
     }
-    !(is_acked && is_replaced)
 }

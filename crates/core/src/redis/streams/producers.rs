@@ -122,7 +122,8 @@ impl<'a> ProducedMessage<'a> {
     }
 
     pub(super) fn remember(&self, stream: &mut StreamMut<'_>, id: StreamId) {
-        self.forgotten.iter().for_each(|id| stream.forget_message(*id));
+        // After `XSETID`, an id can come again.
+        self.forgotten.iter().chain([&id]).for_each(|id| stream.forget_message(*id));
         let message = RememberedMessage { id, producer: self.producer, added_ms: self.now_ms };
         stream.remember_message(message, &self.name);
         let added = self.settings.added.saturating_add(1);
