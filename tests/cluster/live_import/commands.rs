@@ -103,7 +103,7 @@ async fn what_raftcache_lacks_is_read_again_or_named() {
     theirs.run(&format!(
         "XADD x 1 a 1, XADD x 2 a 2, XGROUP CREATE x g 0, XREADGROUP GROUP g c STREAMS x >, XTRIM x MAXLEN 1 DELREF,
         XADD y IDMP p m * a 1, XADD y IDMPAUTO p MAXLEN ~ 9 * a 2, XNACK x g FAIL IDS 1 2, XADD z 1 a 1, XADD z 2 a 2,
-        XTRIM z MINID ~ 2 DELREF, XCFGSET x IDMP-DURATION 9, SET bits a, BITOP ONE one bits bits, VADD vectors VALUES 1 1 e, ARSET array 1 a,
+        XGROUP CREATE y g 0, XGROUP CREATE z g 0, XTRIM z MINID ~ 2 DELREF, XCFGSET x IDMP-DURATION 9, SET bits a, BITOP ONE one bits bits, VADD vectors VALUES 1 1 e, ARSET array 1 a,
         SET {long} 1, SELECT 16, SET far 1, SELECT 0, SET last 1"
     ));
     import.process.signal("TERM");

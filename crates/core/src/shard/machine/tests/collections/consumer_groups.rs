@@ -127,7 +127,8 @@ fn released_entries_survive_a_dump() {
         run_at(machine, 0, &read);
         assert_eq!(redis(machine, "xnack s g fail ids 2 1-0 1-2"), Integer(2));
         let RespValue::Bulk(payload) = redis(machine, "dump s") else { panic!() };
-        assert_eq!(run_at(machine, 0, &[b"restore", b"copy", b"0", &payload]), RespValue::OK);
+        let reply = run_at(machine, 0, &[b"restore", b"copy", b"0", &payload]);
+        assert_eq!(reply, RespValue::Status("OK".into()));
         let claimed = redis(machine, "xautoclaim copy g d 60000 0 justid");
         assert_eq!(claimed, redis(machine, "xautoclaim s g d 60000 0 justid"));
         let Array(parts) = claimed.expanded() else { panic!() };
