@@ -16,8 +16,8 @@ BESIDE_VALKEY = {
     "memory-loopback": "`memory` on loopback",
     "memory-1ms": "`memory` and 1 ms between nodes",
 }
-# The README has the rows of `wal-loopback` whose titles start so.
-SUMMARY_ROWS = ("`SET` (50)", "`SET`, leaders spread", "`GET` (50)", "50 `HSET`s", "BullMQ")
+# The README has the ratios of the rows of `wal-loopback` whose titles start so, under these names.
+SUMMARY_ROWS = {"`SET` (50)": "`SET`", "`GET` (50)": "`GET`", "50 `HSET`s": "pipelines of `HSET`s", "BullMQ": "BullMQ's jobs"}
 
 
 def _number(value: float) -> str:
@@ -131,7 +131,12 @@ def summary(results: Results) -> str:
     if not all(results.part(name).is_complete for name in BESIDE_VALKEY):
         return NOT_MEASURED
     rows = results.part("wal-loopback").rows
-    shown = {title: row for start in SUMMARY_ROWS for title, row in rows.items() if title.startswith(start)}
+    shown = [
+        f"{_ratio(row, SIX, VALKEY):.2f} for {name}"
+        for start, name in SUMMARY_ROWS.items()
+        for title, row in rows.items()
+        if title.startswith(start)
+    ]
     ratio, title, column, setting = min(
         (_ratio(row, column, VALKEY), title, column, setting)
         for name, setting in BESIDE_VALKEY.items()
@@ -139,13 +144,15 @@ def summary(results: Results) -> str:
         for column in (SIX, ONE)
     )
     before = (
-        "`make bench-manual` measured these commands, pipelines or jobs a second. Three nodes and their clients share "
-        f"{results.conditions['cores']} cores, on loopback. Six shards and durability `wal` are the defaults. The clients' node "
-        "leads every shard, unless a row says otherwise. Valkey has two replicas and `appendfsync always`. "
-        "The ratio is six shards to Valkey without `WAIT`."
+        "A web request sends 20 `GET`s and 2 `SET`s, one after the other, over a network with round trips of 1 ms. Three nodes "
+        f"and their clients share {results.conditions['cores']} cores. Valkey has two replicas and `appendfsync always`, and "
+        "waits for no replica."
     )
-    after = f"**The worst ratio of all measured workloads is {ratio:.2f}:** {title}, with {column}, {setting}."
-    return "\n\n".join([_paragraph(before), _beside_valkey(shown), _paragraph(after)])
+    after = (
+        f"On loopback, the ratio of default nodes is {', '.join(shown)}. "
+        f"**The worst ratio of all measured workloads is {ratio:.2f}:** {title}, with {column}, {setting}."
+    )
+    return "\n\n".join([_paragraph(before), web(results.part("web").rows), _paragraph(after)])
 
 
 def page(results: Results) -> dict[str, str]:

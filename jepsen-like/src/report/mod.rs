@@ -19,8 +19,8 @@ const LEGEND: [(&str, &str); 5] = [
     ("ok", "answered"),
     ("rejected", "surely not applied; of a shard: some were"),
     ("unknown", "perhaps applied; of a shard: nobody was answered"),
-    ("half", "half of the answers came within"),
-    ("most", "99 of 100"),
+    ("half", "latency p50"),
+    ("most", "latency p99"),
 ];
 
 /// Text within HTML.

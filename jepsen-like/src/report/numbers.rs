@@ -34,7 +34,7 @@ pub struct Slice {
     pub ends: Ends,
     /// Half of the answers came within this, microseconds; nothing if there was none.
     pub half_us: Option<u64>,
-    /// 99 of 100 answers.
+    /// The p99 latency.
     pub most_us: Option<u64>,
 }
 
