@@ -10,8 +10,7 @@ const STRINGS: Family = Family {
         "BITOP DIFF|DIFF1|ANDOR|ONE $key $key+",
         "SETRANGE $key 0|3|4090|9000 $member",
         "INCREX n:1|n:2|$key $integer? SATURATE? $lower? $upper? $expiry?",
-        "INCREX n:3 BYFLOAT 0.5|-1.25|3 SATURATE? $lower? $upper? $expiry?",
-        "GET|PEXPIRETIME n:1|n:2|n:3",
+        "GET|PEXPIRETIME n:1|n:2",
     ],
     generic: &["DEL $key|n:1"],
     rules: &[
@@ -21,6 +20,10 @@ const STRINGS: Family = Family {
         ("expiry", &["EXAT 1|9000000000 ENX?", "PXAT 9100000000000 ENX?", "PERSIST"]),
     ],
     cases: &[
+        // Fixed, because the sums of large floats differ from those of Redis's `long double`.
+        "INCREX f BYFLOAT 0.5\nINCREX f BYFLOAT -1.25 LBOUND 0\nINCREX f BYFLOAT -1.25 LBOUND -0.5 SATURATE\n\
+         INCREX f BYFLOAT 3 UBOUND 2.5 EX 500\nINCREX f BYFLOAT 3 UBOUND 4 SATURATE PERSIST\nTTL f\nGET f\n\
+         INCREX f BYFLOAT 1 LBOUND 5 UBOUND 4\nINCREX f BYFLOAT UBOUND 4\nINCREX f\nRPUSH l a\nBITOP ONE l none\nEXISTS l",
         "INCREX n ENX\nINCREX n PERSIST ENX\nINCREX n EX 0\nINCREX n EX x\nINCREX n EX 1 EX 2\nINCREX n BYINT 1 BYFLOAT 2\n\
          INCREX n SATURATE SATURATE\nINCREX n LBOUND x\nINCREX n UBOUND 1.5\nINCREX n BYINT 1.5\nINCREX n BYINT\n\
          INCREX n BYFLOAT x\nINCREX n BYFLOAT inf\nINCREX n BYFLOAT 1 LBOUND x\nINCREX n EX 9223372036854775807\n\
@@ -35,7 +38,7 @@ const STRINGS: Family = Family {
 fn round_deadline(command: &Words, reply: Reply) -> Reply {
     match reply {
         Reply::Integer(ms @ 1..) if command[0] == b"PEXPIRETIME" => {
-            Reply::Integer((ms + 50_000) / 100_000)
+            Reply::Integer(ms.saturating_add(50_000) / 100_000)
         }
         other => other,
     }
@@ -52,8 +55,32 @@ const SORTED_SETS: Family = Family {
         "ZADD $key 7 $member",
     ],
     generic: &["TYPE $key"],
+    normalize: by_value,
     ..Family::DEFAULT
 };
+
+/// raftcache prints a large score as Redis 7.0 does, and Redis 8 prints the same number with other digits.
+fn by_value(_: &Words, mut reply: Reply) -> Reply {
+    fn reprint(reply: &mut Reply) {
+        let number = |text: &[u8]| String::from_utf8_lossy(text).parse::<f64>().ok();
+        match reply {
+            Reply::Bulk(Some(text)) => {
+                if let Some(score) = number(text) {
+                    *text = score.to_string().into();
+                }
+            }
+            Reply::Other(',', text, _) => {
+                if let Some(score) = number(text.as_ref()) {
+                    *text = score.to_string().into();
+                }
+            }
+            Reply::Array(Some(items)) => items.iter_mut().for_each(reprint),
+            _ => {}
+        }
+    }
+    reprint(&mut reply);
+    reply
+}
 
 /// `CLAIM` has only fixed cases: within one millisecond, Redis orders entries by their delivery, and raftcache by id.
 #[rustfmt::skip]

@@ -8,7 +8,6 @@ use super::access::{change, existing_group, now_ms};
 use super::arguments::entry_ids;
 use super::delivery::{PENDING_BYTES, RECORDS_EACH};
 use crate::collection::{ConsumerId, PendingEntry, StreamId};
-use crate::redis::arguments::at_least;
 use crate::redis::call::Db;
 use crate::redis::cause::Cause;
 use crate::redis::parse::{is, parse_i64, printable};
@@ -57,7 +56,10 @@ impl ReleaseOptions {
             match args {
                 _ if is(option, "force") => adds_pending = true,
                 [number, rest @ ..] if is(option, "ids") => {
-                    let number = at_least(number, 1, "ERR numids must be a positive integer")?;
+                    let valid =
+                        parse_i64(number).ok().filter(|it| (1..=i64::from(i32::MAX)).contains(it));
+                    let invalid = || RespValue::error("ERR numids must be a positive integer");
+                    let number = valid.ok_or_else(invalid)? as usize;
                     let too_few = || RespValue::error("ERR number of IDs doesn't match numids");
                     let (named, rest) = rest.split_at_checked(number).ok_or_else(too_few)?;
                     (ids, args) = (Some(named), rest);

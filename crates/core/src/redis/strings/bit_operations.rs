@@ -106,10 +106,18 @@ pub(super) fn bit_op(
         db.build_string(destination, length, &|at, part| {
             operation.fill(part, at, &first, &values)
         })?;
-    } else if db.string(destination)?.is_some() {
+    } else if has_value(db, destination)? {
         db.delete(destination)?;
     }
     Ok(RespValue::Integer(length as i64))
+}
+
+/// With the operations of level 2, an empty result does not replace a collection.
+fn has_value(db: &dyn Db, key: &[u8]) -> Result<bool, RespValue> {
+    match db.call_level().has_redis_8_options() {
+        true => Ok(!matches!(db.any_collection(key), Ok(None))),
+        false => Ok(db.string(key)?.is_some()),
+    }
 }
 
 /// Of `sources`, longest first, those that reach offset `at`. One that has ended gives the zeros of all those.

@@ -56,7 +56,14 @@ impl<'a> IncrementOptions<'a> {
             let is_repeated = match Unit::of_option(name) {
                 Some(unit) => options.time.replace((unit, value()?)).is_some(),
                 None if is(name, "byint") || is(name, "byfloat") => {
-                    options.amount.replace((value()?, is(name, "byfloat"))).is_some()
+                    let (amount, is_float) = (value()?, is(name, "byfloat"));
+                    // Redis checks the amount before the later options.
+                    match is_float {
+                        _ if options.amount.is_some() => return Err(syntax_error()),
+                        true => _ = float_amount(amount)?,
+                        false => _ = integer(amount, "Increment")?,
+                    }
+                    options.amount.replace((amount, is_float)).is_some()
                 }
                 None if is(name, "lbound") => options.lower.replace(value()?).is_some(),
                 None if is(name, "ubound") => options.upper.replace(value()?).is_some(),
@@ -130,14 +137,17 @@ fn crossed_bounds() -> RespValue {
     RespValue::error("ERR LBOUND can't be greater than UBOUND")
 }
 
+fn integer(text: &[u8], name: &str) -> Result<i64, RespValue> {
+    parse_i64(text)
+        .map_err(|_| RespValue::error(format!("ERR {name} is not an integer or out of range")))
+}
+
 fn add_integers(
     options: &IncrementOptions<'_>,
     old: impl FnOnce() -> Result<Bytes, RespValue>,
 ) -> Result<Sum, RespValue> {
-    let number = |arg: Option<&[u8]>, name: &str, default| {
-        let invalid = |_| RespValue::error(format!("ERR {name} is not an integer or out of range"));
-        arg.map_or(Ok(default), parse_i64).map_err(invalid)
-    };
+    let number =
+        |arg: Option<&[u8]>, name, default| arg.map_or(Ok(default), |arg| integer(arg, name));
     let amount = number(options.amount.map(|(amount, _)| amount), "Increment", 1)?;
     let lower = number(options.lower, "LBOUND", i64::MIN)?;
     let upper = number(options.upper, "UBOUND", i64::MAX)?;
@@ -162,13 +172,19 @@ fn float(text: &[u8], name: &str) -> Result<Option<Decimal>, RespValue> {
     }
 }
 
+fn infinite(what: &str) -> RespValue {
+    RespValue::error(format!("ERR {what} cannot be Infinity"))
+}
+
+fn float_amount(text: &[u8]) -> Result<Decimal, RespValue> {
+    float(text, "Increment")?.ok_or_else(|| infinite("BYFLOAT increment"))
+}
+
 fn add_floats(
     options: &IncrementOptions<'_>,
     old: impl FnOnce() -> Result<Bytes, RespValue>,
 ) -> Result<Sum, RespValue> {
-    let infinite = |what| RespValue::error(format!("ERR {what} cannot be Infinity"));
-    let amount = float(options.amount.map_or(&[], |(amount, _)| amount), "Increment")?;
-    let amount = amount.ok_or_else(|| infinite("BYFLOAT increment"))?;
+    let amount = float_amount(options.amount.map_or(&[], |(amount, _)| amount))?;
     let bound = |arg: Option<&[u8]>, name, is_lower| match arg.map(|arg| (float(arg, name), arg)) {
         Some((Ok(None), arg)) if arg.starts_with(b"-") != is_lower => Err(infinite(name)),
         parsed => parsed.map_or(Ok(None), |(bound, _)| bound),
