@@ -153,10 +153,23 @@ async fn disturb(cluster: &mut ProcessCluster, bank: &Bank) -> Following {
         bank.progress(200).await;
         cluster.launch(node);
         cluster.all_ready().await;
-        cluster.converged().await;
+        caught_up(cluster, node).await;
     }
     bank.progress(300).await;
     following
+}
+
+/// Waits until a node has applied what another has by now. Under load, replicas are seldom equal at one moment.
+async fn caught_up(cluster: &ProcessCluster, node: usize) {
+    let ahead = cluster.status((node + 1) % 3).await.status.replicas;
+    let has_all = async || {
+        let own = cluster.status(node).await.status.replicas;
+        let lags = own.iter().any(|own| {
+            ahead.iter().any(|it| it.group == own.group && it.applied_index > own.applied_index)
+        });
+        (!lags).then_some(())
+    };
+    until("the node has caught up", FORMS, has_all).await;
 }
 
 /// INV-9.
@@ -187,6 +200,7 @@ async fn twenty_random_times_and_a_flush_give_states_that_the_cluster_had() {
     };
     let (following, ..) =
         tokio::time::timeout(Duration::from_secs(900), Box::pin(all)).await.unwrap();
+    cluster.converged().await;
     assert_eq!(redis(&cluster, "FLUSHALL").await, "+OK +OK ");
     let dir = following.stop().await;
     let (ranges, flush_ms) = (times(&dir), listed(&dir, "flushes")[0]["unix_ms"].as_u64().unwrap());
