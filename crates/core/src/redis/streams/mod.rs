@@ -39,6 +39,7 @@ use super::row::access::{DELETE, LENGTH, READ, UPDATE};
 use crate::collection::{StreamId, StreamMeta, StreamMut};
 use crate::types::CallEffect::{Adds, Removes};
 use crate::types::database::client_key;
+use crate::types::limits::WORK_SCAN_BYTES;
 use crate::types::{Call, Level, RespValue};
 
 causes! {
@@ -112,6 +113,7 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     let id = next_id(db, write.id, stream.meta().last_id)?;
     let trim = Trim::plan(db, &write, stream, Some(id))?;
     let trimmed = trim.entries();
+    db.charge_trim(trimmed * WORK_SCAN_BYTES)?;
     let mut edit = |stream: &mut StreamMut<'_>| {
         let appended = stream.append(id, fields);
         if let Some(message) = &message {
@@ -165,6 +167,7 @@ fn trim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     let write = StreamWrite::parse(args, false, db.call_level())?;
     let trim = Trim::plan(db, &write, stream(db, &keys[0])?.unwrap_or_default(), None)?;
     if trim.entries() > 0 {
+        db.charge_trim(trim.entries() * WORK_SCAN_BYTES)?;
         change(db, &keys[0], &mut |stream| trim.apply(stream))?;
     }
     Ok(integer(trim.entries() as u64))

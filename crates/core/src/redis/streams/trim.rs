@@ -8,7 +8,6 @@ use super::delivery::RECORDS_EACH;
 use crate::collection::{StreamGroupId, StreamId, StreamMut, StreamRef};
 use crate::redis::call::Db;
 use crate::types::RespValue;
-use crate::types::limits::WORK_SCAN_BYTES;
 
 /// Scratch memory of one run, or of one acknowledgement.
 const ITEM_BYTES: usize = 24;
@@ -23,7 +22,7 @@ pub(super) struct Trim {
 }
 
 impl Trim {
-    /// Plans and charges the trim that follows the append of `added`.
+    /// Plans the trim that follows the append of `added`. The caller charges the removal of the entries.
     pub(super) fn plan(
         db: &dyn Db,
         write: &StreamWrite<'_>,
@@ -36,7 +35,6 @@ impl Trim {
             Some(IfUnacknowledged::KeepEntry) => trim.keep_needed(db, write, stream, added)?,
             Some(IfUnacknowledged::StaysPending) | None => {}
         }
-        db.charge_trim(trim.entries() * WORK_SCAN_BYTES)?;
         Ok(trim)
     }
 
