@@ -278,6 +278,8 @@ rules! {
     CUTS, has_cuts;
     /// Streams, `BITOP` and the unions of sorted sets take the options of Redis 8.2 to 8.8.
     REDIS_8_OPTIONS, has_redis_8_options;
+    /// A `BITOP` with an empty result removes its destination, also if that is a collection.
+    EMPTY_BIT_RESULTS, has_empty_bit_results;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -395,6 +397,7 @@ mod tests {
         (5, Level::has_run_times),
         (5, Level::has_cuts),
         (5, Level::has_redis_8_options),
+        (5, Level::has_empty_bit_results),
     ];
 
     #[test]

@@ -36,7 +36,7 @@ pub struct ProducerSettings {
 }
 
 impl Default for ProducerSettings {
-    /// As in Redis.
+    /// The defaults of Redis.
     fn default() -> Self {
         ProducerSettings { duration_s: 100, messages_max: 100, added: 0, duplicates: 0 }
     }

@@ -188,21 +188,23 @@ fn claim_idle(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespVal
     Ok(RespValue::Array(vec![cursor, RespValue::Array(entries), RespValue::Array(deleted)]))
 }
 
-/// The pending entries that the stream still has, and that have been idle for `min_idle_ms`. No index has them by time.
-pub(super) fn idle_entries(
+/// Visits the pending entries that the stream still has, and that have been idle for `min_idle_ms`. No index has them by time.
+pub(super) fn for_each_idle(
     view: &dyn View,
     (stream, group): (StreamRef<'_>, GroupRef<'_>),
     min_idle_ms: u64,
-) -> Result<Vec<PendingEntry>, RespValue> {
+    mut visit: impl FnMut(PendingEntry),
+) -> Result<(), RespValue> {
     let (pending, now_ms) = (group.pending(StreamId::ALL), now_ms(view, stream));
     view.charge_scan(pending.len(), 0)?;
-    let mut idle = Vec::new();
     for entry in pending.filter(|it| now_ms.saturating_sub(it.idle_since_ms()) >= min_idle_ms) {
         view.charge_lookups(1, 0)?;
         view.charge_scratch(CANDIDATE_BYTES)?;
-        idle.extend(stream.get(entry.id).map(|_| entry));
+        if stream.get(entry.id).is_some() {
+            visit(entry);
+        }
     }
-    Ok(idle)
+    Ok(())
 }
 
 /// Claims up to `count` entries for `XREADGROUP`: the released ones first, and then those that have been idle the longest.
@@ -212,7 +214,8 @@ pub(super) fn take_idle(
     (min_idle_ms, count): (u64, usize),
     delivery: &mut GroupDelivery<'_>,
 ) -> Result<Vec<RespValue>, RespValue> {
-    let (mut idle, mut entries) = (idle_entries(view, source, min_idle_ms)?, Vec::new());
+    let (mut idle, mut entries) = (Vec::new(), Vec::new());
+    for_each_idle(view, source, min_idle_ms, |entry| idle.push(entry))?;
     idle.sort_unstable_by_key(|entry| (!entry.is_released(), entry.delivered_ms, entry.id));
     for entry in idle.into_iter().take(count) {
         let (id, delivered_ms) = (entry.id, delivery.now_ms);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::access::{entry_reply, id_reply, no_key_or_group, now_ms, stream};
 use super::arguments::{StreamRead, entry_id, min_idle_ms};
-use super::claims::{idle_entries, take_idle, with_history};
+use super::claims::{for_each_idle, take_idle, with_history};
 use super::delivery::{AssignedEntry, GroupDelivery, RECORDS_EACH};
 use super::lag::StreamCounts;
 use crate::collection::{Collection, GroupRef, StreamId, StreamRef};
@@ -72,7 +72,9 @@ fn readiness(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
     let stream = stream(view, &keys[0])?.unwrap_or_default();
     let group = group_of(stream, &keys[0], &args[0])?;
     if let Some(limit) = args.get(2).filter(|_| view.call_level().has_redis_8_options()) {
-        return Ok(integer(idle_entries(view, (stream, group), min_idle_ms(limit)?)?.len() as u64));
+        let mut count = 0;
+        for_each_idle(view, (stream, group), min_idle_ms(limit)?, |_| count += 1)?;
+        return Ok(integer(count));
     }
     let Some(consumer) = args.get(1) else {
         return Ok(integer(stream.ranks_after(group.position.last_id).len() as u64));

@@ -112,15 +112,15 @@ pub(super) fn bit_op(
     Ok(RespValue::Integer(length as i64))
 }
 
-/// With the operations of level 2, an empty result does not replace a collection.
+/// Below level 5, an empty result does not replace a collection.
 fn has_value(db: &dyn Db, key: &[u8]) -> Result<bool, RespValue> {
-    match db.call_level().has_redis_8_options() {
+    match db.shard_level().has_empty_bit_results() {
         true => Ok(!matches!(db.any_collection(key), Ok(None))),
         false => Ok(db.string(key)?.is_some()),
     }
 }
 
-/// Of `sources`, longest first, those that reach offset `at`. One that has ended gives the zeros of all those.
+/// The sources that reach offset `at`, and one that has ended, for its zeros. `sources` is sorted longest first.
 fn reaching(sources: &[StringValue], at: usize) -> impl Iterator<Item = &StringValue> {
     sources.iter().take(sources.partition_point(|value| value.len() > at) + 1)
 }

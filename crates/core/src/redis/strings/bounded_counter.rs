@@ -32,10 +32,14 @@ pub(in crate::redis) const ROWS: &[Row] = &[
 /// A longer number is rounded in the reply, so that the reply stays small enough to be remembered.
 const EXACT_REPLY_BYTES_MAX: usize = 128;
 
+enum Amount {
+    Integer(i64),
+    Float(Decimal),
+}
+
 #[derive(Default)]
 struct IncrementOptions<'a> {
-    /// The amount, and whether it follows `BYFLOAT`.
-    amount: Option<(&'a [u8], bool)>,
+    amount: Option<Amount>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturates: bool,
@@ -56,14 +60,13 @@ impl<'a> IncrementOptions<'a> {
             let is_repeated = match Unit::of_option(name) {
                 Some(unit) => options.time.replace((unit, value()?)).is_some(),
                 None if is(name, "byint") || is(name, "byfloat") => {
-                    let (amount, is_float) = (value()?, is(name, "byfloat"));
                     // Redis checks the amount before the later options.
-                    match is_float {
+                    options.amount = Some(match (value()?, is(name, "byfloat")) {
                         _ if options.amount.is_some() => return Err(syntax_error()),
-                        true => _ = float_amount(amount)?,
-                        false => _ = integer(amount, "Increment")?,
-                    }
-                    options.amount.replace((amount, is_float)).is_some()
+                        (text, true) => Amount::Float(float_amount(text)?),
+                        (text, false) => Amount::Integer(integer(text, "Increment")?),
+                    });
+                    false
                 }
                 None if is(name, "lbound") => options.lower.replace(value()?).is_some(),
                 None if is(name, "ubound") => options.upper.replace(value()?).is_some(),
@@ -100,20 +103,23 @@ impl<'a> IncrementOptions<'a> {
 
 fn increment(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let (key, options) = (&keys[0], IncrementOptions::parse(args)?);
-    let is_float = matches!(options.amount, Some((_, true)));
+    let (is_float, ttl) = (matches!(options.amount, Some(Amount::Float(_))), options.ttl(db));
     // Redis checks the time after the other arguments, and before the value.
     let old = || {
-        options.ttl(db)?;
+        ttl.clone()?;
         let text = |value: StringValue| match value.len() {
             ..=FLOAT_BYTES_MAX => value.into_bytes(),
             _ => Bytes::new(),
         };
         Ok(db.string(key)?.map_or(Bytes::from_static(b"0"), text))
     };
-    let (sum, reply) =
-        if is_float { add_floats(&options, old) } else { add_integers(&options, old) }?;
+    let (sum, reply) = match &options.amount {
+        None => add_integers(1, &options, old),
+        Some(Amount::Integer(amount)) => add_integers(*amount, &options, old),
+        Some(Amount::Float(amount)) => add_floats(amount, &options, old),
+    }?;
     let Some(sum) = sum else { return Ok(reply) };
-    let ttl = match (options.ttl(db)?, db.has_deadline(key)) {
+    let ttl = match (ttl?, db.has_deadline(key)) {
         (Ttl::AfterMs(_), true) if options.keeps_deadline => Ttl::Keep,
         (ttl, _) => ttl,
     };
@@ -143,12 +149,12 @@ fn integer(text: &[u8], name: &str) -> Result<i64, RespValue> {
 }
 
 fn add_integers(
+    amount: i64,
     options: &IncrementOptions<'_>,
     old: impl FnOnce() -> Result<Bytes, RespValue>,
 ) -> Result<Sum, RespValue> {
     let number =
         |arg: Option<&[u8]>, name, default| arg.map_or(Ok(default), |arg| integer(arg, name));
-    let amount = number(options.amount.map(|(amount, _)| amount), "Increment", 1)?;
     let lower = number(options.lower, "LBOUND", i64::MIN)?;
     let upper = number(options.upper, "UBOUND", i64::MAX)?;
     if lower > upper {
@@ -181,10 +187,10 @@ fn float_amount(text: &[u8]) -> Result<Decimal, RespValue> {
 }
 
 fn add_floats(
+    amount: &Decimal,
     options: &IncrementOptions<'_>,
     old: impl FnOnce() -> Result<Bytes, RespValue>,
 ) -> Result<Sum, RespValue> {
-    let amount = float_amount(options.amount.map_or(&[], |(amount, _)| amount))?;
     let bound = |arg: Option<&[u8]>, name, is_lower| match arg.map(|arg| (float(arg, name), arg)) {
         Some((Ok(None), arg)) if arg.starts_with(b"-") != is_lower => Err(infinite(name)),
         parsed => parsed.map_or(Ok(None), |(bound, _)| bound),
@@ -197,7 +203,7 @@ fn add_floats(
     let old = float(&old()?, "value")?.ok_or_else(|| infinite("value"))?;
     let too_long = || RespValue::error("ERR increment would produce NaN or Infinity");
     let sum = |a: &Decimal, b: &Decimal| a.sum(b).ok_or_else(too_long);
-    let exact = float(sum(&old, &amount)?.as_bytes(), "value")?.ok_or_else(too_long)?;
+    let exact = float(sum(&old, amount)?.as_bytes(), "value")?.ok_or_else(too_long)?;
     let passed = lower.filter(|it| exact.is_below(it)).or(upper.filter(|it| it.is_below(&exact)));
     let is_refused = passed.is_some() && !options.saturates;
     let new = if is_refused { old.clone() } else { passed.unwrap_or(exact) };
