@@ -15,7 +15,7 @@ use raftcache_core::redis::parse::is;
 use super::command_reader::CommandReader;
 use super::input_file::InputFile;
 use super::manifest::{AofManifest, LONE_PART};
-use crate::redis_import::rdb_file::{RdbFile, RdbItem};
+use crate::redis_import::rdb_file::{PRODUCERS_WARNING, RdbFile, RdbItem};
 
 /// A server that sends a snapshot without a file ends it with so many hexadecimal digits. `redis-cli --rdb -` keeps them.
 const TRANSFER_MARK_BYTES: usize = 40;
@@ -46,8 +46,6 @@ pub(super) struct CheckedFiles {
     pub libraries: Vec<Bytes>,
     /// The bytes of an unfinished command or transaction at the end.
     pub bytes_left_out: u64,
-    /// See `RdbFile::had_producers`.
-    pub had_producers: bool,
     /// Lines for standard error.
     pub notes: Vec<String>,
     /// The server wrote the snapshot for an append-only directory.
@@ -132,7 +130,7 @@ impl CheckedFiles {
                 RdbItem::ModuleData(_) => {}
             }
         }
-        self.had_producers = snapshot.had_producers;
+        self.notes.extend(snapshot.had_producers.then(|| PRODUCERS_WARNING.to_owned()));
         Ok(snapshot.position())
     }
 }

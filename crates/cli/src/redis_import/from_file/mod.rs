@@ -52,7 +52,7 @@ pub(super) async fn run(
     let mut errors = stderr();
     let mut progress = Progress::new(&mut errors);
     let replay = Box::new(FileReplay::run(&files, &mut progress).map_err(refused)?);
-    for warning in &replay.warnings {
+    for warning in replay.warnings.iter().filter(|it| !files.notes.contains(it)) {
         writeln!(stderr(), "{warning}").map_err(io::Error::other)?;
     }
     let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;

@@ -64,7 +64,6 @@ impl FileReplay {
             flushed: BTreeSet::new(),
             failed: BTreeMap::new(),
         };
-        replay.warnings.extend(files.had_producers.then(|| PRODUCERS_WARNING.to_owned()));
         replay.add_libraries(files.libraries.iter().cloned());
         for log in &files.logs {
             for_each_command(log, "checking", progress, |args| replay.note_names(args))?;
