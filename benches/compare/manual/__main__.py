@@ -56,7 +56,7 @@ def arguments() -> argparse.Namespace:
     mode("--fresh", action="store_true", help="first discard the saved results of these parts")
     mode("--render", action="store_true", help="write the pages from the saved results, and measure nothing")
     add("--turns", type=positive, default=3, dest="rounds", metavar="TURNS", help="of each side; web and read-costs always have five of 3 s (3)")
-    add("--seconds", type=positive, default=1, help="of a turn of single commands; latency takes twice as long (1)")
+    add("--seconds", type=positive, default=3, help="of a turn of single commands; latency takes twice as long (3)")
     add("--shape-seconds", type=float, default=0.4, help="of a turn of a shape; scales the libraries' jobs (0.4)")
     add("--keys", type=positive, default=100_000, help="key-memory takes ten times as many (100000)")
     add("--data-dir", type=path, default=machine.ROOT / "target", help="a directory on the disk to measure (target)")

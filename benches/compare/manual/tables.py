@@ -20,13 +20,18 @@ BESIDE_VALKEY = {
 SUMMARY_ROWS = {"`SET` (50)": "`SET`", "`GET` (50)": "`GET`", "50 `HSET`s": "pipelines of `HSET`s", "BullMQ": "BullMQ's jobs"}
 
 
-def _number(value: float) -> str:
-    rounded = float(f"{value:.3g}")
+def _number(value: float, digits: int = 3) -> str:
+    rounded = float(f"{value:.{digits}g}")
     return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
 
 
 def _median(values: list[float]) -> str:
     return _number(median(values))
+
+
+def _rate(values: list[float]) -> str:
+    """The turns differ too much for a third digit."""
+    return _number(median(values), digits=2)
 
 
 def _range(values: list[float]) -> str:
@@ -57,7 +62,7 @@ def _plain(corner: str, rows: dict[str, Row], cell: Callable[[list[float]], str]
 def _beside_valkey(rows: dict[str, Row]) -> str:
     columns = [SIX, ONE, VALKEY, WAITING]
     body = (
-        [title, *(_median(row[column]) if column in row else "-" for column in columns), f"{_ratio(row, SIX, VALKEY):.2f}"]
+        [title, *(_rate(row[column]) if column in row else "-" for column in columns), f"{_ratio(row, SIX, VALKEY):.2f}"]
         for title, row in rows.items()
     )
     return _table(["workload (clients)", *columns, "ratio"], body)
@@ -84,7 +89,7 @@ def _modules(rows: dict[str, Row]) -> str:
     def cell(row: Row | None, name: str, baseline: str) -> str:
         if not row:
             return "-"
-        return _median(row[name]) + ("" if name == baseline else f" ({_ratio(row, name, baseline):.2f})")
+        return _rate(row[name]) + ("" if name == baseline else f" ({_ratio(row, name, baseline):.2f})")
 
     variants = [variant for variant, _, _ in modules.VARIANTS]
     body = []
@@ -163,7 +168,7 @@ def page(results: Results) -> dict[str, str]:
         "web": web(results.part("web").rows),
         "read-costs": read_costs(results.part("read-costs").rows),
         "modules": _modules(results.part("modules").rows),
-        "etcd": _plain("operations a second", results.part("etcd").rows),
+        "etcd": _plain("operations a second", results.part("etcd").rows, _rate),
         "latency": _latency(results.part("latency").rows),
         "key-memory": _plain("resident memory of", results.part("key-memory").rows | documents),
         "failover": _plain("the leader", results.part("failover").rows, _range),
