@@ -8,7 +8,8 @@ long=${LONG:-30m}
 ledger=${LEDGER:-run/campaign/ledger.tsv}
 commit=${COMMIT:-$(git describe --always --dirty --exclude '*')}
 dir=$(dirname "$ledger")
-mixed=kill,partition,pause,slow,restart,lossy,throttle,clock,disk,shards
+of_nodes=kill,partition,pause,slow,restart,lossy,throttle,clock,disk
+mixed=$of_nodes,shards
 # Clusters that share the machine hold each other up.
 ((${JOBS:-1} > 1)) || : "${OUTAGE_MAX=3s}"
 timed=${OUTAGE_MAX:+--outage-max=$OUTAGE_MAX}
@@ -64,8 +65,10 @@ for strategy in coalesce replicate limit all; do
   entry "hot-$strategy" "$short" --nemesis partition,pause --hot-keys "$strategy" \
     --workload register,counter,ttl,bank --processes 36 --rate 600
 done
-entry combined-memory "$long" --nemesis "$mixed" --durability memory --limit 10m
-entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --limit 10m
+entry combined-memory "$long" --nemesis "$mixed" --durability memory --workload all,cross --limit 10m
+entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --workload all,cross --limit 10m
+# No setting of shards, so the slots gather between the faults.
+entry combined-default "$long" --nemesis "$of_nodes,slow-disk,damage" --calm 12s --gather --workload all,cross --limit 10m
 
 (($# > 0)) || set -- "${names[@]}"
 for name in "$@"; do

@@ -224,16 +224,18 @@ fn range() {
     let sums = Mutex::new((0, 0, 0, Vec::new()));
     run_all(env("FIRST").unwrap_or(1), env("SEEDS").unwrap_or(SEEDS), |seed| {
         let outcome = run(Plan::new(seed, Bug::None), false);
+        let own_failure = (!outcome.violations.is_empty()).then(|| failure(&outcome));
+        let any_failure = own_failure.or_else(|| cross_shard::failure_of_seed(seed));
         let (operations, faults, elections, failing) = &mut *sums.lock().unwrap();
         *operations += outcome.checked;
         *faults += outcome.faults;
         *elections += outcome.elections;
-        if outcome.violations.is_empty() {
+        if let Some(failure) = any_failure {
+            println!("{failure}");
+            failing.push(seed.to_string());
+        } else {
             // So that the log of a range that aborts shows where.
             println!("seed {seed} passes in {} virtual s", outcome.virtual_ms / 1_000);
-        } else {
-            println!("{}", failure(&outcome));
-            failing.push(seed.to_string());
         }
         true
     });

@@ -69,12 +69,16 @@ async fn on_three_nodes(plan: Plan) -> Arc<Cluster> {
     cluster
 }
 
+pub async fn gathering_cluster(seed: u64) -> Arc<Cluster> {
+    on_three_nodes(gathering(super::plan(seed))).await
+}
+
 fn try_seeds(run: impl AsyncFn(Arc<Cluster>) -> Vec<String> + Sync) {
     let seeds = first_seeds("LAYOUT_SEEDS", 2);
     let migrations = AtomicU64::new(0);
     try_all(&seeds, |seed| {
         let run = async {
-            let cluster = on_three_nodes(gathering(super::plan(seed))).await;
+            let cluster = gathering_cluster(seed).await;
             let violations = Box::pin(run(Arc::clone(&cluster))).await;
             let table = cluster.table().unwrap();
             println!("seed {seed}: {:?}, {:?}", table.last_migration, table.layout);

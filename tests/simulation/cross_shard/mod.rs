@@ -13,9 +13,11 @@ mod transfers;
 mod workloads;
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
@@ -127,6 +129,31 @@ async fn work_under_faults(cluster: Arc<Cluster>, workloads: &Workloads) -> Vec<
         violations.push("INV-3: a replica differed from its leader".to_owned());
     }
     [violations, workloads.violations(), book.close(&cluster.plan).0].concat()
+}
+
+/// For a long run. Of 13 seeds, two run transactions on spread slots, and two on slots that gather and spread. Returns the
+/// failure, with the command that repeats it.
+pub fn failure_of_seed(seed: u64) -> Option<String> {
+    let (test, gathers) = match seed % 13 {
+        0 | 1 => ("transactions_are_strictly_serializable", false),
+        2 | 3 => ("transactions_are_serializable_while_slots_gather", true),
+        _ => return None,
+    };
+    let run = async {
+        match gathers {
+            true => {
+                work_under_faults(layouts::gathering_cluster(seed).await, &Workloads::new()).await
+            }
+            false => under_faults(plan(seed), &Workloads::new()).await,
+        }
+    };
+    let (violations, panics) =
+        with_seeded_sizes(seed, AssertUnwindSafe(Box::pin(run)).catch_unwind());
+    let violations = [violations.unwrap_or_default(), panics].concat();
+    (!violations.is_empty()).then(|| {
+        let replay = format!("SEED={seed} cargo test --workspace --test simulation {test}");
+        format!("seed {seed} violates:\n{}\nreplay: {replay}", violations.join("\n"))
+    })
 }
 
 #[test]
