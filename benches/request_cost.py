@@ -30,8 +30,8 @@ KEYS = 256
 # A checked row has 40 batches and steps: one cycle of the followers' pauses in crates/raft/src/replication/follower_pacing.rs.
 ROW_COMMANDS = 5 * KEYS
 STEP_NS = 5_000_000
-# Of writes, the least of so many counts stands: a rare timer adds a tenth to the count that it falls into.
-WRITE_COUNTS = 3
+# The least of so many counts stands: a rare timer, or work left from the row before, adds a tenth to the count that it falls into.
+COUNTS = 3
 # Linux's ids, up to CLOCK_BOOTTIME, and those that count a process's or thread's own time.
 CLOCKS = range(8)
 CPU_CLOCKS = (2, 3)
@@ -248,7 +248,7 @@ def measure(cluster: CountedCluster, node: Node, name: str, load: Load) -> tuple
         run_on_all_keys(cluster, node, connections, name, load.depth)
         cluster.control("zero")
         profiles = []
-        for _ in range(WRITE_COUNTS if COMMANDS[name].writes else 1):
+        for _ in range(COUNTS):
             for _ in range(ROW_COMMANDS // KEYS):
                 run_on_all_keys(cluster, node, connections, name, load.depth)
             profiles.append(cluster.dump_counts())
