@@ -28,6 +28,13 @@ make=("${MAKE:-make}" --no-print-directory IMAGE="$COMPOSE_PROJECT_NAME:local" T
 # These may be set for another cluster.
 unset RAFTCACHE_{TLS,CACERT,CERT,KEY,TLS_SERVER_NAME,USER,PASSWORD,PASSWORD_FILE}
 if [[ -n "$WITH_TLS" ]]; then run+=(--cacert "$secrets/ca.crt" --password-file "$secrets/password"); fi
-trap '"${make[@]}" down VOLUMES=1; rm -rf "$secrets"; docker image rm "$COMPOSE_PROJECT_NAME:local" > /dev/null' EXIT
+# Silent unless it fails, so that the verdict is the last line.
+clean_up() {
+  local said
+  said="$("${make[@]}" down VOLUMES=1 2>&1)" || { echo "$said" >&2; return 1; }
+  rm -rf "$secrets"
+  docker image rm "$COMPOSE_PROJECT_NAME:local" > /dev/null
+}
+trap clean_up EXIT
 "${make[@]}" image up BINARY="$binary"
 "$jepsen" "${run[@]}" --compose-project "$COMPOSE_PROJECT_NAME"
