@@ -7,6 +7,7 @@
 //!
 //! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
 
+mod answers;
 mod callers;
 mod decide;
 pub(crate) mod donors;
@@ -56,7 +57,6 @@ use self::reaping::{Reaping, TICKS_PER_ENTRY};
 use self::take::Taken;
 use self::ticks::Ticks;
 use self::turns::Turns;
-use crate::apply::state_machine::Applied;
 use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
 use crate::local_shares::LocalShares;
@@ -66,7 +66,6 @@ use crate::reads::touches::Touches;
 use crate::replica::{Replica, WriteResult};
 use crate::round_pacer::{NextRound, RoundPacer};
 use crate::scripts::runner::ScriptRunner;
-use crate::types::term_of;
 
 /// Most touches in an entry that carries nothing else.
 const TOUCHES_ALONE_MAX: usize = 256;
@@ -385,7 +384,7 @@ impl Batcher {
             tokio::select! {
                 biased;
                 Some((result, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                    self.answer(result, proposed);
+                    self.on_answer(result, proposed).await;
                 }
                 Some(delivery) = self.inbox.recv() => self.receive(*delivery),
                 () = self.turns.link.readers_left.notified(), if self.turns.has_holds() => {}
@@ -555,40 +554,6 @@ impl Batcher {
                 self.opening = None;
                 callers.fail(&error);
             }
-        }
-    }
-
-    fn answer(&mut self, result: Option<WriteResult>, proposed: Instant) {
-        let callers = self.callers.pop_front().expect("each entry in flight has callers");
-        self.gate.on_answered();
-        #[cfg(test)]
-        self.panic_if_asked(2);
-        self.continue_expiring();
-        if callers.writes.is_none() {
-            self.gate.excuse_delay();
-        }
-        let term = result.iter().flatten().next().map_or(0, |response| term_of(&response.log_id));
-        let concluded = self.replica.conclude(result);
-        if let Some(term) = self.opening.take()
-            && concluded.is_ok()
-        {
-            self.opened = term;
-            self.replica.clock().opened(term);
-        }
-        match concluded {
-            Ok((index, Applied::Replies(replies))) => {
-                let timer = self.replica.timer();
-                let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
-                if let Some(times) = &times {
-                    self.pacer.on_round(proposed, times.replicate_us, times.flush_us.unwrap_or(0));
-                }
-                callers.reply(term, replies, times, timer.take_run_times(index));
-            }
-            Ok((index, other)) => {
-                let detail = format!("entry {index} of a shard answered {other:?}");
-                callers.fail(&Reason::Internal { detail }.into());
-            }
-            Err(error) => callers.fail(&error),
         }
     }
 }

@@ -172,6 +172,12 @@ fn transactions_are_strictly_serializable() {
     );
 }
 
+/// In this seed, a hold waits for the opening entry of a leader that hands over. A batcher that spins stops virtual time.
+#[test]
+fn a_hold_during_a_hand_over_lets_time_pass() {
+    assert_eq!(failure_of_seed(7_000_009), None);
+}
+
 #[test]
 fn full_shards_keep_transactions_whole() {
     try_all(&first_seeds("CROSS_SEEDS", 2), |seed| {
