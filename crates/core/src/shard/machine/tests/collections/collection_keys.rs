@@ -46,6 +46,16 @@ fn each_form() -> impl Iterator<Item = (Machine, (&'static str, &'static str, &'
 }
 
 #[test]
+fn an_empty_bitop_removes_a_collection_from_level_5_on() {
+    for (level, reply, left) in [(Level::FOUR, wrong_type(), 1), (Level::FIVE, Integer(0), 0)] {
+        let mut machine = Machine { level, ..timed_machine(1 << 20) };
+        redis(&mut machine, "rpush k a");
+        assert_eq!(redis(&mut machine, "bitop or k none"), reply);
+        assert_eq!(redis(&mut machine, "llen k"), Integer(left));
+    }
+}
+
+#[test]
 fn no_string_operation_reads_or_changes_a_collection() {
     let lines = "get k; getrange k 0 -1; strlen k; append k v; setrange k 0 v; setrange k 0 ; incr k; \
         incrbyfloat k 1; getset k v; set k v get; set k v ifeq v; set k v ifne v; getdel k; getex k; \
