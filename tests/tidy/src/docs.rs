@@ -120,6 +120,11 @@ fn no_page_names_a_commit() {
             let releases = ["ef9af1f4", "f2fd0264", "0fc70c6e", "c01588b", "4a3c642"];
             ids.retain(|id| !releases.contains(id));
         }
+        if document == "docs/guarantees.md" {
+            let results = text.split("\n## ").find(|section| section.starts_with("Results\n"));
+            let tested = commit_ids(results.unwrap_or_default());
+            ids.retain(|id| !tested.contains(id));
+        }
         assert_eq!(ids, [""; 0], "{document}");
     }
 }
