@@ -43,7 +43,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::backup::Chunks;
 use self::disk_pressure::DiskPressure;
-pub(crate) use self::lead::{WriteResult, is_refused, lost_in_stall};
+pub(crate) use self::lead::{WriteResult, lost_in_stall};
 pub(crate) use self::leader_view::LeaderView;
 use self::leader_view::publish_leader_view;
 pub use self::observe::{Leader, Progress};

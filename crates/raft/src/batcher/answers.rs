@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::{Batcher, Callers};
 use crate::apply::state_machine::Applied;
-use crate::replica::{WriteResult, is_refused};
+use crate::replica::WriteResult;
 use crate::types::term_of;
 
 const REFUSAL_PAUSE: Duration = Duration::from_millis(5);
@@ -20,9 +20,7 @@ impl Batcher {
     /// elsewhere. But the reason for an entry without callers remains, so the batcher pauses, or it would spin.
     pub(super) async fn on_answer(&mut self, result: Option<WriteResult>, proposed: Instant) {
         let callers = self.callers.pop_front().expect("each entry in flight has callers");
-        let must_pause = callers.waiting.is_empty() && is_refused(result.as_ref());
-        self.answer(callers, result, proposed);
-        if must_pause {
+        if self.answer(callers, result, proposed) {
             let leader = self.replica.leader();
             if self.replica.is_leader() {
                 _ = Box::pin(timeout(REFUSAL_PAUSE, self.replica.leader_changed(leader))).await;
@@ -30,7 +28,8 @@ impl Batcher {
         }
     }
 
-    fn answer(&mut self, callers: Callers, result: Option<WriteResult>, proposed: Instant) {
+    /// Answers the callers of an entry. Returns true if it had none, and was refused.
+    fn answer(&mut self, callers: Callers, result: Option<WriteResult>, proposed: Instant) -> bool {
         self.gate.on_answered();
         #[cfg(test)]
         self.panic_if_asked(2);
@@ -46,6 +45,8 @@ impl Batcher {
             self.opened = term;
             self.replica.clock().opened(term);
         }
+        let must_pause = callers.waiting.is_empty()
+            && concluded.as_ref().is_err_and(|it| matches!(it.reason, Reason::NotLeader { .. }));
         match concluded {
             Ok((index, Applied::Replies(replies))) => {
                 let timer = self.replica.timer();
@@ -61,5 +62,6 @@ impl Batcher {
             }
             Err(error) => callers.fail(&error),
         }
+        must_pause
     }
 }

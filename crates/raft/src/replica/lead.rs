@@ -24,11 +24,6 @@ pub(crate) fn lost_in_stall() -> Error {
     Reason::Lost { detail: "the disk of the former leader stalls".to_owned() }.into()
 }
 
-/// Whether openraft has refused a proposal without appending it.
-pub(crate) fn is_refused(result: Option<&WriteResult>) -> bool {
-    matches!(result, Some(Err(ClientWriteError::ForwardToLeader(_))))
-}
-
 impl<M: StateMachine> Replica<M> {
     /// Hands a payload to openraft; the answer comes through the receiver. An error means that it
     /// was surely not proposed.
