@@ -193,15 +193,14 @@ pub(super) fn for_each_idle(
     view: &dyn View,
     (stream, group): (StreamRef<'_>, GroupRef<'_>),
     min_idle_ms: u64,
-    mut visit: impl FnMut(PendingEntry),
+    mut visit: impl FnMut(PendingEntry) -> Result<(), RespValue>,
 ) -> Result<(), RespValue> {
     let (pending, now_ms) = (group.pending(StreamId::ALL), now_ms(view, stream));
     view.charge_scan(pending.len(), 0)?;
     for entry in pending.filter(|it| now_ms.saturating_sub(it.idle_since_ms()) >= min_idle_ms) {
         view.charge_lookups(1, 0)?;
-        view.charge_scratch(CANDIDATE_BYTES)?;
         if stream.get(entry.id).is_some() {
-            visit(entry);
+            visit(entry)?;
         }
     }
     Ok(())
@@ -215,7 +214,11 @@ pub(super) fn take_idle(
     delivery: &mut GroupDelivery<'_>,
 ) -> Result<Vec<RespValue>, RespValue> {
     let (mut idle, mut entries) = (Vec::new(), Vec::new());
-    for_each_idle(view, source, min_idle_ms, |entry| idle.push(entry))?;
+    for_each_idle(view, source, min_idle_ms, |entry| {
+        view.charge_scratch(CANDIDATE_BYTES)?;
+        idle.push(entry);
+        Ok(())
+    })?;
     idle.sort_unstable_by_key(|entry| (!entry.is_released(), entry.delivered_ms, entry.id));
     for entry in idle.into_iter().take(count) {
         let (id, delivered_ms) = (entry.id, delivery.now_ms);

@@ -73,7 +73,10 @@ fn readiness(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
     let group = group_of(stream, &keys[0], &args[0])?;
     if let Some(limit) = args.get(2).filter(|_| view.call_level().has_redis_8_options()) {
         let mut count = 0;
-        for_each_idle(view, (stream, group), min_idle_ms(limit)?, |_| count += 1)?;
+        for_each_idle(view, (stream, group), min_idle_ms(limit)?, |_| {
+            count += 1;
+            Ok(())
+        })?;
         return Ok(integer(count));
     }
     let Some(consumer) = args.get(1) else {

@@ -103,10 +103,10 @@ impl<'a> IncrementOptions<'a> {
 
 fn increment(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let (key, options) = (&keys[0], IncrementOptions::parse(args)?);
-    let (is_float, ttl) = (matches!(options.amount, Some(Amount::Float(_))), options.ttl(db));
+    let (is_float, mut ttl) = (matches!(options.amount, Some(Amount::Float(_))), Ttl::Keep);
     // Redis checks the time after the other arguments, and before the value.
     let old = || {
-        ttl.clone()?;
+        ttl = options.ttl(db)?;
         let text = |value: StringValue| match value.len() {
             ..=FLOAT_BYTES_MAX => value.into_bytes(),
             _ => Bytes::new(),
@@ -119,7 +119,7 @@ fn increment(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
         Some(Amount::Float(amount)) => add_floats(amount, &options, old),
     }?;
     let Some(sum) = sum else { return Ok(reply) };
-    let ttl = match (ttl?, db.has_deadline(key)) {
+    let ttl = match (ttl, db.has_deadline(key)) {
         (Ttl::AfterMs(_), true) if options.keeps_deadline => Ttl::Keep,
         (ttl, _) => ttl,
     };
