@@ -173,6 +173,7 @@ impl LogClock {
             pace: state.pace(self.beat_us, None, voters),
         };
         let reading = state.group.read(term, &leading)?;
+        tracing::trace!(replica = %self.own, term, ?reading, "read log time");
         // Called at each heartbeat: a jump of the wall clock is accepted after two seconds.
         let new_wall_offset = state.group.new_wall_offset(term, &leading, &reading);
         let mut last = LastReading {
@@ -263,10 +264,10 @@ impl LogClock {
         // It may have waited for the disk since.
         let time_us = log_time.majority_us.saturating_add(boot_us.saturating_sub(arrived_us));
         let age_us = echoed_us.map_or(u64::MAX, |echoed_us| arrived_us.saturating_sub(echoed_us));
-        state.group.on_leader_time(
-            boot_us,
-            LeaderTime { term, time_us, band_us: log_time.band_us, age_us },
-        );
+        let leader = LeaderTime { term, time_us, band_us: log_time.band_us, age_us };
+        state.group.on_leader_time(boot_us, leader);
+        let estimate_us = state.group.estimate_us(boot_us);
+        tracing::trace!(replica = %self.own, ?leader, estimate_us, "received log time");
     }
 
     /// This replica's estimate of log time, microseconds, for the answer to an append.
