@@ -252,6 +252,13 @@ fn a_node_that_is_alone_is_not_blamed_for_its_fast_clock() {
     assert!(outcome.violations.is_empty(), "{}", failure(&outcome));
 }
 
+/// The leader outlasts a restart of both followers, sets log time back, grants a lock, and is paused.
+#[test]
+fn a_lock_keeps_its_time_after_the_leader_has_set_log_time_back() {
+    let outcome = run(Plan::new(7_001_941, Bug::None).leave_out("4").leave_out("5"), false);
+    assert!(outcome.violations.is_empty(), "{}", failure(&outcome));
+}
+
 /// The plan that `SEED`, `BUG` and `WITHOUT` ask for.
 fn asked() -> Option<Plan> {
     let seed = env("SEED")?;

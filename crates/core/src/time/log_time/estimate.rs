@@ -67,8 +67,8 @@ impl Estimate {
         self.chain = Some(Chain { term, time_us, at_us: boot_us, last_append_us: boot_us });
     }
 
-    /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. A
-    /// long-delayed append neither holds an estimate back nor begins one.
+    /// Follows the leader. The estimate is at least the time in the append, and at most what the leader's clock can
+    /// show by now. A long-delayed append neither holds an estimate back nor begins one.
     pub fn on_leader_time(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
         let Some(mut chain) = self.chain else {
@@ -84,10 +84,11 @@ impl Estimate {
             chain.last_append_us = chain.last_append_us.max(boot_us);
         }
         let own_us = chain.at(boot_us);
-        let mut next_us = own_us.min(time_us.saturating_add(band_us.max(age_us)));
-        if term > chain.term && leader.is_own_clock() {
-            // The new leader began behind its predecessor, and times to live count from its stamps. The band limits
-            // the time that a long-delayed append loses.
+        let lead_us = if leader.is_own_clock() { age_us } else { band_us.max(age_us) };
+        let mut next_us = own_us.min(time_us.saturating_add(lead_us));
+        if leader.is_own_clock() && (term > chain.term || next_us < own_us) {
+            // The leader began behind its predecessor, or has set its clock back, and times to live count from its
+            // stamps. The band limits the time that a long-delayed append loses.
             next_us = next_us.saturating_sub(band_us);
         }
         next_us = next_us.max(time_us);
@@ -121,15 +122,18 @@ mod tests {
     }
 
     #[test]
-    fn it_is_raised_to_the_leaders_time_and_held_to_the_band() {
+    fn it_follows_the_leaders_time_forward_and_back() {
         let mut estimate = Estimate::default();
         estimate.on_leader_time(0, told(1, 0, 0));
         estimate.on_leader_time(SECOND, told(1, 5 * SECOND, 0));
         assert_eq!(estimate.at(SECOND), Some(5 * SECOND), "behind: raised");
-        estimate.on_leader_time(3 * SECOND, told(1, 6_900 * MS, 0));
+        estimate.on_leader_time(3 * SECOND, told(1, 6_900 * MS, 100 * MS));
         assert_eq!(estimate.at(3 * SECOND), Some(6_994 * MS), "a slow append: its own");
-        estimate.on_leader_time(60 * SECOND, told(1, 8 * SECOND, 0));
-        assert_eq!(estimate.at(60 * SECOND), Some(8 * SECOND + BAND), "ahead: held");
+        estimate.on_leader_time(3 * SECOND, told(1, 6_900 * MS, 90 * MS));
+        assert_eq!(estimate.at(3 * SECOND), Some(6_900 * MS), "no delay explains it: lowered");
+        let old_release = LeaderTime { band_us: BAND - 1, ..told(1, 8 * SECOND, 0) };
+        estimate.on_leader_time(60 * SECOND, old_release);
+        assert_eq!(estimate.at(60 * SECOND), Some(8_250 * MS), "held to the band");
     }
 
     #[test]

@@ -100,8 +100,8 @@ pub struct RateCheck {
     followers: BTreeMap<ReplicaId, Follower>,
     /// The sum of all corrections of this term, microseconds.
     correction: i64,
-    /// The leader's clock was found too fast in this term.
-    was_fast: bool,
+    /// The leader's clock was set back in this term.
+    was_set_back: bool,
 }
 
 impl RateCheck {
@@ -144,7 +144,7 @@ impl RateCheck {
         for follower in self.followers.values_mut() {
             follower.settle(view, correction);
         }
-        if correction < self.correction && !std::mem::replace(&mut self.was_fast, true) {
+        if correction < self.correction && !std::mem::replace(&mut self.was_set_back, true) {
             // A fast clock gains a round trip and up to a heartbeat that no answer shows. That would add up over terms.
             let gained = signed(view.pace.round_trip_us.saturating_add(view.pace.beat_us));
             correction -= gained;
@@ -188,6 +188,8 @@ impl RateCheck {
                 follower.anchor(self.correction);
             } else if view.by_wall_us.is_some() || waited {
                 follower.anchor(self.correction - signed(excess_us));
+                // No further than this. Log time would stand still at its last reading, while estimates count on.
+                self.was_set_back = true;
             }
         }
     }
@@ -308,7 +310,7 @@ mod tests {
     #[test]
     fn the_time_without_a_majority_counts_as_far_as_the_wall_confirms_it() {
         for (by_wall_s, at_once, later) in
-            [(Some(120), Some(120_000), 121_000), (Some(60), Some(59_850), 60_850), (None, None, 0)]
+            [(Some(120), Some(120_000), 121_000), (Some(60), Some(60_001), 61_001), (None, None, 1)]
         {
             let mut leader = Leader::new();
             leader.by_wall_us = by_wall_s.map(|seconds| seconds * SECOND);

@@ -347,6 +347,29 @@ fn all_walls_are_at_1970_and_then_set() {
     broke("all at 1970, then set", promises, &[LOCK_LOST], never_set);
 }
 
+/// No wall is set. The leader outlasts a restart of some followers that its majority needs, and then another node leads.
+fn followers_restart(world: &mut World, clients: &mut Clients) {
+    clients.wall_stands = false;
+    let (nodes, leader) = (world.nodes.len(), (world.second() / 20) as usize % world.nodes.len());
+    let restarting = (1..=nodes / 2 + 1).map(|next| (leader + next) % nodes);
+    match world.second() % 20 {
+        1 => world.nodes.iter_mut().for_each(|node| node.wall_us = 10e6),
+        2 => world.elect(leader),
+        10 => restarting.for_each(|at| world.nodes[at].life = Life::Down),
+        11 => {
+            restarting.for_each(|at| world.nodes[at].start());
+            world.leader = Some(leader);
+        }
+        14 => world.elect((leader + nodes - 1) % nodes),
+        _ => {}
+    }
+}
+
+#[test]
+fn a_leader_sets_its_time_back_and_is_replaced() {
+    keeps("followers restart, no wall", Promises { not_late: false, ..ALL }, followers_restart);
+}
+
 /// Everything restarts, and a majority of the walls is an hour fast by then.
 fn wrong_majority(world: &mut World, clients: &mut Clients) {
     full_restarts(world, clients);
