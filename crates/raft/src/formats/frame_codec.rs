@@ -30,7 +30,7 @@ pub struct LifeClock {
 pub struct LeaderLogTime {
     /// Log time at the leader, whose clock a majority of the voters checks.
     pub majority_us: u64,
-    /// How far ahead of it the follower's estimate may be. Odd if the leader sends its own clock.
+    /// The tolerance of estimates (`HeartbeatPace::band_us`). Odd if the leader sends its own clock.
     pub band_us: u64,
 }
 

@@ -16,7 +16,7 @@ pub struct LeaderTime {
     pub term: u64,
     /// The leader's log time when it sent the append.
     pub time_us: u64,
-    /// How far ahead of that an estimate may be. Its lowest bit is `is_own_clock`.
+    /// The leader's band: see `HeartbeatPace::band_us`. Its lowest bit is `is_own_clock`.
     pub band_us: u64,
     /// Upper bound of how long the append was on its way; `u64::MAX` if unknown.
     pub age_us: u64,
@@ -54,6 +54,8 @@ impl Chain {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
     chain: Option<Chain>,
+    /// It may be ahead of the leader's clock, until it has come down to the time of an append.
+    is_ahead: bool,
 }
 
 impl Estimate {
@@ -65,10 +67,11 @@ impl Estimate {
     /// Sets the estimate to the exact log time of `term`.
     pub fn set(&mut self, term: u64, boot_us: u64, time_us: u64) {
         self.chain = Some(Chain { term, time_us, at_us: boot_us, last_append_us: boot_us });
+        self.is_ahead = false;
     }
 
-    /// Follows the leader. The estimate is at least the time in the append, and at most what the leader's clock can
-    /// show by now. A long-delayed append neither holds an estimate back nor begins one.
+    /// Follows the leader. The estimate is at least the time in the append, and is lowered if the age of the append
+    /// cannot explain its lead. A long-delayed append neither holds an estimate back nor begins one.
     pub fn on_leader_time(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
         let Some(mut chain) = self.chain else {
@@ -86,7 +89,9 @@ impl Estimate {
         let own_us = chain.at(boot_us);
         let lead_us = if leader.is_own_clock() { age_us } else { band_us.max(age_us) };
         let mut next_us = own_us.min(time_us.saturating_add(lead_us));
-        if leader.is_own_clock() && (term > chain.term || next_us < own_us) {
+        let is_ahead =
+            leader.is_own_clock() && (self.is_ahead || term > chain.term || next_us < own_us);
+        if is_ahead {
             // The leader began behind its predecessor, or has set its clock back, and times to live count from its
             // stamps. The band limits the time that a long-delayed append loses.
             next_us = next_us.saturating_sub(band_us);
@@ -96,6 +101,7 @@ impl Estimate {
             true => self.chain = Some(chain),
             false => self.set(term, boot_us, next_us),
         }
+        self.is_ahead = is_ahead && next_us > time_us;
     }
 }
 

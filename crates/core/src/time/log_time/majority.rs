@@ -108,9 +108,10 @@ impl MajorityEstimate {
         if !self.may_open(view, own_us, &halves) {
             return None;
         }
-        // The leader's own estimate has followed every entry in its log, and no message delays it. It counts unless
-        // the majority contradicts it.
-        let agrees = |own_us: &u64| own_us.saturating_add(view.pace.band_us()) >= least_us;
+        // No message delays the leader's own estimate, so it counts unless the majority contradicts it.
+        let band_us = view.pace.band_us();
+        let agreed = least_us.saturating_sub(band_us)..=most_us.saturating_add(band_us);
+        let agrees = |own_us: &u64| agreed.contains(own_us);
         let time_us = own_us.filter(agrees).map_or(least_us, |own_us| own_us.min(most_us));
         let chained = halves.iter().all(|half| half.chained);
         let counted_us = (!chained).then(|| self.counted_us(own_us).max(view.log_time_us));
@@ -233,7 +234,7 @@ mod tests {
         answer(&mut majority, 3, (0, 90), Some(1_000_010));
         assert_eq!(open_ms(&mut majority, &at, Some(1_000_070)), Some(1_000_070), "slow answers");
         assert_eq!(open_ms(&mut majority, &at, Some(999_900)), Some(999_900), "no step forward");
-        assert_eq!(open_ms(&mut majority, &at, Some(9_000_000)), Some(1_000_100), "far ahead");
+        assert_eq!(open_ms(&mut majority, &at, Some(9_000_000)), Some(1_000_010), "far ahead");
         assert_eq!(open_ms(&mut majority, &at, Some(600_000)), Some(1_000_000), "far behind");
         let at = LeaderView { by_wall_us: Some(9_000 * SECOND), ..at };
         assert_eq!(majority.open(&at, None), Some((1_000 * SECOND, Opening::default())));

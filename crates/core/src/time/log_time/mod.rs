@@ -3,8 +3,9 @@
 //! Log time `L` counts elapsed time since the group began and only grows. It never runs ahead of time, but
 //! for the drift: a step forward would expire every key early that was set before it.
 //!
-//! Within a term log time runs by the leader's clock, which a majority corrects only if its rate is wrong
-//! (`RateCheck`). Each append carries it, and each replica keeps a lower bound of it in memory (`Estimate`).
+//! Within a term log time runs by the leader's clock, which a majority corrects only if its rate is wrong, or if
+//! nothing confirms a time without a majority (`RateCheck`). Each append carries it, and each replica keeps a lower
+//! bound of it in memory (`Estimate`).
 //! The next leader begins with its own estimate, unless a majority contradicts that (`MajorityEstimate`).
 //!
 //! Wall time is `L` plus the wall offset, which is replicated, or unknown. The offset follows the time that a
@@ -48,9 +49,9 @@ pub const SLEW_PPM: u64 = 1_000;
 /// Log time may be this far behind the cluster's wall clock. So a term that has only wall clocks to go by begins
 /// this far behind.
 pub const WALL_MARGIN_US: u64 = AGREE_US / 4;
-/// How far an estimate may be ahead of the leader's log time, between two nodes close to one another.
+/// The band between two nodes close to one another.
 pub const BAND_US_MIN: u64 = 250 * MS;
-/// How far an estimate may be ahead of the leader's log time, between two nodes far from one another.
+/// The band between two nodes far from one another.
 pub const BAND_US_MAX: u64 = SECOND;
 /// A new leader waits this long for more answers if those it has disagree, or are too few to tell how much time
 /// passed.

@@ -3,7 +3,7 @@
 //! Within a term log time runs by the leader's clock, so neither a slow answer nor another set of followers moves it.
 //! Each answer carries the follower's own clock. Two answers bound how much time passed in between, to within their
 //! round trips and the drift. Log time is corrected only where those bounds of a majority exclude the leader's count,
-//! which takes a clock with a wrong rate.
+//! which takes a clock with a wrong rate. It is also set back by time without a majority that nothing confirms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,8 +100,10 @@ pub struct RateCheck {
     followers: BTreeMap<ReplicaId, Follower>,
     /// The sum of all corrections of this term, microseconds.
     correction: i64,
-    /// The leader's clock was set back in this term.
-    was_set_back: bool,
+    /// The leader's clock was found too fast in this term.
+    was_fast: bool,
+    /// A follower was admitted since the last vote that does not confirm the time without a majority.
+    is_unconfirmed: bool,
 }
 
 impl RateCheck {
@@ -144,7 +146,10 @@ impl RateCheck {
         for follower in self.followers.values_mut() {
             follower.settle(view, correction);
         }
-        if correction < self.correction && !std::mem::replace(&mut self.was_set_back, true) {
+        if std::mem::take(&mut self.is_unconfirmed) && correction < self.correction {
+            // All count from here. The followers' estimates would not notice a small second step back.
+            self.followers.values_mut().for_each(|follower| follower.anchor(correction));
+        } else if correction < self.correction && !std::mem::replace(&mut self.was_fast, true) {
             // A fast clock gains a round trip and up to a heartbeat that no answer shows. That would add up over terms.
             let gained = signed(view.pace.round_trip_us.saturating_add(view.pace.beat_us));
             correction -= gained;
@@ -188,8 +193,7 @@ impl RateCheck {
                 follower.anchor(self.correction);
             } else if view.by_wall_us.is_some() || waited {
                 follower.anchor(self.correction - signed(excess_us));
-                // No further than this. Log time would stand still at its last reading, while estimates count on.
-                self.was_set_back = true;
+                self.is_unconfirmed = true;
             }
         }
     }

@@ -5,6 +5,7 @@
 
 mod checks;
 mod present;
+mod set_back;
 mod state;
 mod world;
 

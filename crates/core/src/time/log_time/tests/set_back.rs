@@ -1,0 +1,149 @@
+//! An idle leader sets log time back after followers have restarted, and is replaced. The messages are scripted,
+//! because these cases need delays that are finer than the steps of the model.
+
+use std::collections::BTreeSet;
+
+use crate::time::log_time::{
+    ClockSample, GroupClock, HeartbeatPace, LeaderContext, LeaderTime, MS, SECOND,
+};
+use crate::types::ReplicaId;
+
+const PACE: HeartbeatPace = HeartbeatPace { beat_us: 150 * MS, round_trip_us: MS };
+/// The delay of a message on a fast link.
+const FAST_US: u64 = MS / 2;
+
+#[derive(Default)]
+struct Voter {
+    clock: GroupClock,
+    life: u64,
+    answered_us: Option<u64>,
+}
+
+/// Voter 0 leads term 2. All clocks are right, and no wall time is known.
+struct Group {
+    voters: Vec<Voter>,
+    halves: Vec<BTreeSet<ReplicaId>>,
+    now_us: u64,
+}
+
+impl Group {
+    fn new(halves: &[&[u64]]) -> Self {
+        let halves: Vec<BTreeSet<_>> =
+            halves.iter().map(|half| half.iter().copied().map(ReplicaId).collect()).collect();
+        let mut group = Group { voters: Vec::new(), halves, now_us: 0 };
+        group.voters.resize_with(5, Voter::default);
+        for voter in &mut group.voters {
+            voter.clock.on_leader_time(0, told(1, 100 * SECOND, 0));
+        }
+        group.beats(20, &[1, 2, 3, 4]);
+        group
+    }
+
+    fn read(&mut self, leader: usize, term: u64) -> Option<u64> {
+        let context = LeaderContext {
+            boot_us: self.now_us,
+            own: ReplicaId(leader as u64),
+            halves: &self.halves,
+            log_time_ms: 100_000,
+            wall_offset_ms: None,
+            wall_us: None,
+            pace: PACE,
+        };
+        self.voters[leader].clock.read(term, &context).map(|reading| reading.now_us)
+    }
+
+    /// Sends a heartbeat that takes `delay_us`, and waits for the answers.
+    fn append(&mut self, (leader, term): (usize, u64), followers: &[usize], delay_us: u64) {
+        let (time_us, asked_us) = (self.read(leader, term), self.now_us);
+        let arrived_us = asked_us + delay_us;
+        self.now_us = arrived_us + FAST_US;
+        for &id in followers {
+            let follower = &mut self.voters[id];
+            let age_us = follower.answered_us.replace(arrived_us).map(|us| arrived_us - us);
+            if let Some(time_us) = time_us {
+                let leader = told(term, time_us, age_us.unwrap_or(u64::MAX));
+                follower.clock.on_leader_time(arrived_us, leader);
+            }
+            let sample = ClockSample {
+                estimate_us: follower.clock.estimate_us(arrived_us),
+                life: follower.life,
+                elapsed_ms: arrived_us / MS,
+                asked_us,
+                answered_us: self.now_us,
+            };
+            self.voters[leader].clock.answered(term, ReplicaId(id as u64), sample);
+        }
+    }
+
+    fn beats(&mut self, count: usize, followers: &[usize]) {
+        for _ in 0..count {
+            self.now_us += PACE.beat_us;
+            self.append((0, 2), followers, FAST_US);
+        }
+    }
+
+    /// The `restarted` are down for two seconds, while the `steady` answer. Then both answer until the leader stamps.
+    fn restart(&mut self, restarted: &[usize], steady: &[usize], delay_us: u64) {
+        for &id in restarted {
+            self.voters[id] = Voter { life: 1, ..Voter::default() };
+        }
+        self.beats(14, steady);
+        while self.read(0, 2).is_none() {
+            self.append((0, 2), &[restarted, steady].concat(), delay_us);
+            self.now_us += PACE.beat_us;
+        }
+    }
+
+    /// How far the next leader begins ahead of the last stamp and the time since, milliseconds.
+    fn gain_ms(mut self, leader: usize, followers: &[usize], delay_us: u64) -> u64 {
+        let (stamp_us, stamped_us) = (self.read(0, 2).expect("a majority answers"), self.now_us);
+        loop {
+            self.now_us += PACE.beat_us;
+            self.append((leader, 3), followers, delay_us);
+            if let Some(time_us) = self.read(leader, 3) {
+                return time_us.saturating_sub(stamp_us + self.now_us - stamped_us) / MS;
+            }
+        }
+    }
+}
+
+fn told(term: u64, time_us: u64, age_us: u64) -> LeaderTime {
+    LeaderTime { term, time_us, band_us: PACE.band_to_send_us(), age_us }
+}
+
+#[test]
+fn quick_answers_after_a_slow_one_set_nothing_back_again() {
+    for delay_us in [FAST_US, 40 * MS, 120 * MS] {
+        let mut group = Group::new(&[&[0, 1, 2]]);
+        group.restart(&[1, 2], &[], delay_us);
+        group.beats(10, &[1, 2]);
+        assert_eq!(group.gain_ms(1, &[2], FAST_US), 0, "after a delay of {delay_us} us");
+    }
+}
+
+#[test]
+fn a_follower_that_learns_of_it_late_keeps_no_lead() {
+    let mut group = Group::new(&[&[0, 1, 2, 3, 4]]);
+    group.restart(&[2], &[1], FAST_US);
+    group.now_us += 80 * MS;
+    group.append((0, 2), &[2], FAST_US);
+    group.beats(10, &[1, 2]);
+    assert_eq!(group.gain_ms(1, &[3, 4], FAST_US), 0);
+}
+
+#[test]
+fn a_new_leader_that_missed_it_begins_with_the_lower_bound_of_the_majority() {
+    let mut group = Group::new(&[&[0, 1, 2]]);
+    group.restart(&[1], &[], FAST_US);
+    group.beats(5, &[1]);
+    assert_eq!(group.gain_ms(2, &[1], 100 * MS), 0);
+}
+
+#[test]
+fn the_end_of_a_joint_configuration_does_not_undo_it() {
+    let mut group = Group::new(&[&[0, 1, 2], &[0, 3, 4]]);
+    group.restart(&[1], &[3, 4], FAST_US);
+    let before_us = group.read(0, 2);
+    group.halves.remove(0);
+    assert_eq!(group.read(0, 2), before_us);
+}
