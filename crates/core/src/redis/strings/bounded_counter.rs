@@ -91,13 +91,17 @@ impl<'a> IncrementOptions<'a> {
                 _ => Ok(Ttl::Keep),
             };
         };
-        let (time, wall_ms) = (parse_i64(time)?, db.wall_ms()?);
-        let ms = time.checked_mul(if unit.seconds { 1_000 } else { 1 }).filter(|ms| *ms > 0);
-        let at_ms =
-            ms.and_then(|ms| ms.checked_add_unsigned(if unit.relative { wall_ms } else { 0 }));
-        at_ms
-            .map(|at_ms| Ttl::AfterMs(at_ms.cast_unsigned().saturating_sub(wall_ms)))
-            .ok_or_else(|| RespValue::error("ERR invalid expire time in 'increx' command"))
+        let invalid = || RespValue::error("ERR invalid expire time in 'increx' command");
+        let ms = parse_i64(time)?.checked_mul(if unit.seconds { 1_000 } else { 1 });
+        let ms = ms.filter(|ms| *ms > 0).ok_or_else(invalid)?;
+        if !unit.relative {
+            return Ok(Ttl::AfterMs(ms.cast_unsigned().saturating_sub(db.wall_ms()?)));
+        }
+        // Redis refuses a deadline beyond 64 bits. Only such a time to live needs the wall time.
+        if ms > i64::MAX / 2 {
+            ms.checked_add_unsigned(db.wall_ms()?).ok_or_else(invalid)?;
+        }
+        Ok(Ttl::AfterMs(ms.cast_unsigned()))
     }
 }
 
@@ -218,5 +222,24 @@ fn float_reply(text: &str) -> RespValue {
     match text.len() {
         ..=EXACT_REPLY_BYTES_MAX => RespValue::by_protocol(RespValue::text(text), double),
         _ => double,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::shard::machine::tests::call_rows::{machine_of, redis};
+    use crate::types::RespValue::{self, Array, Integer};
+
+    #[test]
+    fn only_an_absolute_expiry_needs_the_wall_time() {
+        let mut machine = machine_of(1 << 20);
+        assert_eq!(redis(&mut machine, "increx n px 500"), Array(vec![Integer(1), Integer(1)]));
+        assert_eq!(redis(&mut machine, "pttl n"), Integer(500));
+        assert_eq!(
+            redis(&mut machine, "increx n lbound 2 ubound 1 exat 9"),
+            super::crossed_bounds()
+        );
+        assert!(matches!(redis(&mut machine, "increx n exat 9"), RespValue::Error(_)));
+        assert_eq!(redis(&mut machine, "increx n"), Array(vec![Integer(2), Integer(1)]));
     }
 }

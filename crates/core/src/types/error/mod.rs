@@ -399,7 +399,7 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The request needs the wall-clock time (`expire_at_ms`, `EXAT`, `EXPIREAT`, `EXPIRETIME`). No majority of the
+    /// The request needs the wall-clock time (`expire_at_ms`, `EXAT`, `EXPIREAT`, `EXPIRETIME`, `XADD *`). No majority of the
     /// nodes' clocks agrees within 0.5 s. Synchronize the clocks. Relative TTLs still work.
     #[error("expire_at_ms: the time of day is not known: no majority of the nodes' clocks agrees")]
     NoWallTime => {

@@ -32,7 +32,7 @@ const OTHERS: &[&str] = &["set KEY N", "set KEY N px 40", "pexpire KEY 15", "del
 const EDGES: &[&str] =
     &["", "x", "#3", "4294967295", "4294967296", "9223372036854775807", "-9223372036854775808"];
 
-pub(super) fn machine_of(bytes_max: u64) -> Machine {
+pub(crate) fn machine_of(bytes_max: u64) -> Machine {
     Machine::new(config(bytes_max))
 }
 
