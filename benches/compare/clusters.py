@@ -146,11 +146,22 @@ class Raftcache(Cluster):
         led = self.led()
         return (sum(led) > 0 if self.shards in ("auto", "default") else sum(led) == self.shards) and max(led) - min(led) <= 1
 
-    def gather_leaders(self) -> None:
-        """Makes the entry node lead every shard. The cluster does not move leaders that an operator chose."""
+    def _choose_leader(self, shard: int, node: int) -> None:
+        """The cluster does not move leaders that an operator chose."""
         address = addresses([self.ports["grpc"][self.entry]])
+        machine.output(self.binary, "leader", "transfer", shard, "--to", node + 1, "--addr", address)
+
+    def pin_leaders(self) -> None:
+        """Keeps each leader where it is. Otherwise the leaders follow steady clients."""
+        for node in range(self.size):
+            for labels, leads in self.metric(node, "raftcache_shard_leader").items():
+                if leads:
+                    self._choose_leader(int(re.findall(r'shard="(\d+)"', labels)[0]), node)
+
+    def gather_leaders(self) -> None:
+        """Makes the entry node lead every shard."""
         for shard in range(self.shards):
-            machine.output(self.binary, "leader", "transfer", shard, "--to", self.entry + 1, "--addr", address)
+            self._choose_leader(shard, self.entry)
         self.wait(self.has_gathered_leaders)
 
     def has_gathered_leaders(self) -> bool:

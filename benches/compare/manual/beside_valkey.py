@@ -80,6 +80,7 @@ def rates(recorder: Recorder, durability: str, round_trip_ms: int) -> None:
     for cluster in ours.values():
         led = cluster.led()
         cluster.entry = led.index(min(led))
+        cluster.pin_leaders()
     commands, shapes = WORKLOADS[durability]
     _commands(recorder, commands, ours, primary)
     known: dict[str, Shape | Library] = {**workloads.shapes(program), **LIBRARIES}

@@ -21,6 +21,8 @@ class Recorder:
     def record(self, title: str, measure: Callable[[], Row]) -> None:
         """A failure costs only this row."""
         if title in self.part.rows:
+            # A resumed run keeps the order of the table.
+            self.part.rows[title] = self.part.rows.pop(title)
             return
         for _ in range(ATTEMPTS_MAX):
             with self.bench.noting_failure(title):

@@ -154,7 +154,7 @@ def summary(results: Results) -> str:
         "waits for no replica."
     )
     after = (
-        f"On loopback, the ratio of default nodes is {', '.join(shown)}. "
+        f"On loopback, with the leaders at the clients' node, the ratio is {', '.join(shown)}. "
         f"**The worst ratio of all measured workloads is {ratio:.2f}:** {title}, with {column}, {setting}."
     )
     return "\n\n".join([_paragraph(before), web(results.part("web").rows), _paragraph(after)])
