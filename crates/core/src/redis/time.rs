@@ -79,7 +79,8 @@ impl Unit {
     }
 }
 
-fn invalid(name: &str) -> RespValue {
+/// Redis's error for an expiry time that the command `name` refuses.
+pub(super) fn invalid(name: &str) -> RespValue {
     RespValue::error(format!("ERR invalid expire time in '{name}' command"))
 }
 

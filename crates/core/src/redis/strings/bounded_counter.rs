@@ -8,7 +8,7 @@ use crate::redis::cause::{Cause, causes};
 use crate::redis::parse::{is, parse_i64, syntax_error};
 use crate::redis::row::Row;
 use crate::redis::row::access::READ_UPDATE;
-use crate::redis::time::Unit;
+use crate::redis::time::{self, Unit};
 use crate::text::decimal::{Decimal, ParsedFloat};
 use crate::types::CallEffect::Strings;
 use crate::types::limits::FLOAT_BYTES_MAX;
@@ -91,7 +91,7 @@ impl<'a> IncrementOptions<'a> {
                 _ => Ok(Ttl::Keep),
             };
         };
-        let invalid = || RespValue::error("ERR invalid expire time in 'increx' command");
+        let invalid = || time::invalid("increx");
         let ms = parse_i64(time)?.checked_mul(if unit.seconds { 1_000 } else { 1 });
         let ms = ms.filter(|ms| *ms > 0).ok_or_else(invalid)?;
         if !unit.relative {
