@@ -245,9 +245,11 @@ impl LogClock {
 
     /// The log time for an append of the leader of `term`, if it may publish any.
     pub fn leader_log_time(&self, term: u64, follower: ReplicaId) -> Option<LeaderLogTime> {
-        let reading = self.read(term)?.reading;
-        let band_us = self.state.lock().pace(self.beat_us, Some(follower), 0).band_to_send_us();
-        reading.may_send.then_some(LeaderLogTime { majority_us: reading.now_us, band_us })
+        let reading = self.read(term).map(|last| last.reading);
+        let state = self.state.lock();
+        let pace = state.pace(self.beat_us, Some(follower), 0);
+        let (majority_us, band_us) = state.group.time_to_send(term, follower, reading, pace)?;
+        Some(LeaderLogTime { majority_us, band_us })
     }
 
     /// Takes the log time of an append of `term` that arrived at `arrived_us` of the boot clock. `echoed_us` is when

@@ -3,7 +3,7 @@
 //! The estimate is a lower bound. A leader that begins with it continues every time to live of its predecessors
 //! without a step forward, and loses the time that the fastest recent append took on its way.
 
-use super::{DRIFT_PPM, SLEW_PPM, scale_ppm};
+use super::{BAND_US_MAX, DRIFT_PPM, SLEW_PPM, scale_ppm};
 
 /// How much faster a follower's clock may run than the leader's log time. The estimate runs slower by this much while
 /// appends arrive, and each append raises it again.
@@ -16,13 +16,17 @@ pub struct LeaderTime {
     pub term: u64,
     /// The leader's log time when it sent the append.
     pub time_us: u64,
-    /// The leader's band: see `HeartbeatPace::band_us`. Its lowest bit is `is_own_clock`.
+    /// The leader's band: see `HeartbeatPace::band_us`. Its lowest bit is `is_own_clock`. Or `STEP_BACK`.
     pub band_us: u64,
     /// Upper bound of how long the append was on its way; `u64::MAX` if unknown.
     pub age_us: u64,
 }
 
 impl LeaderTime {
+    /// In place of the band: log time has stepped back, and no estimate may lead `time_us`. A follower cannot tell that
+    /// from a delay of the append. Earlier releases take it as a band of one microsecond.
+    pub(super) const STEP_BACK: u64 = 1;
+
     /// Whether `time_us` is the leader's own clock. A leader of an earlier release sends what its followers answered
     /// before, which raises no estimate again that decayed or was lowered. Its band is always even: a sum of doubled
     /// round trips and of multiples of 500 microseconds.
@@ -54,8 +58,6 @@ impl Chain {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
     chain: Option<Chain>,
-    /// It may be ahead of the leader's clock, until it has come down to the time of an append.
-    is_ahead: bool,
 }
 
 impl Estimate {
@@ -67,7 +69,6 @@ impl Estimate {
     /// Sets the estimate to the exact log time of `term`.
     pub fn set(&mut self, term: u64, boot_us: u64, time_us: u64) {
         self.chain = Some(Chain { term, time_us, at_us: boot_us, last_append_us: boot_us });
-        self.is_ahead = false;
     }
 
     /// Follows the leader. The estimate is at least the time in the append, and is lowered if the age of the append
@@ -75,12 +76,20 @@ impl Estimate {
     pub fn on_leader_time(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
         let Some(mut chain) = self.chain else {
-            if age_us <= band_us.saturating_mul(2) {
+            if band_us != LeaderTime::STEP_BACK && age_us <= band_us.saturating_mul(2) {
                 self.set(term, boot_us, time_us);
             }
             return;
         };
         if term < chain.term {
+            return;
+        }
+        if band_us == LeaderTime::STEP_BACK {
+            // An estimate that is far behind would hold the next leader back. It is better to have none.
+            self.chain = None;
+            if age_us <= BAND_US_MAX {
+                self.set(term, boot_us, time_us);
+            }
             return;
         }
         if leader.is_own_clock() {
@@ -89,10 +98,8 @@ impl Estimate {
         let own_us = chain.at(boot_us);
         let lead_us = if leader.is_own_clock() { age_us } else { band_us.max(age_us) };
         let mut next_us = own_us.min(time_us.saturating_add(lead_us));
-        let is_ahead =
-            leader.is_own_clock() && (self.is_ahead || term > chain.term || next_us < own_us);
-        if is_ahead {
-            // The leader began behind its predecessor, or has set its clock back, and times to live count from its
+        if leader.is_own_clock() && (term > chain.term || next_us < own_us) {
+            // The leader began behind its predecessor, or has corrected its clock, and times to live count from its
             // stamps. The band limits the time that a long-delayed append loses.
             next_us = next_us.saturating_sub(band_us);
         }
@@ -101,7 +108,6 @@ impl Estimate {
             true => self.chain = Some(chain),
             false => self.set(term, boot_us, next_us),
         }
-        self.is_ahead = is_ahead && next_us > time_us;
     }
 }
 
@@ -150,6 +156,20 @@ mod tests {
         assert_eq!(estimate.at(60 * SECOND), Some(59_820 * MS));
         estimate.on_leader_time(60 * SECOND, told(2, 200 * MS, 60 * SECOND));
         assert_eq!(estimate.at(60 * SECOND), Some(59_820 * MS - BAND));
+    }
+
+    #[test]
+    fn a_step_back_ends_any_lead_and_begins_no_chain() {
+        let step =
+            |age_us| LeaderTime { band_us: LeaderTime::STEP_BACK, ..told(1, SECOND, age_us) };
+        let mut estimate = Estimate::default();
+        estimate.on_leader_time(0, step(0));
+        assert_eq!(estimate.at(0), None);
+        estimate.on_leader_time(0, told(1, 1_800 * MS, 0));
+        estimate.on_leader_time(0, step(900 * MS));
+        assert_eq!(estimate.at(0), Some(SECOND), "although the age could explain the lead");
+        estimate.on_leader_time(60 * SECOND, step(60 * SECOND));
+        assert_eq!(estimate.at(60 * SECOND), None, "it may be a minute old");
     }
 
     #[test]

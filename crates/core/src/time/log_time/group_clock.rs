@@ -55,6 +55,23 @@ pub struct NewWallOffset {
     pub wall_offset_ms: i64,
 }
 
+/// Log time has stepped behind estimates that replicas may hold.
+///
+/// Invariant: each later append to a follower says so, until the follower has answered one. So a majority has given up
+/// its lead before an entry with a later stamp commits, and no later leader can undo the step.
+#[derive(Debug)]
+struct StepBack {
+    /// Boot clock at the step.
+    at_us: u64,
+    informed: BTreeSet<ReplicaId>,
+}
+
+impl StepBack {
+    fn new(at_us: u64) -> Self {
+        StepBack { at_us, informed: BTreeSet::new() }
+    }
+}
+
 /// Log time of a term that has begun.
 #[derive(Debug)]
 struct RunningClock {
@@ -64,6 +81,8 @@ struct RunningClock {
     opening: Opening,
     /// The last reading, microseconds. Invariant: only grows.
     last_read_us: u64,
+    /// The last one of this term.
+    step_back: Option<StepBack>,
 }
 
 #[derive(Debug)]
@@ -74,6 +93,17 @@ struct LeaderTerm {
     running: Option<RunningClock>,
     /// An entry that carries the `Opening` has been applied.
     opened: bool,
+}
+
+impl LeaderTerm {
+    /// The leader's state for `term`; `None` for a term before the one led.
+    fn of(leads: &mut Option<LeaderTerm>, term: u64) -> Option<&mut LeaderTerm> {
+        if leads.as_ref().is_none_or(|led| led.term < term) {
+            let majority = MajorityEstimate::default();
+            *leads = Some(LeaderTerm { term, majority, running: None, opened: false });
+        }
+        leads.as_mut().filter(|led| led.term == term)
+    }
 }
 
 /// The clock of one replica of a group.
@@ -109,9 +139,14 @@ impl GroupClock {
 
     /// A follower answered an append that this replica sent as the leader of `term`.
     pub fn answered(&mut self, term: u64, replica: ReplicaId, sample: ClockSample) {
-        match self.term(term) {
+        match LeaderTerm::of(&mut self.leads, term) {
             Some(LeaderTerm { running: Some(running), .. }) => {
-                running.check.answered(replica, sample)
+                running.check.answered(replica, sample);
+                if let Some(step) = &mut running.step_back
+                    && sample.asked_us > step.at_us
+                {
+                    step.informed.insert(replica);
+                }
             }
             Some(led) => led.majority.answered(replica, sample),
             None => {}
@@ -130,22 +165,32 @@ impl GroupClock {
             by_wall_us: context.by_wall_us(),
             pace: context.pace,
         };
-        let led = self.term(term)?;
+        let led = LeaderTerm::of(&mut self.leads, term)?;
         if led.running.is_none() {
             let (time_us, opening) = led.majority.open(&view, own_us)?;
+            // The first append of a term takes off a lead of up to the band.
+            let lead_us = led.majority.counted_us(own_us).saturating_sub(time_us);
+            let is_behind = lead_us > view.pace.band_us() || opening.wall_offset_unknown;
+            if is_behind && own_us.is_some() {
+                self.estimate.set(term, boot_us, time_us);
+            }
             led.running = Some(RunningClock {
                 clock: SlewedClock::new(boot_us, time_us),
                 check: RateCheck::new(led.majority.samples()),
                 discipline: Discipline::default(),
                 opening,
                 last_read_us: time_us,
+                step_back: is_behind.then(|| StepBack::new(boot_us)),
             });
         }
         let running = led.running.as_mut()?;
         // Entries in flight carry stamps that are not applied yet.
         view.log_time_us = view.log_time_us.max(running.last_read_us);
-        let by_us = running.check.check(&view, running.clock.at(boot_us))?;
-        running.clock.correct(boot_us, by_us);
+        let correction = running.check.check(&view, running.clock.at(boot_us))?;
+        running.clock.correct(boot_us, correction.by_us);
+        if correction.is_step_back {
+            running.step_back = Some(StepBack::new(boot_us));
+        }
         let time_us = running.clock.at(boot_us);
         running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
         running.last_read_us = view.log_time_us.max(time_us);
@@ -158,6 +203,24 @@ impl GroupClock {
         Some(reading)
     }
 
+    /// `time_us` and `band_us` of the [`LeaderTime`] for an append to `follower`, if it may carry one. `reading` comes
+    /// from `read`.
+    pub fn time_to_send(
+        &self,
+        term: u64,
+        follower: ReplicaId,
+        reading: Option<ClockReading>,
+        pace: HeartbeatPace,
+    ) -> Option<(u64, u64)> {
+        let running = self.leads.as_ref().filter(|led| led.term == term)?.running.as_ref()?;
+        if running.step_back.as_ref().is_some_and(|step| !step.informed.contains(&follower)) {
+            // Also without a reading: the append may carry entries that were stamped after the step.
+            return Some((running.last_read_us, LeaderTime::STEP_BACK));
+        }
+        let reading = reading.filter(|reading| reading.may_send)?;
+        Some((reading.now_us, pace.band_to_send_us()))
+    }
+
     /// The wall offset to log, if the cluster's wall clock disagrees with the logged one. `reading` comes from
     /// `read`.
     pub fn new_wall_offset(
@@ -166,7 +229,7 @@ impl GroupClock {
         context: &LeaderContext<'_>,
         reading: &ClockReading,
     ) -> Option<NewWallOffset> {
-        let discipline = &mut self.term(term)?.running.as_mut()?.discipline;
+        let discipline = &mut LeaderTerm::of(&mut self.leads, term)?.running.as_mut()?.discipline;
         let (boot_us, wall_us) = (context.boot_us, context.wall_us);
         let wall_offset_ms = discipline.new_wall_offset_ms(
             boot_us,
@@ -175,19 +238,6 @@ impl GroupClock {
             context.wall_offset_ms,
         )?;
         Some(NewWallOffset { wall_offset_ms })
-    }
-
-    /// The leader's state for `term`; `None` for a term before the one led.
-    fn term(&mut self, term: u64) -> Option<&mut LeaderTerm> {
-        if self.leads.as_ref().is_none_or(|led| led.term < term) {
-            self.leads = Some(LeaderTerm {
-                term,
-                majority: MajorityEstimate::default(),
-                running: None,
-                opened: false,
-            });
-        }
-        self.leads.as_mut().filter(|led| led.term == term)
     }
 }
 

@@ -169,7 +169,7 @@ impl MajorityEstimate {
     }
 
     /// The largest estimate of a voter with a chain.
-    fn counted_us(&self, own_us: Option<u64>) -> u64 {
+    pub(super) fn counted_us(&self, own_us: Option<u64>) -> u64 {
         let others = self.samples.values().filter_map(|sample| sample.estimate_us);
         others.chain(own_us).max().unwrap_or(0)
     }

@@ -94,6 +94,15 @@ impl Follower {
     }
 }
 
+/// The result of a check.
+#[derive(Clone, Copy, Debug)]
+pub struct Correction {
+    /// Microseconds to add to log time: 0 unless a clock is wrong, or it steps back.
+    pub by_us: i64,
+    /// It takes back time without a majority that nothing confirms.
+    pub is_step_back: bool,
+}
+
 /// Compares the leader's clock with its followers' clocks during one term.
 #[derive(Debug, Default)]
 pub struct RateCheck {
@@ -131,9 +140,8 @@ impl RateCheck {
         }
     }
 
-    /// Microseconds to add to log time, which is `time_us` by the leader's clock: 0 unless a clock is wrong. `None` if
-    /// no majority answered lately.
-    pub fn check(&mut self, view: &LeaderView<'_>, time_us: u64) -> Option<i64> {
+    /// Checks log time, which is `time_us` by the leader's clock. `None` if no majority answered lately.
+    pub fn check(&mut self, view: &LeaderView<'_>, time_us: u64) -> Option<Correction> {
         // Only voters are kept: a learner that becomes a voter answers the next append.
         self.followers.retain(|replica, _| view.halves.iter().any(|half| half.contains(replica)));
         let mut correction = self.vote(view).or_else(|| {
@@ -146,7 +154,8 @@ impl RateCheck {
         for follower in self.followers.values_mut() {
             follower.settle(view, correction);
         }
-        if std::mem::take(&mut self.is_unconfirmed) && correction < self.correction {
+        let is_step_back = std::mem::take(&mut self.is_unconfirmed) && correction < self.correction;
+        if is_step_back {
             // All count from here. The followers' estimates would not notice a small second step back.
             self.followers.values_mut().for_each(|follower| follower.anchor(correction));
         } else if correction < self.correction && !std::mem::replace(&mut self.was_fast, true) {
@@ -157,7 +166,8 @@ impl RateCheck {
                 *offset = MicrosRange { least: offset.least - gained, most: offset.most - gained };
             }
         }
-        Some(correction - std::mem::replace(&mut self.correction, correction))
+        let by_us = correction - std::mem::replace(&mut self.correction, correction);
+        Some(Correction { by_us, is_step_back })
     }
 
     /// The correction nearest to the present one that a majority of each half allows.
@@ -243,7 +253,7 @@ mod tests {
                 pace: HeartbeatPace { beat_us: 150 * MS, round_trip_us: MS },
             };
             let time_us = view.boot_us.saturating_add_signed(self.check.correction);
-            self.read_us = time_us.saturating_add_signed(self.check.check(&view, time_us)?);
+            self.read_us = time_us.saturating_add_signed(self.check.check(&view, time_us)?.by_us);
             Some(self.read_us / MS)
         }
     }

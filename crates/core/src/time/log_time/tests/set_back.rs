@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::time::log_time::{
-    ClockSample, GroupClock, HeartbeatPace, LeaderContext, LeaderTime, MS, SECOND,
+    ClockReading, ClockSample, GroupClock, HeartbeatPace, LeaderContext, LeaderTime, MS, SECOND,
 };
 use crate::types::ReplicaId;
 
@@ -40,6 +40,10 @@ impl Group {
     }
 
     fn read(&mut self, leader: usize, term: u64) -> Option<u64> {
+        self.reading(leader, term).map(|reading| reading.now_us)
+    }
+
+    fn reading(&mut self, leader: usize, term: u64) -> Option<ClockReading> {
         let context = LeaderContext {
             boot_us: self.now_us,
             own: ReplicaId(leader as u64),
@@ -49,19 +53,22 @@ impl Group {
             wall_us: None,
             pace: PACE,
         };
-        self.voters[leader].clock.read(term, &context).map(|reading| reading.now_us)
+        self.voters[leader].clock.read(term, &context)
     }
 
     /// Sends a heartbeat that takes `delay_us`, and waits for the answers.
     fn append(&mut self, (leader, term): (usize, u64), followers: &[usize], delay_us: u64) {
-        let (time_us, asked_us) = (self.read(leader, term), self.now_us);
+        let (reading, asked_us) = (self.reading(leader, term), self.now_us);
         let arrived_us = asked_us + delay_us;
         self.now_us = arrived_us + FAST_US;
         for &id in followers {
+            let clock = &self.voters[leader].clock;
+            let sent = clock.time_to_send(term, ReplicaId(id as u64), reading, PACE);
             let follower = &mut self.voters[id];
             let age_us = follower.answered_us.replace(arrived_us).map(|us| arrived_us - us);
-            if let Some(time_us) = time_us {
-                let leader = told(term, time_us, age_us.unwrap_or(u64::MAX));
+            if let Some((time_us, band_us)) = sent {
+                let age_us = age_us.unwrap_or(u64::MAX);
+                let leader = LeaderTime { term, time_us, band_us, age_us };
                 follower.clock.on_leader_time(arrived_us, leader);
             }
             let sample = ClockSample {
@@ -94,16 +101,32 @@ impl Group {
         }
     }
 
-    /// How far the next leader begins ahead of the last stamp and the time since, milliseconds.
-    fn gain_ms(mut self, leader: usize, followers: &[usize], delay_us: u64) -> u64 {
-        let (stamp_us, stamped_us) = (self.read(0, 2).expect("a majority answers"), self.now_us);
+    /// The first stamp of a term.
+    fn elect(&mut self, (leader, term): (usize, u64), followers: &[usize], delay_us: u64) -> u64 {
         loop {
             self.now_us += PACE.beat_us;
-            self.append((leader, 3), followers, delay_us);
-            if let Some(time_us) = self.read(leader, 3) {
-                return time_us.saturating_sub(stamp_us + self.now_us - stamped_us) / MS;
+            self.append((leader, term), followers, delay_us);
+            if let Some(time_us) = self.read(leader, term) {
+                return time_us;
             }
         }
+    }
+
+    /// How far the next leader begins ahead of the last stamp and the time since, milliseconds.
+    fn gain_ms(mut self, leader: usize, followers: &[usize], delay_us: u64) -> u64 {
+        let stamp = (self.read(0, 2).expect("a majority answers"), self.now_us);
+        self.gain_since_ms(stamp, leader, followers, delay_us)
+    }
+
+    fn gain_since_ms(
+        &mut self,
+        (stamp_us, stamped_us): (u64, u64),
+        leader: usize,
+        followers: &[usize],
+        delay_us: u64,
+    ) -> u64 {
+        let time_us = self.elect((leader, 9), followers, delay_us);
+        time_us.saturating_sub(stamp_us + self.now_us - stamped_us) / MS
     }
 }
 
@@ -146,4 +169,52 @@ fn the_end_of_a_joint_configuration_does_not_undo_it() {
     let before_us = group.read(0, 2);
     group.halves.remove(0);
     assert_eq!(group.read(0, 2), before_us);
+}
+
+#[test]
+fn a_follower_that_gets_only_a_delayed_append_keeps_no_lead() {
+    for (delay_us, answers_us) in [(3 * SECOND, FAST_US), (700 * MS, FAST_US), (SECOND, 400 * MS)] {
+        let mut group = Group::new(&[&[0, 1, 2, 3, 4]]);
+        group.restart(&[2], &[1], FAST_US);
+        let stamp = (group.read(0, 2).expect("a majority answers"), group.now_us);
+        group.now_us += 300 * MS;
+        group.append((0, 2), &[1], delay_us);
+        assert_eq!(group.gain_since_ms(stamp, 1, &[3, 4], answers_us), 0, "delayed {delay_us} us");
+    }
+}
+
+#[test]
+fn an_entry_that_is_sent_again_without_a_majority_still_brings_the_step() {
+    let mut group = Group::new(&[&[0, 1, 2, 3, 4]]);
+    group.restart(&[2], &[1], FAST_US);
+    let stamp = (group.read(0, 2).expect("a majority answers"), group.now_us);
+    group.now_us += SECOND;
+    assert_eq!(group.read(0, 2), None);
+    group.append((0, 2), &[1], FAST_US);
+    assert_eq!(group.gain_since_ms(stamp, 1, &[3, 4], FAST_US), 0);
+}
+
+#[test]
+fn the_first_entry_of_a_term_that_begins_behind_brings_the_step() {
+    for (restarted, steady) in [(0, 1), (1, 0)] {
+        let mut group = Group::new(&[&[0, 1, 2]]);
+        group.voters[restarted] = Voter { life: 1, ..Voter::default() };
+        let stamp = (group.elect((0, 3), &[1], FAST_US), group.now_us);
+        assert_eq!(stamp.0 / SECOND, 100, "the last logged time");
+        group.append((0, 3), &[1], FAST_US);
+        assert_eq!(group.gain_since_ms(stamp, steady, &[2], FAST_US), 0, "{restarted} restarted");
+    }
+}
+
+#[test]
+fn a_follower_that_has_answered_keeps_its_estimate_through_a_delayed_append() {
+    let mut group = Group::new(&[&[0, 1, 2, 3, 4]]);
+    group.restart(&[2], &[1], FAST_US);
+    group.beats(2, &[1, 2]);
+    let stamp_us = group.read(0, 2).expect("a majority answers");
+    group.append((0, 2), &[1, 2], 3 * SECOND);
+    for voter in &group.voters[1..=2] {
+        let counted_us = voter.clock.estimate_us(group.now_us).expect("a chain") - stamp_us;
+        assert!((2_980 * MS..=3_001 * MS).contains(&counted_us), "{counted_us} us");
+    }
 }

@@ -63,8 +63,7 @@ enum Message {
         term: u64,
         seq: u64,
         applied: usize,
-        told_us: Option<u64>,
-        band_us: u64,
+        told: Option<(u64, u64)>,
         echo: Echo,
         sent_us: u64,
     },
@@ -329,19 +328,17 @@ impl World {
     fn receive(&mut self, from: usize, to: usize, message: Message) {
         let (boot_us, wall_us) = (self.nodes[to].boot(), self.nodes[to].wall());
         match message {
-            Message::Append { term, seq, applied, told_us, band_us, echo, sent_us } => {
+            Message::Append { term, seq, applied, told, echo, sent_us } => {
                 let node = &mut self.nodes[to];
                 if term < node.term {
                     return;
                 }
                 (node.term, node.applied) = (term, node.applied.max(applied));
-                if let Some(told_us) = told_us {
+                if let Some((time_us, band_us)) = told {
                     let said = echo.filter(|(starts, _)| *starts == node.starts);
                     let age_us = said.map_or(u64::MAX, |(_, at)| boot_us.saturating_sub(at));
-                    node.clock.on_leader_time(
-                        boot_us,
-                        LeaderTime { term, time_us: told_us, band_us, age_us },
-                    );
+                    node.clock
+                        .on_leader_time(boot_us, LeaderTime { term, time_us, band_us, age_us });
                 }
                 let (estimate_us, echo) = (node.clock.estimate_us(boot_us), (node.starts, boot_us));
                 self.send(to, from, Message::Answer { term, seq, estimate_us, echo, sent_us });
@@ -384,16 +381,17 @@ impl World {
     }
 
     fn append(&mut self, leader: usize) {
-        let told_us = self.read().filter(|reading| reading.may_send).map(|reading| reading.now_us);
+        let reading = self.read();
         let node = &mut self.nodes[leader];
         let sent_us = node.boot();
         node.beat_at_us = sent_us + BEAT_US;
         self.proposals.seq += 1;
         let (term, seq, applied) = (self.term, self.proposals.seq, self.nodes[leader].applied);
         for to in (0..self.nodes.len()).filter(|to| *to != leader) {
-            let band_us = self.pace(leader, Some(to)).band_to_send_us();
+            let (follower, pace) = (ReplicaId(to as u64), self.pace(leader, Some(to)));
+            let told = self.nodes[leader].clock.time_to_send(term, follower, reading, pace);
             let echo = self.nodes[leader].echoes.get(&to).copied();
-            let append = Message::Append { term, seq, applied, told_us, band_us, echo, sent_us };
+            let append = Message::Append { term, seq, applied, told, echo, sent_us };
             self.send(leader, to, append);
         }
     }
