@@ -441,6 +441,12 @@ impl Batcher {
                 return true;
             }
         };
+        if stamp.opens {
+            // It goes alone. Its append carries no log time, so the next leader could end a time to live early. It also
+            // extends the locks of keys, which the overlay of a hold does not see.
+            self.propose_own(stamp, vec![Command::Tick.into()], Vec::new()).await;
+            return self.opening.is_some();
+        }
         match decision {
             Decision::Resize(bytes_max) => {
                 self.gate.on_resize(bytes_max);

@@ -45,10 +45,6 @@ struct CurrentHold {
 impl Batcher {
     /// Grants the next hold, and returns when it has ended. No entry may be in flight.
     pub(super) async fn hold(&mut self, stamp: Stamp) {
-        if stamp.opens {
-            // Such an entry extends the locks of keys, which an overlay does not see.
-            return self.propose_own(stamp, vec![Command::Tick.into()], Vec::new()).await;
-        }
         let Some(WaitingHold { request, generation, assembly, responder }) = self.turns.next_hold()
         else {
             return;

@@ -30,8 +30,8 @@ pub struct LifeClock {
 pub struct LeaderLogTime {
     /// Log time at the leader, whose clock a majority of the voters checks.
     pub majority_us: u64,
-    /// The tolerance of estimates (`HeartbeatPace::band_us`). Odd if the leader sends its own clock, and 1 if
-    /// that has stepped back.
+    /// The tolerance of estimates (`HeartbeatPace::band_us`). Odd if the leader sends its own clock, and 249,999
+    /// if that has stepped back.
     pub band_us: u64,
 }
 

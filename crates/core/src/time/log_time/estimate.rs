@@ -3,7 +3,7 @@
 //! The estimate is a lower bound. A leader that begins with it continues every time to live of its predecessors
 //! without a step forward, and loses the time that the fastest recent append took on its way.
 
-use super::{BAND_US_MAX, DRIFT_PPM, SLEW_PPM, scale_ppm};
+use super::{BAND_US_MIN, DRIFT_PPM, SLEW_PPM, scale_ppm};
 
 /// How much faster a follower's clock may run than the leader's log time. The estimate runs slower by this much while
 /// appends arrive, and each append raises it again.
@@ -24,8 +24,8 @@ pub struct LeaderTime {
 
 impl LeaderTime {
     /// In place of the band: log time has stepped back, and no estimate may lead `time_us`. A follower cannot tell that
-    /// from a delay of the append. Earlier releases take it as a band of one microsecond.
-    pub(super) const STEP_BACK: u64 = 1;
+    /// from a delay of the append. No band is this small, and earlier releases take it as one.
+    pub(super) const STEP_BACK: u64 = BAND_US_MIN - 1;
 
     /// Whether `time_us` is the leader's own clock. A leader of an earlier release sends what its followers answered
     /// before, which raises no estimate again that decayed or was lowered. Its band is always even: a sum of doubled
@@ -72,26 +72,22 @@ impl Estimate {
     }
 
     /// Follows the leader. The estimate is at least the time in the append, and is lowered if the age of the append
-    /// cannot explain its lead. A long-delayed append neither holds an estimate back nor begins one.
+    /// cannot explain its lead. Only after a step back does a long-delayed append hold an estimate back or begin one.
     pub fn on_leader_time(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
+        if self.chain.is_some_and(|chain| term < chain.term) {
+            return;
+        }
+        if band_us == LeaderTime::STEP_BACK {
+            // Even if it is old. Without an estimate the wall time would stand in, which knows nothing of the step.
+            return self.set(term, boot_us, time_us);
+        }
         let Some(mut chain) = self.chain else {
-            if band_us != LeaderTime::STEP_BACK && age_us <= band_us.saturating_mul(2) {
+            if age_us <= band_us.saturating_mul(2) {
                 self.set(term, boot_us, time_us);
             }
             return;
         };
-        if term < chain.term {
-            return;
-        }
-        if band_us == LeaderTime::STEP_BACK {
-            // An estimate that is far behind would hold the next leader back. It is better to have none.
-            self.chain = None;
-            if age_us <= BAND_US_MAX {
-                self.set(term, boot_us, time_us);
-            }
-            return;
-        }
         if leader.is_own_clock() {
             chain.last_append_us = chain.last_append_us.max(boot_us);
         }
@@ -159,17 +155,16 @@ mod tests {
     }
 
     #[test]
-    fn a_step_back_ends_any_lead_and_begins_no_chain() {
-        let step =
-            |age_us| LeaderTime { band_us: LeaderTime::STEP_BACK, ..told(1, SECOND, age_us) };
+    fn a_step_back_sets_the_estimate_whatever_its_age() {
+        let step = LeaderTime { band_us: LeaderTime::STEP_BACK, ..told(2, SECOND, u64::MAX) };
         let mut estimate = Estimate::default();
-        estimate.on_leader_time(0, step(0));
-        assert_eq!(estimate.at(0), None);
-        estimate.on_leader_time(0, told(1, 1_800 * MS, 0));
-        estimate.on_leader_time(0, step(900 * MS));
-        assert_eq!(estimate.at(0), Some(SECOND), "although the age could explain the lead");
-        estimate.on_leader_time(60 * SECOND, step(60 * SECOND));
-        assert_eq!(estimate.at(60 * SECOND), None, "it may be a minute old");
+        estimate.on_leader_time(0, step);
+        assert_eq!(estimate.at(0), Some(SECOND), "without a chain");
+        estimate.on_leader_time(5 * SECOND, step);
+        assert_eq!(estimate.at(5 * SECOND), Some(SECOND));
+        estimate.on_leader_time(6 * SECOND, LeaderTime { term: 1, ..step });
+        assert_eq!(estimate.at(6 * SECOND), Some(2 * SECOND), "of an earlier term");
+        assert!(step.is_own_clock());
     }
 
     #[test]

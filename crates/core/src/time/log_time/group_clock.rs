@@ -41,9 +41,6 @@ impl LeaderContext<'_> {
 pub struct ClockReading {
     /// The time that stamps entries and that reads compare deadlines with, microseconds.
     pub now_us: u64,
-    /// Whether appends may carry `now_us`. False until the uncounted time is in the log: a chain that began with it
-    /// would hide it from the next leader.
-    pub may_send: bool,
     /// Entries carry this until one of this term is applied.
     pub opening: Opening,
 }
@@ -58,7 +55,7 @@ pub struct NewWallOffset {
 /// Log time has stepped behind estimates that replicas may hold.
 ///
 /// Invariant: each later append to a follower says so, until the follower has answered one. So a majority has given up
-/// its lead before an entry with a later stamp commits, and no later leader can undo the step.
+/// its lead before a write with a later stamp commits.
 #[derive(Debug)]
 struct StepBack {
     /// Boot clock at the step.
@@ -104,6 +101,12 @@ impl LeaderTerm {
         }
         leads.as_mut().filter(|led| led.term == term)
     }
+
+    /// Its clock, if estimates may follow it. Not before the uncounted time is in the log: a chain that began with it
+    /// would hide it from the next leader.
+    fn published(&self) -> Option<&RunningClock> {
+        self.running.as_ref().filter(|running| self.opened || running.opening == Opening::default())
+    }
 }
 
 /// The clock of one replica of a group.
@@ -122,10 +125,12 @@ impl GroupClock {
     /// Called when an entry of `term` that carries the `Opening` is applied.
     pub fn opened(&mut self, term: u64, boot_us: u64) {
         let Some(led) = self.leads.as_mut().filter(|led| led.term == term) else { return };
-        if let Some(running) = &led.running
+        if let Some(running) = &mut led.running
             && !std::mem::replace(&mut led.opened, true)
         {
             self.estimate.set(term, boot_us, running.clock.at(boot_us));
+            // No append has carried it so far.
+            running.step_back = running.step_back.take().map(|_| StepBack::new(boot_us));
         }
     }
 
@@ -170,10 +175,8 @@ impl GroupClock {
             let (time_us, opening) = led.majority.open(&view, own_us)?;
             // The first append of a term takes off a lead of up to the band.
             let lead_us = led.majority.counted_us(own_us).saturating_sub(time_us);
-            let is_behind = lead_us > view.pace.band_us() || opening.wall_offset_unknown;
-            if is_behind && own_us.is_some() {
-                self.estimate.set(term, boot_us, time_us);
-            }
+            let is_restart = opening.wall_offset_unknown && view.log_time_us > 0;
+            let is_behind = lead_us > view.pace.band_us() || is_restart;
             led.running = Some(RunningClock {
                 clock: SlewedClock::new(boot_us, time_us),
                 check: RateCheck::new(led.majority.samples()),
@@ -194,10 +197,8 @@ impl GroupClock {
         let time_us = running.clock.at(boot_us);
         running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
         running.last_read_us = view.log_time_us.max(time_us);
-        let may_send = led.opened || running.opening == Opening::default();
-        let reading =
-            ClockReading { now_us: running.last_read_us, may_send, opening: running.opening };
-        if may_send {
+        let reading = ClockReading { now_us: running.last_read_us, opening: running.opening };
+        if led.published().is_some() {
             self.estimate.set(term, boot_us, reading.now_us);
         }
         Some(reading)
@@ -212,13 +213,12 @@ impl GroupClock {
         reading: Option<ClockReading>,
         pace: HeartbeatPace,
     ) -> Option<(u64, u64)> {
-        let running = self.leads.as_ref().filter(|led| led.term == term)?.running.as_ref()?;
+        let running = self.leads.as_ref().filter(|led| led.term == term)?.published()?;
         if running.step_back.as_ref().is_some_and(|step| !step.informed.contains(&follower)) {
             // Also without a reading: the append may carry entries that were stamped after the step.
             return Some((running.last_read_us, LeaderTime::STEP_BACK));
         }
-        let reading = reading.filter(|reading| reading.may_send)?;
-        Some((reading.now_us, pace.band_to_send_us()))
+        Some((reading?.now_us, pace.band_to_send_us()))
     }
 
     /// The wall offset to log, if the cluster's wall clock disagrees with the logged one. `reading` comes from
@@ -263,6 +263,10 @@ mod tests {
         ClockSample { estimate_us, life: 1, elapsed_ms: asked_us / MS, asked_us, answered_us }
     }
 
+    fn sends(clock: &GroupClock, term: u64, reading: ClockReading) -> bool {
+        clock.time_to_send(term, ReplicaId(2), Some(reading), context(&[], 0).pace).is_some()
+    }
+
     fn told(term: u64, time_us: u64) -> LeaderTime {
         LeaderTime { term, time_us, band_us: 250 * MS + 1, age_us: 0 }
     }
@@ -274,10 +278,10 @@ mod tests {
         let first = clock.read(1, &context(&halves, SECOND)).expect("a new group");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (0, true));
         let later = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
-        assert_eq!((later.now_us, later.may_send), (10 * SECOND, false));
+        assert_eq!((later.now_us, sends(&clock, 1, later)), (10 * SECOND, false));
         clock.opened(1, 11 * SECOND);
         let opened = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
-        assert!(opened.may_send, "the log says that it began");
+        assert!(sends(&clock, 1, opened), "the log says that it began");
 
         let mut restarted = GroupClock::default();
         let found = |boot_us| LeaderContext { log_time_ms: 70_000, ..context(&halves, boot_us) };
@@ -301,7 +305,7 @@ mod tests {
         first.answered(1, ReplicaId(2), sample(None, (0, 0)));
         first.answered(1, ReplicaId(3), sample(None, (0, 0)));
         let reading = first.read(1, &known(0)).expect("all answered");
-        assert_eq!((reading.now_us, reading.may_send), (3_601 * SECOND, false));
+        assert_eq!((reading.now_us, sends(&first, 1, reading)), (3_601 * SECOND, false));
         assert_eq!(reading.opening.counted_us, Some(SECOND));
         assert_eq!(first.estimate_us(0), None, "it is no chain");
         // Followers that answer so still count, and time goes on.
@@ -324,7 +328,7 @@ mod tests {
         clock.on_leader_time(0, told(1, 100 * SECOND));
         clock.answered(2, ReplicaId(2), sample(Some(100 * SECOND), (0, 0)));
         let begun = clock.read(2, &context(&halves, 0)).expect("two agree");
-        assert_eq!((begun.now_us, begun.may_send), (100 * SECOND, true));
+        assert_eq!((begun.now_us, sends(&clock, 2, begun)), (100 * SECOND, true));
         let late = clock.read(2, &context(&halves, 450 * MS)).expect("open");
         assert_eq!(late.now_us, 100_450 * MS, "it does not stand still while it stamps");
         assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), None, "nobody answers");

@@ -19,18 +19,19 @@ struct Voter {
     answered_us: Option<u64>,
 }
 
-/// Voter 0 leads term 2. All clocks are right, and no wall time is known.
+/// Voter 0 leads term 2. All clocks are right.
 struct Group {
     voters: Vec<Voter>,
     halves: Vec<BTreeSet<ReplicaId>>,
     now_us: u64,
+    knows_wall: bool,
 }
 
 impl Group {
     fn new(halves: &[&[u64]]) -> Self {
         let halves: Vec<BTreeSet<_>> =
             halves.iter().map(|half| half.iter().copied().map(ReplicaId).collect()).collect();
-        let mut group = Group { voters: Vec::new(), halves, now_us: 0 };
+        let mut group = Group { voters: Vec::new(), halves, now_us: 0, knows_wall: false };
         group.voters.resize_with(5, Voter::default);
         for voter in &mut group.voters {
             voter.clock.on_leader_time(0, told(1, 100 * SECOND, 0));
@@ -49,8 +50,8 @@ impl Group {
             own: ReplicaId(leader as u64),
             halves: &self.halves,
             log_time_ms: 100_000,
-            wall_offset_ms: None,
-            wall_us: None,
+            wall_offset_ms: Some(0),
+            wall_us: self.knows_wall.then_some((100 * SECOND + self.now_us).cast_signed()),
             pace: PACE,
         };
         self.voters[leader].clock.read(term, &context)
@@ -195,14 +196,30 @@ fn an_entry_that_is_sent_again_without_a_majority_still_brings_the_step() {
 }
 
 #[test]
-fn the_first_entry_of_a_term_that_begins_behind_brings_the_step() {
-    for (restarted, steady) in [(0, 1), (1, 0)] {
+fn the_first_write_of_a_term_that_begins_behind_brings_the_step() {
+    let mut group = Group::new(&[&[0, 1, 2]]);
+    group.voters[0] = Voter { life: 1, ..Voter::default() };
+    assert_eq!(group.elect((0, 3), &[1], FAST_US) / SECOND, 100, "the last logged time");
+    group.append((0, 3), &[1], FAST_US);
+    let estimate_us = group.voters[1].clock.estimate_us(group.now_us);
+    assert!(estimate_us > Some(104 * SECOND), "it stays until the opening is applied");
+    group.voters[0].clock.opened(3, group.now_us);
+    let stamp = (group.read(0, 3).expect("a majority answers"), group.now_us);
+    group.now_us += SECOND;
+    group.append((0, 3), &[1], FAST_US);
+    assert_eq!(group.gain_since_ms(stamp, 1, &[2], FAST_US), 0);
+}
+
+#[test]
+fn a_wall_time_that_returns_does_not_undo_it() {
+    for delay_us in [FAST_US, 3 * SECOND] {
         let mut group = Group::new(&[&[0, 1, 2]]);
-        group.voters[restarted] = Voter { life: 1, ..Voter::default() };
-        let stamp = (group.elect((0, 3), &[1], FAST_US), group.now_us);
-        assert_eq!(stamp.0 / SECOND, 100, "the last logged time");
-        group.append((0, 3), &[1], FAST_US);
-        assert_eq!(group.gain_since_ms(stamp, steady, &[2], FAST_US), 0, "{restarted} restarted");
+        group.restart(&[1], &[], FAST_US);
+        let stamp = (group.read(0, 2).expect("a majority answers"), group.now_us);
+        group.now_us += MS;
+        group.append((0, 2), &[1], delay_us);
+        group.knows_wall = true;
+        assert_eq!(group.gain_since_ms(stamp, 1, &[2], FAST_US), 0, "delayed {delay_us} us");
     }
 }
 

@@ -405,7 +405,7 @@ impl World {
             let wall_us = u64::try_from(node.wall()).unwrap_or(0);
             let now_ms = node.present.now_ms(self.term, node.boot(), wall_us, log_time_ms);
             let opening = Opening::default();
-            return Some(ClockReading { now_us: now_ms * MS, may_send: false, opening });
+            return Some(ClockReading { now_us: now_ms * MS, opening });
         }
         self.with_leading(leader, (log_time_ms, wall_offset_ms), |clock, term, around| {
             clock.read(term, around)
