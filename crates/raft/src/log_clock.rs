@@ -248,7 +248,9 @@ impl LogClock {
         let reading = self.read(term).map(|last| last.reading);
         let state = self.state.lock();
         let pace = state.pace(self.beat_us, Some(follower), 0);
-        let (majority_us, band_us) = state.group.time_to_send(term, follower, reading, pace)?;
+        let boot_us = self.cluster.boot_us();
+        let (majority_us, band_us) =
+            state.group.time_to_send(term, follower, boot_us, reading, pace)?;
         Some(LeaderLogTime { majority_us, band_us })
     }
 

@@ -210,13 +210,15 @@ impl GroupClock {
         &self,
         term: u64,
         follower: ReplicaId,
+        boot_us: u64,
         reading: Option<ClockReading>,
         pace: HeartbeatPace,
     ) -> Option<(u64, u64)> {
         let running = self.leads.as_ref().filter(|led| led.term == term)?.published()?;
         if running.step_back.as_ref().is_some_and(|step| !step.informed.contains(&follower)) {
             // Also without a reading: the append may carry entries that were stamped after the step.
-            return Some((running.last_read_us, LeaderTime::STEP_BACK));
+            let time_us = running.last_read_us.max(running.clock.at(boot_us));
+            return Some((time_us, LeaderTime::STEP_BACK));
         }
         Some((reading?.now_us, pace.band_to_send_us()))
     }
@@ -264,7 +266,7 @@ mod tests {
     }
 
     fn sends(clock: &GroupClock, term: u64, reading: ClockReading) -> bool {
-        clock.time_to_send(term, ReplicaId(2), Some(reading), context(&[], 0).pace).is_some()
+        clock.time_to_send(term, ReplicaId(2), 0, Some(reading), context(&[], 0).pace).is_some()
     }
 
     fn told(term: u64, time_us: u64) -> LeaderTime {

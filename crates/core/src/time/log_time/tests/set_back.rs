@@ -64,7 +64,7 @@ impl Group {
         self.now_us = arrived_us + FAST_US;
         for &id in followers {
             let clock = &self.voters[leader].clock;
-            let sent = clock.time_to_send(term, ReplicaId(id as u64), reading, PACE);
+            let sent = clock.time_to_send(term, ReplicaId(id as u64), asked_us, reading, PACE);
             let follower = &mut self.voters[id];
             let age_us = follower.answered_us.replace(arrived_us).map(|us| arrived_us - us);
             if let Some((time_us, band_us)) = sent {
@@ -234,4 +234,15 @@ fn a_follower_that_has_answered_keeps_its_estimate_through_a_delayed_append() {
         let counted_us = voter.clock.estimate_us(group.now_us).expect("a chain") - stamp_us;
         assert!((2_980 * MS..=3_001 * MS).contains(&counted_us), "{counted_us} us");
     }
+}
+
+#[test]
+fn a_follower_that_learns_of_it_after_an_outage_loses_none_of_that_time() {
+    let mut group = Group::new(&[&[0, 1, 2]]);
+    group.restart(&[1], &[], FAST_US);
+    group.beats(20, &[1]);
+    let (stamp_us, stamped_us) = (group.read(0, 2).expect("a majority answers"), group.now_us);
+    group.now_us += 60 * SECOND;
+    group.beats(20, &[2]);
+    assert_eq!(group.read(0, 2), Some(stamp_us + group.now_us - stamped_us));
 }

@@ -389,7 +389,8 @@ impl World {
         let (term, seq, applied) = (self.term, self.proposals.seq, self.nodes[leader].applied);
         for to in (0..self.nodes.len()).filter(|to| *to != leader) {
             let (follower, pace) = (ReplicaId(to as u64), self.pace(leader, Some(to)));
-            let told = self.nodes[leader].clock.time_to_send(term, follower, reading, pace);
+            let told =
+                self.nodes[leader].clock.time_to_send(term, follower, sent_us, reading, pace);
             let echo = self.nodes[leader].echoes.get(&to).copied();
             let append = Message::Append { term, seq, applied, told, echo, sent_us };
             self.send(leader, to, append);
