@@ -12,6 +12,7 @@ pub(crate) mod lost_quorum;
 pub(crate) mod lua_scripts;
 pub(crate) mod memory_budgets;
 mod memory_limit;
+mod opening_entry;
 pub(crate) mod overload;
 mod rounds_in_flight;
 mod slow_snapshots;
