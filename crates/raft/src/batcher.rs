@@ -444,7 +444,7 @@ impl Batcher {
         if stamp.opens {
             // It goes alone. Its append carries no log time, so the next leader could end a time to live early. It also
             // extends the locks of keys, which the overlay of a hold does not see.
-            self.propose_own(stamp, vec![Command::Tick.into()], Vec::new()).await;
+            self.propose_ticks(stamp, 1).await;
             return self.opening.is_some();
         }
         match decision {
