@@ -12,7 +12,7 @@ use raftcache_core::types::EvictionPolicy;
 use raftcache_node::config::setting_of_directive;
 
 use super::plan::{ADMIN_USER, Plan, Purpose, RESP_CLUSTER_PORT, RESP_PORT};
-use super::redis_conf::{self, Directive};
+use super::redis_conf::{self, Directive, RedisConf};
 
 /// Directives that are left and that an operator may miss, with the reason.
 const REASONS: [(&[&str], &str); 8] = [
@@ -45,18 +45,22 @@ struct Conversion<'a> {
     plan: &'a mut Plan,
     carried: Vec<String>,
     left: Vec<String>,
+    /// An ACL leaves the user `default` without a password, which overrides `requirepass` in Redis.
+    has_open_default: bool,
 }
 
 /// Returns the report, which holds no password.
 pub(super) fn convert(file: &Path, plan: &mut Plan) -> Result<String, String> {
-    let rest = redis_conf::read(file)?;
+    let RedisConf { directives: rest, included, unmatched } = RedisConf::read(file)?;
     if rest.is_empty() {
         return Err(format!("{} has no directive", file.display()));
     }
     if let Some(line) = rest.iter().find(|directive| directive.name == "sentinel") {
         return Err(line.error("this is the file of a Sentinel; give that of its master"));
     }
-    let mut conversion = Conversion { rest, plan, carried: Vec::new(), left: Vec::new() };
+    let carried = included.iter().map(|file| format!("include: read from {file:?}")).collect();
+    let left = unmatched.iter().map(|it| format!("include {it:?}: NO FILE MATCHES here")).collect();
+    let mut conversion = Conversion { rest, plan, carried, left, has_open_default: false };
     conversion.memory()?;
     conversion.policy()?;
     conversion.users()?;
@@ -141,6 +145,7 @@ impl Conversion<'_> {
         if let Some(line) = self.take("aclfile") {
             let file = line.named_file()?;
             lines.extend(redis_conf::read_acl_file(&file)?);
+            self.has_open_default = true;
             self.carried.push(format!("aclfile: read from {file:?}"));
         }
         if let Some(line) = lines.get(USERS_MAX) {
@@ -160,6 +165,7 @@ impl Conversion<'_> {
             }
             // `CONFIG REWRITE` and `ACL SAVE` write this line for a user that nobody has changed.
             if name == DEFAULT_USER && user.rules() == User::open_default().rules() {
+                self.has_open_default = true;
                 continue;
             }
             if user.is_open() {
@@ -195,6 +201,9 @@ impl Conversion<'_> {
                 }
                 self.plan.password = Some(password.to_vec());
                 self.carried.push("requirepass: the password of the user default".to_owned());
+                if self.has_open_default {
+                    self.left.push("access without a password: in Redis, the ACL overrides requirepass. Clients now need it".to_owned());
+                }
             }
             (None, false) => {
                 self.left.push("access without a password: clients need the new one".to_owned())
@@ -234,10 +243,10 @@ impl Conversion<'_> {
             ));
         }
         let (has_plaintext, has_tls) = (self.port("port", RESP_PORT)?, self.port("tls-port", 0)?);
-        if self.plan.redis_tls.is_some() {
-            self.left.push("the choice of TLS: --redis-tls wins".to_owned());
-        } else if has_tls {
+        if has_tls {
             self.tls(has_plaintext)?;
+        } else if self.plan.redis_tls.is_some() {
+            self.left.push("the choice of TLS: --redis-tls wins".to_owned());
         } else if has_plaintext {
             self.plan.redis_tls = Some(PortTls::Off);
             self.carried.push("no TLS for Redis clients: PASSWORDS AND DATA CROSS THE NETWORK IN PLAINTEXT, unless you pass --redis-tls on".to_owned());
@@ -255,8 +264,11 @@ impl Conversion<'_> {
             (false, "yes") => (PortTls::Mutual, "need TLS and a certificate"),
             (false, _) => (PortTls::On, "need TLS"),
         };
-        self.plan.redis_tls = Some(mode);
-        self.carried.push(format!("tls-port: Redis clients {clients}"));
+        if *self.plan.redis_tls.get_or_insert(mode) == mode {
+            self.carried.push(format!("tls-port: Redis clients {clients}"));
+        } else {
+            self.left.push(format!("tls-port: --redis-tls wins; in the file, clients {clients}"));
+        }
         self.take("tls-key-file");
         self.take("tls-cert-file");
         let trust = match self.plan.ca_dir {
@@ -272,7 +284,8 @@ impl Conversion<'_> {
         if verifies != "no" {
             self.left.push(
                 "tls-ca-cert-file: the nodes accept only the client certificates of their own CA, because one logs in \
-                 as the user of its common name. Issue them with raftcache cert create --client, or give their CA as --ca."
+                 as the user of its common name. Issue them with raftcache cert create --client, or give their CA as --ca. \
+                 Certificates of X.509 version 1 are refused."
                     .to_owned(),
             );
         }

@@ -82,6 +82,8 @@ if ! is_installed node.toml; then
     echo "$findings" | grep -v '^  ok ' >&2
     fail "the node would not start here. Correct the machine or this node's node.toml, and repeat the command."
   fi
+  # The other nodes may not run yet.
+  echo "$findings" | awk '$1 != "->" { shows = $1 == "WARNING" && $2 != "peers" } shows' >&2
   if exists "$to/node.toml"; then
     cmp -s "$to/node.toml" "$to/node.toml.packaged" || ln "$to/node.toml" "$to/node.toml.packaged"
     rm "$to/node.toml"

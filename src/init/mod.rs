@@ -70,6 +70,7 @@ enum RedisTls {
     On,
     Off,
     Accept,
+    Mutual,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -91,6 +92,7 @@ fn create(args: Args) -> anyhow::Result<String> {
             RedisTls::On => PortTls::On,
             RedisTls::Off => PortTls::Off,
             RedisTls::Accept => PortTls::Accept,
+            RedisTls::Mutual => PortTls::Mutual,
         }),
         names: args.names,
         ca_dir: args.ca,
@@ -116,6 +118,7 @@ fn next_steps(dir: &Path, plan: &Plan) -> String {
     };
     let nodes = match plan.hosts.len() {
         1 => "1 node, which survives no failure".to_owned(),
+        count if plan.replicas == 1 => format!("{count} nodes without replicas, so none may fail"),
         count => format!("{count} nodes"),
     };
     let tls = match plan.redis_tls() {

@@ -59,21 +59,32 @@ impl Directive {
         found.ok_or_else(|| self.error(format!("cannot find {path:?}; copy it beside this file")))
     }
 
-    /// As in Redis, the name of the file may be a pattern, which need not match.
+    /// As in Redis, the name of the file may be a pattern, which need not match. If it matches nothing in its directory,
+    /// a directory of that name beside this file stands in.
     fn included_files(&self) -> Result<Vec<PathBuf>, String> {
         let [path, _] = self.places()?;
         let pattern = path.file_name().unwrap_or_default().as_encoded_bytes();
         if !pattern.iter().any(|byte| b"*?[".contains(byte)) {
             return Ok(vec![self.named_file()?]);
         }
-        let dir = Path::new(".").join(path.parent().unwrap_or(Path::new("")));
-        let unreadable = |error| self.error(format!("cannot list {dir:?}: {error}"));
+        let dir = path.parent().unwrap_or(Path::new(""));
+        let copy = self.file.with_file_name(dir.file_name().unwrap_or_default());
+        match self.matching_files(dir, pattern) {
+            Ok(files) if !files.is_empty() => Ok(files),
+            _ if dir.file_name().is_some() && copy.is_dir() => self.matching_files(&copy, pattern),
+            none => none,
+        }
+    }
+
+    fn matching_files(&self, dir: &Path, pattern: &[u8]) -> Result<Vec<PathBuf>, String> {
+        let unreadable =
+            |error| self.error(format!("cannot list {dir:?}: {error}; copy it beside this file"));
         let mut files = Vec::new();
-        for entry in dir.read_dir().map_err(unreadable)? {
+        for entry in Path::new(".").join(dir).read_dir().map_err(unreadable)? {
             let name = entry.map_err(unreadable)?.file_name();
             let bytes = name.as_encoded_bytes();
             if !bytes.starts_with(b".") && glob::matches(pattern, bytes).0 {
-                files.push(path.with_file_name(name));
+                files.push(dir.join(name));
             }
         }
         files.sort();
@@ -81,29 +92,44 @@ impl Directive {
     }
 }
 
-/// The directives of `path` in their order, with those of included files in the place of `include`.
-pub(super) fn read(path: &Path) -> Result<Vec<Directive>, String> {
-    let (mut all, mut files) = (Vec::new(), 0);
-    read_into(path, &mut all, &mut files)?;
-    Ok(all)
+#[derive(Default)]
+pub(super) struct RedisConf {
+    /// In their order, with those of included files in the place of `include`.
+    pub directives: Vec<Directive>,
+    pub included: Vec<PathBuf>,
+    /// The patterns of `include` that match no file.
+    pub unmatched: Vec<String>,
 }
 
-fn read_into(path: &Path, all: &mut Vec<Directive>, files: &mut usize) -> Result<(), String> {
-    *files += 1;
-    if *files > FILES_MAX {
-        return Err(format!(
-            "{}: more than {FILES_MAX} files are included, or one includes itself",
-            path.display()
-        ));
+impl RedisConf {
+    pub fn read(path: &Path) -> Result<Self, String> {
+        let mut conf = RedisConf::default();
+        conf.add(path).map(|()| conf)
     }
-    for directive in lines(path, split_arguments)? {
-        if directive.name == "include" {
-            directive.included_files()?.iter().try_for_each(|file| read_into(file, all, files))?;
-        } else {
-            all.push(directive);
+
+    fn add(&mut self, path: &Path) -> Result<(), String> {
+        if self.included.len() > FILES_MAX {
+            return Err(format!(
+                "{}: more than {FILES_MAX} files are included, or one includes itself",
+                path.display()
+            ));
         }
+        for directive in lines(path, split_arguments)? {
+            if directive.name != "include" {
+                self.directives.push(directive);
+                continue;
+            }
+            let files = directive.included_files()?;
+            if files.is_empty() {
+                self.unmatched.push(directive.text()?.to_owned());
+            }
+            for file in files {
+                self.included.push(file.clone());
+                self.add(&file)?;
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// The lines of an ACL file, in which quotes have no meaning.

@@ -247,6 +247,21 @@ fn users_and_the_choice_of_tls_come_from_the_files_that_it_names() {
 }
 
 #[test]
+fn the_report_names_included_files_and_what_clients_need_from_now_on() {
+    let conf =
+        b"include /absent/conf.d/*.conf\ninclude conf.d/*.none\nrequirepass old\naclfile users.acl";
+    let scratch = Scratch::with(&[
+        ("redis.conf", conf),
+        ("conf.d/tls.conf", b"port 0\ntls-port 6379\ntls-cert-file old.crt\n"),
+        ("users.acl", b"user shop on >hunter2 ~* +@all\n"),
+    ]);
+    let said = scratch.convert("--cache --redis-tls on --replicas 1", 0);
+    assert_has(&said, &["conf.d/tls.conf\"", "*.none\": NO FILE MATCHES", "Clients now need it"]);
+    assert_has(&said, &["in the file, clients need TLS and a certificate", "none may fail"]);
+    assert!(!said.contains("set tls.cert"), "{said}");
+}
+
+#[test]
 fn a_line_that_cannot_be_carried_over_is_named_without_its_password() {
     for (conf, problem) in [
         (&b"\nrequirepass \"hunter2"[..], "line 2: the quotes"),

@@ -26,6 +26,7 @@ REFUSALS = {
     "purpose=queue": "purpose",
     "purpose=store,maxmemoryPolicy=allkeys-lru": "contradicts",
     "purpose=cache,maxmemoryPolicy=noeviction": "contradicts",
+    "purpose=cache,config.cluster.eviction=noeviction": "contradicts",
     "purpose=store,durability=memory": "must not restart empty",
     "purpose=store,config.cluster.eviction=lru": "the chart manages cluster.eviction",
     "service.trafficDistribution=near": "trafficDistribution",

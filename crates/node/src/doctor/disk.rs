@@ -68,7 +68,10 @@ fn probe(
     findings.push(
         Finding::ok("disk", format!("{left} of {all} are free; full shards need {needs}"))
             // The node's own files may already take a part of `wanted`. New snapshots need `data_bytes`.
-            .warn_if(total < wanted || free < data_bytes, "Free space, or use a larger disk.")
+            .warn_if(
+                total < wanted || free < data_bytes,
+                "Free space, use a larger disk, or lower maxmemory.",
+            )
             .fail_if(
                 free < config.wal.reserve,
                 "Free space: below wal.reserve, writes are refused.",

@@ -61,6 +61,9 @@
 {{- if .Values.leaseReads }}{{ $_ := set $own "cluster.linearizable_reads" "lease" }}{{ end -}}
 {{- with ternary "" .Values.maxmemoryPolicy (hasKey $own "cluster.eviction") }}{{ $_ := set $config "cluster.eviction" . }}{{ end -}}
 {{- include "raftcache.flatten" (list $config "" .Values.config) -}}
+{{- if and (eq (toString .Values.purpose) "cache") (eq (get $config "cluster.eviction" | toString | lower) "noeviction") -}}
+  {{- fail "purpose=cache contradicts the policy noeviction: a cache evicts, and a store does not" -}}
+{{- end -}}
 {{- range $key, $value := $config -}}
   {{- if or (hasKey $own $key) (regexMatch "^(auth\\.|shutdown\\.|tls\\.(cert|key|ca)$|cluster\\.(secret(_file)?|maxmemory|shard_size_max)$)" $key) -}}
     {{- fail (printf "config: the chart manages %s; see values.yaml" $key) -}}
