@@ -73,6 +73,10 @@ impl FaultTolerance {
             match self.lacks_node {
                 true => "Start the missing nodes, and wait for their replicas.",
                 false if self.has_fault => Cause::SEE_ABOVE,
+                false if self.failures.is_none() => {
+                    "No node is missing: wait for the replicas that start. If most nodes have lost their data \
+                     directories, waiting does not help: see raftcache controller recover --help."
+                }
                 false => "No node is missing: wait for the replicas that start or catch up.",
             }
         } else if self.voters >= 3 {

@@ -61,7 +61,8 @@ fn check(
         let nodes = gone.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ");
         let problem = format!(
             "{} would have no majority without nodes {nodes} and start again empty; \
-             --accept-data-loss (accept_data_loss in the API) allows it",
+             --accept-data-loss (accept_data_loss in the API) allows it. Stop the applications first: \
+             `raftcache shard recover` brings back only the keys that they have not written by then",
             names(&lost)
         );
         return Err(refused("gone", problem));
