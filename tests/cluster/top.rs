@@ -1,5 +1,9 @@
 //! `raftcache top` and the slow log name what takes the time and the memory, also at a node that forwards.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
 use raftcache_admin_model::{SlowLogPage, TopMemoryPage, TopTimePage};
 use raftcache_core::types::script::ScriptSha;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
@@ -68,6 +72,38 @@ async fn the_slow_log_keeps_the_command_that_made_others_wait() {
         };
         assert!(ran_us("culprit") > ran_us("victim"), "{page:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_is_named_in_a_pipeline_and_when_its_caller_gives_up() {
+    let _turn = half_a_turn().await;
+    // With one shard, the pipeline would be one request.
+    let (cluster, at) =
+        (ProcessCluster::start(Shape { shards: 3, ..Shape::new("memory") }).await, 1);
+    let mut pipeline = redis::pipe();
+    (0..10).for_each(|n| _ = pipeline.cmd("HGETALL").arg(n));
+    pipeline.cmd("EVAL").arg(&[SLOW_SCRIPT, "0"]).exec(&mut connect(&cluster, at, "a")).unwrap();
+    let page: TopTimePage =
+        serde_json::from_str(&cluster.page(at, "/admin/top/time").await.1).unwrap();
+    assert_eq!(page.commands[0].command, "eval", "{page:?}");
+    let sha = ScriptSha::of(SLOW_SCRIPT.as_bytes()).to_string();
+    assert!(raftcache(&cluster, at, &["slowlog"]).contains(&format!("resp eval {sha}")));
+
+    let script = "for i = 1, 1e8 do end";
+    let body = format!(r#"{{"args": ["EVAL", "{script}", "0"]}}"#);
+    let mut socket = TcpStream::connect(&cluster.members[at].http).unwrap();
+    let head = "POST /call HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json";
+    write!(socket, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    socket.read(&mut [0]).expect_err("the caller gives up first");
+    drop(socket);
+    let sha = Some(ScriptSha::of(script.as_bytes()).to_string());
+    let row = until("the script is in the slow log", FORMS, async || {
+        let page: SlowLogPage =
+            serde_json::from_str(&cluster.page(at, "/admin/slowlog").await.1).unwrap();
+        page.entries.into_iter().find(|row| row.script == sha)
+    });
+    assert!(row.await.is_cause);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

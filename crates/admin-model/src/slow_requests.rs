@@ -19,10 +19,15 @@ pub struct SlowLogRow {
     pub duration_us: u32,
     /// The part of the duration in which it ran. Older builds do not know it.
     pub ran_us: Option<u32>,
+    /// It ran for the threshold, or is a script whose caller gave up.
+    #[serde(default)]
+    pub is_cause: bool,
     pub protocol: String,
     pub command: String,
     /// Bytes that are not UTF-8 are written as `\xff`.
     pub key: Option<String>,
+    /// The SHA-1 of its script, or the name of its function.
+    pub script: Option<String>,
     pub operations: usize,
     pub client: String,
     #[serde(default)]

@@ -13,12 +13,11 @@ use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Clock, Instant, SystemClock, now};
 use raftcache_base::runtime::task;
 use raftcache_base::spare_memory::LargeRequestMemory;
-use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer, nanos};
+use raftcache_base::trace::{RequestSummary, SlowRequest, Timeline, Tracer, nanos};
 use raftcache_client::shared::traceparent::Traceparent;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::database::client_key;
 use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{
     Answer, CallerRequestId, Error, Keys, LimitSetting, OperationKind, Reason, ShardAnswer,
@@ -29,6 +28,7 @@ use tracing::{Instrument as _, Span};
 use crate::access::{Authorization, Sender};
 use crate::epilogue::Epilogue;
 use crate::metrics::FrontMetrics;
+use crate::request_subject::RequestSubject;
 use crate::retry_hint::{RetryHint, keeps_short_hint};
 use crate::socket::activity::Activity;
 use crate::{FrontLimits, heavy_polls};
@@ -88,8 +88,8 @@ pub struct RequestContext<'a> {
 pub trait NamedClient: Sync + std::fmt::Debug {
     fn name(&self) -> String;
 
-    /// One of its requests has run so long.
-    fn on_ran(&self, ns: u64);
+    /// One of its requests has run so long. `command` is set if the request had one step.
+    fn on_ran(&self, command: Option<&'static str>, ns: u64);
 }
 
 impl<'a> RequestContext<'a> {
@@ -115,7 +115,7 @@ struct Running<'a> {
     kind: OperationKind,
     started: Instant,
     has_ended: bool,
-    first_key: Option<KeyPrefix>,
+    subject: RequestSubject,
     operations: usize,
     /// The user that a header proved.
     authorized: Option<Arc<User>>,
@@ -154,7 +154,10 @@ impl Running<'_> {
             front.oversized.count(self.call.command.unwrap_or(self.kind.name()), setting);
         }
         match self.call.client {
-            Some(client) => client.on_ran(self.timeline.ran_ns),
+            Some(client) => {
+                let command = self.call.command.filter(|_| self.operations == 1);
+                client.on_ran(command, self.timeline.ran_ns);
+            }
             None if front.is_resp => {}
             None => self.count_effort(ended),
         }
@@ -203,7 +206,8 @@ impl Running<'_> {
         tracer.slow_log.push(SlowRequest {
             summary,
             time_ms: SystemClock.wall_ms(),
-            key: self.first_key.as_ref().map(KeyPrefix::render),
+            key: self.subject.key(),
+            script: self.subject.script(),
             client_name: call.client.map(NamedClient::name).unwrap_or_default(),
             user: self.user().map(|user| user.name().to_owned()),
             trace_id: self.timeline.trace_id().or_else(|| call.trace.and_then(trace_id)),
@@ -316,9 +320,7 @@ impl FrontEnd {
             kind,
             started,
             has_ended: false,
-            first_key: operation
-                .and_then(Operation::first_key)
-                .map(|key| KeyPrefix::of(client_key(key))),
+            subject: RequestSubject::of(operation),
             operations: operation.map_or(1, Operation::weight),
             authorized: None,
             timeline: self.tracer.begin(call.trace),

@@ -22,6 +22,7 @@ mod heavy_polls;
 pub mod http;
 pub mod metrics;
 mod publishing;
+mod request_subject;
 pub mod resp;
 mod retry_hint;
 pub mod script_commands;

@@ -284,6 +284,10 @@ async fn the_slow_log_names_the_command_of_a_sequence() {
         let log = client.ask("SLOWLOG GET 1").await;
         assert_eq!(log.items()[0].items()[3].items()[0].text().to_lowercase(), name);
     }
+    check(&mut client, "EVAL `return 1` 0 => 1; HLEN h => 0;").await;
+    let log = client.ask("SLOWLOG GET 1").await;
+    let args = log.items()[0].items()[3].items();
+    assert!(args.len() == 2 && args[1].text().contains("script=e0e1f9fabfc9d48"), "{args:?}");
     drop(client);
     nodes.stop().await;
 }

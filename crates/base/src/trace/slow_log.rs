@@ -86,6 +86,8 @@ pub struct SlowRequest {
     pub time_ms: u64,
     /// The first key.
     pub key: Option<Vec<u8>>,
+    /// The SHA-1 of its script, or the name of its function.
+    pub script: Option<String>,
     pub client_name: String,
     pub user: Option<String>,
     pub trace_id: Option<u128>,
@@ -169,9 +171,18 @@ impl SlowLog {
             .is_ok_and(|threshold_us| took.as_micros() >= threshold_us)
     }
 
+    /// Whether it ran for the threshold, or may have. A run time comes with the answer, and a caller over gRPC or HTTP
+    /// that gives up on its script takes the request with it.
+    pub fn is_cause(&self, request: &SlowRequest) -> bool {
+        let RequestSummary { protocol, outcome, .. } = request.summary;
+        let is_unanswered = protocol != "resp" && matches!(outcome, "cancelled" | "unknown");
+        is_unanswered && request.script.is_some()
+            || self.is_slow(Duration::from_micros(request.ran_us().into()))
+    }
+
     pub fn push(&self, request: SlowRequest) {
         self.counted.inc();
-        let is_cause = self.is_slow(Duration::from_micros(request.ran_us().into()));
+        let is_cause = self.is_cause(&request);
         let ring = &mut *self.ring.lock();
         let entries = if is_cause { &mut ring.causes } else { &mut ring.waiters };
         entries.push_front((ring.next_id, request));

@@ -94,6 +94,7 @@ async fn waiters_displace_no_cause_from_three_quarters_of_the_log() {
             summary,
             time_ms: 0,
             key: None,
+            script: None,
             client_name: String::new(),
             user: None,
             trace_id: None,

@@ -50,9 +50,6 @@ struct MergedLog {
 #[derive(Serialize)]
 struct MergedRow {
     node: NodeId,
-    /// It ran for the threshold of its node.
-    #[serde(skip)]
-    is_cause: bool,
     #[serde(flatten)]
     row: SlowLogRow,
 }
@@ -103,19 +100,14 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn rows(page: SlowLogPage) -> impl Iterator<Item = MergedRow> {
-    let SlowLogPage { node, threshold_us, entries } = page;
-    let is_long = move |ran_us: u32| i64::from(ran_us) >= threshold_us;
-    entries.into_iter().map(move |row| MergedRow {
-        node,
-        is_cause: row.ran_us.is_some_and(is_long),
-        row,
-    })
+    page.entries.into_iter().map(move |row| MergedRow { node: page.node, row })
 }
 
 /// Chooses among the entries of all nodes as each node does among its own.
 fn select(mut entries: Vec<MergedRow>, count: usize) -> Vec<MergedRow> {
     entries.sort_by_key(|entry| Reverse(entry.row.time_ms));
-    let (causes, waiters): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.is_cause);
+    let (causes, waiters): (Vec<_>, Vec<_>) =
+        entries.into_iter().partition(|entry| entry.row.is_cause);
     let shown = causes_first(count, causes.len(), waiters.len());
     causes.into_iter().take(shown.0).chain(waiters.into_iter().take(shown.1)).collect()
 }
@@ -148,7 +140,7 @@ fn table(entries: &[MergedRow]) -> String {
         return "no slow requests\n".to_owned();
     }
     let ms = |us: u32| format!("{:.2}ms", f64::from(us) / 1e3);
-    let cells = |MergedRow { node, row, .. }: &MergedRow| {
+    let cells = |MergedRow { node, row }: &MergedRow| {
         let mut stages: Vec<_> = row.stages.iter().collect();
         stages.sort_by_key(|stage| Reverse(stage.duration_us));
         let longest = stages
@@ -157,12 +149,13 @@ fn table(entries: &[MergedRow]) -> String {
             .map(|stage| format!("{} {}", stage.name, ms(stage.duration_us)));
         let client = [&row.client, row.user.as_deref().unwrap_or(""), &row.client_name];
         let client = Vec::from_iter(client.into_iter().filter(|part| !part.is_empty())).join(" ");
+        let script = row.script.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
         vec![
             render::utc(row.time_ms),
             node.0.to_string(),
             ms(row.duration_us),
             row.ran_us.map_or("-".to_owned(), ms),
-            format!("{} {}", row.protocol, row.command),
+            format!("{} {}{script}", row.protocol, row.command),
             // A key or a name must not control the terminal.
             row.key.as_ref().map_or("-".to_owned(), |key| key.escape_debug().to_string()),
             client.escape_debug().to_string(),

@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{SlowLogPage, SlowLogRow, StageRow};
-use raftcache_base::trace::SlowEntry;
+use raftcache_base::trace::{SlowEntry, SlowLog};
 
 use crate::admin::order_wording::CLEAR_SLOW_LOG;
 use crate::http::handler::Shared;
@@ -14,7 +14,7 @@ use crate::http::request::path::Parameters;
 
 const COUNT_DEFAULT: usize = 128;
 
-fn row((id, request): SlowEntry) -> SlowLogRow {
+fn row(log: &SlowLog, (id, request): SlowEntry) -> SlowLogRow {
     let summary = request.summary;
     let text = |key: &[u8]| {
         key.utf8_chunks()
@@ -30,6 +30,7 @@ fn row((id, request): SlowEntry) -> SlowLogRow {
         time_ms: request.time_ms,
         duration_us: request.duration_us(),
         ran_us: Some(request.ran_us()),
+        is_cause: log.is_cause(&request),
         protocol: summary.protocol.to_owned(),
         command: summary.command.to_owned(),
         key: request.key.as_deref().map(text),
@@ -39,6 +40,7 @@ fn row((id, request): SlowEntry) -> SlowLogRow {
         error: summary.error.map(str::to_owned),
         forwarded_to: request.forwarded_to(),
         trace_id: request.trace_id.map(|id| format!("{id:032x}")),
+        script: request.script,
         client_name: request.client_name,
         user: request.user,
         stages,
@@ -51,7 +53,7 @@ pub(in crate::http) async fn list(State(http): Shared, uri: Uri) -> Response {
         Err(error) => return http.problem(&error).into_response(),
     };
     let (node, log) = (http.front.tracer.node, &http.front.tracer.slow_log);
-    let entries = log.newest(count).into_iter().map(row).collect();
+    let entries = log.newest(count).into_iter().map(|entry| row(log, entry)).collect();
     axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response()
 }
 

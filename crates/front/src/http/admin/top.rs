@@ -75,6 +75,9 @@ async fn time_page(http: &Http, head: &RequestHead) -> Result<TopTimePage, Error
     let (report, missing_nodes) = http.admin.top_time().await;
     let mut total = Effort::default();
     report.commands.iter().for_each(|(_, effort)| total += *effort);
+    // A script whose caller has given up counts for no command.
+    let scripts_ns = report.scripts.iter().fold(0, |sum, (_, it)| it.ran_ns.saturating_add(sum));
+    total.ran_ns = total.ran_ns.max(scripts_ns);
     Ok(TopTimePage {
         window_ms: report.window_ms,
         total: spent(total),

@@ -71,7 +71,7 @@
 /**
  * @typedef {{id: number, time_ms: number, duration_us: number, protocol: string, command: string, key: ?string,
  *   operations: number, client: ?string, user: ?string, outcome: string, trace_id: ?string, error: ?string, forwarded_to: ?number,
- *   ran_us?: number, client_name?: string, stages: {name: string, duration_us: number}[]}} SlowEntry
+ *   ran_us?: number, is_cause?: boolean, script?: string | null, client_name?: string, stages: {name: string, duration_us: number}[]}} SlowEntry
  * @typedef {{node: number, threshold_us: number, entries: SlowEntry[]}} SlowLog
  */
 

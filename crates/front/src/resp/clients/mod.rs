@@ -242,12 +242,21 @@ pub(super) enum ClientType {
     Replication,
 }
 
+/// A request that runs for less shares its time with the other commands of its batch, which needs no lock.
+const OWN_RUN_NS_MIN: u64 = 100_000;
+
 impl NamedClient for Client {
     fn name(&self) -> String {
         self.state.lock().name.clone()
     }
 
-    fn on_ran(&self, ns: u64) {
+    fn on_ran(&self, command: Option<&'static str>, ns: u64) {
+        // The commands in these two share the time.
+        if ns >= OWN_RUN_NS_MIN
+            && let Some(command) = command.filter(|name| !matches!(*name, "pipeline" | "exec"))
+        {
+            return self.update(|state| state.usage.on_long_run(command, ns));
+        }
         self.ran_ns
             .store(self.ran_ns.load(Ordering::Relaxed).saturating_add(ns), Ordering::Relaxed);
     }

@@ -172,6 +172,9 @@ pub(super) fn set_name(session: &Session, name: &Bytes) -> RespValue {
             session.registration.client.update(|state| state.name = name);
             RespValue::OK
         }
+        None if name.len() > NAME_BYTES_MAX => {
+            RespValue::error(format!("ERR Client names can have at most {NAME_BYTES_MAX} bytes."))
+        }
         None => RespValue::error(
             "ERR Client names cannot contain spaces, newlines or special characters.",
         ),

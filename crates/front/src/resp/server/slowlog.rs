@@ -72,6 +72,7 @@ fn render((id, request): SlowEntry, socket: Option<&SocketFile>) -> RespValue {
     let mut details = vec![summary.protocol.to_owned(), summary.outcome.to_owned()];
     let ran_us = request.ran_us();
     details.extend([format!("ran={ran_us}us"), format!("waited={}us", duration_us - ran_us)]);
+    details.extend(request.script.as_ref().map(|script| format!("script={script}")));
     details.extend(summary.error.map(|reason| format!("error={reason}")));
     details.extend((summary.operations > 1).then(|| format!("operations={}", summary.operations)));
     details.extend(request.forwarded_to().map(|node| format!("forwarded_to={}", node.0)));

@@ -20,6 +20,8 @@ pub(in crate::resp) struct Calls {
     pub(in crate::resp) time: Duration,
     /// The time that they ran in the shards.
     ran_ns: u64,
+    /// Their equal share of the time in which no command of their batch ran.
+    waited_ns: u64,
     /// Refused before anything was done: a wrong number of arguments, `MOVED`.
     pub(in crate::resp) rejected: u64,
     /// The calls that ran and were answered with an error.
@@ -33,6 +35,7 @@ impl Calls {
         self.calls += other.calls;
         self.time += other.time;
         self.ran_ns = self.ran_ns.saturating_add(other.ran_ns);
+        self.waited_ns = self.waited_ns.saturating_add(other.waited_ns);
         self.rejected += other.rejected;
         self.failed += other.failed;
         for (own, other) in self.buckets.iter_mut().zip(&other.buckets) {
@@ -41,12 +44,7 @@ impl Calls {
     }
 
     pub(in crate::resp) fn effort(&self) -> Effort {
-        let time_ns = u64::try_from(self.time.as_nanos()).unwrap_or(u64::MAX);
-        Effort {
-            calls: self.calls,
-            ran_ns: self.ran_ns,
-            waited_ns: time_ns.saturating_sub(self.ran_ns),
-        }
+        Effort { calls: self.calls, ran_ns: self.ran_ns, waited_ns: self.waited_ns }
     }
 
     /// The bound of the bucket that holds this quantile.
@@ -69,6 +67,8 @@ impl Calls {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(in crate::resp) struct Usage {
     commands: Vec<(&'static str, Calls)>,
+    /// The run times of the running batch that belong to one command. They count when their calls do.
+    long_runs_ns: Vec<(&'static str, u64)>,
 }
 
 /// What a batch has counted of one command. The fields are those of [`Calls`].
@@ -143,8 +143,13 @@ impl Usage {
         self.commands.iter().map(|(_, calls)| calls.calls).sum()
     }
 
+    pub(in crate::resp) fn on_long_run(&mut self, command: &'static str, ns: u64) {
+        let sum = counts_of(&mut self.long_runs_ns, command);
+        *sum = sum.saturating_add(ns);
+    }
+
     /// Takes over what a batch counted, and leaves it empty. Its calls share `time` equally. They ran for
-    /// `ran_ns` of it.
+    /// `ran_ns` of it, besides the long runs.
     pub(in crate::resp) fn take_batch(
         &mut self,
         batch: &mut BatchUsage,
@@ -156,6 +161,12 @@ impl Usage {
         let calls = batch.commands.iter().map(|(_, own)| own.calls).sum::<u64>().max(1);
         let each_us = time_ns / calls / 1_000;
         let bucket = (each_us.next_power_of_two().ilog2() as usize).min(BUCKETS - 1);
+        let mut waited_ns = time_ns.saturating_sub(ran_ns);
+        while let Some((name, ns)) = self.long_runs_ns.pop() {
+            waited_ns = waited_ns.saturating_sub(ns);
+            let counted = self.of(name);
+            counted.ran_ns = counted.ran_ns.saturating_add(ns);
+        }
         if batch.commands.len() > 1 && ran_ns > calls * CHEAP_NS {
             ran_ns = batch.blame_costly(self, calls, ran_ns);
         }
@@ -167,6 +178,7 @@ impl Usage {
             counted.buckets[bucket] += own.calls;
             counted.time += Duration::from_nanos(time_ns.saturating_mul(own.calls) / calls);
             counted.ran_ns = counted.ran_ns.saturating_add(ran_ns / calls * own.calls);
+            counted.waited_ns = counted.waited_ns.saturating_add(waited_ns / calls * own.calls);
         }
     }
 
@@ -223,13 +235,20 @@ mod tests {
                     calls: 2,
                     failed: 1,
                     time: us(100),
+                    waited_ns: 100_000,
                     buckets: up_to_128_us(1),
                     ..Calls::default()
                 },
             ),
             (
                 "set",
-                Calls { calls: 3, time: us(300), buckets: up_to_128_us(3), ..Calls::default() },
+                Calls {
+                    calls: 3,
+                    time: us(300),
+                    waited_ns: 300_000,
+                    buckets: up_to_128_us(3),
+                    ..Calls::default()
+                },
             ),
         ];
         assert_eq!(all.sorted(), expected);
@@ -244,6 +263,18 @@ mod tests {
         usage.take_batch(&mut batch, Duration::from_millis(40), 30_000_000);
         let ran_ns = ["get", "set", "sunionstore"].map(|command| usage.of(command).ran_ns);
         assert_eq!(ran_ns, [100_000, 98_000, 29_802_000]);
+    }
+
+    #[test]
+    fn a_long_run_stays_with_its_command_and_is_nobodys_wait() {
+        let (mut usage, mut batch) = (Usage::default(), BatchUsage::default());
+        for (command, calls) in [("hgetall", 9), ("eval", 1)] {
+            batch.of(command).calls += calls;
+        }
+        usage.on_long_run("eval", 280_000_000);
+        usage.take_batch(&mut batch, Duration::from_millis(281), 0);
+        assert_eq!(["hgetall", "eval"].map(|command| usage.of(command).ran_ns), [0, 280_000_000]);
+        assert_eq!(usage.effort().waited_ns, 1_000_000);
     }
 
     #[test]

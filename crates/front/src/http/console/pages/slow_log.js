@@ -58,12 +58,13 @@ const row = (entry) => ({ key: entry.id, cells: [
     h("div.row", {}, h("strong", {}, entry.command), entry.operations > 1 && count(entry.operations, "operation"),
       entry.outcome !== "ok" && badge("warn", entry.error ? `${entry.outcome}: ${entry.error}` : entry.outcome)),
     entry.key !== null && h("code.clipped", { title: visible(entry.key) }, visible(entry.key)),
+    entry.script && h("small.clipped", { title: entry.script }, entry.script),
   ],
   h("strong", {}, micros(entry.ran_us ?? null)),
   micros(Math.max(0, entry.duration_us - (entry.ran_us ?? NaN))),
   [micros(entry.duration_us), entry.forwarded_to && h("small", {}, `via node ${entry.forwarded_to}`)],
-  [stages(entry), entry.trace_id && h("small", {}, `trace ${entry.trace_id}`)],
   [entry.client_name && h("code.clipped", { title: visible(entry.client_name) }, visible(entry.client_name)), entry.client, h("small", {}, entry.protocol, entry.user && ` · ${visible(entry.user)}`)],
+  [stages(entry), entry.trace_id && h("small", {}, `trace ${entry.trace_id}`)],
 ] });
 
 /** @param {number} us */
@@ -73,15 +74,14 @@ const threshold = (us) => (us < 0 ? "Turned off" : `Slower than ${micros(us)}`);
  * The requests that ran long, then those that only waited.
  * @param {import("./types.js").SlowLog} log
  */
-const causesFirst = ({ entries, threshold_us }) =>
-  [true, false].flatMap((ranLong) => entries.filter((it) => (Number(it.ran_us) >= threshold_us) === ranLong));
+const causesFirst = ({ entries }) => [true, false].flatMap((isCause) => entries.filter((it) => Boolean(it.is_cause) === isCause));
 
 export const slowLogPage = () => [
   failure && banner("bad", h("div.row.apart", {}, failure, h("button", { onclick: () => loadSlowLog(true) }, "Try again"))),
   [...logs.values()].sort((a, b) => a.node - b.node).map((log) =>
     card(`Requests to node ${log.node}`, `${threshold(log.threshold_us)} · read at ${clock(log.readMs)}`, log.entries.length === 0
       ? empty("No slow request")
-      : table(["Time", "Request", ">Ran", ">Waited", ">Duration", "Stages", "Client"], causesFirst(log).map(row)))),
+      : table(["Time", "Request", ">Ran", ">Waited", ">Duration", "Client", "Stages"], causesFirst(log).map(row)))),
   h("p.muted", {}, `Each node logs the requests of its own clients. This page shows up to ${ENTRIES_MAX}, first those that ran long. `,
     h("a", { href: "#top" }, "Top"), " sums up the time of the whole cluster."),
 ];
