@@ -81,7 +81,6 @@ impl Node {
 
     async fn assemble(config: &Config, environment: Environment) -> anyhow::Result<Self> {
         let (cancel, driver_cancel) = (CancellationToken::new(), CancellationToken::new());
-        let metrics = Arc::clone(&environment.metrics);
         let registry = Registry::<ShardGroup>::default();
         let users = local_users::load(config, &environment).await?;
         let host = Arc::new(make_host(config, &environment, &registry, &cancel).await?);
@@ -94,9 +93,10 @@ impl Node {
             options: service_options(config),
             registry: registry.clone(),
             transport: host.relay.clone(),
+            clock: Arc::clone(&host.cluster_clock),
             table: controller.table(),
             epoch_seen: Arc::clone(&epoch_seen),
-            metrics: Arc::clone(&metrics),
+            metrics: Arc::clone(&environment.metrics),
             status: Arc::new(NodeStatusSource {
                 checkup: Checkup::new(config),
                 advertised: config.advertised(),
@@ -140,7 +140,7 @@ impl Node {
             controller,
             host,
             handler,
-            metrics,
+            metrics: environment.metrics,
             stops,
             driver_cancel,
             cancel,

@@ -28,6 +28,7 @@ use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::trace::Tracer;
+use raftcache_base::transport::cluster_clock::ClusterClock;
 use raftcache_base::transport::{PeerRefusal, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
@@ -78,6 +79,7 @@ pub struct ServiceParts<G> {
     /// The groups of this node; the caller keeps a clone and adds and removes groups.
     pub registry: Registry<G>,
     pub transport: SharedTransport,
+    pub clock: Arc<ClusterClock>,
     /// The routing table this node holds.
     pub table: watch::Receiver<Arc<RoutingTable>>,
     /// Receives the highest epoch seen in any reply; the task that fetches the table watches it.
@@ -135,7 +137,7 @@ impl<G: LocalGroup> Service<G> {
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
         let waiters = Waiters::new(node, router.clone(), &transport, &users, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
-        let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
+        let leaders = ShardLeaders::new(node, router.clone(), &transport, parts.clock);
         let (learner, replicas) = (Arc::clone(&router), router.registry().clone());
         let forwarder = Forwarder::new(Links {
             node,

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_base::runtime::watch;
+use raftcache_base::transport::cluster_clock::ClusterClock;
 use raftcache_base::transport::{self, FrameKind, Transport};
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::feed::{FeedReply, FeedRequest, Point, TreeReply, TreeRequest};
@@ -329,6 +330,7 @@ pub fn standalone<G: LocalGroup>(
         options: Options::default(),
         registry,
         transport: Arc::new(NoPeers),
+        clock: ClusterClock::new(Arc::new(SystemClock)),
         table,
         epoch_seen: Arc::new(watch::Sender::new(RoutingEpoch(1))),
         metrics,

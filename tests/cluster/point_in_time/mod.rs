@@ -1,6 +1,7 @@
 //! `backup follow` and `backup restore --until`, on real processes.
 
 mod bank;
+mod mishaps;
 
 use std::fs;
 use std::path::{Path, PathBuf};

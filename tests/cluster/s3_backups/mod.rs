@@ -106,27 +106,29 @@ async fn a_cluster_is_followed_through_a_kill_of_the_command_and_of_the_server()
     let Some(mut s3) = S3Server::start().await else { return };
     let cluster = filled_cluster().await;
     let mut follow = s3.backup(&format!("follow {NIGHTLY} --addr {}", cluster.members[1].grpc));
-    for round in 0..2 {
-        let mut run = KilledOnDrop(follow.spawn().unwrap());
-        until("the base is complete", FORMS, async || {
-            (!listed(&s3, NIGHTLY, "complete").is_empty()).then_some(())
-        })
-        .await;
-        if round == 1 {
-            s3.kill();
-        }
-        redis(&cluster, &format!("SET round {round}")).await;
-        let written_ms = SystemClock.wall_ms();
-        if round == 1 {
-            s3.launch().await;
-        }
+    let stored = async |s3: &S3Server, written_ms: u64| {
         let mut verify = s3.backup(&format!("verify {NIGHTLY} --until {written_ms}"));
-        until("the write is stored", FORMS, async || {
-            verify.output().unwrap().status.success().then_some(())
-        })
-        .await;
-        assert!(run.0.try_wait().unwrap().is_none());
-    }
+        let succeeds = async || verify.output().unwrap().status.success().then_some(());
+        until("the write is stored", FORMS, succeeds).await;
+    };
+    let first_run = KilledOnDrop(follow.spawn().unwrap());
+    let is_complete = async || (!listed(&s3, NIGHTLY, "complete").is_empty()).then_some(());
+    until("the base is complete", FORMS, is_complete).await;
+    stored(&s3, SystemClock.wall_ms()).await;
+    drop(first_run);
+
+    let mut run = KilledOnDrop(follow.stderr(Stdio::piped()).spawn().unwrap());
+    let mut log = BufReader::new(run.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut wait_for =
+        |text| tokio::task::block_in_place(|| log.find(|it| it.contains(text)).unwrap());
+    wait_for("stored up to");
+    s3.kill();
+    redis(&cluster, "SET round 1").await;
+    let written_ms = SystemClock.wall_ms();
+    // The outage outlasts the retries of one request, and its times can be restored.
+    wait_for("warning: retrying: cannot write");
+    s3.launch().await;
+    stored(&s3, written_ms).await;
     assert_eq!(listed(&s3, NIGHTLY, "complete").len(), 1);
     let target = restored(&s3, &format!("{NIGHTLY} --until latest")).await;
     assert_eq!(redis(&target, "GET round").await, "$1 1 +OK ");

@@ -43,6 +43,7 @@ pub enum FaultKind {
     MemoryLow,
     CacheEvicts,
     CpuBusy,
+    BackupLags,
     /// An effect of a fault that stops replicas.
     NoControllerQuorum,
     /// An effect of a full disk, which may be that of another node.
@@ -55,7 +56,7 @@ pub enum FaultKind {
 impl FaultKind {
     /// The cluster serves, and survives failures, as it would without the fault.
     pub fn is_advisory(self) -> bool {
-        matches!(self, Self::ClocksDisagree | Self::MemoryLow | Self::CpuBusy)
+        matches!(self, Self::ClocksDisagree | Self::MemoryLow | Self::CpuBusy | Self::BackupLags)
     }
 
     /// The fault can take replicas out of their quorums.
@@ -83,7 +84,7 @@ pub(super) struct Remedy {
 }
 
 /// One for each kind that is a cause, in their order.
-pub(super) const REMEDIES: [Remedy; 16] = [
+pub(super) const REMEDIES: [Remedy; 17] = [
     Remedy {
         kind: FaultKind::NodeDown,
         title: "No answer from NODES",
@@ -101,8 +102,8 @@ pub(super) const REMEDIES: [Remedy; 16] = [
     Remedy {
         kind: FaultKind::DiskFull,
         title: "The disk is full on NODES",
-        advice: "Free space on the disk of `node.data_dir`: remove other files, enlarge the disk, or delete keys. Never \
-                 delete a node's own files. It recovers by itself once a quarter more than `wal.reserve` is free.",
+        advice: "Free space on the disk of `node.data_dir`: remove other files, or enlarge the disk. Deleting keys \
+                 helps only while 4 MiB are left. Never delete a node's own files. It recovers by itself once a quarter more than `wal.reserve` is free.",
         runbook: "RaftcacheDiskLow",
     },
     Remedy {
@@ -187,6 +188,13 @@ pub(super) const REMEDIES: [Remedy; 16] = [
         advice: "`raftcache top` names the commands, scripts and clients that take the time. Reduce them, or add cores \
                  or nodes. Check that `runtime.worker_threads` uses the cores.",
         runbook: "Requests are slow",
+    },
+    Remedy {
+        kind: FaultKind::BackupLags,
+        title: "The continuous backup is behind, as seen from NODES",
+        advice: "Start `raftcache backup follow`, or read its log: a restore would lack the newest writes. If you have \
+                 stopped it for good, this ends after 27 hours.",
+        runbook: "RaftcacheBackupLags",
     },
 ];
 

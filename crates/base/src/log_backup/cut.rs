@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use raftcache_core::types::{Generation, ShardId};
+use raftcache_core::types::ids::names;
+use raftcache_core::types::{Generation, GroupId, ShardId};
 use serde::{Deserialize, Serialize};
 
 /// The log of a shard. A new generation starts another one.
@@ -38,20 +39,41 @@ pub struct CutShard {
     pub digest: Option<u64>,
 }
 
-/// A flush, and the instant before it.
+/// A flush or a loss of majority, and the instant before it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FlushCut {
     /// `None` for all databases, or several.
     pub database: Option<u8>,
     /// It flushed only the slots of one node. A cluster client sends such a flush to each node.
     pub is_partial: bool,
+    /// It was no flush: these shards restarted empty. Only a backup finds that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<ShardId>,
     /// It has no shards if they could not be held together.
     pub cut: Cut,
 }
 
 impl FlushCut {
-    /// The flushed databases, for people.
+    pub fn new(database: Option<u8>, is_partial: bool, cut: Cut) -> Self {
+        FlushCut { database, is_partial, lost: Vec::new(), cut }
+    }
+
+    /// The loss between two cuts, if a shard has a new generation in the later one.
+    pub fn of_loss(before: &Cut, after: &Cut) -> Option<Self> {
+        let is_lost = |old: &ShardLog| {
+            after.shards.iter().any(|new| new.log.shard == old.shard && new.log != *old)
+        };
+        let lost = before.shards.iter().map(|at| at.log).filter(is_lost).map(|log| log.shard);
+        let lost = Vec::from_iter(lost);
+        (!lost.is_empty()).then(|| FlushCut { lost, ..FlushCut::new(None, false, before.clone()) })
+    }
+
+    /// What was emptied, for people.
     pub fn scope(&self) -> String {
+        if !self.lost.is_empty() {
+            let groups = self.lost.iter().map(|shard| GroupId::of_shard(*shard)).collect();
+            return format!("{} lost the majority, and restarted empty", names(&groups));
+        }
         self.database.map_or("all databases".to_owned(), |number| format!("database {number}"))
     }
 }

@@ -6,6 +6,7 @@
 mod chunk;
 mod cut;
 mod readers;
+pub mod replay;
 
 pub use self::chunk::{LogChunk, LoggedEntry};
 pub use self::cut::{Cut, CutShard, FlushCut, ShardLog};

@@ -16,6 +16,7 @@ use crate::runtime::clock::{Instant, now};
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const READERS_MAX: usize = 16;
 const FLUSHES_MAX: usize = 256;
+const LAG_WARNING: Duration = Duration::from_secs(60);
 /// The lag is forgotten once `RaftcacheBackupOld` has taken over.
 const LAG_MAX: Duration = Duration::from_secs(27 * 60 * 60);
 
@@ -104,6 +105,12 @@ impl BackupReaders {
         Some(lag.saturating_add(heard.elapsed())).filter(|lag| *lag < LAG_MAX)
     }
 
+    /// Describes a lag at which `RaftcacheBackupLags` would fire.
+    pub fn lag_warning(&self) -> Option<String> {
+        let minutes = self.lag().filter(|lag| *lag > LAG_WARNING)?.as_secs() / 60;
+        Some(format!("the newest time that can be restored is over {minutes} min old"))
+    }
+
     pub fn on_flush(&self, flush: FlushCut) {
         let mut state = self.state.lock();
         if state.flushes.len() == FLUSHES_MAX {
@@ -146,7 +153,9 @@ mod tests {
         assert_eq!([0, 1].map(|shard| readers.stored_index(ShardId(shard))), [Some(5), Some(0)]);
         readers.on_report(report(2, None, 7_000));
         assert_eq!(readers.stored_index(ShardId(0)), Some(9));
+        assert_eq!(readers.lag_warning(), None);
         tokio::time::advance(SILENCE_MAX).await;
+        assert!(readers.lag_warning().unwrap().ends_with("over 2 min old"));
         assert!(!readers.is_followed());
         assert_eq!(readers.lag(), Some(SILENCE_MAX + Duration::from_secs(1)));
         tokio::time::advance(LAG_MAX).await;
@@ -156,11 +165,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_flush_is_reported_at_once_and_only_once() {
         let (readers, began, patience) = (BackupReaders::default(), now(), Duration::from_secs(1));
-        let flush = FlushCut {
-            database: None,
-            is_partial: false,
-            cut: Cut { unix_ms: 1, shards: Vec::new() },
-        };
+        let flush = FlushCut::new(None, false, Cut { unix_ms: 1, shards: Vec::new() });
         let flushing = async { readers.on_flush(flush.clone()) };
         let ((found, id), ()) = tokio::join!(biased; readers.flushes_after(0, patience), flushing);
         assert_eq!((found, now()), (vec![flush], began));

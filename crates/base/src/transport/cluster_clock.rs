@@ -114,6 +114,14 @@ impl ClusterClock {
         age_us < STARTUP_GRACE_US && self.wall_us().is_none()
     }
 
+    /// This node's wall time, or that of the majority while this node's clocks are wrong.
+    pub fn corrected_wall_ms(&self) -> u64 {
+        let majority_us = self.deviates().then(|| self.wall_us()).flatten();
+        majority_us
+            .and_then(|us| u64::try_from(us / 1_000).ok())
+            .unwrap_or_else(|| self.own_wall_ms())
+    }
+
     /// How this node's clocks are wrong, if a majority says so.
     pub fn deviation(&self) -> Option<Deviation> {
         let state = self.state.lock();

@@ -154,6 +154,12 @@ impl BackupDirectory {
         self.write_manifest()
     }
 
+    /// Makes it newer than that backup, whatever the clock says. The next write of the manifest stores that.
+    pub(super) fn order_after(&mut self, older: &BackupManifest) {
+        let order = older.order() + 1;
+        self.manifest.not_before_unix_ms = (order > self.manifest.begun_unix_ms).then_some(order);
+    }
+
     /// Starts the backup again, as of this time.
     pub(super) fn restart(&mut self, unix_ms: u64) -> anyhow::Result<()> {
         self.manifest.begun_unix_ms = unix_ms;

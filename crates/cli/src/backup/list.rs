@@ -8,9 +8,10 @@ use std::sync::Arc;
 use raftcache_core::text::units::size;
 use serde::Serialize;
 
+use super::changes::segment::SegmentName;
 use super::changes::{Changes, TimeRange, exact_utc};
 use super::directory::{BackupDirectory, is_ignored};
-use super::manifest::{BackupManifest, MANIFEST};
+use super::manifest::{BASE_FILE, BackupManifest, MANIFEST};
 use super::store::{BackupStore, Location};
 use super::verify::only_damage;
 use crate::render::{aligned, utc};
@@ -28,10 +29,13 @@ pub(super) enum BackupState {
 }
 
 impl BackupState {
-    /// `None` if the directory has no manifest.
+    /// `None` if the directory has no manifest, and is no base either.
     pub(super) fn of(store: &Arc<dyn BackupStore>) -> anyhow::Result<Option<Self>> {
         let text = match BackupManifest::read_text(store) {
             Ok(Some(text)) => text,
+            Ok(None) if store.list().is_ok_and(|names| names.files.contains(BASE_FILE)) => {
+                return Ok(Some(BackupState::Unreadable(format!("{MANIFEST} is missing"))));
+            }
             Ok(None) => return Ok(None),
             Err(error) if store.is_remote() => return Err(error),
             // Such as the directory of another user.
@@ -99,15 +103,26 @@ impl ListedBackup {
     }
 
     fn add_changes(&mut self, base: BackupDirectory) -> anyhow::Result<()> {
-        let Some(changes) = Changes::of(base)? else { return Ok(()) };
+        let Some(mut changes) = Changes::of(base)? else { return Ok(()) };
+        let (flushes, intact) = match only_damage(changes.flushes())? {
+            Ok(flushes) => (flushes, changes.check_none_missing()),
+            // What came before the damage can still be restored.
+            Err(damage) => {
+                let is_sound =
+                    |name: &&SegmentName| !name.has_flush || changes.header(name).is_ok();
+                let sound = changes.segments.iter().take_while(is_sound).count();
+                changes.segments.truncate(sound);
+                (changes.flushes()?, Err(damage))
+            }
+        };
         self.times = changes.ranges();
-        let flushes = changes.flushes()?.into_iter().map(|(flush, _)| ListedFlush {
+        let flushes = flushes.into_iter().map(|(flush, _)| ListedFlush {
             unix_ms: flush.cut.unix_ms,
             flushed: flush.scope() + if flush.is_partial { ", node by node" } else { "" },
             is_exact: !flush.cut.shards.is_empty(),
         });
         self.flushes = flushes.collect();
-        changes.check_none_missing()
+        intact
     }
 
     fn row(self) -> Vec<String> {
@@ -166,7 +181,7 @@ fn times_text(backups: &[ListedBackup]) -> String {
     // Two bases overlap.
     let flushes = BTreeSet::from_iter(backups.iter().flat_map(|backup| &backup.flushes));
     if !flushes.is_empty() {
-        text += "\nand these, for the state just before a flush:\n";
+        text += "\nand these, for the state just before a flush or a loss:\n";
     }
     for ListedFlush { unix_ms, flushed, is_exact } in flushes {
         let remark = if *is_exact { "" } else { " (without the writes since the cut before it)" };

@@ -35,6 +35,9 @@ pub struct BackupManifest {
     pub cluster_id: String,
     /// Start of the backup, milliseconds since 1970.
     pub begun_unix_ms: u64,
+    /// A base counts as begun no earlier than this, so that it is the newest also after a clock has gone back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_unix_ms: Option<u64>,
     /// Completion of the backup; null while slots are missing.
     pub ended_unix_ms: Option<u64>,
     /// In the order in which they were taken.
@@ -55,11 +58,17 @@ impl BackupManifest {
             program: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: cluster_id.to_owned(),
             begun_unix_ms: unix_ms,
+            not_before_unix_ms: None,
             ended_unix_ms: None,
             parts: Vec::new(),
             libraries: None,
             attachments: BTreeMap::new(),
         }
+    }
+
+    /// Tells the newer of two backups.
+    pub(super) fn order(&self) -> u64 {
+        self.begun_unix_ms.max(self.not_before_unix_ms.unwrap_or(0))
     }
 
     /// `None` if the store has none.

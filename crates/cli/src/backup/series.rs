@@ -70,6 +70,12 @@ impl BackupSeries {
         Ok(BackupSeries { store, retention })
     }
 
+    /// A client of S3 sends nothing more after an outage.
+    pub(super) fn reconnect(&mut self) -> anyhow::Result<()> {
+        self.store = self.store.location().store()?;
+        Ok(())
+    }
+
     /// Starts the next backup.
     pub(super) fn begin(&self, cluster_id: &str, unix_ms: u64) -> anyhow::Result<BackupDirectory> {
         let name =
@@ -96,12 +102,12 @@ impl BackupSeries {
             };
             if manifest.cluster_id == verified.cluster_id
                 && manifest.is_base() == verified.is_base()
-                && manifest.begun_unix_ms < verified.begun_unix_ms
+                && manifest.order() < verified.order()
             {
                 older.push((manifest, is_complete, store));
             }
         }
-        older.sort_by_key(|(manifest, ..)| Reverse(manifest.begun_unix_ms));
+        older.sort_by_key(|(manifest, ..)| Reverse(manifest.order()));
         let mut lacking = OPTIONAL_CONTENTS.to_vec();
         take_held(&mut lacking, newest, true)?;
         let (mut kept, mut report) = (1, PruneReport::default());

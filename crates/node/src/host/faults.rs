@@ -46,6 +46,7 @@ impl Host {
                     "the process came near memory.process_max: shards that may evict hold less",
                 ),
             ),
+            (FaultKind::BackupLags, self.metrics.backup_readers.lag_warning()),
             (FaultKind::CacheEvicts, eviction_warning(table, &self.registry)),
             (
                 FaultKind::CpuBusy,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::log_backup::Cut;
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::{Error, NodeId, Reason, ShardId};
 use tokio::time::{sleep, sleep_until};
@@ -51,7 +51,7 @@ pub fn begin_backup(
 
 /// One attempt to hold all shards that own slots.
 pub struct BackupAttempt<'a> {
-    peers: &'a dyn Participants,
+    pub(super) peers: &'a dyn Participants,
     pub(super) batch: CommitId,
     shards: BTreeSet<ShardId>,
     slots: u64,
@@ -93,7 +93,7 @@ impl<'a> BackupAttempt<'a> {
     async fn hold_and_begin(&self, coordinator: NodeId, deadline: Instant) -> Result<Cut, String> {
         let holds = self.hold(coordinator).await?;
         let shards = holds.iter().map(|(shard, held)| cut_shard(*shard, held)).collect();
-        let cut = Cut { unix_ms: SystemClock.wall_ms(), shards };
+        let cut = Cut { unix_ms: self.peers.wall_ms(), shards };
         let (batch, total_bytes) = (self.batch, self.check_ready().await?);
         let begins = holds.into_iter().map(|(shard, Held { generation, index, .. })| {
             self.begin(
@@ -255,6 +255,10 @@ mod tests {
             Box::pin(async move {
                 timeout_at(deadline, answer).await.map_err(|_| Reason::NotReady.into())
             })
+        }
+
+        fn wall_ms(&self) -> u64 {
+            0
         }
 
         fn table(&self) -> Arc<RoutingTable> {

@@ -4,7 +4,6 @@
 //! Nothing is logged.
 
 use raftcache_base::log_backup::{Cut, CutShard, ShardLog};
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::types::{NodeId, ShardId};
 
 use super::backup::BackupAttempt;
@@ -40,7 +39,7 @@ impl BackupAttempt<'_> {
 
     async fn hold_and_confirm(&self, coordinator: NodeId) -> Result<Cut, String> {
         let holds = self.hold(coordinator).await?;
-        let (unix_ms, batch) = (SystemClock.wall_ms(), self.batch);
+        let (unix_ms, batch) = (self.peers.wall_ms(), self.batch);
         let confirm = |&(_, Held { generation, term, index, .. }): &(ShardId, Held)| {
             Message::ConfirmCut { generation, batch, term, index }
         };

@@ -37,6 +37,9 @@ pub trait Participants: Send + Sync {
     ) -> BoxFuture<'_, Result<Response, Error>>;
 
     fn table(&self) -> Arc<RoutingTable>;
+
+    /// The time for a cut, milliseconds since 1970.
+    fn wall_ms(&self) -> u64;
 }
 
 /// Recovers each batch that stays prepared while this replica leads. Runs until it is dropped.

@@ -53,6 +53,10 @@ impl Participants for Peers {
     }
 
     /// Older than any batch, and without its shards.
+    fn wall_ms(&self) -> u64 {
+        0
+    }
+
     fn table(&self) -> Arc<RoutingTable> {
         Arc::default()
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftcache_base::log_backup::{Cut, FlushCut};
 use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, OrderOutcome};
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::ShardEffects;
 use raftcache_core::types::{Command, Database, Error, Level, Reason, Reply, ShardId};
 use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
@@ -59,12 +59,12 @@ impl Coordinator {
                 Err(_) if now() < until => sleep(RETRY_PAUSE).await,
                 Err(error) => {
                     tracing::debug!(%error, "a flush has no cut");
-                    break Cut { unix_ms: SystemClock.wall_ms(), shards: Vec::new() };
+                    break Cut { unix_ms: self.leaders.wall_ms(), shards: Vec::new() };
                 }
             }
         };
         let database = database.map(Database::number);
-        self.metrics.backup_readers.on_flush(FlushCut { database, is_partial: true, cut });
+        self.metrics.backup_readers.on_flush(FlushCut::new(database, true, cut));
     }
 }
 
@@ -92,12 +92,15 @@ impl BatchFlush {
         let database = first.filter(|_| databases.iter().all(|other| *other == first));
         let held = effects.keys().map(|shard| Some(cut_shard(*shard, &holds.get(*shard).ok()?.1)));
         let shards = held.collect::<Option<_>>().filter(|_| holds.overdue.lock().is_empty());
-        let cut = Cut { unix_ms: SystemClock.wall_ms(), shards: shards.unwrap_or_default() };
+        let cut = Cut {
+            unix_ms: holds.coordinator.leaders.wall_ms(),
+            shards: shards.unwrap_or_default(),
+        };
         let plain = replies
             .iter()
             .filter(|(one, _)| matches!(one.request.write.command, Command::Flush(_)));
         Some(Box::new(BatchFlush {
-            flush: FlushCut { database: database.map(Database::number), is_partial: false, cut },
+            flush: FlushCut::new(database.map(Database::number), false, cut),
             is_nested: databases.len() > plain.count(),
         }))
     }

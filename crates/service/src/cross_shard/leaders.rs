@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::transport::SharedTransport;
+use raftcache_base::transport::cluster_clock::ClusterClock;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use raftcache_raft::cross_shard::{Message, Participants, Response, call};
@@ -20,9 +21,19 @@ pub(crate) struct ShardLeaders {
     pub(crate) node: NodeId,
     pub(crate) shards: Arc<dyn ShardAccess>,
     pub(crate) transport: SharedTransport,
+    clock: Arc<ClusterClock>,
 }
 
 impl ShardLeaders {
+    pub(crate) fn new(
+        node: NodeId,
+        shards: Arc<dyn ShardAccess>,
+        transport: &SharedTransport,
+        clock: Arc<ClusterClock>,
+    ) -> Self {
+        ShardLeaders { node, shards, transport: Arc::clone(transport), clock }
+    }
+
     pub(super) fn replica(&self, shard: ShardId) -> Option<ShardGroup> {
         self.shards.shard_group(GroupId::of_shard(shard))
     }
@@ -82,6 +93,10 @@ impl Participants for ShardLeaders {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move { Ok(self.search(shard, message, deadline).await?.1) })
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.clock.corrected_wall_ms()
     }
 
     fn table(&self) -> Arc<RoutingTable> {

@@ -318,16 +318,11 @@ impl Cluster {
         }
         self.epochs.insert(node, epoch_seen.subscribe());
         let service = Service::new(ServiceParts {
-            node,
             options,
-            registry,
             transport: Arc::new(FakeTransport { node, net: Arc::clone(&self.net) }),
-            table,
             epoch_seen,
-            metrics: Arc::clone(&metrics),
             status: Arc::<FakeStatus>::clone(&self.status),
-            control: Arc::new(crate::NoController),
-            session_seed: u128::from(node.0) << 64,
+            ..crate::testing::standalone(node, registry, table, Arc::clone(&metrics))
         });
         self.net.services.lock().insert(node, Handle(service.clone()));
         self.nodes.insert(node, service);

@@ -19,7 +19,7 @@ pub(super) use self::restore_time::exact_utc;
 use self::segment::{Segment, SegmentHeader, SegmentName};
 use super::directory::{BackupDirectory, is_ignored};
 use super::list::BackupState;
-use super::manifest::{BASE_FILE, MANIFEST};
+use super::manifest::BASE_FILE;
 use super::store::{BackupStore, LOCK, Location};
 use super::verify::only_damage;
 use crate::exit::Error;
@@ -27,9 +27,11 @@ use crate::exit::Error;
 /// The folder of the segments, in the base's directory.
 pub(super) const FOLDER: &str = "changes";
 /// Two cuts that are further apart have times between them that cannot be restored.
-const CUT_DISTANCE_MS_MAX: u64 = 5_000;
+pub(super) const CUT_DISTANCE_MS_MAX: u64 = 5_000;
 /// A cut that is further before the wanted time gets a warning.
 const CUT_DISTANCE_MS_USUAL: u64 = 2_000;
+/// The changes of a base end within this time after the next base is complete.
+const OVERLAP_MS_MAX: u64 = 60_000;
 /// The parts of one cluster client's flush come within this time. Each may wait a second for its cut.
 const PARTIAL_FLUSHES_MS: u64 = 3_000;
 
@@ -112,15 +114,14 @@ impl Changes {
                     continue;
                 }
                 Some(BackupState::Unreadable(problem)) => problem,
-                None => format!("{MANIFEST} is missing"),
-                Some(_) => continue,
+                Some(_) | None => continue,
             };
             // The directory of another user cannot be listed either.
             if store.list().is_ok_and(|names| names.files.contains(BASE_FILE)) {
                 damage = Some(anyhow!("{}: {problem}", store.location()));
             }
         }
-        bases.sort_by_key(|base| std::cmp::Reverse(base.manifest().begun_unix_ms));
+        bases.sort_by_key(|base| std::cmp::Reverse(base.manifest().order()));
         Ok((bases, damage))
     }
 
@@ -176,14 +177,35 @@ impl Changes {
         }
         let mut changes = Changes::of_base(newest)?;
         changes.check_none_missing()?;
+        changes.warn_of_losses(None)?;
         // The changes of the base before go on while the newest is taken. Its damage does not matter otherwise.
-        if let Some(Ok(before)) = bases.next().map(Changes::of_base).map(only_damage).transpose()?
-            && before.end_ms() > changes.end_ms()
-        {
-            changes = before;
+        if let Some(Ok(before)) = bases.next().map(Changes::of_base).map(only_damage).transpose()? {
+            before.warn_of_losses(Some(&changes.base))?;
+            // A later end is that of a clock that was ahead.
+            let ended_ms = changes.directory.manifest().ended_unix_ms.unwrap_or_default();
+            if (changes.end_ms() + 1..ended_ms + OVERLAP_MS_MAX).contains(&before.end_ms()) {
+                changes = before;
+            }
         }
         let point = changes.point(changes.end_ms())?.expect("the end of a range is in it");
         Ok((changes, point))
+    }
+
+    /// INV-7: the newest state lacks the keys of a shard that restarted empty. A loss after the last stored cut shows only
+    /// in the `next` base. A replay reports damage.
+    fn warn_of_losses(&self, next: Option<&Base>) -> anyhow::Result<()> {
+        let flushes = only_damage(self.flushes())?.unwrap_or_default().into_iter();
+        let listed = flushes.map(|(flush, _)| flush).filter(|flush| !flush.lost.is_empty());
+        let mut losses = Vec::from_iter(listed);
+        if let Some(next) = next.filter(|_| losses.is_empty()) {
+            let last = Cut { unix_ms: self.end_ms(), ..self.base.cut.clone() };
+            losses.extend(FlushCut::of_loss(&last, &next.cut));
+        }
+        for loss in losses {
+            let (scope, time) = (loss.scope(), exact_utc(loss.cut.unix_ms));
+            eprintln!("warning: {scope}; to restore the keys from before, use --until {time}");
+        }
+        Ok(())
     }
 
     pub fn of_base(base: BackupDirectory) -> anyhow::Result<Self> {
@@ -194,7 +216,7 @@ impl Changes {
         self.ranges().last().expect("the base is a range").to_unix_ms
     }
 
-    /// The number of the first segment that is missing, and how many come before it.
+    /// The number of the first segment that is missing, and how many come before it. Every base has segment 0.
     pub fn first_missing(&self) -> Option<(u64, usize)> {
         let mut next = 0;
         for (at, name) in self.segments.iter().enumerate() {
@@ -203,7 +225,7 @@ impl Changes {
             }
             next = name.number + 1;
         }
-        None
+        self.segments.is_empty().then_some((0, 0))
     }
 
     /// The segments before the first that is missing.
@@ -246,8 +268,14 @@ impl Changes {
                 Err(_) if at > needed => continue,
                 header => header?,
             };
-            let since = header.flushes.into_iter().filter(|flush| self.follows_base(&flush.cut));
-            flushes.extend(since.map(|flush| (flush, at + 1)));
+            for flush in header.flushes {
+                if self.follows_base(&flush.cut) {
+                    flushes.push((flush, at + 1));
+                } else if !flush.lost.is_empty() {
+                    // The base was taken between that cut and the loss.
+                    flushes.push((FlushCut { cut: self.base.cut.clone(), ..flush }, at + 1));
+                }
+            }
         }
         flushes.sort_by_key(|(flush, _)| {
             (flush.cut.unix_ms, flush.cut.shards.iter().map(|shard| shard.index).sum::<u64>())

@@ -6,8 +6,8 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Wr
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_base::log_backup::{CutShard, LogChunk, LoggedEntry, ShardLog};
-use raftcache_core::codec::part_record::ShardEntry;
+use raftcache_base::log_backup::replay::ShardReplay;
+use raftcache_base::log_backup::{CutShard, LogChunk, ShardLog};
 use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::snapshot::record::{Chunk, Header};
@@ -149,13 +149,12 @@ fn replay_shard(changes: &Changes, at: &CutShard, spool: Spool) -> anyhow::Resul
         .map_err(io::Error::from)
         .and_then(|mut file| file.rewind().map(|()| file));
     let mut spool = BufReader::new(rewound.map_err(temporary_error)?);
-    let mut shard =
-        ShardReplay { applied: load_base(changes, at.log)?, restorer: None, end: at.index };
+    let mut shard = ShardReplay::new(load_base(changes, at.log)?);
     while shard.index() != Some(at.index)
         && let Some(chunk) = next_chunk(&mut spool).map_err(temporary_error)?
     {
         interrupt::check()?;
-        shard.push(LogChunk::decode(chunk)?)?;
+        shard.push(LogChunk::decode(chunk)?, at.index)?;
     }
     let (index, machine) = shard.applied.context("it has no snapshot")?;
     ensure!(index == at.index, "the entries from {} to {} are missing", index + 1, at.index);
@@ -180,62 +179,6 @@ fn load_base(changes: &Changes, log: ShardLog) -> anyhow::Result<Option<(u64, Bo
     let machine = Box::new(restorer.finish().with_context(damaged)?);
     file.check_digest(machine.digest())?;
     Ok(Some((at.index, machine)))
-}
-
-/// Applies a log as a replica does.
-struct ShardReplay {
-    applied: Option<(u64, Box<Machine>)>,
-    restorer: Option<Box<MachineRestorer>>,
-    /// The last index to apply.
-    end: u64,
-}
-
-impl ShardReplay {
-    fn index(&self) -> Option<u64> {
-        self.applied.as_ref().map(|(index, _)| *index)
-    }
-
-    fn push(&mut self, chunk: LogChunk) -> anyhow::Result<()> {
-        match chunk {
-            LogChunk::Entries { first_index, entries } => {
-                let Some((applied, machine)) = &mut self.applied else { return Ok(()) };
-                // The first entries are older than the base, and a restart may have stored some twice.
-                for (index, entry) in (first_index..=self.end).zip(entries) {
-                    if index == *applied + 1 {
-                        apply(machine, index, entry).with_context(|| format!("entry {index}"))?;
-                        *applied = index;
-                    }
-                }
-            }
-            LogChunk::Snapshot { index, chunk }
-                if Some(index) > self.index() && index <= self.end =>
-            {
-                let Chunk { sequence, last, .. } = Chunk::open(chunk.clone())?;
-                // An interrupted snapshot is followed by another.
-                if sequence == 0 {
-                    (self.applied, self.restorer) = (None, Some(Box::new(MachineRestorer::new())));
-                }
-                self.restorer.as_mut().context("a snapshot lacks its first chunk")?.push(chunk)?;
-                if let Some(restorer) = self.restorer.take_if(|_| last) {
-                    self.applied = Some((index, Box::new(restorer.finish()?)));
-                }
-            }
-            LogChunk::Snapshot { .. } | LogChunk::Purged => {}
-        }
-        Ok(())
-    }
-}
-
-fn apply(machine: &mut Machine, index: u64, entry: LoggedEntry) -> anyhow::Result<()> {
-    match entry {
-        LoggedEntry::Payload(payload) => {
-            machine.apply_entry(index, ShardEntry::decode(payload)?, &mut Vec::new())?
-        }
-        LoggedEntry::TermStart => machine.drop_parts(),
-        LoggedEntry::Membership => {}
-    }
-    drop(machine.take_garbage());
-    Ok(())
 }
 
 fn write_part(
@@ -279,6 +222,7 @@ pub fn check_logs(changes: &Changes) -> anyhow::Result<u64> {
     let mut ends = BTreeMap::from_iter(changes.base.cut.shards.iter().map(|at| (at.log, at.index)));
     let mut total_bytes = 0;
     for name in &changes.segments {
+        interrupt::check()?;
         let segment = changes.read(name)?;
         for record in segment.records {
             let Record::Chunk(log, chunk) = record else { continue };

@@ -5,32 +5,38 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use raftcache_base::log_backup::ProgressReport;
 use raftcache_base::runtime::clock::{Instant, now};
 use tokio::sync::mpsc;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_reader::{ClusterReader, Gap};
-use super::segment_writer::{Arrival, SegmentWriter};
+use super::segment_writer::{Arrival, SegmentWriter, WAITING_MAX};
 use crate::backup::connections::Connections;
 use crate::connection::target::Target;
+use crate::exit::Error;
 
 /// A segment is written this often. With the cuts of each second, the changes stay about five seconds behind.
 const SEGMENT_INTERVAL: Duration = Duration::from_secs(4);
 /// A flush is written sooner, but a flood of them must not become one of files.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a stop waits for a last cut.
-const CLOSING_MAX: Duration = Duration::from_secs(3);
+const CLOSING_MAX: Duration = Duration::from_secs(10);
+/// How long a segment is offered again to a remote store. The cuts of that time fit their queue.
+const STORE_PATIENCE: Duration = Duration::from_secs(300);
+const STORE_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The command warns when it is this far behind, and then as often.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// Chunks that wait while a segment is written. The nodes keep the rest.
-const ARRIVALS_MAX: usize = 64;
+const RECORDS_MAX: usize = 64;
+pub(super) const NOT_CURRENT: &str =
+    "stopped before the present was stored; raftcache backup list shows the times that are";
 
 #[derive(Debug, Default)]
 pub(super) struct ArchiveState {
-    /// The base is complete, so the stored cuts can be restored.
+    /// The base is complete, and no segment is known to be damaged. So the stored cuts can be restored.
     pub is_restorable: AtomicBool,
     /// No restart will continue these changes, so the nodes need not keep their logs.
     pub is_abandoned: AtomicBool,
@@ -75,7 +81,7 @@ impl Archiver {
     /// Stores a last cut, and blocks until then.
     ///
     /// # Errors
-    /// The reason why it has ended before, which may be a `Gap`.
+    /// The reason why it has ended before, which may be a `Gap`; or that it got no last cut, unless it is abandoned.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         self.state.stop.cancel();
         let Some(thread) = self.thread.take() else { return Ok(()) };
@@ -98,8 +104,10 @@ async fn archive(
     state: &ArchiveState,
 ) -> anyhow::Result<()> {
     let connections = Connections::of_cluster(target, cluster_id.to_owned());
-    let (sender, mut arrivals) = mpsc::channel(ARRIVALS_MAX);
-    let (reader, stored) = (ClusterReader::new(connections, sender), writer.header.logs.clone());
+    let (records, cuts) = (mpsc::channel(RECORDS_MAX), mpsc::channel(WAITING_MAX));
+    let mut arrivals = [records.1, cuts.1];
+    let reader = ClusterReader::new(connections, records.0, cuts.0);
+    let stored = writer.header.logs.clone();
     publish(&writer, &reader, state);
     let failed = CancellationToken::new();
     let write = async {
@@ -114,17 +122,18 @@ async fn archive(
     };
     // The writer always ends by itself, so that what was read before a failure is stored.
     let (written, failure) = tokio::join!(write, read);
-    if failure.as_ref().is_some_and(anyhow::Error::is::<Gap>)
+    let result = failure.map_or(written, Err);
+    if result.as_ref().is_err_and(anyhow::Error::is::<Gap>)
         || state.is_abandoned.load(Ordering::Relaxed)
     {
         reader.leave().await;
     }
-    failure.map_or(written, Err)
+    result
 }
 
 async fn write_segments(
     writer: &mut SegmentWriter,
-    arrivals: &mut mpsc::Receiver<Arrival>,
+    [records, cuts]: &mut [mpsc::Receiver<Arrival>; 2],
     reader: &ClusterReader<'_>,
     state: &ArchiveState,
     failed: &CancellationToken,
@@ -137,7 +146,8 @@ async fn write_segments(
             || state.stored_ms.load(Ordering::Relaxed) == 0 && writer.newest_cut.is_some();
         let due = written_at + if is_urgent { FLUSH_INTERVAL } else { SEGMENT_INTERVAL };
         tokio::select! {
-            Some(arrival) = arrivals.recv() => writer.add(arrival),
+            Some(record) = records.recv() => writer.add(record),
+            Some(cut) = cuts.recv() => writer.add(cut),
             () = sleep_until(stopped_at.map_or(due, |at| due.min(at + CLOSING_MAX))) => {}
             () = failed.cancelled() => {}
             () = state.stop.cancelled(), if stopped_at.is_none() => {
@@ -146,17 +156,25 @@ async fn write_segments(
             }
         }
         let ends = failed.is_cancelled()
+            || writer.gap.is_some()
             || stopped_at
                 .is_some_and(|at| writer.newest_cut >= Some(at) || at.elapsed() >= CLOSING_MAX);
         if !(ends || writer.is_full() || now() >= due) {
             continue;
         }
         written_at = now();
-        let stored_ms = writer.write().await?;
+        let stored_ms = write_patiently(writer, state).await?;
         if writer.newest_cut.is_some() {
             state.stored_ms.store(stored_ms, Ordering::Relaxed);
         }
         publish(writer, reader, state);
+        if let Some(gap) = writer.gap.take() {
+            return Err(gap.into());
+        }
+        if ends && writer.newest_cut < stopped_at && !state.is_abandoned.load(Ordering::Relaxed) {
+            let problem = reader.problem.borrow();
+            bail!(Error::Unavailable(format!("{NOT_CURRENT}; the last problem: {problem}")));
+        }
         if ends {
             return Ok(());
         }
@@ -167,6 +185,25 @@ async fn write_segments(
                 WARN_INTERVAL.as_secs(),
                 reader.problem.borrow()
             );
+        }
+    }
+}
+
+/// Outlasts a failure of a remote store that has worked, so that the cuts of that time are kept. A directory that is full
+/// needs the command to prune.
+async fn write_patiently(writer: &mut SegmentWriter, state: &ArchiveState) -> anyhow::Result<u64> {
+    let (until, mut warned_at) = (now() + STORE_PATIENCE, None::<Instant>);
+    let is_patient = writer.is_remote() && state.stored_ms.load(Ordering::Relaxed) > 0;
+    loop {
+        match writer.write().await {
+            Err(error) if is_patient && now() < until && !state.stop.is_cancelled() => {
+                if warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
+                    warned_at = Some(now());
+                    eprintln!("warning: retrying: {error:#}");
+                }
+                sleep(STORE_RETRY_PAUSE).await;
+            }
+            written => return written,
         }
     }
 }

@@ -38,17 +38,20 @@ const FAILED_CUT_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// A gap is certain if no replica has shown the entry for this long.
 const GAP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Why a log cannot be continued.
+/// Why the changes cannot be continued.
 #[derive(Debug, thiserror::Error)]
-#[error("no replica of {log} still has the entries after {index}")]
-pub(super) struct Gap {
-    log: ShardLog,
-    index: u64,
+pub(super) enum Gap {
+    #[error("no replica of {log} still has the entries after {index}")]
+    Purged { log: ShardLog, index: u64 },
+    #[error("the time of the cluster has gone back by {} s", .by_ms / 1_000)]
+    ClockWentBack { by_ms: u64 },
 }
 
 pub(super) struct ClusterReader<'a> {
     connections: Connections<'a>,
-    arrivals: mpsc::Sender<Arrival>,
+    records: mpsc::Sender<Arrival>,
+    /// Apart from the records, so that cuts are still taken while the store takes no writes.
+    cuts: mpsc::Sender<Arrival>,
     /// What the nodes are told. Its lag is that at the instant beside it.
     pub report: RefCell<(ProgressReport, Instant)>,
     /// The nodes that answer, by address, with their replicas.
@@ -62,11 +65,16 @@ pub(super) struct ClusterReader<'a> {
 }
 
 impl<'a> ClusterReader<'a> {
-    pub fn new(connections: Connections<'a>, arrivals: mpsc::Sender<Arrival>) -> Self {
+    pub fn new(
+        connections: Connections<'a>,
+        records: mpsc::Sender<Arrival>,
+        cuts: mpsc::Sender<Arrival>,
+    ) -> Self {
         ClusterReader {
             addrs: RefCell::new(connections.all_addrs()),
             connections,
-            arrivals,
+            records,
+            cuts,
             report: RefCell::new((ProgressReport::default(), now())),
             nodes: RefCell::default(),
             has_page: Notify::new(),
@@ -110,7 +118,8 @@ impl<'a> ClusterReader<'a> {
     }
 
     async fn send(&self, arrival: Arrival) -> anyhow::Result<()> {
-        self.arrivals.send(arrival).await.map_err(|_| anyhow!("the writer has stopped"))
+        let queue = if matches!(arrival, Arrival::Record(..)) { &self.records } else { &self.cuts };
+        queue.send(arrival).await.map_err(|_| anyhow!("the writer has stopped"))
     }
 
     /// Notes a failure and pauses. Returns the error if no retry can overcome it.
@@ -241,7 +250,8 @@ impl<'a> ClusterReader<'a> {
         loop {
             let Some((node, _)) = self.source(log, &purged) else {
                 if !purged.is_empty() && had_source.elapsed() > GAP_PATIENCE {
-                    return Gap { log, index: extent.map_or(0, |extent| extent.end) }.into();
+                    return Gap::Purged { log, index: extent.map_or(0, |extent| extent.end) }
+                        .into();
                 }
                 sleep(RETRY_PAUSE).await;
                 continue;

@@ -1,10 +1,11 @@
 //! `raftcache backup follow`: takes bases, and stores the changes after each (docs/adr/0076-point-in-time-restore.md).
 //!
-//! This file decides when a base is due. An `archiver` stores the changes of one base: `cluster_reader` gets them from the
+//! This file takes the bases, and `followed_base` says when the next is due. An `archiver` stores the changes of one base: `cluster_reader` gets them from the
 //! nodes, and `segment_writer` writes them. It starts before its base, so that the logs need not last while that is copied.
 
 mod archiver;
 mod cluster_reader;
+mod followed_base;
 mod segment_writer;
 
 use std::io::{self, Write};
@@ -12,21 +13,21 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use raftcache_base::log_backup::Cut;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::Level;
 
-use self::archiver::Archiver;
+use self::archiver::{Archiver, NOT_CURRENT};
 use self::cluster_reader::Gap;
+use self::followed_base::FollowedBase;
 use self::segment_writer::{SegmentWriter, check_free_space};
-use super::changes::segment::SegmentHeader;
 use super::changes::{Base, Changes, FOLDER, exact_utc};
 use super::connections::Connections;
 use super::create::{copy_whole, finish};
-use super::directory::{BackupDirectory, BackupManifest};
+use super::directory::BackupDirectory;
 use super::manifest::BASE_FILE;
 use super::series::{BackupSeries, Retention};
 use super::shard_copier::CopyMode;
@@ -38,11 +39,10 @@ use crate::poll::poll_until;
 use crate::progress::Progress;
 
 const BASE_INTERVAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// A base is also due when its changes exceed both this, and so many times its own size.
-const CHANGES_BYTES_MIN: u64 = 1 << 30;
-const CHANGES_PER_BASE: u64 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+/// After this time without a new cut, another cluster at the same addresses is the replacement.
+const STALL_MAX: Duration = Duration::from_secs(20);
 /// The pause doubles with each failure, because a base loads the cluster. It is reset once changes have been stored
 /// for twice the longest.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -61,13 +61,6 @@ fn parse_retain(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "it must be at least 2s".to_owned())
 }
 
-/// The base whose changes are being stored.
-struct FollowedBase {
-    archiver: Archiver,
-    manifest: BackupManifest,
-    _lock: Option<StoreLock>,
-}
-
 struct Follower<'a, 'p, W> {
     target: &'a Target,
     location: &'a Location,
@@ -77,6 +70,10 @@ struct Follower<'a, 'p, W> {
     current: Option<FollowedBase>,
     /// The changes of the newest base cannot be continued.
     has_gap: bool,
+    /// The time of the newest cut that this run has stored, or 0.
+    stored_ms: u64,
+    /// When that has changed, or the last search for a replacement.
+    stalled_at: Instant,
     /// After the last failure.
     pause: Duration,
     progress: Progress<'p>,
@@ -86,7 +83,8 @@ struct Follower<'a, 'p, W> {
 /// Follows the cluster until a signal, and retries whatever a retry can overcome.
 ///
 /// # Errors
-/// If no node answers at the start, the cluster is below level 5, a right is missing, or another run uses the directory.
+/// If no node answers at the start, the cluster is below level 5, or a right is missing then. If another run uses the
+/// directory, or it is removed.
 pub async fn run_follow(
     target: &Target,
     location: &Location,
@@ -111,6 +109,8 @@ pub async fn run_follow(
         base_interval,
         current: None,
         has_gap: false,
+        stored_ms: 0,
+        stalled_at: now(),
         pause: Duration::ZERO,
         progress,
         out,
@@ -124,7 +124,7 @@ pub async fn run_follow(
         if error.is::<Gap>() {
             eprintln!("warning: the changes have a gap, so a new base follows: {error}");
             follower.has_gap = true;
-        } else if exit::code(&error) == exit::USAGE || error.is::<io::Error>() {
+        } else if follower.is_fatal(&error) {
             return Err(error);
         } else {
             eprintln!("warning: retrying: {error:#}");
@@ -145,6 +145,35 @@ pub async fn run_follow(
 }
 
 impl<W: Write> Follower<'_, '_, W> {
+    /// A refusal after a success can pass, as that of an expired token does.
+    fn is_fatal(&self, error: &anyhow::Error) -> bool {
+        exit::code(error) == exit::USAGE && self.stored_ms == 0
+            || error.is::<io::Error>()
+            || self.location.directory().is_some_and(|dir| dir.try_exists().is_ok_and(|is| !is))
+    }
+
+    /// Turns to a new cluster that has taken the addresses of one that no longer answers.
+    async fn find_replacement(&mut self) {
+        if self.stalled_at.elapsed() < STALL_MAX {
+            return;
+        }
+        self.stalled_at = now();
+        // The archiver reports a cluster that does not answer.
+        let Ok(found) = Connections::discover(self.target).await else { return };
+        let (old, new) = (self.connections.cluster_id(), found.cluster_id());
+        if old != new {
+            eprintln!("warning: cluster {new} has replaced {old}, so a new base follows");
+            self.replace_base(None);
+            self.connections = found;
+        }
+    }
+
+    fn replace_base(&mut self, next: Option<FollowedBase>) {
+        if let Some(replaced) = std::mem::replace(&mut self.current, next) {
+            replaced.archiver.state.is_abandoned.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Follows the newest base until the next is due, and takes that.
     async fn follow_base(&mut self) -> anyhow::Result<()> {
         if self.current.is_none() {
@@ -159,6 +188,7 @@ impl<W: Write> Follower<'_, '_, W> {
             self.pause = Duration::ZERO;
         }
         waited?;
+        self.series.reconnect()?;
         self.make_room(true).await?;
         self.take_base().await
     }
@@ -186,50 +216,44 @@ impl<W: Write> Follower<'_, '_, W> {
     /// Continues the changes of the cluster's newest base, unless that is damaged.
     fn resume(&mut self) -> anyhow::Result<Option<FollowedBase>> {
         let Some(directory) = self.newest_base()? else { return Ok(None) };
-        let (location, manifest) = (directory.location(), directory.manifest().clone());
-        let (writer, lock) = match continue_changes(directory) {
+        let location = directory.location();
+        let base = match FollowedBase::resume(&self.connections, directory) {
             Err(error) if !error.is::<Error>() => {
                 eprintln!("warning: cannot continue {location}, so a new base follows: {error:#}");
                 return Ok(None);
             }
             continued => continued?,
         };
-        let archiver = Archiver::start(&self.connections, writer)?;
-        archiver.state.is_restorable.store(true, Ordering::Relaxed);
         self.progress
             .show(0, format!("continuing {location}"))
             .context("cannot write the progress")?;
-        Ok(Some(FollowedBase { archiver, manifest, _lock: lock }))
+        Ok(Some(base))
     }
 
     async fn wait_until_due(&mut self) -> anyhow::Result<()> {
         let mut shown_at: Option<Instant> = None;
         poll_until(POLL_INTERVAL, async |_| {
+            let state = self.current.as_ref().map(|base| &base.archiver.state);
+            let stored_ms = state.map_or(0, |state| state.stored_ms.load(Ordering::Relaxed));
+            if stored_ms > 0 && stored_ms != self.stored_ms {
+                (self.stored_ms, self.stalled_at) = (stored_ms, now());
+            }
             if let Some(mut ended) = self.current.take_if(|base| base.archiver.has_ended()) {
                 ended.archiver.stop()?;
             }
-            let Some(FollowedBase { archiver, manifest, .. }) = &self.current else {
-                return Ok(Some(()));
-            };
-            let (bytes, stored_ms) = (
-                archiver.state.total_bytes.load(Ordering::Relaxed),
-                archiver.state.stored_ms.load(Ordering::Relaxed),
-            );
+            self.find_replacement().await;
+            let Some(base) = &mut self.current else { return Ok(Some(())) };
+            base.check(&mut self.progress)?;
             if stored_ms > 0 && shown_at.is_none_or(|at| at.elapsed() > PROGRESS_INTERVAL) {
                 shown_at = Some(now());
+                let bytes =
+                    size::print_rounded(base.archiver.state.total_bytes.load(Ordering::Relaxed));
                 self.progress.show(
                     0,
-                    format!(
-                        "stored up to {}, {} of changes",
-                        exact_utc(stored_ms),
-                        size::print_rounded(bytes)
-                    ),
+                    format!("stored up to {}, {bytes} of changes", exact_utc(stored_ms)),
                 )?;
             }
-            let age_ms = SystemClock.wall_ms().saturating_sub(manifest.begun_unix_ms);
-            let is_due = age_ms >= time::millis(self.base_interval)
-                || bytes > CHANGES_BYTES_MIN.max(CHANGES_PER_BASE * manifest.bytes());
-            Ok(is_due.then_some(()))
+            Ok(base.is_due(self.base_interval).then_some(()))
         })
         .await
     }
@@ -244,8 +268,10 @@ impl<W: Write> Follower<'_, '_, W> {
                 .await?)
         };
         let base = Base { id: rand::random(), cut: json(&unless_interrupted(first).await?.json)? };
+        let newest = self.newest_base()?;
         let mut directory =
             self.series.begin(self.connections.cluster_id(), SystemClock.wall_ms())?;
+        newest.inspect(|newest| directory.order_after(newest.manifest()));
         let (archiver, lock) = match self.fill_base(&mut directory, base).await {
             Ok(started) => started,
             Err(error) => {
@@ -257,12 +283,8 @@ impl<W: Write> Follower<'_, '_, W> {
             }
         };
         directory.end(SystemClock.wall_ms())?;
-        archiver.state.is_restorable.store(true, Ordering::Relaxed);
         self.has_gap = false;
-        let next = FollowedBase { archiver, manifest: directory.manifest().clone(), _lock: lock };
-        if let Some(replaced) = self.current.replace(next) {
-            replaced.archiver.state.is_abandoned.store(true, Ordering::Relaxed);
-        }
+        self.replace_base(Some(FollowedBase::new(archiver, &directory, lock)));
         let shown =
             finish(self.target, &self.connections, &directory, Some(&self.series), &mut self.out)
                 .await;
@@ -280,11 +302,7 @@ impl<W: Write> Follower<'_, '_, W> {
         directory.attach(BASE_FILE, &serde_json::to_vec(&base)?)?;
         let store = directory.store().child(FOLDER);
         let lock = store.lock_directory()?;
-        let writer = SegmentWriter::new(
-            store,
-            SegmentHeader::after(base.id, &base.cut),
-            base.cut.unix_ms..=base.cut.unix_ms,
-        );
+        let writer = SegmentWriter::begin(store, &base)?;
         let mut archiver = Archiver::start(&self.connections, writer)?;
         archiver.state.is_abandoned.store(true, Ordering::Relaxed);
         let cut = copy_whole(&mut self.connections, directory, CopyMode::Base, &mut self.progress)
@@ -313,33 +331,18 @@ impl<W: Write> Follower<'_, '_, W> {
 
     fn stop(mut self) -> anyhow::Result<ExitCode> {
         let Some(mut base) = self.current.take() else {
-            let text = "stopped before the present was stored; raftcache backup list shows the times that are";
-            bail!(Error::Unavailable(text.to_owned()));
+            bail!(Error::Unavailable(NOT_CURRENT.to_owned()));
         };
         base.archiver.stop()?;
+        if !base.archiver.state.is_restorable.load(Ordering::Relaxed) {
+            bail!(Error::Unavailable(
+                "stopped before a new base had replaced the damaged one".to_owned()
+            ));
+        }
         let stored_ms = base.archiver.state.stored_ms.load(Ordering::Relaxed);
         if stored_ms > 0 {
             eprintln!("stored up to {}", exact_utc(stored_ms));
         }
         Ok(ExitCode::SUCCESS)
     }
-}
-
-/// The writer of the segment after the last, and the lock of its folder.
-fn continue_changes(
-    directory: BackupDirectory,
-) -> anyhow::Result<(SegmentWriter, Option<StoreLock>)> {
-    let (present, needed) = (directory.store().names()?.files, directory.manifest().file_names());
-    ensure!(needed.is_subset(&present), "a file of the base is missing");
-    let changes = Changes::of_base(directory)?;
-    changes.check_none_missing()?;
-    let lock = changes.store.lock_directory()?;
-    let mut header = SegmentHeader::after(changes.base.id, &changes.base.cut);
-    if let Some(last) = changes.segments.last() {
-        header = changes.read(last)?.header;
-        header.advance();
-    }
-    let last_ms =
-        changes.segments.iter().map(|name| name.last_ms).fold(changes.base.cut.unix_ms, u64::max);
-    Ok((SegmentWriter::new(changes.store, header, changes.base.cut.unix_ms..=last_ms), lock))
 }

@@ -1,7 +1,6 @@
 //! Collects chunks and cuts into segments. A cut enters one only with all the entries before it.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,14 +10,16 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::text::units::size;
 
+use super::cluster_reader::Gap;
 use crate::backup::changes::segment::{self, Record, SegmentHeader, StoredLog};
+use crate::backup::changes::{Base, CUT_DISTANCE_MS_MAX, Changes};
 use crate::backup::store::BackupStore;
 use crate::exit::Error;
 
 /// A segment is written once it has so many bytes.
 const SEGMENT_BYTES: usize = 4 << 20;
 /// Cuts that wait for their entries, and as many flushes.
-const WAITING_MAX: usize = 600;
+pub(super) const WAITING_MAX: usize = 600;
 /// A directory keeps this much free, or a tenth of its disk: a node may need the same disk.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
@@ -41,22 +42,55 @@ pub(super) struct SegmentWriter {
     flushes: VecDeque<FlushCut>,
     /// The time of the base, or a little earlier.
     since_ms: u64,
-    /// Invariant: the times of the cuts only grow, even if the nodes' clocks differ.
-    last_ms: u64,
+    /// The newest cut so far. Invariant: their times only grow, even if the nodes' clocks differ.
+    last: Cut,
+    /// The reason why later cuts need a new base.
+    pub gap: Option<Gap>,
     /// When the newest cut in a header was asked for.
     pub newest_cut: Option<Instant>,
 }
 
 impl SegmentWriter {
-    /// `times_ms` go from the base to the last stored cut.
+    /// `last` is the last stored cut, or that of the base.
     pub fn new(
         store: Arc<dyn BackupStore>,
         header: SegmentHeader,
-        times_ms: RangeInclusive<u64>,
+        since_ms: u64,
+        last: Cut,
     ) -> Self {
-        let (since_ms, last_ms) = times_ms.into_inner();
         let (records, cuts, flushes) = Default::default();
-        SegmentWriter { store, header, records, cuts, flushes, since_ms, last_ms, newest_cut: None }
+        SegmentWriter {
+            store,
+            header,
+            records,
+            cuts,
+            flushes,
+            since_ms,
+            last,
+            gap: None,
+            newest_cut: None,
+        }
+    }
+
+    /// Begins the changes of a base with an empty segment, by which a reader knows if all of them are lost. Blocks.
+    pub fn begin(store: Arc<dyn BackupStore>, base: &Base) -> anyhow::Result<Self> {
+        let mut header = SegmentHeader::after(base.id, &base.cut);
+        store.write(&header.name().to_string(), &segment::encode(&header, &[])?)?;
+        header.advance();
+        Ok(SegmentWriter::new(store, header, base.cut.unix_ms, base.cut.clone()))
+    }
+
+    /// Continues after the last segment. Blocks.
+    pub fn resume(changes: &Changes) -> anyhow::Result<Self> {
+        changes.check_none_missing()?;
+        let mut header = changes.read(changes.segments.last().expect("none is missing"))?.header;
+        header.advance();
+        let (base, with_cut) =
+            (&changes.base.cut, changes.segments.iter().rfind(|name| name.last_ms > 0));
+        let last =
+            with_cut.map(|name| changes.header(name)).transpose()?.and_then(|mut it| it.cuts.pop());
+        let last = last.filter(|cut| cut.unix_ms > base.unix_ms).unwrap_or_else(|| base.clone());
+        Ok(SegmentWriter::new(Arc::clone(&changes.store), header, base.unix_ms, last))
     }
 
     pub fn add(&mut self, arrival: Arrival) {
@@ -90,11 +124,27 @@ impl SegmentWriter {
             })
         };
         let is_covered = |cut: &Cut| cut.shards.iter().all(is_stored);
-        // An earlier cut that is not covered by now has lost a shard's log.
-        let count = self.cuts.iter().rposition(|(cut, _)| is_covered(cut)).map_or(0, |at| at + 1);
-        for (cut, asked_at) in self.cuts.drain(..count).filter(|(cut, _)| is_covered(cut)) {
-            self.last_ms = cut.unix_ms.max(self.last_ms + 1);
-            self.header.cuts.push(Cut { unix_ms: self.last_ms, ..cut });
+        while let Some(at) = self.cuts.iter().position(|(cut, _)| is_covered(cut)) {
+            // An earlier cut that is not covered by now has lost a shard's log.
+            self.cuts.drain(..at);
+            // A name tells only the ends of a segment, so a hole must lie between two.
+            let follows_hole = self.cuts[0].0.unix_ms > self.last.unix_ms + CUT_DISTANCE_MS_MAX;
+            if follows_hole && !self.header.cuts.is_empty() {
+                break;
+            }
+            let (cut, asked_at) = self.cuts.pop_front().expect("it was found");
+            // Otherwise all cuts would get a wrong time until the clock has caught up.
+            let by_ms = self.last.unix_ms.saturating_sub(cut.unix_ms);
+            if by_ms > CUT_DISTANCE_MS_MAX {
+                self.gap = Some(Gap::ClockWentBack { by_ms });
+                break;
+            }
+            if let Some(loss) = FlushCut::of_loss(&self.last, &cut) {
+                eprintln!("warning: {}; raftcache backup list shows the time before", loss.scope());
+                self.header.flushes.push(loss);
+            }
+            self.last = Cut { unix_ms: cut.unix_ms.max(self.last.unix_ms + 1), ..cut };
+            self.header.cuts.push(self.last.clone());
             self.newest_cut = Some(asked_at);
         }
         self.flushes.retain(|flush| {
@@ -114,23 +164,32 @@ impl SegmentWriter {
         !self.header.flushes.is_empty()
     }
 
-    /// Writes the segment, unless it is empty. Returns the time of the last cut so far.
+    pub fn is_remote(&self) -> bool {
+        self.store.is_remote()
+    }
+
+    /// Writes the segment, unless it is empty. Returns the time of the last cut so far. A failure changes nothing.
     pub async fn write(&mut self) -> anyhow::Result<u64> {
         if self.records.is_empty() && self.header.cuts.is_empty() && !self.has_flush() {
-            return Ok(self.last_ms);
+            return Ok(self.last.unix_ms);
         }
-        self.header.total_bytes += self.records.len() as u64;
-        let (name, bytes) =
-            (self.header.name().to_string(), segment::encode(&self.header, &self.records)?);
+        let total_bytes = self.header.total_bytes + self.records.len() as u64;
+        let header = SegmentHeader { total_bytes, ..self.header.clone() };
+        let (name, bytes) = (header.name().to_string(), segment::encode(&header, &self.records)?);
         let store = Arc::clone(&self.store);
         let write = move || {
             store.location().directory().map_or(Ok(()), |dir| check_free_space(dir, 0))?;
             store.write(&name, &bytes)
         };
-        spawn_blocking(write).await??;
+        if let Err(error) = spawn_blocking(write).await? {
+            // A client of S3 sends nothing more after an outage. Its late request has the same name and bytes as a retry.
+            self.store = self.store.location().store()?;
+            return Err(error);
+        }
         self.records.clear();
+        self.header = header;
         self.header.advance();
-        Ok(self.last_ms)
+        Ok(self.last.unix_ms)
     }
 }
 
@@ -157,27 +216,52 @@ mod tests {
     use super::*;
     use crate::backup::Location;
 
+    fn log(shard: u16) -> ShardLog {
+        ShardLog { shard: ShardId(shard), generation: Generation(1) }
+    }
+
+    fn cut(unix_ms: u64, indexes: &[u64]) -> Cut {
+        let at = |(shard, &index)| CutShard { log: log(shard), index, digest: None };
+        Cut { unix_ms, shards: (0..).zip(indexes).map(at).collect() }
+    }
+
+    fn writer_after(base: Cut) -> SegmentWriter {
+        let store = Location::from("unused").store().unwrap();
+        SegmentWriter::new(store, SegmentHeader::after(1, &base), base.unix_ms, base)
+    }
+
+    #[test]
+    fn a_clock_that_was_far_ahead_ends_the_changes() {
+        let mut writer = writer_after(cut(10, &[5]));
+        writer.add(Arrival::Cut(cut(3_600_000, &[5]), now()));
+        assert!(writer.gap.is_none());
+        writer.add(Arrival::Cut(cut(2_000, &[5]), now()));
+        assert!(matches!(writer.gap, Some(Gap::ClockWentBack { by_ms: 3_598_000 })));
+        assert_eq!(writer.header.cuts.len(), 1);
+    }
+
+    #[test]
+    fn a_cut_after_a_hole_waits_for_the_next_segment() {
+        let mut writer = writer_after(cut(10, &[5]));
+        for unix_ms in [1_000, 2_000, 9_000] {
+            writer.add(Arrival::Cut(cut(unix_ms, &[5]), now()));
+        }
+        assert_eq!(writer.header.name().to_string(), "00000000-1000-2000.changes");
+        writer.header.advance();
+        writer.add(Arrival::Cut(cut(10_000, &[5]), now()));
+        assert_eq!(writer.header.name().to_string(), "00000001-9000-10000.changes");
+    }
+
     #[test]
     fn a_cut_waits_for_the_entries_of_all_its_shards() {
-        let log = |shard| ShardLog { shard: ShardId(shard), generation: Generation(1) };
-        let cut = |unix_ms, indexes: &[u64]| {
-            let shards = (0..).zip(indexes).map(|(shard, &index)| CutShard {
-                log: log(shard),
-                index,
-                digest: None,
-            });
-            Cut { unix_ms, shards: shards.collect() }
-        };
         let extend = |shard, start, end| {
             Arrival::Record(
                 Record::Chunk(log(shard), "".into()),
                 Some(StoredLog { log: log(shard), start, end }),
             )
         };
-        let header = SegmentHeader::after(1, &cut(10, &[5, 5]));
-        let mut writer =
-            SegmentWriter::new(Location::from("unused").store().unwrap(), header, 10..=10);
-        let flush = FlushCut { database: None, is_partial: false, cut: cut(25, &[7, 6]) };
+        let mut writer = writer_after(cut(10, &[5, 5]));
+        let flush = FlushCut::new(None, false, cut(25, &[7, 6]));
         for (arrival, times, has_flush) in [
             (Arrival::Cut(cut(20, &[6, 6]), now()), &[][..], false),
             (Arrival::Flush(flush), &[], false),
