@@ -1,7 +1,8 @@
 //! `raftcache backup follow`: takes bases, and stores the changes after each (docs/adr/0076-point-in-time-restore.md).
 //!
-//! This file takes the bases, and `followed_base` says when the next is due. An `archiver` stores the changes of one base: `cluster_reader` gets them from the
-//! nodes, and `segment_writer` writes them. It starts before its base, so that the logs need not last while that is copied.
+//! This file takes the bases, and `followed_base` says when the next is due. An `archiver` stores the changes of one base:
+//! `cluster_reader` gets them from the nodes, and `segment_writer` writes them. It starts before its base, so that the logs
+//! need not last while that is copied.
 
 mod archiver;
 mod cluster_reader;
@@ -145,7 +146,7 @@ pub async fn run_follow(
 }
 
 impl<W: Write> Follower<'_, '_, W> {
-    /// A refusal after a success can pass, as that of an expired token does.
+    /// A refusal after a success may be temporary, as when a clock is wrong or a token is being renewed.
     fn is_fatal(&self, error: &anyhow::Error) -> bool {
         exit::code(error) == exit::USAGE && self.stored_ms == 0
             || error.is::<io::Error>()
