@@ -42,9 +42,18 @@ impl LowSpace {
         self.free_bytes < self.reserve_bytes / 2
     }
 
-    /// The free space that deletes and snapshots may take. The rest is kept for a flush.
+    /// The free space that deletes may take. The rest is kept for a flush.
     pub fn usable_bytes(self) -> u64 {
-        self.free_bytes.saturating_sub(FLOOR_BYTES_MAX.min(self.reserve_bytes / 4))
+        self.free_bytes.saturating_sub(self.floor_bytes())
+    }
+
+    /// The free space that a snapshot may take. It may free nothing, so it leaves some for deletes.
+    pub fn snapshot_bytes(self) -> u64 {
+        self.usable_bytes().saturating_sub(self.floor_bytes())
+    }
+
+    fn floor_bytes(self) -> u64 {
+        FLOOR_BYTES_MAX.min(self.reserve_bytes / 4)
     }
 }
 

@@ -94,6 +94,19 @@ impl<M: StateMachine> SnapshotBuilder<M> {
         current.ok_or_else(|| io::Error::other("the snapshot just written is gone"))
     }
 
+    /// Snapshots can fill a nearly full disk between two of the node's own readings.
+    async fn refresh_low_space(&self) -> io::Result<()> {
+        if self.builds.low_space.lock().is_none() {
+            return Ok(());
+        }
+        let files = Arc::clone(&self.files);
+        let free_bytes = self.files.offload(move || files.free_bytes()).await?;
+        if let Some((low, free_bytes)) = self.builds.low_space.lock().as_mut().zip(free_bytes) {
+            low.free_bytes = low.free_bytes.min(free_bytes);
+        }
+        Ok(())
+    }
+
     /// Writes and commits the file, unless a snapshot of the leader replaces the machine first: then that one is the
     /// newer, and the chunks are no state of the new machine.
     async fn walk(&self) -> Result<(), io::Error> {
@@ -103,6 +116,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
         self.builds.simulate_slow_disk().await;
         let mut left_bytes = self.shared.read().machine.live_bytes();
         loop {
+            self.refresh_low_space().await?;
             if !self.builds.has_space_for(left_bytes) {
                 // The log would meet the full disk too, and stop the node.
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "it would fill the disk"));
@@ -168,7 +182,7 @@ impl BuildStatus {
     pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
         self.low_space
             .lock()
-            .is_none_or(|low| bytes <= low.usable_bytes().max(SNAPSHOT_CHUNK_BYTES as u64))
+            .is_none_or(|low| bytes <= low.snapshot_bytes().max(SNAPSHOT_CHUNK_BYTES as u64))
     }
 
     /// True if the last build failed.

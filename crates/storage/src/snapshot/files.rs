@@ -117,6 +117,11 @@ impl SnapshotFiles {
         self.disk.used_bytes(&self.dir)
     }
 
+    /// Bytes left on the disk.
+    pub fn free_bytes(&self) -> io::Result<Option<u64>> {
+        self.disk.free_bytes(&self.dir)
+    }
+
     /// Does not wait for the device: for `memory` durability, whose replicas never come back from
     /// their files after a power loss.
     pub fn without_sync(mut self) -> Self {
