@@ -70,7 +70,7 @@ pub struct RecoverOrder {
 #[serde(deny_unknown_fields)]
 pub struct ShardOrder {
     pub shard: u64,
-    /// Restart a shard that waits for an operator empty, instead of recovering data.
+    /// Let a shard that waits for an operator serve without its lost keys, instead of recovering them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub empty: bool,
     /// The replica whose data it gets; if none is named, the one that was set aside last.

@@ -59,10 +59,18 @@ fn check(
     let lost = table.lost_with(gone);
     if !lost.is_empty() && !accept_data_loss {
         let nodes = gone.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ");
+        let advice = match table.closes_lost_shards() {
+            true => {
+                "They then serve no client until `raftcache shard recover` has brought back the keys that survived"
+            }
+            false => {
+                "Stop the applications first: `raftcache shard recover` brings back only the keys that they have \
+                      not written by then"
+            }
+        };
         let problem = format!(
             "{} would have no majority without nodes {nodes} and start again empty; \
-             --accept-data-loss (accept_data_loss in the API) allows it. Stop the applications first: \
-             `raftcache shard recover` brings back only the keys that they have not written by then",
+             --accept-data-loss (accept_data_loss in the API) allows it. {advice}",
             names(&lost)
         );
         return Err(refused("gone", problem));

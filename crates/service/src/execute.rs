@@ -510,7 +510,7 @@ impl<G: LocalGroup> Inner<G> {
             &mut request.operation,
         );
         let Options { limits, cache, .. } = &self.dispatcher.options;
-        self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
+        self.execute_with(request, (limits, cache), self.hot_keys.hot_set(), false)
     }
 
     /// Executes a request under these limits and defaults, and mitigates these hot keys.
@@ -520,6 +520,7 @@ impl<G: LocalGroup> Inner<G> {
         mut request: Request,
         (limits, cache): (&Limits, &CacheSettings),
         hot: Option<Arc<HotSet>>,
+        reaches_closed: bool,
     ) -> Result<Response, Error> {
         let (_permit, bytes) = self.admit(&request)?;
         let dispatcher = &self.dispatcher;
@@ -544,7 +545,7 @@ impl<G: LocalGroup> Inner<G> {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
         let (mut operation, caller) =
-            split_request(request, bytes, level, &dispatcher.options.limits);
+            split_request(request, bytes, level, &dispatcher.options.limits, reaches_closed);
         let sampled = self.hot_keys.sampler.observe(&operation, caller.span);
         compress(cache, || dispatcher.router.table().level, &mut operation);
         let result = match operation {

@@ -29,7 +29,7 @@ pub struct RecoverArgs {
     /// Nodes whose data directories are permanently lost
     #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]
     gone: Vec<u64>,
-    /// Proceed even if shards have no majority without these nodes; those shards restart empty
+    /// Proceed even if shards have no majority without these nodes; those shards restart empty. In a store they then wait for `shard recover`
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]

@@ -56,7 +56,7 @@ pub struct RecoverArgs {
     /// The node that set a replica of the shard aside
     #[arg(long, value_name = "ID", required_unless_present = "empty", conflicts_with = "empty")]
     from: Option<u64>,
-    /// Restart a waiting shard empty (see `cluster.on_majority_loss`)
+    /// Let a waiting or closed shard serve without its lost keys (see `cluster.on_majority_loss`)
     #[arg(long)]
     empty: bool,
     /// Recover even if the cluster must evict keys to make room

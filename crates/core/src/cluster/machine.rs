@@ -1,6 +1,7 @@
 //! The controller's state machine: nodes, settings, and the routing table it publishes. Pure.
 
 mod claims;
+mod closed_shards;
 mod controller_replicas;
 mod follow_orders;
 mod layout_changes;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::alarms::{AckAlarms, RaiseAlarm};
+pub use self::closed_shards::RecoveryStep;
 pub use self::follow_orders::{FollowCommand, RoleReport};
 pub use self::leaders::{LeaderShift, TransferLeader};
 pub use self::levels::{ReportLevel, SetClusterLevel};

@@ -13,6 +13,8 @@
 //!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
 //!             | (0 | 0 | 'S' | the state of backups, postcard), unless it is the default
 //!             | (0 | 0 | 'L' | the layout of the slots, postcard), unless it is the default
+//!             | (0 | 0 | 'P' | the delivery of pops, postcard), unless it is the default
+//!             | (0 | 0 | 'C' | the closed shards, postcard), if there are any
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
@@ -43,6 +45,7 @@ const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
 const BACKUPS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'S'];
 const LAYOUT_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'L'];
 const POP_DELIVERY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'P'];
+const CLOSED_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'C'];
 
 /// The cluster's settings; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -193,6 +196,7 @@ fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a
         level.has_pop_confirmations(),
         rest,
     )?;
+    rest = decode_field(CLOSED_TAG, &mut table.closed, level.has_closed_shards(), rest)?;
     decode_settings(table, rest)
 }
 
@@ -214,6 +218,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_field(BACKUPS_TAG, &table.backups, &mut out);
         encode_field(LAYOUT_TAG, &table.layout, &mut out);
         encode_field(POP_DELIVERY_TAG, &table.pop_delivery, &mut out);
+        encode_field(CLOSED_TAG, &table.closed, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());

@@ -90,7 +90,9 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
             wire::put_varint(out, node.0);
             out.put_u8(u8::from(*lost));
         }
-        Reason::NoLeader { group } => wire::put_varint(out, group.0.into()),
+        Reason::NoLeader { group } | Reason::ShardClosed { group } => {
+            wire::put_varint(out, group.0.into())
+        }
         Reason::NoQuorum { group, silent_ms } => {
             wire::put_varint(out, group.0.into());
             wire::put_varint(out, *silent_ms);
@@ -188,6 +190,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
         ReasonTag::CrossShard => Reason::CrossShard { shards: number()? },
         ReasonTag::WrongKind => Reason::WrongKind,
         ReasonTag::OutdatedToken => Reason::OutdatedToken,
+        ReasonTag::ShardClosed => Reason::ShardClosed { group: get_group(input)? },
         ReasonTag::NoQuorum => {
             let group = get_group(input)?;
             Reason::NoQuorum { group, silent_ms: wire::get_varint(input, WHAT)? }

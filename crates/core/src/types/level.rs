@@ -280,6 +280,8 @@ rules! {
     REDIS_8_OPTIONS, has_redis_8_options;
     /// A `BITOP` with an empty result removes its destination, also if that is a collection.
     EMPTY_BIT_RESULTS, has_empty_bit_results;
+    /// With `on_majority_loss = "wait"`, a shard that restarts empty serves no client until its keys are back.
+    CLOSED_SHARDS, has_closed_shards;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -398,6 +400,7 @@ mod tests {
         (5, Level::has_cuts),
         (5, Level::has_redis_8_options),
         (5, Level::has_empty_bit_results),
+        (5, Level::has_closed_shards),
     ];
 
     #[test]

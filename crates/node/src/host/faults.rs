@@ -58,13 +58,12 @@ impl Host {
         ];
         let found = texts.into_iter().filter_map(|(kind, text)| Some(Fault::new(kind, text?)));
         let relayed = self.relay.warnings().into_iter();
-        let waiting =
-            table.shards.iter().filter(|(id, it)| it.waits && !table.is_empty_shard(**id));
+        let waiting = table.active_shards().filter(|shard| table.awaits_recovery(*shard));
         found
             .chain(self.stall_fault())
             .chain(self.slow_alarm())
             .chain(relayed.map(|text| Fault::new(FaultKind::LinkBroken, text)))
-            .chain(waiting.map(|(shard, _)| Fault::majority_lost(*shard)))
+            .chain(waiting.map(Fault::majority_lost))
             .collect()
     }
 

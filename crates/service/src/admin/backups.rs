@@ -30,6 +30,7 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     async fn snapshot_all(&self, deadline: Instant) -> Result<(u64, Cut), Error> {
+        self.dispatcher.router.table().check_all_open()?;
         let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
         begin_backup(&*peers, self.dispatcher.node, deadline).await
     }
@@ -78,6 +79,7 @@ impl<G: LocalGroup> Inner<G> {
             let problem = format!("there is no shard {}", shard.0);
             return Err(Reason::InvalidArgument { field: "shard", problem }.into());
         }
+        table.check_open(shard)?;
         let Some(local) = router.registry().get(group) else {
             return Err(Reason::NotLeader { group, leader: router.leader(group) }.into());
         };

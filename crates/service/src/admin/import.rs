@@ -379,6 +379,7 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// Executes an operation without the node's default TTL, and under no limits but those of the log's format.
+    /// It reaches a closed shard.
     pub(crate) async fn execute_unchanged(
         &self,
         operation: Operation,
@@ -399,6 +400,6 @@ impl<G: LocalGroup> Inner<G> {
             trace: 0,
             budget,
         };
-        self.execute_with(request, (&limits, &cache), None).await
+        self.execute_with(request, (&limits, &cache), None, true).await
     }
 }

@@ -140,7 +140,8 @@ impl<G: LocalGroup> Inner<G> {
             trace: 0,
             budget: Default::default(),
         };
-        let Response::Multi(answers) = self.execute_with(request, (&limits, &cache), None).await?
+        let Response::Multi(answers) =
+            self.execute_with(request, (&limits, &cache), None, false).await?
         else {
             return Err(ShardAnswer::mismatch());
         };

@@ -1,14 +1,14 @@
 //! Restores the keys of a shard that lost its majority from a replica that was set aside.
 //!
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
-//! loss are kept.
+//! loss are kept. A shard that has waited for the operator is closed to clients until the last portion is written.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_admin_model::{ImportCheck, ImportNeeds, ShardRecovery, ShardUsage, capacity_error};
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::{Order, RecoveryStep};
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::text::units::time::millis;
@@ -55,17 +55,29 @@ impl<G: LocalGroup> Inner<G> {
             Some(_) => self.dispatcher.router.table(),
         };
         let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no shard"))?;
-        if placement.waits {
-            table = self.control.order(Order::RestartShard(shard), deadline).await?;
+        if placement.waits && next > 0 {
+            // The earlier portions are gone.
+            return Err(refused("a majority was lost again during the recovery of shard"));
+        } else if placement.waits {
+            let restart = match table.level.has_closed_shards() {
+                true => Order::Recovery(shard, placement.generation, RecoveryStep::Begin),
+                false => Order::RestartShard(shard),
+            };
+            table = self.control.order(restart, deadline).await?;
         } else if placement.generation <= Generation(1) {
             // Any set-aside replica is older than the shard's current state.
             return Err(refused("there was no loss of majority in shard"));
         }
         let mut survivor = self.control.survivor(shard, replica, deadline).await?;
         // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
-        let lost = table.shards.get(&shard).map(|placement| placement.genesis.slots.clone());
-        let lost = lost.ok_or_else(|| refused("there is no more shard"))?;
-        let recovery = self.write_back(&survivor, (recover, lost), deadline).await;
+        let placement =
+            table.shards.get(&shard).ok_or_else(|| refused("there is no more shard"))?;
+        let lost = placement.genesis.slots.clone();
+        let mut recovery = self.write_back(&survivor, (recover, lost), deadline).await;
+        if table.closed.contains(&shard) && recovery.as_ref().is_ok_and(|it| it.next.is_none()) {
+            let end = Order::Recovery(shard, placement.generation, RecoveryStep::End);
+            recovery = self.control.order(end, deadline).await.and(recovery);
+        }
         if !recovery.as_ref().is_ok_and(|recovery| recovery.next.is_some()) {
             survivor.state = None;
             survivor.permit.free().await;

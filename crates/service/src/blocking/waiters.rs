@@ -230,6 +230,7 @@ impl Waiters {
         deadline: Instant,
     ) -> Result<(NodeId, Vec<KeyReadiness>), Error> {
         let group = GroupId::of_shard(shard);
+        self.shards.routing_table().check_open(shard)?;
         let mut node = match self.shards.seek_leader(shard, failures) {
             Target::Local => self.node,
             Target::Remote(node) => node,

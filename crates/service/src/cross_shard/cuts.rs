@@ -27,9 +27,11 @@ impl Coordinator {
     /// Beside the batches of another node, an attempt is more likely to fail.
     ///
     /// # Errors
-    /// `ReadFailed` with the obstacle. `LevelTooLow` below level 5.
+    /// `ReadFailed` with the obstacle. `LevelTooLow` below level 5. `ShardClosed`.
     pub(crate) async fn cut(&self, turn_until: Instant) -> Result<Cut, Error> {
-        self.leaders.table().level.allows(Level::CUTS)?;
+        let table = self.leaders.table();
+        table.level.allows(Level::CUTS)?;
+        table.check_all_open()?;
         let step_ms = self.cut_step_ms.load(Ordering::Relaxed).clamp(STEP_MS_MIN, STEP_MS_MAX);
         let attempt = BackupAttempt::new(&*self.leaders, step_ms);
         let cut = async {

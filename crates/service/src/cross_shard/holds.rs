@@ -131,6 +131,7 @@ impl BatchHolds {
     }
 
     async fn hold_one(&self, shard: ShardId, growth: u64) -> Result<Option<LocalOverlay>, Error> {
+        self.table.check_open(shard)?;
         self.check(shard)?;
         let deadline = self.timeout();
         let held = self.request(shard, growth, deadline).await.inspect_err(|_| {

@@ -326,8 +326,9 @@ impl<G: LocalGroup> Dispatcher<G> {
     async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
         // An older build cannot decode the command.
         self.router.table().level.allows(Level::PUT_BACKS)?;
-        let mut request =
-            ShardRequest::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
+        // In a closed shard it would create the key, which the recovery then skips.
+        let caller = Caller { reaches_closed: false, ..Caller::internal(deadline) };
+        let mut request = ShardRequest::new(Command::PutBack(Box::new(command)), caller)?;
         // INV-6: all runs share one request id, as the retries of a caller do.
         let (issued, mut unknown_since) = (self.ids.take()?, None::<Instant>);
         loop {

@@ -231,6 +231,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         target: Target,
     ) -> StepResult {
         let local = match (target, &at.local) {
+            _ if at.is_closed && !retry.request.caller.reaches_closed => {
+                return Err(Error::closed(at.group));
+            }
             (Target::Local, Some(local)) => local,
             // Boxed: an operation that is served here would carry its size.
             (Target::Remote(node), _) => return Box::pin(self.forward(retry, at, node)).await,

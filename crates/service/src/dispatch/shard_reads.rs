@@ -123,6 +123,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         let group = GroupId::of_shard(shard);
         let local = self.router.registry().get(group);
         let server = match &local {
+            // `run` refuses the first read.
+            _ if self.router.is_closed(shard) => None,
             Some(_) if consistency.any_replica() => Some(self.node),
             None if consistency.any_replica() => self.any_remote_replica(shard),
             Some(local) => local.leader(),

@@ -23,9 +23,11 @@ pub(crate) fn split_request(
     bytes: usize,
     level: Level,
     limits: &Limits,
+    reaches_closed: bool,
 ) -> (Operation, Caller) {
     let Request { operation, request_id, deadline, extension_s, span, trace, budget, .. } = request;
-    let mut caller = Caller { request_id, part: 0, deadline, extension_s, span, trace, budget };
+    let mut caller =
+        Caller { request_id, part: 0, deadline, extension_s, span, trace, budget, reaches_closed };
     let seconds = allowance_s(&operation, bytes, limits);
     if seconds > 0 && level.has_deadline_extensions() {
         caller.extend_by(seconds);
@@ -89,7 +91,7 @@ mod tests {
     async fn only_a_default_deadline_grows_with_size() {
         let seconds = |extension_s, bytes, level| {
             let request = Request { extension_s, ..set("a", 5_000) };
-            let (_, caller) = split_request(request, bytes, level, &Limits::default());
+            let (_, caller) = split_request(request, bytes, level, &Limits::default(), false);
             (caller.deadline - now()).as_secs()
         };
         assert_eq!(seconds(55, 1 << 20, Level::THREE), 5);

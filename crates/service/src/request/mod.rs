@@ -52,13 +52,24 @@ pub(crate) struct Caller {
     pub(crate) trace: u128,
     /// The budget that the answer is charged to.
     pub(crate) budget: ReplyBudget,
+    /// Imports and the node's own commands reach a shard that is closed to clients.
+    pub(crate) reaches_closed: bool,
 }
 
 impl Caller {
     /// The context of the node's own operations.
     pub(crate) fn internal(deadline: Instant) -> Self {
         let (budget, span) = (ReplyBudget::default(), ShardSpan::Needed);
-        Caller { request_id: None, part: 0, deadline, extension_s: 0, span, trace: 0, budget }
+        Caller {
+            request_id: None,
+            part: 0,
+            deadline,
+            extension_s: 0,
+            span,
+            trace: 0,
+            budget,
+            reaches_closed: true,
+        }
     }
 
     /// The resource for which this caller waits, instead of getting `error`.

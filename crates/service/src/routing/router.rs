@@ -53,6 +53,8 @@ pub(crate) struct Located<G> {
     pub(crate) local: Option<G>,
     /// The leader that this replica knows.
     pub(crate) leader: Option<NodeId>,
+    /// The shard serves no client until its recovery ends.
+    pub(crate) is_closed: bool,
     /// The baseline for `Router::changed`.
     pub(crate) seen: RoutingVersion,
 }
@@ -129,15 +131,19 @@ impl<G: LocalGroup> Router<G> {
         self.table.borrow().epoch
     }
 
+    pub(crate) fn is_closed(&self, shard: ShardId) -> bool {
+        self.table.borrow().closed.contains(&shard)
+    }
+
     /// Finds the group that serves a slot or a shard. If there is none yet, returns the baseline for `changed`.
     pub(crate) fn locate(&self, route: Route) -> Result<Located<G>, RoutingVersion> {
-        let (owner, epoch) = {
+        let (owner, is_closed, epoch) = {
             let table = self.table.borrow();
             let owner = match route {
                 Route::Slot(slot) => table.owner(slot),
                 Route::Shard(shard) => table.shards.contains_key(&shard).then_some(shard),
             };
-            (owner, table.epoch)
+            (owner, owner.is_some_and(|shard| table.closed.contains(&shard)), table.epoch)
         };
         let Some(shard) = owner else {
             return Err(RoutingVersion { epoch, registry: self.registry.change() });
@@ -145,7 +151,14 @@ impl<G: LocalGroup> Router<G> {
         let group = GroupId::of_shard(shard);
         let (local, registry) = self.registry.get_with_change(group);
         let leader = local.as_ref().and_then(LocalGroup::leader);
-        Ok(Located { shard, group, local, leader, seen: RoutingVersion { epoch, registry } })
+        Ok(Located {
+            shard,
+            group,
+            local,
+            leader,
+            is_closed,
+            seen: RoutingVersion { epoch, registry },
+        })
     }
 
     /// The current baseline for `changed`.

@@ -76,7 +76,7 @@ impl RoutingTable {
                     && self.migrations.is_empty()
                     && self.is_sized_by_nodes()
                     && self.has_colocated_shards()
-                    && self.shards.values().all(|of| !of.waits)
+                    && !self.has_shard_to_recover()
             }
             LayoutChange::Spread(_) => self.layout.home.is_some(),
             LayoutChange::Merge => self.gathered_in().is_some(),
@@ -131,7 +131,7 @@ impl RoutingTable {
 
     /// A shard that waits for an operator takes no slots, so the spread would not end.
     pub(super) fn moves_wait_for_slots(&self) -> bool {
-        self.layout.is_spreading && self.shards.values().all(|of| !of.waits)
+        self.layout.is_spreading && !self.has_shard_to_recover()
     }
 
     /// Spreads the slots if a command has ended a condition of gathering.

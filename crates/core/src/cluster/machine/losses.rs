@@ -74,24 +74,26 @@ impl ClusterMachine {
         }
     }
 
-    /// Like `mark_lost`, for replicas that an operator gave up: no shard waits for a second decision.
+    /// Like `mark_lost`, for replicas that an operator gave up: no shard waits for a second decision to restart.
     pub(super) fn abandon_replicas(&mut self, replicas: &[ReplicaId]) {
         for shard in self.without_majority(replicas) {
+            self.state.table.close_if_recoverable(shard);
             self.restart_empty(shard);
         }
     }
 
-    /// An operator restarts a waiting shard. It starts empty, and may then get back the data of a surviving replica.
+    /// An operator lets a shard serve without its keys. One that waits starts empty, and a closed one opens as it is.
     pub(super) fn restart_shard(&mut self, shard: ShardId) -> Option<ClusterReply> {
         let invalid = |what: &str| {
             Some(ClusterReply::Invalid { problem: format!("shard: {what} {}", shard.0) })
         };
+        let was_closed = self.state.table.closed.remove(&shard);
         match self.state.table.shards.get(&shard) {
             None => return invalid("there is no shard"),
-            Some(placement) if !placement.waits => return invalid("nobody has to decide about"),
-            Some(_) => {}
+            Some(placement) if placement.waits => self.restart_empty(shard),
+            Some(_) if was_closed => {}
+            Some(_) => return invalid("nobody has to decide about"),
         }
-        self.restart_empty(shard);
         None
     }
 
@@ -129,7 +131,7 @@ impl ClusterMachine {
     }
 
     /// Restarts the shard empty, with new replica ids. Replicas of unreachable nodes are placed on other nodes.
-    fn restart_empty(&mut self, shard: ShardId) {
+    pub(super) fn restart_empty(&mut self, shard: ShardId) {
         reached(Probe::NewGeneration);
         self.abort_all_of(shard);
         let table = &self.state.table;

@@ -253,7 +253,7 @@ impl ClusterMachine {
         if !table.may_migrate() {
             return invalid("migrations: others have to be decided first".to_owned());
         }
-        let serves = |shard| table.shards.get(&shard).is_some_and(|placement| !placement.waits);
+        let serves = |shard| table.shards.contains_key(&shard) && !table.awaits_recovery(shard);
         if !serves(from) || !serves(to) {
             return invalid("shard: it waits for an operator".to_owned());
         }
@@ -359,6 +359,7 @@ impl ClusterMachine {
         let over: Vec<ShardId> = table.shards.iter().filter_map(is_over).collect();
         for shard in over {
             let Some(placement) = table.shards.remove(&shard) else { continue };
+            table.closed.remove(&shard);
             for placed in placement.all() {
                 table.lost.remove(&placed.replica);
                 // The replica's data is not needed: all of its keys have migrated.
@@ -389,12 +390,15 @@ impl RoutingTable {
     /// The slots that a shard should migrate next, and their target. Skips a target that waits for an operator, or has
     /// not yet discarded an aborted migration.
     pub fn next_slots(&self, from: ShardId) -> Option<(ShardId, SlotSet)> {
+        if self.closed.contains(&from) {
+            return None;
+        }
         let moving = |slot| self.migrations.values().any(|known| known.slots.contains(slot));
         let clears = |to: ShardId| {
             let mut all = self.migrations.values();
             all.any(|known| known.to == to && known.phase == Phase::Aborted && !known.target_ended)
         };
-        let takes = |to| !self.shards.get(&to).is_none_or(|shard| shard.waits) && !clears(to);
+        let takes = |to| self.shards.contains_key(&to) && !self.awaits_recovery(to) && !clears(to);
         let mut next: Option<(ShardId, SlotSet)> = None;
         for ((owner, to), slot) in self.slots.iter().zip(&self.target).zip((0..).map(Slot)) {
             if *owner != from || to == owner || moving(slot) {

@@ -1,6 +1,6 @@
 //! An operator's orders, and the commands that carry them out.
 
-use super::{ChangeNode, ChangeShards, ClusterCommand, Reconfigure, TransferLeader};
+use super::{ChangeNode, ChangeShards, ClusterCommand, Reconfigure, RecoveryStep, TransferLeader};
 use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::eviction_config::EvictionChange;
 use crate::cluster::hot_key_config::HotKeyConfig;
@@ -8,7 +8,7 @@ use crate::cluster::keyspace_events::KeyspaceEvents;
 use crate::cluster::pop_delivery::PopDelivery;
 use crate::cluster::slot_layout::LayoutChange;
 use crate::cluster::table::RoutingTable;
-use crate::types::ShardId;
+use crate::types::{Generation, ShardId};
 
 /// An operator's request to a formed cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,8 +19,10 @@ pub enum Order {
     TransferLeader(TransferLeader),
     /// Spread leaders over the nodes.
     SpreadLeaders,
-    /// Restart, empty, a shard that lost its majority and waits.
+    /// Let a shard that lost its majority serve without its keys.
     RestartShard(ShardId),
+    /// Begin or end the recovery of this generation of a shard. The caller has checked for level 5.
+    Recovery(ShardId, Generation, RecoveryStep),
     /// Change the shards, with counts given as totals.
     ChangeShards(ChangeShards),
     /// Add this many shards to the current number.
@@ -61,6 +63,9 @@ impl Order {
             Order::TransferLeader(transfer) => ClusterCommand::TransferLeader(transfer),
             Order::SpreadLeaders => ClusterCommand::SpreadLeaders,
             Order::RestartShard(shard) => ClusterCommand::RestartShard(shard),
+            Order::Recovery(shard, generation, step) => {
+                ClusterCommand::Reconfigure(Reconfigure::Recovery { shard, generation, step })
+            }
             Order::ChangeShards(change) => ClusterCommand::ChangeShards(change),
             Order::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
             Order::Backup(command) => ClusterCommand::Reconfigure(Reconfigure::Backup(command)),

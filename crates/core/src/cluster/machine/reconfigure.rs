@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterMachine, ClusterReply, DecideMigration, LeaderShift};
+use super::{ClusterMachine, ClusterReply, DecideMigration, LeaderShift, RecoveryStep};
 use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::capacity::memory_shortage;
 use crate::cluster::eviction_config::{
@@ -76,6 +76,12 @@ pub enum Reconfigure {
         bytes: SourceBytes,
     },
     PopDelivery(PopDelivery),
+    /// Applies only to this generation, so a late repeat does not concern a later loss.
+    Recovery {
+        shard: ShardId,
+        generation: Generation,
+        step: RecoveryStep,
+    },
 }
 
 impl Reconfigure {
@@ -92,6 +98,7 @@ impl Reconfigure {
             Reconfigure::Layout { .. } => Level::SLOT_GATHERING,
             Reconfigure::CommitSlots { .. } => Level::BUDGET_SHARES,
             Reconfigure::PopDelivery(_) => Level::POP_CONFIRMATIONS,
+            Reconfigure::Recovery { .. } => Level::CLOSED_SHARDS,
             _ => Level::TWO,
         }
     }
@@ -139,6 +146,10 @@ impl ClusterMachine {
             Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),
             Reconfigure::GatherLeader { shard, from, to } => {
                 return self.gather_leader(shard, from, to);
+            }
+            Reconfigure::Recovery { shard, generation, step } => {
+                self.step_recovery(shard, generation, step);
+                Ok(())
             }
             Reconfigure::PopDelivery(delivery) => {
                 table.pop_delivery = delivery;

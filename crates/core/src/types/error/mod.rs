@@ -6,6 +6,7 @@
 //! reply.
 
 pub(super) mod error_text;
+mod methods;
 pub(super) mod resource;
 
 use std::time::Duration;
@@ -524,6 +525,16 @@ reasons! {
         redis: Prefix("READONLY"),
     }
 
+    /// The shard lost its majority, and serves no client until its keys are back. [Recover it](docs/operate/recover.md#recover-a-shard).
+    #[error("{group} lost its majority, and is closed until raftcache shard recover has ended")]
+    ShardClosed {
+        group: GroupId = GroupId(4),
+    } => {
+        tag: 51, name: "shard_closed", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The shard is closed for its recovery",
+        redis: Prefix("CLUSTERDOWN"),
+    }
+
     /// The node has a bug. Its log has the details. Please report it.
     #[error("internal: {detail}")]
     Internal {
@@ -537,65 +548,6 @@ reasons! {
 
 fn age(age_ms: u64) -> String {
     if age_ms == u64::MAX { "not known how".to_owned() } else { format!("{age_ms} ms") }
-}
-
-impl Reason {
-    /// Whether the operation may have been applied.
-    pub fn outcome(&self) -> Outcome {
-        self.info().outcome
-    }
-
-    /// Whether a retry, here or at the hinted node, can succeed without the caller changing anything. An `Unknown`
-    /// outcome is retryable only under the same request id.
-    pub fn retryable(&self) -> bool {
-        self.info().retryable
-    }
-
-    /// Short stable name for metrics, logs and the machine-readable detail.
-    pub fn name(&self) -> &'static str {
-        self.info().name
-    }
-}
-
-impl From<Reason> for Error {
-    fn from(reason: Reason) -> Self {
-        Error { reason, retry_after: None, exceeded: None }
-    }
-}
-
-impl Error {
-    /// A limit of this node was reached; `what` names it.
-    pub fn exhausted(what: Resource, limit: usize) -> Self {
-        let limit = limit as u64;
-        Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER)
-    }
-
-    /// The error of a script that the node could not run to its end.
-    pub fn script_fault(detail: String) -> Self {
-        Reason::ScriptStopped { cause: StopCause::Fault, detail }.into()
-    }
-
-    /// Records the setting that refused the request.
-    pub fn exceeding(mut self, setting: impl Into<LimitSetting>) -> Self {
-        self.exceeded = Some(setting.into());
-        self
-    }
-
-    /// Adds a retry hint.
-    pub fn retry_after(mut self, after: Duration) -> Self {
-        self.retry_after = Some(after);
-        self
-    }
-
-    /// Whether the operation may have been applied.
-    pub fn outcome(&self) -> Outcome {
-        self.reason.outcome()
-    }
-
-    /// See `Reason::retryable`.
-    pub fn retryable(&self) -> bool {
-        self.reason.retryable()
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,170 @@
+//! Keeps clients from a shard between its empty restart and the return of its keys.
+//!
+//! `shard recover` writes back only absent keys, so one early push would cost a queue its old jobs, and an early read
+//! would miss a key that survived. The group of a closed shard runs as usual, and takes the controller's commands and
+//! imports. The node of a client refuses its requests: it learns of the closure with the table of the new generation.
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterMachine;
+use crate::cluster::table::{OnMajorityLoss, RoutingTable};
+use crate::types::{Error, Generation, GroupId, ShardId};
+
+/// Encoded by postcard: append only.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RecoveryStep {
+    /// Restarts a waiting shard empty, and closes it.
+    Begin,
+    /// The keys are back, so the shard opens.
+    End,
+}
+
+impl ClusterMachine {
+    pub(super) fn step_recovery(&mut self, shard: ShardId, of: Generation, step: RecoveryStep) {
+        let table = &mut self.state.table;
+        let placement = table.shards.get(&shard).filter(|placement| placement.generation == of);
+        match (step, placement.map(|placement| placement.waits)) {
+            (RecoveryStep::Begin, Some(true)) => {
+                table.close_if_recoverable(shard);
+                self.restart_empty(shard);
+            }
+            (RecoveryStep::End, Some(false)) => _ = table.closed.remove(&shard),
+            // A repeat, or the shard has lost its majority again.
+            _ => {}
+        }
+    }
+}
+
+impl RoutingTable {
+    /// Whether a shard that restarts empty is closed, if one of its replicas survives.
+    pub fn closes_lost_shards(&self) -> bool {
+        self.level.has_closed_shards() && self.formed.on_majority_loss == OnMajorityLoss::Wait
+    }
+
+    /// Precedes the empty restart of a shard.
+    pub(super) fn close_if_recoverable(&mut self, shard: ShardId) {
+        if self.closes_lost_shards()
+            && self.slots.contains(&shard)
+            && self.shards[&shard].all().any(|placed| !self.lost.contains(&placed.replica))
+        {
+            self.closed.insert(shard);
+        }
+    }
+
+    /// Whether the shard serves no client until an operator runs `shard recover`. No slot moves from it or to it.
+    pub fn awaits_recovery(&self, shard: ShardId) -> bool {
+        self.closed.contains(&shard) || self.shards.get(&shard).is_some_and(|of| of.waits)
+    }
+
+    pub(super) fn has_shard_to_recover(&self) -> bool {
+        self.shards.keys().any(|shard| self.awaits_recovery(*shard))
+    }
+
+    /// Refuses a closed shard.
+    ///
+    /// # Errors
+    /// `ShardClosed`.
+    pub fn check_open(&self, shard: ShardId) -> Result<(), Error> {
+        if self.closed.contains(&shard) {
+            Err(Error::closed(GroupId::of_shard(shard)))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Refuses what needs the keys of all shards, while one is closed.
+    ///
+    /// # Errors
+    /// `ShardClosed`.
+    pub fn check_all_open(&self) -> Result<(), Error> {
+        self.closed.first().map_or(Ok(()), |shard| self.check_open(*shard))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::moves::change;
+    use super::super::tests::{Cluster, placed_on, report};
+    use super::super::{ChangeShards, ClusterCommand, NodeChange, Order, Recover};
+    use super::*;
+    use crate::cluster::table_record;
+    use crate::types::{Level, NodeId};
+
+    fn formed(on_loss: OnMajorityLoss, level: Level) -> Cluster {
+        let mut cluster = Cluster::formed_for(3, 2, on_loss);
+        cluster.machine.state.table.level = level;
+        cluster.machine.state.table.shards.values_mut().for_each(|of| of.level = level);
+        cluster
+    }
+
+    fn lose(cluster: &mut Cluster, nodes: &[u64]) {
+        let table = cluster.machine.table();
+        let replicas = nodes.iter().flat_map(|node| placed_on(&table, *node));
+        cluster.done(report(1, 1, &Vec::from_iter(replicas)));
+    }
+
+    fn step(cluster: &mut Cluster, generation: u32, step: RecoveryStep) {
+        let order = Order::Recovery(ShardId(0), Generation(generation), step);
+        cluster.done(order.command(&cluster.machine.table()));
+    }
+
+    fn closed(cluster: &Cluster) -> Vec<u16> {
+        cluster.machine.table().closed.iter().map(|shard| shard.0).collect()
+    }
+
+    #[test]
+    fn a_recovery_opens_only_the_generation_that_it_filled() {
+        let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
+        lose(&mut cluster, &[1, 2]);
+        for _ in 0..2 {
+            step(&mut cluster, 1, RecoveryStep::Begin);
+            assert_eq!(cluster.machine.table().shards[&ShardId(0)].generation, Generation(2));
+            assert_eq!(closed(&cluster), [0]);
+        }
+        let table = RoutingTable::clone(&cluster.machine.table());
+        let encoded = table_record::encode(&table, Some(&table));
+        assert_eq!(table_record::decode(&encoded, "table", |table| Some(table)), Ok(table));
+        lose(&mut cluster, &[1, 2]);
+        step(&mut cluster, 2, RecoveryStep::End);
+        step(&mut cluster, 2, RecoveryStep::Begin);
+        step(&mut cluster, 2, RecoveryStep::End);
+        assert_eq!(closed(&cluster), [0]);
+        step(&mut cluster, 3, RecoveryStep::End);
+        assert_eq!(closed(&cluster), [0; 0]);
+    }
+
+    #[test]
+    fn no_slot_leaves_a_closed_shard_until_an_operator_gives_up_its_keys() {
+        let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
+        cluster.done(ClusterCommand::ChangeShards(ChangeShards::Remove(ShardId(0))));
+        lose(&mut cluster, &[1, 2]);
+        step(&mut cluster, 1, RecoveryStep::Begin);
+        cluster.done(ClusterCommand::RestartShard(ShardId(1)));
+        assert_eq!(cluster.machine.table().next_slots(ShardId(0)), None);
+        cluster.done(ClusterCommand::RestartShard(ShardId(0)));
+        let table = cluster.machine.table();
+        assert_eq!(table.shards[&ShardId(0)].generation, Generation(2), "it opens as it is");
+        assert!(table.closed.is_empty() && table.next_slots(ShardId(0)).is_some());
+    }
+
+    #[test]
+    fn lost_disks_close_a_shard_only_if_it_waits_for_keys_that_survived() {
+        use OnMajorityLoss::{Empty, Wait};
+        for (on_loss, level, expected) in
+            [(Wait, Level::MAX, &[0, 1][..]), (Wait, Level::FOUR, &[]), (Empty, Level::MAX, &[])]
+        {
+            let table = formed(on_loss, level).machine.table();
+            let table = RoutingTable { level, ..table.recovered(NodeId(1), 0) };
+            let recover = Recover { table, seed: 1, gone: [2, 3].map(NodeId).into() };
+            let mut forced = Cluster::default();
+            forced.done(ClusterCommand::Recover(Box::new(recover)));
+            assert_eq!(closed(&forced), expected, "{on_loss:?} at {level}");
+        }
+        for (lost, expected) in [(&[2, 3][..], &[0, 1][..]), (&[1, 2], &[])] {
+            let mut cluster = formed(Wait, Level::MAX);
+            lose(&mut cluster, lost);
+            cluster.done(change(3, NodeChange::Replace { store_id: 33, accept_data_loss: true }));
+            assert_eq!(closed(&cluster), expected, "without {lost:?} and 3");
+        }
+    }
+}

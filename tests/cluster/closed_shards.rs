@@ -1,0 +1,124 @@
+//! A store that has lost most of its disks, while its applications keep running.
+
+use std::collections::BTreeSet;
+
+use raftcache_client::pb::BackupBeginRequest;
+use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+use redis::aio::MultiplexedConnection;
+use tokio::task::JoinHandle;
+
+use crate::half_a_turn;
+use crate::orders::{ask, raftcache};
+
+const SHARDS: u16 = 2;
+const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+async fn connect(cluster: &ProcessCluster, at: usize) -> MultiplexedConnection {
+    let client = redis::Client::open(format!("redis://{}", cluster.members[at].resp)).unwrap();
+    let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+    client.get_multiplexed_async_connection_with_config(&config).await.unwrap()
+}
+
+async fn call(redis: &mut MultiplexedConnection, line: &str) -> redis::RedisResult<redis::Value> {
+    let (name, args) = line.split_once(' ').unwrap_or((line, ""));
+    redis::cmd(name).arg(Vec::from_iter(args.split_whitespace())).query_async(redis).await
+}
+
+/// The first reply that is no error.
+async fn retried(cluster: &ProcessCluster, at: usize, line: String) -> JoinHandle<redis::Value> {
+    let mut redis = connect(cluster, at).await;
+    tokio::spawn(until("the shard opens", FORMS, async move || call(&mut redis, &line).await.ok()))
+}
+
+/// Node 1 survives with an old job in each queue, and the other nodes have new directories.
+async fn store_without_two_disks() -> ProcessCluster {
+    let flags = &["--set", "cluster.on_majority_loss=wait"];
+    let shape = Shape { shards: SHARDS, flags, ..Shape::new("wal") };
+    let mut cluster = ProcessCluster::start(shape).await;
+    let mut redis = connect(&cluster, 1).await;
+    for queue in QUEUES.into_iter().chain(["jobs"]) {
+        call(&mut redis, &format!("RPUSH {queue} old")).await.unwrap();
+    }
+    // Acknowledged is what a majority has, and the survivor need not be of it.
+    cluster.converged().await;
+    for at in [1, 2] {
+        cluster.kill(at);
+        std::fs::remove_dir_all(cluster.data_dir(at)).unwrap();
+    }
+    let recover = ["controller", "recover", "--from", "1", "--gone", "2,3", "--accept-data-loss"];
+    raftcache(&cluster, 0, &recover);
+    cluster.launch(1);
+    cluster.launch(2);
+    cluster.all_ready().await;
+    cluster
+}
+
+async fn assert_closed(cluster: &ProcessCluster) {
+    let lines = [
+        "LLEN a",
+        "RPUSH a new",
+        "EXISTS a b c d e f",
+        "MSET a 1 b 1 c 1 d 1 e 1 f 1",
+        "EVAL return(redis.call('LLEN','a')) 0",
+        "DBSIZE",
+        "SCAN 0",
+        "FLUSHALL",
+    ];
+    for at in 0..3 {
+        let mut redis = connect(cluster, at).await;
+        for line in lines {
+            let error = call(&mut redis, line).await.expect_err(line);
+            assert!(error.to_string().contains("is closed until"), "{line} at {at}: {error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_producer_that_keeps_running_costs_no_queue_its_old_jobs() {
+    let _turn = half_a_turn().await;
+    let cluster = store_without_two_disks().await;
+    let mut producers = Vec::new();
+    for (number, queue) in QUEUES.into_iter().enumerate() {
+        producers.push(retried(&cluster, number % 3, format!("RPUSH {queue} new")).await);
+    }
+    let worker = retried(&cluster, 1, "BLPOP jobs 0.01".to_owned()).await;
+    assert_closed(&cluster).await;
+    let admin = AdminServiceClient::connect(format!("http://{}", cluster.members[1].grpc)).await;
+    let refusal = admin.unwrap().backup_begin(BackupBeginRequest {}).await.unwrap_err();
+    assert!(refusal.message().contains("is closed until"), "{refusal}");
+    let status = ask(&cluster, 1, &["status"]);
+    let said = String::from_utf8(status.stdout).unwrap();
+    assert!(said.contains("waits for raftcache shard recover 0"), "{said}");
+    // This node has no survivor.
+    assert!(!ask(&cluster, 1, &["shard", "recover", "0", "--from", "2"]).status.success());
+    assert_closed(&cluster).await;
+    for shard in 0..SHARDS {
+        raftcache(&cluster, 1, &["shard", "recover", &shard.to_string(), "--from", "1"]);
+    }
+    for producer in producers {
+        assert_eq!(producer.await.unwrap(), redis::Value::Int(2), "it follows the old job");
+    }
+    let job: (String, String) = redis::from_redis_value(worker.await.unwrap()).unwrap();
+    assert_eq!(job.1, "old");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_stays_closed_through_a_restart_until_its_keys_are_given_up() {
+    let _turn = half_a_turn().await;
+    let mut cluster = store_without_two_disks().await;
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.launch(at));
+    cluster.all_ready().await;
+    assert_closed(&cluster).await;
+    raftcache(&cluster, 1, &["shard", "recover", "0", "--empty"]);
+    let mut redis = connect(&cluster, 1).await;
+    let mut served = BTreeSet::new();
+    for queue in QUEUES {
+        served.insert(call(&mut redis, &format!("LLEN {queue}")).await.is_ok());
+    }
+    assert_eq!(served.len(), 2, "one shard serves, and the other does not");
+    raftcache(&cluster, 1, &["shard", "recover", "1", "--empty"]);
+    assert_eq!(call(&mut redis, "DBSIZE").await.unwrap(), redis::Value::Int(0));
+}
