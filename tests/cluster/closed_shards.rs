@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use raftcache_base::runtime::task::spawn;
 use raftcache_client::pb::BackupBeginRequest;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
@@ -27,9 +28,14 @@ async fn call(redis: &mut MultiplexedConnection, line: &str) -> redis::RedisResu
 }
 
 /// The first reply that is no error.
-async fn retried(cluster: &ProcessCluster, at: usize, line: String) -> JoinHandle<redis::Value> {
+async fn retried(
+    cluster: &ProcessCluster,
+    at: usize,
+    line: String,
+) -> JoinHandle<Option<redis::Value>> {
     let mut redis = connect(cluster, at).await;
-    tokio::spawn(until("the shard opens", FORMS, async move || call(&mut redis, &line).await.ok()))
+    let attempt = async move || call(&mut redis, &line).await.ok();
+    spawn("client", until("the shard opens", FORMS, attempt))
 }
 
 /// Node 1 survives with an old job in each queue, and the other nodes have new directories.
@@ -98,9 +104,9 @@ async fn a_producer_that_keeps_running_costs_no_queue_its_old_jobs() {
         raftcache(&cluster, 1, &["shard", "recover", &shard.to_string(), "--from", "1"]);
     }
     for producer in producers {
-        assert_eq!(producer.await.unwrap(), redis::Value::Int(2), "it follows the old job");
+        assert_eq!(producer.await.unwrap(), Some(redis::Value::Int(2)), "it follows the old job");
     }
-    let job: (String, String) = redis::from_redis_value(worker.await.unwrap()).unwrap();
+    let job: (String, String) = redis::from_redis_value(worker.await.unwrap().unwrap()).unwrap();
     assert_eq!(job.1, "old");
 }
 

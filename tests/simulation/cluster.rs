@@ -335,6 +335,7 @@ impl Cluster {
                 linearizable_reads: own_reads.unwrap_or(self.plan.reads),
                 sets_reads: own_reads.is_some(),
                 eviction: self.plan.eviction,
+                on_majority_loss: self.plan.on_majority_loss,
                 ..controller::Cluster::default()
             },
             raft: RaftSettings {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use raftcache_base::runtime::random::Random;
-use raftcache_core::cluster::table::LinearizableReads;
+use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::types::{EvictionPolicy, Level};
 use raftcache_raft::settings::RaftSettings;
 
@@ -37,6 +37,7 @@ pub struct Plan {
     pub changes_reads: bool,
     /// The policy that the cluster forms with.
     pub eviction: EvictionPolicy,
+    pub on_majority_loss: OnMajorityLoss,
     pub delay: Range<Duration>,
     pub drop_probability: f64,
     pub reorder: bool,
@@ -106,6 +107,7 @@ impl Plan {
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },
             changes_reads: bug == Bug::None && matches!(seed % 11, 3 | 6 | 9),
             eviction: EvictionPolicy::default(),
+            on_majority_loss: OnMajorityLoss::default(),
             delay: low..high,
             drop_probability: if lossy { 0.01 } else { 0.0 },
             reorder,

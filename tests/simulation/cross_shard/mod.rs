@@ -2,6 +2,7 @@
 //! the faults, no slot stays locked.
 
 mod bulk_steps;
+mod closed_shards;
 mod cuts;
 mod dead_shard;
 mod instants;

@@ -116,9 +116,10 @@ pub struct RoutingTable {
     /// Invariant: the default below level 5.
     #[serde(skip)]
     pub pop_delivery: PopDelivery,
-    /// Shards that serve no client until their recovery ends (`machine::closed_shards`). Invariant: empty below level 5.
+    /// Shards that serve no client until their recovery ends (`machine::closed_shards`), each with the first epoch that
+    /// says so. Invariant: empty below level 5.
     #[serde(skip)]
-    pub closed: BTreeSet<ShardId>,
+    pub closed: BTreeMap<ShardId, RoutingEpoch>,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).
@@ -514,7 +515,7 @@ impl RoutingTable {
         whole(&self.slots)
             && whole(&self.target)
             && self.alarms.is_consistent()
-            && self.layout.home.iter().chain(&self.closed).all(known)
+            && self.layout.home.iter().chain(self.closed.keys()).all(known)
             && owners_of_runs(&self.slots).chain(owners_of_runs(&self.target)).all(known)
             && self.migrations.values().all(|moving| known(&moving.from) && known(&moving.to))
     }

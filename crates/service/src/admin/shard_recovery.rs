@@ -74,7 +74,8 @@ impl<G: LocalGroup> Inner<G> {
             table.shards.get(&shard).ok_or_else(|| refused("there is no more shard"))?;
         let lost = placement.genesis.slots.clone();
         let mut recovery = self.write_back(&survivor, (recover, lost), deadline).await;
-        if table.closed.contains(&shard) && recovery.as_ref().is_ok_and(|it| it.next.is_none()) {
+        if table.closed.contains_key(&shard) && recovery.as_ref().is_ok_and(|it| it.next.is_none())
+        {
             let end = Order::Recovery(shard, placement.generation, RecoveryStep::End);
             recovery = self.control.order(end, deadline).await.and(recovery);
         }

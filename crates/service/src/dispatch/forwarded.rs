@@ -81,6 +81,7 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
             let submitted = submit(dispatcher, group, request.operations, request.epoch, deadline);
             return Box::pin(submitted).await;
         }
+        dispatcher.router.table().check_sender(group, request.epoch)?;
         let limits = (deadline, answer_budget(dispatcher, request.reply_budget_bytes));
         let of_reads = (skips_cold, request.confirmation.as_ref());
         let served = serve(dispatcher, group, request.operations, received, of_reads, limits).await;

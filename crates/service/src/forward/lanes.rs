@@ -62,10 +62,19 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// The routing epoch, and whether every node reads `Request::timing`.
-    pub(super) fn epoch_and_timing(&self) -> (RoutingEpoch, bool) {
+    /// The routing epoch of a frame, and whether every node reads `Request::timing`. A client's operation for a closed
+    /// shard was routed by an older table. Its frame says so, and is refused.
+    pub(super) fn epoch_and_timing(
+        &self,
+        group: GroupId,
+        reaches_closed: impl FnOnce() -> bool,
+    ) -> (RoutingEpoch, bool) {
         let table = self.table.borrow();
-        (table.epoch, table.level.has_forward_timing())
+        let epoch = match table.closed_since(group) {
+            Some(since) if !reaches_closed() => RoutingEpoch(since.0.saturating_sub(1)),
+            _ => table.epoch,
+        };
+        (epoch, table.level.has_forward_timing())
     }
 
     /// The confirmation for a frame of the lane. INV-1: take it after the frame's last read, and for that frame only.
@@ -461,7 +470,8 @@ fn send(
 ) -> BoxFuture<'static, CompletedFrame> {
     let deadline = sent.iter().map(|outgoing| outgoing.deadline).max().unwrap_or_else(now);
     let batch = links.batches.fetch_add(1, Ordering::Relaxed);
-    let (sent_at, (epoch, has_timing)) = (now(), links.epoch_and_timing());
+    let reaches_closed = || sent.iter().all(|outgoing| outgoing.reaches_closed);
+    let (sent_at, (epoch, has_timing)) = (now(), links.epoch_and_timing(lane.0, reaches_closed));
     let count = operation_count(&sent);
     let operations = match lane.1 {
         None => Operations::Writes(Vec::with_capacity(count)),

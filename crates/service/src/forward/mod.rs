@@ -152,6 +152,7 @@ impl Forwarder {
             is_large,
             is_cold,
             avoids_growth: false,
+            reaches_closed: caller.reaches_closed,
             budget: caller.budget.clone(),
             reservation,
             reply,
@@ -269,7 +270,7 @@ impl Forwarder {
             return Err(Error::exhausted(Resource::ForwardWaiters, waiting_max));
         }
         let (sent, span, (epoch, has_timing)) =
-            (now(), trace::forward_span(), links.epoch_and_timing());
+            (now(), trace::forward_span(), links.epoch_and_timing(group, || caller.reaches_closed));
         let request = Request {
             epoch,
             batch: links.batches.fetch_add(1, Ordering::Relaxed),

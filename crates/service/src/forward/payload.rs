@@ -120,6 +120,8 @@ pub(super) struct Outgoing {
     pub(super) is_cold: bool,
     /// The peer's tier refused its frame because of other writes. It is resent without such writes.
     pub(super) avoids_growth: bool,
+    /// See `Caller::reaches_closed`.
+    pub(super) reaches_closed: bool,
     /// The budget that the answer is charged to.
     pub(super) budget: ReplyBudget,
     /// Reserved for a value that did not fit an earlier frame, at its length then.

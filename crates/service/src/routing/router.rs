@@ -132,7 +132,7 @@ impl<G: LocalGroup> Router<G> {
     }
 
     pub(crate) fn is_closed(&self, shard: ShardId) -> bool {
-        self.table.borrow().closed.contains(&shard)
+        self.table.borrow().closed.contains_key(&shard)
     }
 
     /// Finds the group that serves a slot or a shard. If there is none yet, returns the baseline for `changed`.
@@ -143,7 +143,7 @@ impl<G: LocalGroup> Router<G> {
                 Route::Slot(slot) => table.owner(slot),
                 Route::Shard(shard) => table.shards.contains_key(&shard).then_some(shard),
             };
-            (owner, owner.is_some_and(|shard| table.closed.contains(&shard)), table.epoch)
+            (owner, owner.is_some_and(|shard| table.closed.contains_key(&shard)), table.epoch)
         };
         let Some(shard) = owner else {
             return Err(RoutingVersion { epoch, registry: self.registry.change() });

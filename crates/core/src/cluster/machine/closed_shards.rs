@@ -2,13 +2,14 @@
 //!
 //! `shard recover` writes back only absent keys, so one early push would cost a queue its old jobs, and an early read
 //! would miss a key that survived. The group of a closed shard runs as usual, and takes the controller's commands and
-//! imports. The node of a client refuses its requests: it learns of the closure with the table of the new generation.
+//! imports. A client's own node refuses its requests. The shard's nodes refuse those of a node whose table is too old
+//! to say so.
 
 use serde::{Deserialize, Serialize};
 
 use super::ClusterMachine;
 use crate::cluster::table::{OnMajorityLoss, RoutingTable};
-use crate::types::{Error, Generation, GroupId, ShardId};
+use crate::types::{Error, Generation, GroupId, RoutingEpoch, ShardId};
 
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -47,13 +48,14 @@ impl RoutingTable {
             && self.slots.contains(&shard)
             && self.shards[&shard].all().any(|placed| !self.lost.contains(&placed.replica))
         {
-            self.closed.insert(shard);
+            // The epoch that `apply` gives to the changed table.
+            self.closed.insert(shard, RoutingEpoch(self.epoch.0 + 1));
         }
     }
 
     /// Whether the shard serves no client until an operator runs `shard recover`. No slot moves from it or to it.
     pub fn awaits_recovery(&self, shard: ShardId) -> bool {
-        self.closed.contains(&shard) || self.shards.get(&shard).is_some_and(|of| of.waits)
+        self.closed.contains_key(&shard) || self.shards.get(&shard).is_some_and(|of| of.waits)
     }
 
     pub(super) fn has_shard_to_recover(&self) -> bool {
@@ -65,11 +67,25 @@ impl RoutingTable {
     /// # Errors
     /// `ShardClosed`.
     pub fn check_open(&self, shard: ShardId) -> Result<(), Error> {
-        if self.closed.contains(&shard) {
+        if self.closed.contains_key(&shard) {
             Err(Error::closed(GroupId::of_shard(shard)))
         } else {
             Ok(())
         }
+    }
+
+    /// Refuses a frame for a closed shard if its sender, whose table has `epoch`, does not know of that.
+    ///
+    /// # Errors
+    /// `ShardClosed`.
+    pub fn check_sender(&self, group: GroupId, epoch: RoutingEpoch) -> Result<(), Error> {
+        let is_unaware = self.closed_since(group).is_some_and(|since| epoch < since);
+        if is_unaware { Err(Error::closed(group)) } else { Ok(()) }
+    }
+
+    /// The first epoch that shows the group closed; `None` if it is open.
+    pub fn closed_since(&self, group: GroupId) -> Option<RoutingEpoch> {
+        self.closed.get(&group.shard()?).copied()
     }
 
     /// Refuses what needs the keys of all shards, while one is closed.
@@ -77,7 +93,7 @@ impl RoutingTable {
     /// # Errors
     /// `ShardClosed`.
     pub fn check_all_open(&self) -> Result<(), Error> {
-        self.closed.first().map_or(Ok(()), |shard| self.check_open(*shard))
+        self.closed.keys().next().map_or(Ok(()), |shard| self.check_open(*shard))
     }
 }
 
@@ -109,7 +125,7 @@ mod tests {
     }
 
     fn closed(cluster: &Cluster) -> Vec<u16> {
-        cluster.machine.table().closed.iter().map(|shard| shard.0).collect()
+        cluster.machine.table().closed.keys().map(|shard| shard.0).collect()
     }
 
     #[test]

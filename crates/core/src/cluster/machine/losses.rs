@@ -87,7 +87,7 @@ impl ClusterMachine {
         let invalid = |what: &str| {
             Some(ClusterReply::Invalid { problem: format!("shard: {what} {}", shard.0) })
         };
-        let was_closed = self.state.table.closed.remove(&shard);
+        let was_closed = self.state.table.closed.remove(&shard).is_some();
         match self.state.table.shards.get(&shard) {
             None => return invalid("there is no shard"),
             Some(placement) if placement.waits => self.restart_empty(shard),

@@ -390,7 +390,7 @@ impl RoutingTable {
     /// The slots that a shard should migrate next, and their target. Skips a target that waits for an operator, or has
     /// not yet discarded an aborted migration.
     pub fn next_slots(&self, from: ShardId) -> Option<(ShardId, SlotSet)> {
-        if self.closed.contains(&from) {
+        if self.closed.contains_key(&from) {
             return None;
         }
         let moving = |slot| self.migrations.values().any(|known| known.slots.contains(slot));
