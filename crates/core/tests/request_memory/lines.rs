@@ -226,6 +226,9 @@ impl Generator {
             "unix-seconds" => &["1900000000"],
             "unix-milliseconds" => &["1900000000000"],
             "type" => &["list"],
+            "lower" => &["0"],
+            "upper" => &["9000"],
+            "producer" | "message" => &[&member],
             "amount" | "bit" | "increment" | "latitude" | "longitude" | "number" | "rank"
             | "score" | "slot" | "threshold" | "value" | "weight" => &["1"],
             other => panic!("{}: add greedy values for the argument {other}", self.row.name),
