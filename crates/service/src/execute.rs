@@ -46,6 +46,7 @@ use crate::admission::{Admission, Permit};
 use crate::api::{AccessControl, ClusterView, Execute, Messaging, Scripting};
 use crate::blocking::Waiters;
 use crate::control::cluster_control::ClusterControl;
+use crate::control::recovery_progress::RecoveryProgress;
 use crate::control::script_store::ScriptStore;
 use crate::cross_shard::{Coordinator, ShardLeaders};
 use crate::dispatch::abandoned_pops::AbandonedPops;
@@ -118,6 +119,7 @@ pub(crate) struct Inner<G> {
     users: Arc<KnownUsers>,
     pub(crate) metrics: Arc<Metrics>,
     key_census: KeyCensus,
+    pub(crate) recoveries: RecoveryProgress,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(crate) backing_up: Arc<tokio::sync::Mutex<()>>,
     /// Held during the walk of a shard's keys, so that walks take at most one core.
@@ -190,6 +192,7 @@ impl<G: LocalGroup> Service<G> {
             feed,
             metrics: Arc::clone(&metrics),
             key_census: KeyCensus::default(),
+            recoveries: RecoveryProgress::default(),
             backing_up: Arc::default(),
             walking: tokio::sync::Mutex::default(),
         };

@@ -28,6 +28,8 @@ const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 const STALLED_MAX: Duration = Duration::from_secs(300);
 /// Timeout of one recovery request. The node returns a partial result before that.
 const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const REFUSED_KEYS_ADVICE: &str = "The keys stay set aside: make room, and repeat the command. \
+                                   A store keeps the shard closed until then, or until you pass --empty.";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -298,6 +300,9 @@ pub async fn run_recover(
         }
         if part.next.is_none() {
             let shown = target.show(&part, |part| render::recovery(part, from), out);
+            if part.refused > 0 {
+                writeln!(stderr(), "{REFUSED_KEYS_ADVICE}")?;
+            }
             return exit::after_output(
                 shown,
                 part.refused == 0 && (part.evicted == 0 || allow_eviction),

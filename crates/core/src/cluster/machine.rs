@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::alarms::{AckAlarms, RaiseAlarm};
-pub use self::closed_shards::RecoveryStep;
+pub use self::closed_shards::{ClosedShard, RecoveryStep};
 pub use self::follow_orders::{FollowCommand, RoleReport};
 pub use self::leaders::{LeaderShift, TransferLeader};
 pub use self::levels::{ReportLevel, SetClusterLevel};

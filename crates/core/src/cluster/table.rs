@@ -11,6 +11,7 @@ use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
+use super::machine::ClosedShard;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
 use super::pop_delivery::PopDelivery;
@@ -116,10 +117,9 @@ pub struct RoutingTable {
     /// Invariant: the default below level 5.
     #[serde(skip)]
     pub pop_delivery: PopDelivery,
-    /// Shards that serve no client until their recovery ends (`machine::closed_shards`), each with the first epoch that
-    /// says so. Invariant: empty below level 5.
+    /// Shards that serve no client until their recovery ends (`machine::closed_shards`). Invariant: empty below level 5.
     #[serde(skip)]
-    pub closed: BTreeMap<ShardId, RoutingEpoch>,
+    pub closed: BTreeMap<ShardId, ClosedShard>,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).

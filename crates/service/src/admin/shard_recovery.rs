@@ -1,7 +1,7 @@
 //! Restores the keys of a shard that lost its majority from a replica that was set aside.
 //!
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
-//! loss are kept. A shard that has waited for the operator is closed to clients until the last portion is written.
+//! loss are kept. A shard that has waited for the operator is closed to clients until all its keys are back.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use raftcache_core::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotS
 use raftcache_storage::tier;
 
 use crate::admin::import::{Import, Imported};
+use crate::control::recovery_progress::own_replica;
 use crate::control::survivor_cache::{Survivor, SurvivorState};
 use crate::execute::Inner;
 use crate::routing::local_group::LocalGroup;
@@ -55,9 +56,8 @@ impl<G: LocalGroup> Inner<G> {
             Some(_) => self.dispatcher.router.table(),
         };
         let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no shard"))?;
-        if placement.waits && next > 0 {
-            // The earlier portions are gone.
-            return Err(refused("a majority was lost again during the recovery of shard"));
+        if next > 0 && table.awaits_recovery(shard) {
+            self.recoveries.check_continues(shard, placement)?;
         } else if placement.waits {
             let restart = match table.level.has_closed_shards() {
                 true => Order::Recovery(shard, placement.generation, RecoveryStep::Begin),
@@ -68,13 +68,19 @@ impl<G: LocalGroup> Inner<G> {
             // Any set-aside replica is older than the shard's current state.
             return Err(refused("there was no loss of majority in shard"));
         }
-        let mut survivor = self.control.survivor(shard, replica, deadline).await?;
-        // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let placement =
             table.shards.get(&shard).ok_or_else(|| refused("there is no more shard"))?;
+        let closed = table.closed.get(&shard);
+        let replica = match (replica, closed) {
+            (None, Some(closed)) => Some(own_replica(closed, shard, self.dispatcher.node)?),
+            _ => replica,
+        };
+        let mut survivor = self.control.survivor(shard, replica, deadline).await?;
+        // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let lost = placement.genesis.slots.clone();
         let mut recovery = self.write_back(&survivor, (recover, lost), deadline).await;
-        if table.closed.contains_key(&shard) && recovery.as_ref().is_ok_and(|it| it.next.is_none())
+        if let (Some(_), Ok(portion)) = (closed, &recovery)
+            && self.recoveries.add(next, placement.generation, portion)
         {
             let end = Order::Recovery(shard, placement.generation, RecoveryStep::End);
             recovery = self.control.order(end, deadline).await.and(recovery);

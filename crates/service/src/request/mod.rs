@@ -52,7 +52,7 @@ pub(crate) struct Caller {
     pub(crate) trace: u128,
     /// The budget that the answer is charged to.
     pub(crate) budget: ReplyBudget,
-    /// Imports and the node's own commands reach a shard that is closed to clients.
+    /// A recovery and the node's own commands reach a shard that is closed to clients.
     pub(crate) reaches_closed: bool,
 }
 

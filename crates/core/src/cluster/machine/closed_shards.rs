@@ -2,14 +2,23 @@
 //!
 //! `shard recover` writes back only absent keys, so one early push would cost a queue its old jobs, and an early read
 //! would miss a key that survived. The group of a closed shard runs as usual, and takes the controller's commands and
-//! imports. A client's own node refuses its requests. The shard's nodes refuse those of a node whose table is too old
+//! the recovered keys. A client's own node refuses its requests. The shard's nodes refuse those of a node whose table is too old
 //! to say so.
 
 use serde::{Deserialize, Serialize};
 
 use super::ClusterMachine;
-use crate::cluster::table::{OnMajorityLoss, RoutingTable};
+use crate::cluster::follow_config::FollowPhase;
+use crate::cluster::table::{OnMajorityLoss, ReplicaPlacement, RoutingTable};
 use crate::types::{Error, Generation, GroupId, RoutingEpoch, ShardId};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClosedShard {
+    /// The first epoch that shows the shard closed.
+    pub since: RoutingEpoch,
+    /// The replicas of the last generation that served clients. Any other that is set aside is outdated or partly filled.
+    pub replicas: Vec<ReplicaPlacement>,
+}
 
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -26,7 +35,8 @@ impl ClusterMachine {
         let placement = table.shards.get(&shard).filter(|placement| placement.generation == of);
         match (step, placement.map(|placement| placement.waits)) {
             (RecoveryStep::Begin, Some(true)) => {
-                table.close_if_recoverable(shard);
+                // A replica that has stopped at a fatal entry counts as lost, and still has the keys.
+                table.close(shard);
                 self.restart_empty(shard);
             }
             (RecoveryStep::End, Some(false)) => _ = table.closed.remove(&shard),
@@ -37,19 +47,26 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// Whether a shard that restarts empty is closed, if one of its replicas survives.
+    /// Whether a shard that restarts empty is closed for its recovery. A follower cluster gets the keys from its source.
     pub fn closes_lost_shards(&self) -> bool {
-        self.level.has_closed_shards() && self.formed.on_majority_loss == OnMajorityLoss::Wait
+        self.level.has_closed_shards()
+            && self.formed.on_majority_loss == OnMajorityLoss::Wait
+            && self.follow.phase == FollowPhase::None
     }
 
-    /// Precedes the empty restart of a shard.
+    /// Precedes the empty restart of a shard whose replicas an operator has given up.
     pub(super) fn close_if_recoverable(&mut self, shard: ShardId) {
-        if self.closes_lost_shards()
-            && self.slots.contains(&shard)
-            && self.shards[&shard].all().any(|placed| !self.lost.contains(&placed.replica))
-        {
+        if self.shards[&shard].all().any(|placed| !self.lost.contains(&placed.replica)) {
+            self.close(shard);
+        }
+    }
+
+    fn close(&mut self, shard: ShardId) {
+        if self.closes_lost_shards() && self.slots.contains(&shard) {
             // The epoch that `apply` gives to the changed table.
-            self.closed.insert(shard, RoutingEpoch(self.epoch.0 + 1));
+            let since = RoutingEpoch(self.epoch.0 + 1);
+            let replicas = self.shards[&shard].all().copied().collect();
+            self.closed.entry(shard).or_insert(ClosedShard { since, replicas });
         }
     }
 
@@ -85,7 +102,7 @@ impl RoutingTable {
 
     /// The first epoch that shows the group closed; `None` if it is open.
     pub fn closed_since(&self, group: GroupId) -> Option<RoutingEpoch> {
-        self.closed.get(&group.shard()?).copied()
+        Some(self.closed.get(&group.shard()?)?.since)
     }
 
     /// Refuses what needs the keys of all shards, while one is closed.
@@ -139,14 +156,26 @@ mod tests {
         }
         let table = RoutingTable::clone(&cluster.machine.table());
         let encoded = table_record::encode(&table, Some(&table));
+        let first = table.closed.clone();
         assert_eq!(table_record::decode(&encoded, "table", |table| Some(table)), Ok(table));
         lose(&mut cluster, &[1, 2]);
         step(&mut cluster, 2, RecoveryStep::End);
         step(&mut cluster, 2, RecoveryStep::Begin);
         step(&mut cluster, 2, RecoveryStep::End);
-        assert_eq!(closed(&cluster), [0]);
+        assert_eq!(cluster.machine.table().closed, first, "it still names the full replicas");
         step(&mut cluster, 3, RecoveryStep::End);
         assert_eq!(closed(&cluster), [0; 0]);
+    }
+
+    #[test]
+    fn a_recovery_closes_a_shard_whose_replicas_have_all_stopped_but_not_that_of_a_follower() {
+        for (phase, expected) in [(FollowPhase::None, &[0][..]), (FollowPhase::Stopped, &[])] {
+            let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
+            cluster.machine.state.table.follow.phase = phase;
+            lose(&mut cluster, &[1, 2, 3]);
+            step(&mut cluster, 1, RecoveryStep::Begin);
+            assert_eq!(closed(&cluster), expected, "{phase:?}");
+        }
     }
 
     #[test]
