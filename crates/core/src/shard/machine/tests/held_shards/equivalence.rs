@@ -73,6 +73,18 @@ fn state_of(machine: &Machine, key: &[u8], now_ms: u64) -> Option<(String, Optio
     Some((value, (entry.deadline_ms != u64::MAX).then(|| entry.deadline_ms - now_ms)))
 }
 
+/// As a leader does, it repeats a request that needs a long entry.
+fn reply_on_one(one: &mut Machine, write: &Write) -> Reply {
+    let run = |one: &mut Machine| match write.command.has_script() {
+        true => eval(one, vec![write.clone()]).remove(0),
+        false => apply(one, &at(0, vec![write.clone()])).remove(0),
+    };
+    match run(one) {
+        Reply::Refused(Refusal::NeedsLong) => one.as_long(run),
+        reply => reply,
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -93,12 +105,8 @@ proptest! {
             let has_run = |of: &CrossOutcome| !matches!(of, CrossOutcome::Postponed(Postponed::NextEntry | Postponed::KnownId));
             for (request, outcome) in requests.iter().zip(&run.outcomes).take_while(|(_, of)| has_run(of)) {
                 let (write, pending) = request_of(request);
-                let mut expected = match write.command.has_script() {
-                    true => eval(&mut one, vec![write]),
-                    false => apply(&mut one, &at(0, vec![write])),
-                };
                 let found = rendered(request_of(request).1, reply_of(outcome));
-                prop_assert_eq!(found, rendered(pending, expected.remove(0)), "{:?}", request);
+                prop_assert_eq!(found, rendered(pending, reply_on_one(&mut one, &write)), "{:?}", request);
             }
             for name in TAGS.iter().flat_map(|tag| FAMILIES.map(|family| format!("{{{tag}}}{family}"))) {
                 for key in Database::all().take(2).map(|database| database.stored_key(name.clone().into())) {
