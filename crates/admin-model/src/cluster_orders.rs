@@ -73,7 +73,7 @@ pub struct ShardOrder {
     /// Let a shard that waits for an operator serve without its lost keys, instead of recovering them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub empty: bool,
-    /// The replica whose data it gets; if none is named, the one that was set aside last.
+    /// The replica whose data it gets; if none is named, the one that was set aside last, or the last full one of a closed shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<u64>,
     /// The position to resume from, as the previous response gave it.

@@ -130,9 +130,7 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
         self.inner.confirm_users(now(), deadline).await?;
-        // A later recovery would keep these keys, and drop the newer ones of its replica.
-        self.inner.dispatcher.router.table().check_all_open()?;
-        Ok(self.inner.import(import, deadline).await)
+        Ok(self.inner.import(import, false, deadline).await)
     }
 
     async fn import_keys(

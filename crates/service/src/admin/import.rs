@@ -80,6 +80,7 @@ struct QueuedImport {
     /// The fill token of an earlier attempt. The leader gives no second one while this one is valid.
     token: Option<u64>,
     replaces: bool,
+    reaches_closed: bool,
 }
 
 /// What one attempt did with an entry.
@@ -216,7 +217,14 @@ impl Imported {
 
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::import`. Rejected entries are retried until shortly before the deadline.
-    pub(crate) async fn import(&self, import: Import, deadline: Instant) -> Imported {
+    ///
+    /// Only a recovery `reaches_closed` shards: it would keep the keys of a restore, and drop its own newer ones.
+    pub(crate) async fn import(
+        &self,
+        import: Import,
+        reaches_closed: bool,
+        deadline: Instant,
+    ) -> Imported {
         let began = now();
         // An attempt that starts later is likely to be cut off by the deadline, with an unknown outcome.
         let retry_until = began + deadline.saturating_duration_since(began) * 3 / 4;
@@ -227,6 +235,7 @@ impl<G: LocalGroup> Inner<G> {
             alone: false,
             token: None,
             replaces: import.replaces,
+            reaches_closed,
         });
         let mut pending: Vec<QueuedImport> = pending.collect();
         let mut imported = Imported::default();
@@ -303,7 +312,7 @@ impl<G: LocalGroup> Inner<G> {
             && !only.replaces
         {
             let piece = only.set(only.entry.key.clone(), now_unix_ms);
-            let answer = self.execute_unchanged(piece.into(), deadline).await;
+            let answer = self.execute_unchanged(piece.into(), only.reaches_closed, deadline).await;
             return batch
                 .into_iter()
                 .zip([stored(answer.and_then(Response::into_shard))])
@@ -314,7 +323,8 @@ impl<G: LocalGroup> Inner<G> {
             Vec::from_iter(batch.iter().map(|entry| entry.add_steps(now_unix_ms, &mut steps)));
         let count = steps.len();
         let operation = Operation::Multi(Multi { steps, ..Multi::default() });
-        let answers = match self.execute_unchanged(operation, deadline).await {
+        let reaches_closed = batch.iter().all(|entry| entry.reaches_closed);
+        let answers = match self.execute_unchanged(operation, reaches_closed, deadline).await {
             Ok(Response::Multi(answers)) if answers.len() == count => answers,
             Ok(_) => vec![Err(ShardAnswer::mismatch()); count],
             Err(error) => vec![Err(error); count],
@@ -345,28 +355,31 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Stored, Error> {
         if entry.token.is_none() {
-            entry.token = self.token_if_absent(&entry.entry, deadline).await?;
+            entry.token = self.token_if_absent(entry, deadline).await?;
         }
         let Some(token) = entry.token else { return Ok(Stored::Present) };
         let fill = entry.fill(token, now_unix_ms).into();
-        stored(self.execute_unchanged(fill, deadline).await?.into_shard())
+        stored(self.execute_unchanged(fill, entry.reaches_closed, deadline).await?.into_shard())
     }
 
     /// A fill token; `None` if the key exists.
     async fn token_if_absent(
         &self,
-        entry: &ExportedEntry,
+        QueuedImport { entry, reaches_closed, .. }: &QueuedImport,
         deadline: Instant,
     ) -> Result<Option<u64>, Error> {
         // First, because `GetOrFill` of a stale value would take the token that a client needs to refresh it.
         let inspect = Query::Inspect(Inspect { key: entry.key.clone() });
         let inspect = Operation::read(inspect, Consistency::Linearizable);
-        let found = self.execute_unchanged(inspect, deadline).await?.into_shard()?;
+        let found =
+            self.execute_unchanged(inspect, *reaches_closed, deadline).await?.into_shard()?;
         if matches!(found, ShardAnswer::Read { answer: Answer::Meta(Some(_)), .. }) {
             return Ok(None);
         }
         let ask = GetOrFill { key: entry.key.clone(), wait_ms: 0, stale_ok: true, beta_milli: 0 };
-        let answer = self.execute_unchanged(ShardOp::GetOrFill(ask).into(), deadline).await?;
+        let answer = self
+            .execute_unchanged(ShardOp::GetOrFill(ask).into(), *reaches_closed, deadline)
+            .await?;
         let ShardAnswer::Fill(answer) = answer.into_shard()? else {
             return Err(ShardAnswer::mismatch());
         };
@@ -379,10 +392,10 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// Executes an operation without the node's default TTL, and under no limits but those of the log's format.
-    /// It reaches a closed shard.
     pub(crate) async fn execute_unchanged(
         &self,
         operation: Operation,
+        reaches_closed: bool,
         deadline: Instant,
     ) -> Result<Response, Error> {
         let RequestLimits { value_bytes: value_max, request_bytes: request_max, .. } =
@@ -400,6 +413,6 @@ impl<G: LocalGroup> Inner<G> {
             trace: 0,
             budget,
         };
-        self.execute_with(request, (&limits, &cache), None, true).await
+        self.execute_with(request, (&limits, &cache), None, reaches_closed).await
     }
 }

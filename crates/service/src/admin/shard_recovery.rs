@@ -17,7 +17,7 @@ use raftcache_core::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotS
 use raftcache_storage::tier;
 
 use crate::admin::import::{Import, Imported};
-use crate::control::recovery_progress::own_replica;
+use crate::control::recovery_progress::{interrupted, own_replica};
 use crate::control::survivor_cache::{Survivor, SurvivorState};
 use crate::execute::Inner;
 use crate::routing::local_group::LocalGroup;
@@ -31,7 +31,7 @@ const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 *
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoverShard {
     pub shard: ShardId,
-    /// The replica to restore from; by default the one set aside last.
+    /// The replica to restore from; by default the one set aside last, or the last full one of a closed shard.
     pub replica: Option<ReplicaId>,
     /// The cursor of the previous answer; 0 to start.
     pub next: u32,
@@ -79,11 +79,13 @@ impl<G: LocalGroup> Inner<G> {
         // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let lost = placement.genesis.slots.clone();
         let mut recovery = self.write_back(&survivor, (recover, lost), deadline).await;
-        if let (Some(_), Ok(portion)) = (closed, &recovery)
-            && self.recoveries.add(next, placement.generation, portion)
-        {
-            let end = Order::Recovery(shard, placement.generation, RecoveryStep::End);
-            recovery = self.control.order(end, deadline).await.and(recovery);
+        let is_complete = recovery.as_ref().is_ok_and(|portion| match closed {
+            Some(_) => self.recoveries.add(next, placement.generation, portion),
+            None => portion.next.is_none(),
+        });
+        if is_complete {
+            let closed_generation = closed.map(|_| placement.generation);
+            recovery = self.end_recovery(shard, closed_generation, deadline).await.and(recovery);
         }
         if !recovery.as_ref().is_ok_and(|recovery| recovery.next.is_some()) {
             survivor.state = None;
@@ -92,6 +94,22 @@ impl<G: LocalGroup> Inner<G> {
         recovery.inspect_err(|error| {
             tracing::warn!(%error, shard = shard.0, next, "shard recovery did not finish");
         })
+    }
+
+    /// Opens the generation that has got all keys, if it is closed. Fails if the shard has lost them again.
+    async fn end_recovery(
+        &self,
+        shard: ShardId,
+        closed: Option<Generation>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let table = match closed {
+            Some(of) => {
+                self.control.order(Order::Recovery(shard, of, RecoveryStep::End), deadline).await?
+            }
+            None => self.dispatcher.router.table(),
+        };
+        if table.awaits_recovery(shard) { Err(interrupted(shard)) } else { Ok(()) }
     }
 
     async fn write_back(
@@ -161,14 +179,14 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Option<Imported>, Error> {
         let [entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }] = &import.entries[..]
         else {
-            return Ok(Some(self.import(import, deadline).await));
+            return Ok(Some(self.import(import, true, deadline).await));
         };
         let (mut pieces, mut number, began) = (PieceSource::new(tree.clone()), 0, now());
         loop {
             let entries = vec![entry.with_piece(pieces.piece(number)?)];
             let now_unix_ms = import.now_unix_ms + millis(now() - began);
             let imported =
-                self.import(Import { entries, now_unix_ms, replaces: false }, deadline).await;
+                self.import(Import { entries, now_unix_ms, replaces: false }, true, deadline).await;
             let Some(&(_, needed)) = imported.incomplete.first() else { return Ok(Some(imported)) };
             // The first piece may only have found the place to continue.
             if number > 0 && now() + reserve > deadline {

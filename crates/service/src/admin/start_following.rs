@@ -154,7 +154,7 @@ impl<G: LocalGroup> Inner<G> {
                 scope: KeyScope { database, slots: None },
                 consistency: Consistency::Quorum,
             };
-            if !matches!(self.execute_unchanged(size, deadline).await?, Response::Size(0)) {
+            if !matches!(self.execute_unchanged(size, false, deadline).await?, Response::Size(0)) {
                 return Ok(false);
             }
         }

@@ -132,7 +132,7 @@ impl<G: LocalGroup> Inner<G> {
                 |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
             let multi = Multi { steps: keys.iter().map(inspect).collect(), ..Multi::default() };
             let Response::Multi(answers) =
-                self.execute_unchanged(Operation::Multi(multi), deadline).await?
+                self.execute_unchanged(Operation::Multi(multi), true, deadline).await?
             else {
                 return Err(ShardAnswer::mismatch());
             };

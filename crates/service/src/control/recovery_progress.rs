@@ -26,14 +26,8 @@ impl RecoveryProgress {
         placement: &ShardPlacement,
     ) -> Result<(), Error> {
         let generation = self.0.lock().get(&shard).map(|written| written.generation);
-        if generation == Some(placement.generation) && !placement.waits {
-            return Ok(());
-        }
-        let problem = format!(
-            "shard {} or this node has restarted during the recovery: repeat it from the beginning",
-            shard.0
-        );
-        Err(Reason::InvalidArgument { field: "next", problem }.into())
+        let continues = generation == Some(placement.generation) && !placement.waits;
+        if continues { Ok(()) } else { Err(interrupted(shard)) }
     }
 
     /// Records the portion that began at `cursor`. Returns whether the shard now has all its keys.
@@ -48,6 +42,15 @@ impl RecoveryProgress {
     }
 }
 
+/// The error of a recovery whose earlier keys may not be in the shard.
+pub(crate) fn interrupted(shard: ShardId) -> Error {
+    let problem = format!(
+        "{} or this node has restarted during the recovery: repeat it from the beginning",
+        shard.0
+    );
+    Reason::InvalidArgument { field: "shard", problem }.into()
+}
+
 /// The replica that `node` had when the shard last served clients.
 pub(crate) fn own_replica(
     closed: &ClosedShard,
@@ -59,7 +62,7 @@ pub(crate) fn own_replica(
         let nodes = BTreeSet::from_iter(closed.replicas.iter().map(|placed| placed.node));
         let nodes = Vec::from_iter(nodes.iter().map(|node| node.0.to_string()));
         let problem = format!(
-            "node {} had no replica of shard {} at the loss; nodes {} had one",
+            "node {} had no full replica of shard {} at the loss; try one of nodes {}",
             node.0,
             shard.0,
             nodes.join(", ")
@@ -117,6 +120,6 @@ mod tests {
         let closed = ClosedShard { since: RoutingEpoch(1), replicas: [2, 3].map(placed).into() };
         assert_eq!(own_replica(&closed, ShardId(0), NodeId(3)), Ok(ReplicaId(13)));
         let refusal = own_replica(&closed, ShardId(0), NodeId(1)).unwrap_err();
-        assert!(refusal.to_string().contains("nodes 2, 3 had one"), "{refusal}");
+        assert!(refusal.to_string().contains("one of nodes 2, 3"), "{refusal}");
     }
 }

@@ -63,7 +63,7 @@ pub(crate) struct Links {
 
 impl Links {
     /// The routing epoch of a frame, and whether every node reads `Request::timing`. A client's operation for a closed
-    /// shard was routed by an older table. Its frame says so, and is refused.
+    /// shard was routed by an older table. Its frame gets an epoch from before the closure, so the peer refuses it.
     pub(super) fn epoch_and_timing(
         &self,
         group: GroupId,

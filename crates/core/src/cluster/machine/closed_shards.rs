@@ -2,15 +2,19 @@
 //!
 //! `shard recover` writes back only absent keys, so one early push would cost a queue its old jobs, and an early read
 //! would miss a key that survived. The group of a closed shard runs as usual, and takes the controller's commands and
-//! the recovered keys. A client's own node refuses its requests. The shard's nodes refuse those of a node whose table is too old
-//! to say so.
+//! the recovered keys. A client's own node refuses its requests. A node with an older routing table does not, so the
+//! shard's nodes refuse its frames.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::ClusterMachine;
 use crate::cluster::follow_config::FollowPhase;
-use crate::cluster::table::{OnMajorityLoss, ReplicaPlacement, RoutingTable};
-use crate::types::{Error, Generation, GroupId, RoutingEpoch, ShardId};
+use crate::cluster::table::{
+    OnMajorityLoss, Replacing, ReplicaPlacement, RoutingTable, ShardPlacement,
+};
+use crate::types::{Error, Generation, GroupId, NodeId, RoutingEpoch, ShardId};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClosedShard {
@@ -51,7 +55,7 @@ impl RoutingTable {
     pub fn closes_lost_shards(&self) -> bool {
         self.level.has_closed_shards()
             && self.formed.on_majority_loss == OnMajorityLoss::Wait
-            && self.follow.phase == FollowPhase::None
+            && !matches!(self.follow.phase, FollowPhase::Following | FollowPhase::Stopped)
     }
 
     /// Precedes the empty restart of a shard whose replicas an operator has given up.
@@ -65,9 +69,29 @@ impl RoutingTable {
         if self.closes_lost_shards() && self.slots.contains(&shard) {
             // The epoch that `apply` gives to the changed table.
             let since = RoutingEpoch(self.epoch.0 + 1);
-            let replicas = self.shards[&shard].all().copied().collect();
+            let replicas = self.fullest_replicas(&self.shards[&shard]);
             self.closed.entry(shard).or_insert(ClosedShard { since, replicas });
         }
+    }
+
+    /// Leaves out a replica that was lost earlier. A joining one may have only a part of the keys, so it is the last resort.
+    fn fullest_replicas(&self, placement: &ShardPlacement) -> Vec<ReplicaPlacement> {
+        let healing = placement.replacing.as_ref().filter(|replacing| !replacing.moves);
+        let leaving = healing.map_or(&[][..], Replacing::leaving);
+        let is_lost = |placed: &ReplicaPlacement| self.lost.contains(&placed.replica);
+        let mut replicas = placement.replicas.clone();
+        replicas.retain(|placed| !(is_lost(placed) && leaving.contains(&placed.replica)));
+        if replicas.iter().all(is_lost) {
+            replicas.extend(placement.replacing.iter().flat_map(Replacing::joining));
+        }
+        replicas
+    }
+
+    /// Opens the shards that a forced controller has just closed for a replica on a node that it gave up later.
+    pub(super) fn open_without_survivors(&mut self, gone: &BTreeSet<NodeId>) {
+        let epoch = self.epoch;
+        let survives = |placed: &ReplicaPlacement| !gone.contains(&placed.node);
+        self.closed.retain(|_, of| of.since <= epoch || of.replicas.iter().any(survives));
     }
 
     /// Whether the shard serves no client until an operator runs `shard recover`. No slot moves from it or to it.
@@ -121,7 +145,7 @@ mod tests {
     use super::super::{ChangeShards, ClusterCommand, NodeChange, Order, Recover};
     use super::*;
     use crate::cluster::table_record;
-    use crate::types::{Level, NodeId};
+    use crate::types::Level;
 
     fn formed(on_loss: OnMajorityLoss, level: Level) -> Cluster {
         let mut cluster = Cluster::formed_for(3, 2, on_loss);
@@ -176,6 +200,31 @@ mod tests {
             step(&mut cluster, 1, RecoveryStep::Begin);
             assert_eq!(closed(&cluster), expected, "{phase:?}");
         }
+    }
+
+    #[test]
+    fn the_successor_of_a_lost_replica_is_the_last_resort() {
+        for (lost, has_successor) in [(&[2][..], false), (&[2, 3], true)] {
+            let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
+            lose(&mut cluster, &[1]);
+            let mut table = RoutingTable::clone(&cluster.machine.table());
+            let replicas = Vec::from_iter(lost.iter().flat_map(|node| placed_on(&table, *node)));
+            table.lost.extend(replicas);
+            table.close(ShardId(0));
+            let successor = table.shards[&ShardId(0)].replacing.as_ref().unwrap().joins;
+            let listed = table.closed[&ShardId(0)].replicas.iter().find(|it| it.node == NodeId(1));
+            assert_eq!(listed, Some(&successor).filter(|_| has_successor));
+        }
+    }
+
+    #[test]
+    fn a_forced_controller_closes_no_shard_whose_nodes_are_all_gone() {
+        let table = formed(OnMajorityLoss::Wait, Level::MAX).machine.table();
+        let gone = [1, 2, 3].map(NodeId).into();
+        let recover = Recover { table: table.recovered(NodeId(1), 0), seed: 1, gone };
+        let mut forced = Cluster::default();
+        forced.done(ClusterCommand::Recover(Box::new(recover)));
+        assert_eq!(closed(&forced), [0; 0]);
     }
 
     #[test]

@@ -172,6 +172,8 @@ impl RoutingTable {
                     .to_owned(),
             );
         }
+        // The source's keys take the place of those that were set aside.
+        self.closed.clear();
         let mut name = start.addrs.join(",");
         if is_source_addr(redis_addr) && name.len() + redis_addr.len() < SOURCE_NAME_BYTES_MAX {
             name = format!("{name} {redis_addr}");
