@@ -14,6 +14,7 @@ use raftcache_core::types::NodeId;
 use serde::Serialize;
 
 use crate::connection::target::{Target, TargetArgs};
+use crate::data::scan::escaped;
 use crate::{block_on, exit, render};
 
 /// The longest stages of a request that the table shows.
@@ -156,9 +157,8 @@ fn table(entries: &[MergedRow]) -> String {
             ms(row.duration_us),
             row.ran_us.map_or("-".to_owned(), ms),
             format!("{} {}{script}", row.protocol, row.command),
-            // A key or a name must not control the terminal.
-            row.key.as_ref().map_or("-".to_owned(), |key| key.escape_debug().to_string()),
-            client.escape_debug().to_string(),
+            row.key.as_deref().map_or("-".to_owned(), printable),
+            printable(&client),
             row.error.as_ref().unwrap_or(&row.outcome).clone(),
             longest.collect::<Vec<_>>().join(", "),
         ]
@@ -166,4 +166,19 @@ fn table(entries: &[MergedRow]) -> String {
     let head =
         ["TIME", "NODE", "DURATION", "RAN", "COMMAND", "KEY", "CLIENT", "RESULT", "LONGEST STAGES"];
     render::aligned(&head, entries.iter().map(cells).collect())
+}
+
+/// A key or a name must not control the terminal. Backslashes stay: the node has written invalid bytes as `\xff`.
+fn printable(text: &str) -> String {
+    Vec::from_iter(text.split('\\').map(|part| escaped(part.as_bytes()))).join("\\")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_escaped_once() {
+        assert_eq!(printable("App\\Job:\"é\"\\xff\x1b[2J\n"), r#"App\Job:"é"\xff\u{1b}[2J\n"#);
+    }
 }
