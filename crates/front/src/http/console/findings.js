@@ -159,9 +159,10 @@ export const ofAlarm = ({ kind, shard, generation, generation_before, replicas }
     const waits = generation === generation_before;
     return {
       tone: "bad", title: `Shard ${shard} lost its majority`, runbook: "Recover a shard",
-      detail: waits ? "It serves nothing until you recover it." : "It restarted empty: its keys and locks are gone.",
+      detail: waits ? "It serves nothing until you recover it." : "It restarted without its keys and locks.",
       advice: `Run \`raftcache shard recover ${shard} --from NODE\` with a surviving node, or ${waits ? "pass `--empty`" : "refill the cache"}. Then acknowledge the alarm.`,
-      follows: waits ? [causeOf(["majority_lost"])] : [],
+      // A shard that restarted may be closed, which the nodes report as a cause.
+      follows: [causeOf(["majority_lost"])],
     };
   }
   if (kind === "source_lost") {

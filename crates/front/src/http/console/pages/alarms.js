@@ -15,7 +15,7 @@ export const alarmsPage = (status) => {
     return cause ? { ...alarm, detail: `${cause.title}. ${alarm.detail}`, advice: cause.advice, runbook: cause.runbook } : alarm;
   };
   const items = [
-    ...status.alarms.map((alarm) => findingItem(ofAlarm(alarm), h("div.row", {},
+    ...status.alarms.map((alarm) => findingItem(withCause(ofAlarm(alarm)), h("div.row", {},
       button("Acknowledge", () => acknowledge(alarm.id), `Acknowledge alarm ${alarm.id}`),
       h("small", {}, `Alarm ${alarm.id} · ${count(alarm.count, "event")} · ${dateTime(alarm.last_unix_ms)}`)))),
     ...ofNodeAlarms(status).map((it) => findingItem(withCause(it))),
