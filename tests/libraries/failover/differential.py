@@ -31,8 +31,9 @@ INFO_FIELDS = {
     "INFO server": ("redis_mode", "run_id", "tcp_port"),
     "INFO replication": ("role", "master_host", "master_port", "master_link_status", "slave_priority"),
 }
-# Real Sentinels publish these in some failovers only, or only if another Sentinel leads the failover.
-INCIDENTAL = re.compile(r"-odown|[-+]role-change|\+config-update-from|-failover-abort-not-elected")
+# Real Sentinels publish these in some failovers only, or only if another Sentinel leads the failover. On a busy machine
+# they give up an attempt because a replica's last INFO is too old, and try again.
+INCIDENTAL = re.compile(r"-odown|[-+]role-change|\+config-update-from|-failover-abort-(not-elected|no-good-slave)")
 ORDERED = re.compile(r"\+(sdown master|odown|try|elected|failover|selected|promoted|slave-reconf|switch)")
 
 
