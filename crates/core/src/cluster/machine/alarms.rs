@@ -11,7 +11,7 @@ use crate::cluster::table::ReplicaPlacement;
 use crate::types::limits::{ALARMS_MAX, SHARDS_MAX};
 use crate::types::{Generation, ShardId};
 
-// One for each kind and shard: no alarm is ever pushed out by another.
+// One for each kind and shard fits.
 const _: () = assert!(AlarmKind::ALL.len() * SHARDS_MAX as usize <= ALARMS_MAX);
 
 /// Far above any real count, and far below overflow.
@@ -179,11 +179,11 @@ impl Alarms {
         let subjects: BTreeSet<_> = self.active.iter().map(|a| (a.kind, a.shard)).collect();
         let sound = |alarm: &Alarm| {
             let replicas = &alarm.replicas;
-            alarm.shard.0 < SHARDS_MAX
-                && replicas.len() <= usize::from(SHARD_REPLICAS_MAX)
+            replicas.len() <= usize::from(SHARD_REPLICAS_MAX)
                 && replicas.is_sorted_by(|a, b| a.replica < b.replica)
         };
         subjects.len() == self.active.len()
+            && self.active.len() <= ALARMS_MAX
             && self.active.iter().all(sound)
             && self.active.is_sorted_by(|a, b| a.id < b.id)
             && self.active.last().is_none_or(|last| last.id <= self.last_id)
@@ -247,7 +247,10 @@ impl Alarms {
             alarm.replicas.remove(0);
         }
         self.active.push(alarm);
-        assert!(self.active.len() <= ALARMS_MAX, "one for each kind and shard");
+        // Only the alarms of removed shards can bring this about.
+        if self.active.len() > ALARMS_MAX {
+            self.active.remove(0);
+        }
     }
 
     /// `Err` names an id that was never given; then nothing is acknowledged.

@@ -159,7 +159,7 @@ impl RoutingTable {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{Cluster, register, register_new};
-    use super::super::{ClusterCommand, EndReplacement};
+    use super::super::{ChangeShards, ClusterCommand, EndReplacement};
     use super::*;
     use crate::cluster::table::ShardPlacement;
     use crate::types::Level;
@@ -218,6 +218,15 @@ mod tests {
                 assert_eq!(shard.genesis.version_epoch, begun, "{level:?}, {restored}");
             }
         }
+    }
+
+    #[test]
+    fn a_shard_that_was_added_after_one_loss_gets_its_alarm_at_the_next() {
+        let mut cluster = recover(&Cluster::formed(3, 1).machine.table(), 1, &[]);
+        cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 2 }));
+        let table = recover(&cluster.machine.table(), 1, &[2, 3]).machine.table();
+        let shards = Vec::from_iter(table.alarms.active().iter().map(|alarm| alarm.shard.0));
+        assert_eq!(shards, [0, SHARDS_UNSEEN_MAX]);
     }
 
     #[test]

@@ -151,6 +151,20 @@ fn the_number_is_bounded_and_nothing_is_dropped() {
     assert_eq!(active(&cluster), alarms);
 }
 
+/// Shard ids are never used again, and the alarms of a removed shard stay.
+#[test]
+fn the_oldest_gives_way_when_more_shards_have_come_and_gone_than_can_exist() {
+    let mut alarms = Alarms::default();
+    for shard in 0..=u16::try_from(ALARMS_MAX).unwrap() {
+        alarms.majority_lost(ShardId(shard), (Generation(1), Generation(2)), NOW_MS);
+    }
+    assert_eq!((alarms.active().len(), alarms.active()[0].shard), (ALARMS_MAX, ShardId(1)));
+    assert!(alarms.is_consistent());
+    alarms.last_id += 1;
+    alarms.active.push(Alarm { id: alarms.last_id, shard: ShardId(0), ..alarms.active[0].clone() });
+    assert!(!alarms.is_consistent(), "a peer sends one too many");
+}
+
 #[test]
 fn snapshots_keep_alarms_and_the_next_id() {
     let mut cluster = lost(4);
@@ -184,7 +198,6 @@ fn alarms_that_cannot_be_are_not_taken_from_a_peer() {
     assert!(with(&|alarm| alarm.kind = AlarmKind::ReplicaLost).is_consistent());
     for bad in [
         with(&|alarm| alarm.shard = ShardId(0)),
-        with(&|alarm| alarm.shard = ShardId(SHARDS_MAX)),
         with(&|alarm| alarm.replicas = (0..6).map(replica).collect()),
         with(&|alarm| alarm.replicas = vec![replica(2), replica(1)]),
     ] {
