@@ -46,8 +46,10 @@ impl Host {
         let aside = aside.ok_or_else(|| Reason::InvalidArgument {
             field: "shard",
             problem: format!(
-                "node {} has set nothing aside of shard {}; see raftcache store list there",
-                self.node.0, shard.0
+                "node {} has set {} aside of shard {}; see raftcache store list there",
+                self.node.0,
+                replica.map_or("nothing".to_owned(), |replica| format!("no {replica}")),
+                shard.0
             ),
         })?;
         // The first batch needs the remaining time.
