@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::pb::BackupBeginRequest;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_service::follow::FeederState;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use redis::aio::MultiplexedConnection;
 use tokio::task::JoinHandle;
 
+use crate::following::{catch_up, reach, run, start_from, status};
 use crate::half_a_turn;
 use crate::orders::{ask, raftcache};
 
@@ -40,13 +42,23 @@ async fn retried(
 
 /// Node 1 survives with an old job in each queue, and the other nodes have new directories.
 async fn store_without_two_disks() -> ProcessCluster {
+    let mut cluster = store_with_jobs().await;
+    lose_two_disks(&mut cluster).await;
+    cluster
+}
+
+async fn store_with_jobs() -> ProcessCluster {
     let flags = &["--set", "cluster.on_majority_loss=wait"];
     let shape = Shape { shards: SHARDS, flags, ..Shape::new("wal") };
-    let mut cluster = ProcessCluster::start(shape).await;
+    let cluster = ProcessCluster::start(shape).await;
     let mut redis = connect(&cluster, 1).await;
     for queue in QUEUES.into_iter().chain(["jobs"]) {
         call(&mut redis, &format!("RPUSH {queue} old")).await.unwrap();
     }
+    cluster
+}
+
+async fn lose_two_disks(cluster: &mut ProcessCluster) {
     // Acknowledged is what a majority has, and the survivor need not be of it.
     cluster.converged().await;
     for at in [1, 2] {
@@ -54,11 +66,10 @@ async fn store_without_two_disks() -> ProcessCluster {
         std::fs::remove_dir_all(cluster.data_dir(at)).unwrap();
     }
     let recover = ["controller", "recover", "--from", "1", "--gone", "2,3", "--accept-data-loss"];
-    raftcache(&cluster, 0, &recover);
+    raftcache(cluster, 0, &recover);
     cluster.launch(1);
     cluster.launch(2);
     cluster.all_ready().await;
-    cluster
 }
 
 async fn assert_closed(cluster: &ProcessCluster) {
@@ -94,8 +105,7 @@ async fn a_producer_that_keeps_running_costs_no_queue_its_old_jobs() {
     let admin = AdminServiceClient::connect(format!("http://{}", cluster.members[1].grpc)).await;
     let refusal = admin.unwrap().backup_begin(BackupBeginRequest {}).await.unwrap_err();
     assert!(refusal.message().contains("is closed until"), "{refusal}");
-    let status = ask(&cluster, 1, &["status"]);
-    let said = String::from_utf8(status.stdout).unwrap();
+    let said = String::from_utf8(ask(&cluster, 1, &["status"]).stdout).unwrap();
     assert!(said.contains("waits for raftcache shard recover 0"), "{said}");
     // This node has no survivor.
     assert!(!ask(&cluster, 1, &["shard", "recover", "0", "--from", "2"]).status.success());
@@ -127,4 +137,30 @@ async fn a_shard_stays_closed_through_a_restart_until_its_keys_are_given_up() {
     assert_eq!(served.len(), 2, "one shard serves, and the other does not");
     raftcache(&cluster, 1, &["shard", "recover", "1", "--empty"]);
     assert_eq!(call(&mut redis, "DBSIZE").await.unwrap(), redis::Value::Int(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_cluster_keeps_its_keys_until_the_source_has_opened() {
+    let _turn = half_a_turn().await;
+    let follower = ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("wal") });
+    let (mut source, follower) = tokio::join!(store_with_jobs(), follower);
+    run(&follower, &start_from(&source));
+    catch_up(&follower).await;
+    lose_two_disks(&mut source).await;
+    reach(&follower, FeederState::Halted).await;
+    run(&follower, &format!("{} --accept-data-loss", start_from(&source)));
+    let mut redis = connect(&follower, 0).await;
+    let all = redis::Value::Int(7);
+    until("the follower says why it waits", FORMS, async || {
+        let problem = status(&follower).await.shards.first()?.problem.clone();
+        assert_eq!(call(&mut redis, "DBSIZE").await.unwrap(), all);
+        problem.filter(|problem| problem.contains("is closed until"))
+    })
+    .await;
+    for shard in 0..SHARDS {
+        run(&source, &format!("shard recover {shard} --from 1"));
+    }
+    reach(&follower, FeederState::Streaming).await;
+    catch_up(&follower).await;
+    assert_eq!(call(&mut redis, "DBSIZE").await.unwrap(), all);
 }

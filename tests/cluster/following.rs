@@ -68,7 +68,7 @@ pub async fn post(follower: &ProcessCluster, order: &str, body: serde_json::Valu
     assert_eq!(answer.0, 200, "{answer:?}");
 }
 
-async fn status(follower: &ProcessCluster) -> FollowPage {
+pub async fn status(follower: &ProcessCluster) -> FollowPage {
     serde_json::from_str(&follower.page(0, "/admin/follow").await.1).unwrap()
 }
 

@@ -224,10 +224,13 @@ impl SourceStream {
     }
 
     fn take_step(&mut self) -> Result<LinkStep, Error> {
-        let version_epoch = identity(&self.service.table())?.version_epoch;
+        let table = self.service.table();
+        let version_epoch = identity(&table)?.version_epoch;
         self.sent = self.watch.cursor();
         for event in &self.events {
             if let FeedEvent::ListingBegan { slots } = event {
+                // The copy of a closed shard would replace the follower's keys with none.
+                table.check_slots_open(slots)?;
                 self.gone.remove_all(slots);
             }
         }

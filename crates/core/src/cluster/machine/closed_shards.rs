@@ -14,7 +14,7 @@ use crate::cluster::follow_config::FollowPhase;
 use crate::cluster::table::{
     OnMajorityLoss, Replacing, ReplicaPlacement, RoutingTable, ShardPlacement,
 };
-use crate::types::{Error, Generation, GroupId, NodeId, RoutingEpoch, ShardId};
+use crate::types::{Error, Generation, GroupId, NodeId, RoutingEpoch, ShardId, SlotSet};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClosedShard {
@@ -127,6 +127,15 @@ impl RoutingTable {
     /// The first epoch that shows the group closed; `None` if it is open.
     pub fn closed_since(&self, group: GroupId) -> Option<RoutingEpoch> {
         Some(self.closed.get(&group.shard()?)?.since)
+    }
+
+    /// Refuses slots of a closed shard.
+    ///
+    /// # Errors
+    /// `ShardClosed`.
+    pub fn check_slots_open(&self, slots: &SlotSet) -> Result<(), Error> {
+        let owner = self.closed.keys().find(|shard| self.owned_by(**shard).intersects(slots));
+        owner.map_or(Ok(()), |shard| self.check_open(*shard))
     }
 
     /// Refuses what needs the keys of all shards, while one is closed.
