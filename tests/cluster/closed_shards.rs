@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::pb::BackupBeginRequest;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_core::types::SLOTS;
 use raftcache_service::follow::FeederState;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -147,7 +148,11 @@ async fn a_follower_cluster_keeps_its_keys_until_the_source_has_opened() {
     run(&follower, &start_from(&source));
     catch_up(&follower).await;
     lose_two_disks(&mut source).await;
-    reach(&follower, FeederState::Halted).await;
+    // The operator accepts only the loss that the follower has noticed, and it notices that of each shard by itself.
+    until("all slots are halted", FORMS, async || {
+        (status(&follower).await.shards.first()?.halted_slots == usize::from(SLOTS)).then_some(())
+    })
+    .await;
     run(&follower, &format!("{} --accept-data-loss", start_from(&source)));
     let mut redis = connect(&follower, 0).await;
     let all = redis::Value::Int(7);

@@ -311,7 +311,7 @@ pub const UPDATE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The highest version epoch of a source. The rest is left for the follower's promotion and new generations.
 pub const SOURCE_VERSION_EPOCH_MAX: u32 = VERSION_EPOCH_MAX / 4 * 3;
 
-/// Most shards of a cluster. Their ids can be higher, because none is used twice.
+/// Most shards of a cluster. This does not limit their ids.
 pub const SHARDS_MAX: u16 = 1024;
 /// Distinct positions in the cursor of a watch. A reader has one for each shard, and more while slots migrate.
 pub const CURSOR_TRACKS_MAX: usize = 2 * SHARDS_MAX as usize;
