@@ -31,9 +31,10 @@ INFO_FIELDS = {
     "INFO server": ("redis_mode", "run_id", "tcp_port"),
     "INFO replication": ("role", "master_host", "master_port", "master_link_status", "slave_priority"),
 }
-# Real Sentinels publish these in some failovers only, or only if another Sentinel leads the failover. On a busy machine
-# they give up an attempt because a replica's last INFO is too old, and try again.
-INCIDENTAL = re.compile(r"-odown|[-+]role-change|\+config-update-from|-failover-abort-(not-elected|no-good-slave)")
+# Real Sentinels publish these in some failovers only, or only if another Sentinel leads the failover.
+INCIDENTAL = re.compile(r"-odown|[-+]role-change|\+config-update-from|-failover-abort-not-elected")
+# On a busy machine a real Sentinel finds a replica's last INFO too old, and tries again. raftcache must not publish this.
+RETRIED = "-failover-abort-no-good-slave"
 ORDERED = re.compile(r"\+(sdown master|odown|try|elected|failover|selected|promoted|slave-reconf|switch)")
 
 
@@ -116,8 +117,9 @@ def compare(real, ours):
         lines += difference(title, replies, ours.replies[title])
     for title, published in real.events.items():
         steps = max((list(filter(ORDERED.match, events)) for events in published), key=len)
+        expected = sorted(event for event in set().union(*published) if not event.startswith(RETRIED))
         for events in ours.events[title]:
-            lines += difference(f"{title}, events", sorted(set().union(*published)), sorted(events))
+            lines += difference(f"{title}, events", expected, sorted(events))
             lines += difference(f"{title}, order of events", steps, list(filter(ORDERED.match, events)))
     assert not lines, "\n".join(["the sides differ:", *lines])
     events = sum(len(published[0]) for title, published in ours.events.items() if title in real.events)

@@ -151,7 +151,7 @@ fn the_number_is_bounded_and_nothing_is_dropped() {
     assert_eq!(active(&cluster), alarms);
 }
 
-/// Shard ids are never used again, and the alarms of a removed shard stay.
+/// The alarms of a removed shard stay.
 #[test]
 fn the_oldest_gives_way_when_more_shards_have_come_and_gone_than_can_exist() {
     let mut alarms = Alarms::default();
