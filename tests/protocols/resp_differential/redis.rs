@@ -97,10 +97,14 @@ pub fn is_refused_after_7_0(command: &[Vec<u8>]) -> bool {
     command.windows(2).any(|pair| pair[0] == b"BLOCK" && pair[1] == b"9223372036854775807")
 }
 
-/// Whether Redis 7.0 refuses an optional argument that later versions take. `families::newer_options` compares those.
+/// Whether Redis 7.0 refuses an optional argument that later versions take. `families::newer_options` and
+/// `families::redis_8_forms` compare those.
 pub fn is_newer_than_7_0(command: &[Vec<u8>]) -> bool {
-    matches!(
-        (&command[0].to_ascii_lowercase()[..], command.len()),
-        (b"bitcount", 3) | (b"zrank" | b"zrevrank", 4..)
-    )
+    match (&command[0].to_ascii_lowercase()[..], command.len()) {
+        (b"bitcount", 3) | (b"zrank" | b"zrevrank", 4..) => true,
+        (b"zunion" | b"zinter" | b"zunionstore" | b"zinterstore", _) => {
+            command.windows(2).any(|pair| pair.join(&b' ').eq_ignore_ascii_case(b"aggregate count"))
+        }
+        _ => false,
+    }
 }
