@@ -26,7 +26,8 @@ BASE ?=
 RUN_DIR ?= run
 # Seconds to wait for a node to become ready, or to stop.
 WAIT_S ?= 60
-DURABILITY ?= memory
+# Of that cluster: wal, wal-async or memory. Each has its own data, and that of memory ends with the nodes.
+DURABILITY ?= wal
 # Ports of the first node; gRPC and HTTP of each next one are 2 more, its peer port 1 more.
 GRPC_PORT ?= 8080
 HTTP_PORT ?= 8081
@@ -40,6 +41,8 @@ RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
 SENTINEL_PORT ?=
 # The tests that `make test` runs: quick, ci or all (tests/long-tier and tests/ci-tier list the differences).
 TIER ?= quick
+# The share of the long tier that TIER=ci adds: 1 to 16, or none. By default the commit chooses it.
+SHARE ?=
 # For `make test-one`: a test program such as cluster, protocols or simulation, and a part of the names of its tests.
 TEST ?=
 FILTER ?=
@@ -61,7 +64,7 @@ BINARY ?=
 # The raftcache-jepsen of test-partition, test-campaign, test-upgrade and demo-membership (empty: build one).
 JEPSEN ?=
 # The releases that make test-upgrade starts from, or their servers (empty: build each once, into a cache).
-OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264 ef9af1f4
+OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264 ef9af1f4 1e58ee6b
 OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
@@ -169,7 +172,7 @@ verify: tidy ## Formatting, lints and the quick tier; changes no file of the tre
 	$(LINT)
 	.ci/lint
 	echo "== tests"
-	$(call with,CARGO TIER) tests/run.sh
+	$(call with,CARGO TIER SHARE) tests/run.sh
 
 test: ## Run the quick tier, whatever fails, and sum up: which failed or skipped, seconds of each binary
 	@$(call with,CARGO TIER) tests/run.sh
@@ -187,7 +190,7 @@ cover: ## Say which lines the tests within the library reach; wants cargo-llvm-c
 	@$(call with,CARGO) tests/cover.sh
 
 ##@ Test under faults
-.PHONY: test-chaos test-seeds test-partition test-campaign test-soak test-upgrade mutants fuzz
+.PHONY: test-chaos test-seeds test-partition test-campaign test-soak test-upgrade test-pops mutants fuzz
 
 test-chaos: ## Run whole clusters under faults in virtual time: partitions, crashes, wrong clocks
 	@$(call with,CARGO) tests/run.sh --test simulation
@@ -216,6 +219,9 @@ test-upgrade: PROFILE = dev
 test-upgrade: ## Upgrade a cluster of each release while clients work and nodes fail: docs/internals/testing.md
 	@$(PROGRAMS)
 	BINARY="$$binary" JEPSEN="$$jepsen" $(call with,CARGO OLD_COMMIT RUN_DIR) jepsen-like/upgrade-releases.sh $(OLD_BINARY)
+
+test-pops: ## Kill the node of 20 BRPOP workers 30 times, and compare the lost and doubled jobs with Valkey's: docs/internals/testing.md
+	@REQUIRE_PROGRAMS=1 $(call with,CARGO) tests/run.sh --profile $(PROFILE) --test cluster -- --ignored --nocapture pop_delivery::
 
 mutants: ## Put known bugs back, each by itself: the test that finds it, after how many seeds and seconds
 	@$(call with,CARGO) tests/mutants.sh

@@ -16,6 +16,8 @@ x-secured: &secured
     RAFTCACHE_TLS__CA: /etc/raftcache/ca.crt
     RAFTCACHE_AUTH__PASSWORD_FILE: /etc/raftcache/password
     RAFTCACHE_AUTH__REQUIRED: "true"
+    # Leaves auth.protected_mode on, also on loopback.
+    RAFTCACHE_PUBLISHED_ON: ""
   volumes:
     # A directory, so that the nodes see replaced files. The key of the CA is not in it.
     - ${RAFTCACHE_SECRETS_DIR:-./run/tls}/mounted:/etc/raftcache:ro,z

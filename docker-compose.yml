@@ -8,7 +8,8 @@
 # Sentinel on 27001, 27002, 27003, which send their clients to 27101, 27102, 27103.
 # docs/operate/deploy.md describes the variables.
 #
-# This file alone sets neither TLS nor a password. docker-compose.tls.yml adds both: make up TLS=1
+# This file alone sets neither TLS nor a password, so the nodes start only while RAFTCACHE_BIND is a loopback address.
+# docker-compose.tls.yml adds both: make up TLS=1
 
 x-node: &node
   image: ${RAFTCACHE_IMAGE:-raftcache:local}
@@ -43,13 +44,16 @@ x-environment: &environment
   RAFTCACHE_DURABILITY: ${RAFTCACHE_DURABILITY:-wal}
   RAFTCACHE_CLUSTER__SEEDS: node1:9001,node2:9001,node3:9001
   RAFTCACHE_CLUSTER__MAXMEMORY: ${RAFTCACHE_MAXMEMORY:-0B}
-  RAFTCACHE_CLUSTER__EVICTION: ${RAFTCACHE_MAXMEMORY_POLICY:-allkeys-lru}
+  RAFTCACHE_CLUSTER__EVICTION: ${RAFTCACHE_MAXMEMORY_POLICY:-auto}
   RAFTCACHE_CLUSTER__SHARD_SIZE_MAX: ${RAFTCACHE_SHARD_SIZE_MAX:-0B}
   RAFTCACHE_LISTEN__RESP_CLUSTER: 0.0.0.0:7101
   RAFTCACHE_LISTEN__SENTINEL: 0.0.0.0:27001
   RAFTCACHE_LISTEN__RESP_SENTINEL: 0.0.0.0:27101
   RAFTCACHE_LOG__FILTER: ${RAFTCACHE_LOG__FILTER:-info,openraft=error}
+  # A loopback address turns auth.protected_mode off. Keep it equal to the address in `ports`.
+  RAFTCACHE_PUBLISHED_ON: ${RAFTCACHE_BIND:-127.0.0.1}
   # Passed on only if they are set.
+  RAFTCACHE_AUTH__PROTECTED_MODE:
   RAFTCACHE_TIER__DIR:
   RAFTCACHE_TIER__SIZE_MAX:
   RAFTCACHE_TRACING__ENDPOINT:

@@ -108,6 +108,8 @@ def check(cluster: Containers) -> bool:
     capacity = int(resp(ports[0], "CONFIG GET maxmemory")[1])
     # A node takes requests of 2/15 of its data, and values up to 64 MiB.
     length = min(capacity // MIB * 2 // 15, 64) * MIB - 4096
+    # The large values are kept by default, and later requests would be refused before they allocate.
+    resp(ports[0], "CONFIG SET maxmemory-policy allkeys-lru")
     fill(ports[0], capacity)
     print(f"container of {cluster.limit_mib} MiB: maxmemory is {capacity // MIB} MiB; peaks {[peak_mib(node) for node in cluster.nodes]} MiB")
     refused = too_large(length)

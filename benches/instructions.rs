@@ -16,7 +16,7 @@ use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::slot_set::SlotSet;
-use raftcache_core::types::{Batch, Expiry};
+use raftcache_core::types::{Batch, Command, EvictionPolicy, Expiry, SetEviction};
 use raftcache_raft::testing::workload;
 
 /// Operations of one round, and rounds that are counted.
@@ -29,7 +29,7 @@ const TOLERANCE_PERCENT: usize = 3;
 /// Name, instructions an operation, and one round.
 type Piece = (&'static str, usize, fn(&mut Machine, &Batch));
 
-const PIECES: [Piece; 5] = [
+const PIECES: [Piece; 7] = [
     ("parse a SET", 1_257, |_, _| {
         let one = [b"*3\r\n$3\r\nSET\r\n$8\r\nkey-0001\r\n$64\r\n", VALUE, b"\r\n"].concat();
         let mut input = BytesMut::from(&one.repeat(KEYS)[..]);
@@ -37,7 +37,11 @@ const PIECES: [Piece; 5] = [
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
     ("encode a set for the log", 851, |_, batch| drop(black_box(encode_batch(batch)))),
-    ("apply a set", 3_340, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("apply a set", 3_503, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("evict for a set by lru", 6_846, |machine, batch| evict(machine, batch, EvictionPolicy::Lru)),
+    ("evict for a set by default", 7_169, |machine, batch| {
+        evict(machine, batch, EvictionPolicy::VolatileCacheLru)
+    }),
     ("look a key up", 1_043, |machine, batch| {
         for key in batch.writes.iter().filter_map(|write| write.command.key()) {
             black_box(machine.get(key, 0));
@@ -51,6 +55,17 @@ const PIECES: [Piece; 5] = [
         black_box(output);
     }),
 ];
+
+/// The shard holds half of the keys, so each set evicts.
+fn evict(machine: &mut Machine, batch: &Batch, policy: EvictionPolicy) {
+    if machine.eviction().entries_max == 0 {
+        let settings =
+            SetEviction { policy, entries_max: KEYS as u64 / 2, ..SetEviction::default() };
+        let writes = vec![Command::SetEviction(settings).into()];
+        machine.apply(&Batch { writes, ..Batch::default() }, &mut Vec::new());
+    }
+    machine.apply(batch, &mut Vec::new());
+}
 
 fn work(piece: usize, rounds: usize) {
     let set = |n| workload::set(format!("key-{n:012}"), Bytes::from_static(VALUE), Expiry::Never);
@@ -92,7 +107,7 @@ fn main() -> anyhow::Result<()> {
     let mut off = Vec::new();
     for (piece, (name, expected, _)) in PIECES.into_iter().enumerate() {
         let counted = (instructions(piece, ROUNDS)? - instructions(piece, 0)?) / (ROUNDS * KEYS);
-        println!("{name:<26}{counted:>6} instructions, {expected} expected");
+        println!("{name:<28}{counted:>6} instructions, {expected} expected");
         if counted.abs_diff(expected) * 100 > expected * TOLERANCE_PERCENT {
             off.push(name);
         }

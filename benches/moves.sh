@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What clients notice while 16 shards become 24, one is split, and they become 16 again, at half of the cluster's
 # maximum rate and with the checkers of raftcache-jepsen beside it. Each round is followed by a control run of the same
-# length. Needs `make start-cluster SHARDS=16`, `cargo build --release --workspace` and python3.
+# length. Needs `make start-cluster SHARDS=16 DURABILITY=memory`, `cargo build --release --workspace` and python3.
 set -euo pipefail
 binary=${BINARY:-target/release/raftcache}
 jepsen=${JEPSEN:-target/release/raftcache-jepsen}

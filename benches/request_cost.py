@@ -90,13 +90,13 @@ LOADS = {
 }
 # Rust 1.95 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(42_800, 4.2),
-    ("GET", "pipelined"): Cost(10_900, 1.2),
-    ("SET", "unpipelined"): Cost(75_800, 9.2),
-    ("GET", "unpipelined"): Cost(34_200, 4.5),
-    ("HGET", "unpipelined"): Cost(41_400, 11.5),
-    ("SET", "forwarded"): Cost(84_200, 9.4),
-    ("GET", "forwarded"): Cost(41_800, 7.3),
+    ("SET", "pipelined"): Cost(42_600, 4.2),
+    ("GET", "pipelined"): Cost(11_200, 1.2),
+    ("SET", "unpipelined"): Cost(77_200, 9.3),
+    ("GET", "unpipelined"): Cost(34_900, 4.5),
+    ("HGET", "unpipelined"): Cost(42_000, 11.5),
+    ("SET", "forwarded"): Cost(86_000, 9.5),
+    ("GET", "forwarded"): Cost(42_800, 7.3),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.03

@@ -16,6 +16,7 @@ FROM scratch
 COPY --from=build /out/root/ /
 # A named volume takes over the owner of the directory that it is mounted on.
 COPY --from=build --chown=65532:65532 /out/data/ /var/lib/raftcache/
+# On these addresses, a node starts only with a password, and with TLS or a cluster secret: docs/operate/deploy.md.
 ENV RAFTCACHE_NODE__DATA_DIR=/var/lib/raftcache \
     RAFTCACHE_LISTEN__GRPC=0.0.0.0:8080 \
     RAFTCACHE_LISTEN__HTTP=0.0.0.0:8081 \

@@ -47,6 +47,14 @@ elif [[ -z "$TLS" ]]; then
     fi
   done
 fi
+# The nodes would refuse to start, but only after Compose has replaced the running ones.
+config="$("${compose[@]}" config)"
+if ! grep -qE "RAFTCACHE_PUBLISHED_ON: ['\"]?(127\.|\[?::1\b)|RAFTCACHE_(CONFIG|TLS__CERT|CLUSTER__SECRET(_FILE)?):" <<< "$config" &&
+  ! grep -qiE "RAFTCACHE_AUTH__PROTECTED_MODE: ['\"]?(false|no|off|0)\b" <<< "$config"; then
+  echo "RAFTCACHE_BIND publishes the ports beyond loopback, without a password: use make up TLS=1," \
+    "or set RAFTCACHE_AUTH__PROTECTED_MODE=false to serve everybody who reaches them" >&2
+  exit 2
+fi
 "${compose[@]}" up --detach --no-build
 for id in $NODES; do
   until

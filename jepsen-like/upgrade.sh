@@ -22,13 +22,18 @@ longest_wait() {
 # The long deadline keeps a time-out from hiding a wait. Level 1 has no scripts, so no measured run gets them.
 measured=(--workload "register,counter" --deadline 30s --no-scripts)
 faults=(--nemesis "upgrade,kill,partition" --old-binary "$OLD_BINARY" --fault 2s)
+old_level=1
+if [[ "$("$OLD_BINARY" --version)" =~ \(level\ ([0-9]+) ]]; then old_level=${BASH_REMATCH[1]}; fi
 # Requests span shards from level 3 on, and the shards of one request reach the new level one by one.
-if [[ "$("$OLD_BINARY" --version)" =~ \(level\ ([0-9]+) ]] && (( BASH_REMATCH[1] >= 3 )); then faults+=(--workload "all,cross"); fi
+if (( old_level >= 3 )); then faults+=(--workload "all,cross"); fi
 figures=() status=0
 for durability in "$@"; do
   run faults "${faults[@]}"
   if [[ $durability == memory ]]; then
     run snapshots "${faults[@]}" --default-log-size
+  fi
+  if [[ $durability == wal ]] && (( old_level >= 5 )); then
+    run password "${faults[@]}" --with-password
   fi
   run upgrade --nemesis upgrade --old-binary "$OLD_BINARY" --fault 1ms "${measured[@]}"
   run restart --nemesis restart --time 15s --fault 1ms "${measured[@]}"

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use raftcache_node::config;
+use raftcache_node::{config, protected_mode};
 
 /// Exit code for a configuration with which no node would start.
 const EXIT_INVALID: u8 = 2;
@@ -35,9 +35,11 @@ pub fn run(command: Command) -> ExitCode {
 fn read_files(loaded: config::Loaded) -> Vec<String> {
     let config::Loaded { config, mut warnings, .. } = loaded;
     let security = config.load_security().err();
+    let ports = protected_mode::check(&config).map(|doubts| warnings.extend(doubts)).err();
     let users = config.auth.new_sources(&Default::default(), &mut warnings).err();
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
-    security.iter().map(ToString::to_string).chain(users.iter().map(ToString::to_string)).collect()
+    let invalid = security.iter().chain(&ports).map(ToString::to_string);
+    invalid.chain(users.iter().map(ToString::to_string)).collect()
 }

@@ -28,9 +28,9 @@ pub struct Args {
     /// Number of shards, or auto; the default is 6, whose slots may gather in one
     #[arg(long, value_name = "N", value_parser = shard_count::parse)]
     shards: Option<u16>,
-    /// Where a write is stored before it is acknowledged
-    #[arg(long, value_enum, ignore_case = true, default_value = "memory")]
-    durability: DurabilityArg,
+    /// Where a write is stored before it is acknowledged; the default is wal with --data-dir, and else memory
+    #[arg(long, value_enum, ignore_case = true)]
+    durability: Option<DurabilityArg>,
     /// Parent of the nodes' data directories; the default is a temporary directory that is removed on exit
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -65,9 +65,9 @@ pub struct Args {
     /// Data of each node, for example 100mb; the default follows the machine's memory
     #[arg(long, value_name = "SIZE", value_parser = size::parse, conflicts_with_all = ["shard_size_max", "shard_bytes_max"])]
     maxmemory: Option<u64>,
-    /// What a full cache does, for example noeviction
-    #[arg(long, value_name = "POLICY", default_value = "allkeys-lru", value_parser = str::parse::<EvictionPolicy>)]
-    maxmemory_policy: EvictionPolicy,
+    /// What a full cache does, for example noeviction; by default it evicts only cache entries
+    #[arg(long, value_name = "POLICY", value_parser = str::parse::<EvictionPolicy>)]
+    maxmemory_policy: Option<EvictionPolicy>,
     /// Fixed size of a shard, in place of --maxmemory
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     shard_size_max: Option<u64>,
@@ -77,7 +77,7 @@ pub struct Args {
     /// Turn the disk tier on, and keep values of this total size in the memory of each node
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     tier_memory: Option<u64>,
-    /// With durability memory, move existing logs to the subdirectory set-aside and start without them
+    /// Use durability memory, move existing logs to the subdirectory set-aside, and start without them
     #[arg(long)]
     discard_logs: bool,
     /// Use TLS on every port and require a password; creates both in the subdirectory tls of the data directory
@@ -115,6 +115,13 @@ impl From<DurabilityArg> for Durability {
     }
 }
 
+/// Whoever names a directory expects to find the data there again.
+fn durability(args: &Args) -> Durability {
+    let keeps_data = args.data_dir.is_some() && !args.discard_logs;
+    let default = if keeps_data { Durability::Wal } else { Durability::Memory };
+    args.durability.map_or(default, Durability::from)
+}
+
 /// The size limit of a shard, from the flag's current and old name; 0 if there is none.
 fn shard_size_max(new: Option<u64>, old: Option<u64>) -> Result<u64, Error> {
     if let Some((new, old)) = new.zip(old).filter(|(new, old)| new != old) {
@@ -141,7 +148,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let options = DevOptions {
         nodes: args.nodes,
         shards: args.shards,
-        durability: args.durability.into(),
+        durability: durability(&args),
         data_dir,
         grpc_port: args.grpc_port,
         http_port: args.http_port,
@@ -244,7 +251,8 @@ fn announce(configs: &[Config], options: &DevOptions, tls: bool) {
     if let Some(notice) = replication_notice(options) {
         println!("{notice}");
     }
-    println!("data in {}; Ctrl-C stops", options.data_dir.display());
+    let keys = if options.durability == Durability::Memory { "drops" } else { "keeps" };
+    println!("data in {}; Ctrl-C stops, and {keys} the keys", options.data_dir.display());
 }
 
 /// A notice that a cluster of fewer than three nodes is not fault tolerant.

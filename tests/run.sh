@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs the tests of the workspace, whatever fails, and ends with a summary (tests/summary.awk). With arguments for
 # `cargo test` it runs that alone. Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`. With `ci`
-# it keeps what tests/ci-tier lists. With REQUIRE_PROGRAMS=1, a test that lacks a program fails the run.
-# SLOWEST=30 lists the slowest tests.
+# it keeps what tests/ci-tier lists, and the share of the rest that SHARE names: a number, `none`, or by default the
+# commit's. With REQUIRE_PROGRAMS=1, a test that lacks a program fails the run. SLOWEST=30 lists the slowest tests.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -15,6 +15,7 @@ lanes=()
 trap 'for lane in ${lanes[@]+"${lanes[@]}"}; do kill -- "-$lane" 2> /dev/null; done; rm -rf "$output"' EXIT
 started=$SECONDS
 status=0
+shares=16
 # The default of macOS, which is too low for a cluster in one process.
 if [[ "$(ulimit -n)" == 256 ]]; then ulimit -Sn 10240; fi
 
@@ -41,16 +42,39 @@ tests_of() {
   ' "$@"
 }
 
+# Sets SHARE to the commit's, unless it is set.
+choose_share() {
+  local commit
+  if [[ -z "${SHARE:-}" ]]; then
+    # An unpacked archive has no commit.
+    commit="$(git rev-parse HEAD 2> /dev/null)" || commit=0
+    SHARE=$((16#${commit:0:7} % shares + 1))
+  fi
+  if [[ "$SHARE" != none ]] && ! seq "$shares" | grep -xF -- "$SHARE" > /dev/null; then
+    echo "SHARE is $SHARE; it must be none, or 1 to $shares" >&2
+    exit 2
+  fi
+}
+
+# Prints the tests of SHARE. They are dealt in the order of their names, so the tests of a slow module part.
+tests_of_share() {
+  grep -vxF -f "$output/ci" -f "$output/scheduled" "$output/long" | LC_ALL=C sort -u \
+    | awk -v share="$SHARE" -v shares="$shares" '(NR - 1) % shares + 1 == share'
+}
+
 # Leaves out the tests beyond TIER: sets `tier` for cargo, and `filter` for cargo-nextest, which ignores exact skips.
 select_tier() {
   "$cargo" test --quiet "${workspace[@]}" --tests -- --list --format pretty > "$output/names" || exit
   tests_of "$output/names" tests/long-tier > "$output/long" || exit
   tests_of "$output/long" tests/ci-tier > "$output/ci" || exit
+  tests_of "$output/long" tests/scheduled-tier > "$output/scheduled" || exit
   local kept=/dev/null
   case "$TIER" in
     all) kept="$output/long" ;;
     ci)
-      kept="$output/ci"
+      tests_of_share > "$output/share"
+      kept="$output/kept"
+      cat "$output/ci" "$output/share" > "$kept"
       export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}"
       export CAPACITY_SEEDS="${CAPACITY_SEEDS:-1}" FOLLOW_SEEDS="${FOLLOW_SEEDS:-1}" LIST_SEEDS="${LIST_SEEDS:-2}"
       # CI judges a change, so its random input repeats. The other tiers draw new seeds.
@@ -93,6 +117,7 @@ else
     echo "TIER is $TIER; it must be quick, ci or all" >&2
     exit 2
   fi
+  if [[ "$TIER" == ci ]]; then choose_share; fi
   "$cargo" test "${workspace[@]}" --no-run || exit
   echo "== built after $((SECONDS - started)) s"
   select_tier
@@ -109,6 +134,10 @@ fi
 echo
 echo "== summary"
 sort -u "$TEST_SKIPS" | awk -v slowest="${SLOWEST:-0}" -f tests/summary.awk "$output"/*.log in_skips=1 -
+if [[ -s "$output/share" ]]; then
+  echo "share $SHARE of $shares of the long tier; make test TIER=ci SHARE=$SHARE repeats it:"
+  sed 's/^/  /' "$output/share"
+fi
 if [[ "${REQUIRE_PROGRAMS:-}" == 1 ]] && grep -qE '^SKIPPED [^ ]+ missing ' "$TEST_SKIPS"; then
   echo "a test lacks a program, and REQUIRE_PROGRAMS is 1"
   status=1

@@ -62,7 +62,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: make start-cluster stop-cluster PROFILE=dev DURABILITY=wal
+      - run: make start-cluster stop-cluster PROFILE=dev
       - run: make test
 
   package:

@@ -1,8 +1,7 @@
 //! Splits, sends and retries batches.
 //!
-//! The client splits a batch by shard, and sends each part to its shard's leader under its own request id. If a node
-//! split it, one lost reply would leave every outcome unknown, one node would carry all the load, and every part but
-//! its own would be forwarded.
+//! A batch that writes is one part, because only a node can keep its order over shards. The client splits the others, and
+//! `multi_set`, by shard. It sends each part to its shard's leader, which spreads the load and saves forwarding.
 //!
 //! A part is the same in all its attempts, even if slots migrate meanwhile: a shard replays its first reply to a
 //! request id. A final result never changes. A step with a retryable failure is retried with its whole part, and steps
@@ -130,9 +129,20 @@ fn message(steps: &[&Step], consistency: Consistency) -> pb::BatchRequest {
 }
 
 impl Client {
-    /// Runs a batch and returns one result for each operation, in order. The batch is split by shard. Operations of one
-    /// shard run in order, and atomically if one of them writes. Shards run concurrently and fail independently.
+    /// Runs a batch and returns one result for each operation, in order. Operations of one shard run in order, and
+    /// atomically if one of them writes.
+    ///
+    /// A batch that writes keeps its order over all shards, as the node's `resp.cross_shard` says for a pipeline. It then
+    /// fails as a whole if one of its shards is unavailable. Otherwise shards run concurrently and fail independently.
     pub async fn batch(&self, batch: &Batch) -> Vec<Result<Done, Error>> {
+        if batch.steps.iter().any(|step| step.writes) {
+            return self.part(batch.steps.iter().collect(), batch.consistency).await;
+        }
+        self.by_shard(batch).await
+    }
+
+    /// Runs the part of each shard concurrently.
+    async fn by_shard(&self, batch: &Batch) -> Outcomes {
         let table = self.inner.router.table();
         let mut parts: BTreeMap<Option<u16>, Vec<usize>> = BTreeMap::new();
         for (at, step) in batch.steps.iter().enumerate() {
@@ -176,7 +186,7 @@ impl Client {
         outcomes
     }
 
-    /// Operations of one shard, in one request.
+    /// Sends the steps in one request, to the shard of the first.
     async fn part(&self, steps: Vec<&Step>, consistency: Consistency) -> Outcomes {
         let mut message = message(&steps, consistency);
         let (slot, mut known) = (steps[0].slot, Known::new(steps));
@@ -265,7 +275,7 @@ impl Client {
         self.batch(&batch).await.into_iter().map(|done| done.and_then(read)).collect()
     }
 
-    /// Sets many keys. Each has its own result; [`Client::atomic`] sets all or none.
+    /// Sets many keys, in no order between shards. Each has its own result; [`Client::atomic`] sets all or none.
     pub async fn multi_set<K: AsRef<[u8]>, V: Into<Value>>(
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
@@ -281,7 +291,7 @@ impl Client {
                 ..Error::rejected("bad_answer", "another answer than that of a set")
             }),
         };
-        self.batch(&batch).await.into_iter().map(|done| done.and_then(read)).collect()
+        self.by_shard(&batch).await.into_iter().map(|done| done.and_then(read)).collect()
     }
 }
 

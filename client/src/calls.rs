@@ -156,7 +156,7 @@ impl Client {
     /// Connects with TLS or as a user, and fetches the routing table as [`Client::connect`] does.
     ///
     /// # Errors
-    /// Fails as [`Client::connect`] does, or with `tls`, `unauthenticated` or `wrong_password`.
+    /// Fails as [`Client::connect`] does, or with `tls`, `unauthenticated`, `wrong_password` or `protected_mode`.
     pub async fn connect_with(options: Options, security: Security) -> Result<Client, Error> {
         options.check().map_err(|problem| Error::rejected("invalid_argument", problem))?;
         // A busy node's handshake and first check of a password can outlast an attempt, and no retry follows here.

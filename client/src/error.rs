@@ -106,7 +106,7 @@ impl Failure {
 
     /// Whether certificates or credentials are at fault.
     pub fn is_of_security(&self) -> bool {
-        [TLS, "unauthenticated", "wrong_password", "permission_denied"]
+        [TLS, "unauthenticated", "wrong_password", "permission_denied", "protected_mode"]
             .contains(&self.reason.as_str())
     }
 

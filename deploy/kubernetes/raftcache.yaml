@@ -1,4 +1,5 @@
 # Rendered from deploy/helm/raftcache by `make manifests`. Do not edit.
+# The pods wait for the Secret raftcache-credentials, which you create: see docs/operate/kubernetes.md.
 ---
 # Source: raftcache/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -138,6 +139,7 @@ metadata:
     app.kubernetes.io/instance: "raftcache"
   annotations:
     raftcache/fixed: '{"cluster.replicas":3,"cluster.shardSize":"806Mi","cluster.shards":"auto","durability":"wal","maxmemory":"806Mi","persistence.enabled":true,"persistence.size":"5Gi"}'
+    raftcache/generated: '["password","cluster-secret"]'
 spec:
   replicas: 3
   serviceName: raftcache-headless
@@ -193,6 +195,8 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       volumes:
+        - name: credentials
+          secret: {secretName: "raftcache-credentials", defaultMode: 288}  # 0440
         - {name: config, emptyDir: {}}
       initContainers:
         - name: init
@@ -202,7 +206,7 @@ spec:
             - --to=/etc/raftcache/pod/node.toml
             - --http=raftcache.raftcache.svc.cluster.local:8081
             - --zone-label=topology.kubernetes.io/zone
-          image: "raftcache:0.1.5"
+          image: "raftcache:0.1.6"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -212,9 +216,11 @@ spec:
               - ALL
             readOnlyRootFilesystem: true
           volumeMounts:
+            - {name: credentials, mountPath: /etc/raftcache/credentials, readOnly: true}
             - {name: config, mountPath: /etc/raftcache/pod}
           env:
             - {name: RAFTCACHE_ADDR, value: "127.0.0.1:8080"}
+            - {name: RAFTCACHE_PASSWORD_FILE, value: "/etc/raftcache/credentials/password"}
             - name: POD_HOST
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_NAME
@@ -229,7 +235,7 @@ spec:
       containers:
         - name: raftcache
           args: [serve]
-          image: "raftcache:0.1.5"
+          image: "raftcache:0.1.6"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -239,10 +245,12 @@ spec:
               - ALL
             readOnlyRootFilesystem: true
           volumeMounts:
+            - {name: credentials, mountPath: /etc/raftcache/credentials, readOnly: true}
             - {name: config, mountPath: /etc/raftcache/pod, readOnly: true}
             - {name: data, mountPath: /var/lib/raftcache}
           env:
             - {name: RAFTCACHE_ADDR, value: "127.0.0.1:8080"}
+            - {name: RAFTCACHE_PASSWORD_FILE, value: "/etc/raftcache/credentials/password"}
             - name: POD_HOST
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_NAME
@@ -264,12 +272,20 @@ spec:
               value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:27101"
             - name: RAFTCACHE_ADVERTISE__SENTINEL
               value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:27001"
+            - name: RAFTCACHE_AUTH__OPEN_METRICS
+              value: "false"
+            - name: RAFTCACHE_AUTH__PASSWORD_FILE
+              value: "/etc/raftcache/credentials/password"
+            - name: RAFTCACHE_AUTH__REQUIRED
+              value: "true"
             - name: RAFTCACHE_CLUSTER__EXPECTED_NODES
               value: "3"
             - name: RAFTCACHE_CLUSTER__MAXMEMORY
               value: "806Mi"
             - name: RAFTCACHE_CLUSTER__REPLICAS
               value: "3"
+            - name: RAFTCACHE_CLUSTER__SECRET_FILE
+              value: "/etc/raftcache/credentials/cluster-secret"
             - name: RAFTCACHE_CLUSTER__SEEDS
               value: "raftcache-0.raftcache-headless.raftcache.svc.cluster.local:9001,raftcache-1.raftcache-headless.raftcache.svc.cluster.local:9001,raftcache-2.raftcache-headless.raftcache.svc.cluster.local:9001"
             - name: RAFTCACHE_CLUSTER__SHARDS

@@ -135,11 +135,15 @@ groups:
           runbook_url: docs/operate/runbook.md#raftcacheleaderchurn
 
       - alert: RaftcacheMajorityLost
-        expr: max by (job) (raftcache_alarms_active{job=~".*raftcache.*", kind="majority_lost"}) > 0
+        expr: |
+          max by (job) (
+            raftcache_alarms_active{job=~".*raftcache.*", kind="majority_lost"}
+            or raftcache_cluster_closed_shards{job=~".*raftcache.*"}
+          ) > 0
         labels:
           severity: critical
         annotations:
-          summary: Shards have lost their data.
+          summary: Shards have lost their majority.
           description: 'Shards of {{ $labels.job }} that lost the logs of a majority: {{ $value }}.'
           runbook_url: docs/operate/runbook.md#raftcachemajoritylost
 
@@ -329,6 +333,19 @@ groups:
           summary: The cache evicts its whole content within an hour.
           description: '{{ $labels.job }} evicts {{ $value | humanizePercentage }} of its keys an hour.'
           runbook_url: docs/operate/runbook.md#raftcachehighevictionrate
+
+      - alert: RaftcacheKeptKeysFillCache
+        expr: |
+          sum by (job, instance) (raftcache_shard_kept_bytes{job=~".*raftcache.*"})
+          / sum by (job, instance) (raftcache_shard_max_bytes{job=~".*raftcache.*"}) > 0.75
+          and on (job, instance) raftcache_cluster_eviction_info{job=~".*raftcache.*", policy="volatile-cache-lru"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Keys that are never evicted fill the cache.
+          description: 'Kept keys take {{ $value | humanizePercentage }} of the cache on {{ $labels.instance }} of {{ $labels.job }}.'
+          runbook_url: docs/operate/runbook.md#raftcachekeptkeysfillcache
 
   - name: raftcache-machine
     rules:

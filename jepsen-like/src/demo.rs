@@ -155,6 +155,7 @@ pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
         durability,
         own_clocks: false,
         tls: false,
+        password: false,
         tier: false,
     };
     println!("three nodes start");

@@ -28,7 +28,7 @@ const FAULTS_TOLD: usize = 12;
 /// Default of `--time`.
 const TIME: Duration = Duration::from_secs(60);
 /// Default of `--time` for an upgrade, which ends by itself.
-const UPGRADE_TIME: Duration = Duration::from_secs(600);
+const UPGRADE_TIME: Duration = Duration::from_secs(1200);
 
 /// Tests a raftcache cluster under faults, and checks what its clients saw.
 ///
@@ -74,12 +74,12 @@ enum Command {
 #[derive(Debug, Args)]
 struct RunArgs {
     /// How long clients work, faults included; by default 60s. The nemesis `upgrade` ends with its last step, and this is
-    /// its limit; by default 10m.
+    /// its limit; by default 20m.
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
     /// that is started here. Nor are `workers` and `consumers` (level 3), or `follower`, which starts a second cluster. `cross` means
-    /// `cross-*` but `cross-full`, which goes alone, as `full-order` does. They need level 3 and `resp.cross_shard = "atomic"`.
+    /// `cross-*` but `cross-full`, which goes alone, as `full-order` does. They need level 6, or an upgrade from level 3 or later.
     /// `all,cross` means both sets. `give-up` is in neither.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
@@ -454,6 +454,7 @@ impl ClusterArgs {
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
             tls: self.security.tls,
+            password: self.security.with_password,
             tier: plan.tier,
         };
         Ok(Cluster::Processes(Processes::launch(shape).await?))

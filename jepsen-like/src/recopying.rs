@@ -34,8 +34,8 @@ const RATE_MIB: u16 = 2;
 pub async fn launch(source: &Cluster) -> anyhow::Result<Cluster> {
     let shape = processes(source)?.shape().clone();
     ensure!(
-        !shape.tls && !shape.tier && shape.old_binary.is_none(),
-        "--workload: follower goes with none of --tls, --tier and --old-binary"
+        !shape.tls && !shape.password && !shape.tier && shape.old_binary.is_none(),
+        "--workload: follower goes with none of --tls, --with-password, --tier and --old-binary"
     );
     let mut follower = Cluster::Processes(Processes::launch(shape).await?);
     follower.ready(TIMEOUT).await?;

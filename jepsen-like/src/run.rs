@@ -201,7 +201,8 @@ async fn work(
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
     let together = plan.hot_keys.is_some();
     let Plan { staleness, scripts, tier: large_values, .. } = *plan;
-    let pace = Pace { ends, pause, together, staleness, scripts, large_values };
+    let ordered_pipelines = !plan.nemeses.contains(&Nemesis::Upgrade);
+    let pace = Pace { ends, pause, together, staleness, scripts, ordered_pipelines, large_values };
     let healed = watch::Sender::new(false);
     let mut working = Vec::new();
     let mut process = 0;
@@ -269,6 +270,7 @@ async fn work_near_limit(
         together: false,
         staleness: plan.staleness,
         scripts: false,
+        ordered_pipelines: true,
         large_values: false,
     };
     // Their numbers follow those of the processes of `work`.
@@ -316,6 +318,7 @@ async fn work_with_follower(
         together: false,
         staleness: plan.staleness,
         scripts: false,
+        ordered_pipelines: true,
         large_values: false,
     };
     // Their numbers follow those of the processes of `work`.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use raftcache_admin_model::{
-    Cause, ClusterStatus, DoctorPage, FaultTolerance, GatherAdvice, NodeReport, NodeStatus,
-    ReadSettings, TableSummary,
+    Cause, ClusterStatus, DoctorPage, FaultKind, FaultTolerance, GatherAdvice, NodeReport,
+    NodeStatus, ReadSettings, TableSummary,
 };
 use raftcache_base::diagnostics::finding::{Finding, Severity};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
@@ -57,7 +57,9 @@ fn report(visit: &Visit) -> NodeReport {
 /// A cause is an error only beside an error of one of its nodes.
 fn of_cause(cause: &Cause, visits: &[Visit]) -> Finding {
     let affected = visits.iter().filter(|visit| cause.nodes.contains(&visit.node));
-    let fails = affected.flat_map(|it| &it.findings).any(|it| it.severity == Severity::Error);
+    // The nodes of a closed shard are ready, but its keys are not served.
+    let fails = cause.kind == FaultKind::MajorityLost
+        || affected.flat_map(|it| &it.findings).any(|it| it.severity == Severity::Error);
     let message = format!("{} ({})", cause.title, cause.details.join("; "));
     Finding::warning("cause", message, &cause.advice)
         .fail_if(fails && !cause.advisory, &cause.advice)

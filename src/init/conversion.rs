@@ -16,7 +16,7 @@ use super::redis_conf::{self, Directive, RedisConf};
 
 /// Directives that are left and that an operator may miss, with the reason.
 const REASONS: [(&[&str], &str); 8] = [
-    (&["bind", "protected-mode"], "each node listens on its host, and needs a password"),
+    (&["bind"], "each node listens on its host, and needs a password"),
     (
         &["save", "appendonly", "appendfsync"],
         "every write is on the disks of a majority before its reply",
@@ -65,6 +65,7 @@ pub(super) fn convert(file: &Path, plan: &mut Plan) -> Result<String, String> {
     conversion.policy()?;
     conversion.users()?;
     conversion.password()?;
+    conversion.protected_mode()?;
     conversion.ports()?;
     conversion.notifications()?;
     conversion.explain_rest();
@@ -121,18 +122,21 @@ impl Conversion<'_> {
     }
 
     fn policy(&mut self) -> Result<(), String> {
-        let Some(line) = self.take("maxmemory-policy") else { return Ok(()) };
-        let policy: EvictionPolicy = line.text()?.parse().map_err(|why| line.error(why))?;
-        let name = format!("maxmemory-policy {}", policy.redis_name());
+        let (policy, note) = match self.take("maxmemory-policy") {
+            Some(line) => (line.text()?.parse().map_err(|why| line.error(why))?, ""),
+            None if self.plan.purpose.is_some() => return Ok(()),
+            // That Redis has kept every key, so its clients may rely on it.
+            None => (EvictionPolicy::NoEviction, ", the default of Redis"),
+        };
+        let name = format!("maxmemory-policy {}{note}", policy.redis_name());
         match (self.plan.purpose, policy == EvictionPolicy::NoEviction) {
-            (Purpose::Store, false) => {
-                self.left.push(format!("{name}: a store does not evict; --cache keeps it"))
+            (Some(Purpose::Store), false) => {
+                self.left.push(format!("{name}: a store does not evict; omit --store to keep it"))
             }
-            (Purpose::Cache, true) => {
-                self.left.push(format!("{name}: A CACHE EVICTS; --store keeps it"))
+            (Some(Purpose::Cache), true) => {
+                self.left.push(format!("{name}: A CACHE EVICTS; omit --cache to keep it"))
             }
-            (Purpose::Store, true) => self.carried.push(name),
-            (Purpose::Cache, false) => {
+            _ => {
                 self.plan.policy = Some(policy);
                 self.carried.push(name);
             }
@@ -209,6 +213,17 @@ impl Conversion<'_> {
                 self.left.push("access without a password: clients need the new one".to_owned())
             }
             (None, true) => {}
+        }
+        Ok(())
+    }
+
+    fn protected_mode(&mut self) -> Result<(), String> {
+        if self.choice("protected-mode", &["yes", "no"])? == "no" {
+            self.plan.is_unprotected = true;
+            self.carried.push(
+                "protected-mode no: auth.protected_mode is off; clients still need a password, by auth.required"
+                    .to_owned(),
+            );
         }
         Ok(())
     }

@@ -20,20 +20,20 @@ use raftcache_base::tls::PortTls;
 use raftcache_cli::cert;
 use raftcache_cli::exit::Error;
 use raftcache_core::text::units::size;
+use raftcache_core::types::EvictionPolicy;
 
 use self::directory::shell_word;
 use self::plan::{LEASE_RISK, Plan, Purpose};
 
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("purpose").required(true))]
 pub(crate) struct Args {
     /// IP address or DNS name of each node, usually three
     #[arg(value_name = "HOST", required = true)]
     hosts: Vec<String>,
-    /// A cache, which evicts keys when it is full
+    /// Evict any key when full, and restart a lost shard empty; by default only cache entries are evicted
     #[arg(long, group = "purpose")]
     cache: bool,
-    /// A store for queues, sessions and locks, which refuses writes when it is full
+    /// Evict nothing, and refuse writes when full
     #[arg(long, group = "purpose")]
     store: bool,
     /// Directory for the files; it must not exist
@@ -85,7 +85,7 @@ fn create(args: Args) -> anyhow::Result<String> {
     let mut plan = Plan {
         replicas: args.replicas.unwrap_or(if hosts.len() == 1 { 1 } else { 3 }),
         hosts,
-        purpose: if args.store { Purpose::Store } else { Purpose::Cache },
+        purpose: args.store.then_some(Purpose::Store).or(args.cache.then_some(Purpose::Cache)),
         lease_reads: args.lease_reads,
         maxmemory: args.maxmemory,
         redis_tls: args.redis_tls.map(|mode| match mode {
@@ -112,9 +112,10 @@ fn next_steps(dir: &Path, plan: &Plan) -> String {
         Path::new(".").join(dir)
     };
     let file = |name: &str| shell_word(&dir.join(name).to_string_lossy());
-    let purpose = match plan.purpose {
-        Purpose::Cache => "a cache that evicts keys when it is full",
-        Purpose::Store => "a store that refuses writes when it is full",
+    let purpose = match plan.eviction() {
+        None => "a cluster that evicts only cache entries when it is full",
+        Some(EvictionPolicy::NoEviction) => "a store that refuses writes when it is full",
+        Some(_) => "a cache that evicts keys when it is full",
     };
     let nodes = match plan.hosts.len() {
         1 => "1 node, which survives no failure".to_owned(),

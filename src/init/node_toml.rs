@@ -61,9 +61,6 @@ pub(super) fn render(plan: &Plan, id: usize, host: &Host) -> String {
     cluster(&mut text, plan);
     text.section("resp");
     text.set("standalone", true, "Clients see a plain Redis, not a Redis Cluster.");
-    if plan.purpose == Purpose::Store {
-        text.set("cross_shard", "ordered", "Every pipeline keeps its order.");
-    }
     security(&mut text, plan);
     text.0
 }
@@ -107,24 +104,19 @@ fn cluster(text: &mut Text, plan: &Plan) {
             text.0 += "# maxmemory = \"1GiB\"                    # The default is about a fifth of the smallest node's memory.\n"
         }
     }
-    match plan.purpose {
-        Purpose::Cache => {
-            let policy = plan.policy.unwrap_or(EvictionPolicy::Lru);
-            text.set("eviction", policy.name(), "A full cache evicts keys.");
-        }
-        Purpose::Store => {
+    match plan.eviction() {
+        None => {}
+        Some(EvictionPolicy::NoEviction) => {
             text.set("eviction", "noeviction", "A full store refuses writes.");
-            text.set(
-                "on_majority_loss",
-                "wait",
-                "A shard that has lost a majority of its disks waits for you.",
-            );
-            text.set(
-                "pop_delivery",
-                "at-least-once",
-                "The pops of a dead node are put back, so a job can run twice.",
-            );
         }
+        Some(policy) => text.set("eviction", policy.name(), "A full cache evicts keys."),
+    }
+    if plan.purpose == Some(Purpose::Cache) {
+        text.set(
+            "on_majority_loss",
+            "empty",
+            "A shard that has lost most of its disks restarts empty.",
+        );
     }
     if plan.events != KeyspaceEvents::default() {
         text.set("notify_keyspace_events", plan.events.to_string(), "");
@@ -143,6 +135,9 @@ fn security(text: &mut Text, plan: &Plan) {
             open_section = section;
             if section == "auth" {
                 text.set("required", true, "No client is served without a login.");
+                if plan.is_unprotected {
+                    text.set("protected_mode", false, "As in redis.conf.");
+                }
             }
         }
         text.set(key, format!("{INSTALLED}/{file}"), "");

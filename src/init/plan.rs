@@ -22,9 +22,8 @@ pub(super) const ADMIN_USER: &str = "raftcache-admin";
 pub(super) const LEASE_RISK: &str =
     "A machine that is paused with its clocks can answer with old values for a moment.";
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
-    #[default]
     Cache,
     Store,
 }
@@ -34,11 +33,11 @@ pub(super) enum Purpose {
 pub(super) struct Plan {
     /// Node 1 is the first.
     pub hosts: Vec<Host>,
-    pub purpose: Purpose,
+    pub purpose: Option<Purpose>,
     pub replicas: u16,
     pub lease_reads: bool,
     pub maxmemory: Option<u64>,
-    /// Only for a cache.
+    /// That of `--from`, unless it contradicts `purpose`.
     pub policy: Option<EvictionPolicy>,
     pub events: KeyspaceEvents,
     pub has_cluster_port: bool,
@@ -49,9 +48,19 @@ pub(super) struct Plan {
     /// The password of `admin()`.
     pub password: Option<Vec<u8>>,
     pub users: Vec<User>,
+    /// The file of `--from` has `protected-mode no`.
+    pub is_unprotected: bool,
 }
 
 impl Plan {
+    /// `None` leaves the policy to the nodes' default.
+    pub fn eviction(&self) -> Option<EvictionPolicy> {
+        self.policy.or(self.purpose.map(|purpose| match purpose {
+            Purpose::Cache => EvictionPolicy::Lru,
+            Purpose::Store => EvictionPolicy::NoEviction,
+        }))
+    }
+
     pub fn redis_tls(&self) -> PortTls {
         self.redis_tls.unwrap_or(PortTls::On)
     }

@@ -96,8 +96,8 @@ def fail_over_behind_the_proxy(hosts, tls, login):
         assert_equal(ask("127.0.0.1", 6380, tls, login, "GET b"), "6380")
 
 
-def a_store_by_the_printed_commands(hosts):
-    init = f"raftcache init --store --maxmemory 100MiB {' '.join(ADDRESSES)}"
+def a_cluster_by_the_printed_commands(hosts):
+    init = f"raftcache init --maxmemory 100MiB {' '.join(ADDRESSES)}"
     commands = re.findall(r"(?m)^  (.*)", hosts.shell(init))
     assert 1 + len(commands) <= COMMANDS_MAX and commands[-1] == "raftcache doctor", commands
     print("\n".join([init, *commands]), hosts.shell("\n".join(commands)).splitlines()[-1], sep="\n")
@@ -108,7 +108,7 @@ def a_store_by_the_printed_commands(hosts):
     for host in ADDRESSES:
         assert_plain_redis(host, 6379, tls, login)
     settings = fields(ask(ADDRESSES[2], 6379, tls, login, "CONFIG GET maxmemory-policy pop-delivery"))
-    assert_equal(settings, {"maxmemory-policy": "noeviction", "pop-delivery": "at-least-once"})
+    assert_equal(settings, {"maxmemory-policy": "volatile-cache-lru", "pop-delivery": "at-least-once"})
     fail_over_behind_the_proxy(hosts, tls, login)
 
     before = [hosts.at(host, FILES) for host in ADDRESSES]
@@ -160,7 +160,7 @@ def a_converted_cache_after_failures(hosts):
 def main(package):
     NAMESPACES.isolate()
     require("HAProxy", ["haproxy", "-v"])
-    for story in a_store_by_the_printed_commands, a_converted_cache_after_failures:
+    for story in a_cluster_by_the_printed_commands, a_converted_cache_after_failures:
         # Not in /tmp, which may be in memory.
         directory = Path(tempfile.mkdtemp(prefix="hosts-", dir=package.parent))
         try:

@@ -49,12 +49,10 @@ def kill_under_load(servers, producer, done):
         servers.wait_ready()
 
 
-def run(stage, delivery="at-least-once"):
+def run(stage):
     servers, tally = stage.servers, Tally(f"{WORKERS} x BRPOP", may_close=True)
     stage.tallies.append(tally)
     done, stop = [], Event()
-    with servers.connect() as connection:
-        connection.ask(f"CONFIG SET pop-delivery {delivery}")
     with inspector(servers.port_of(servers.nodes[2])) as producer, ThreadPoolExecutor(WORKERS) as pool:
         workers = [pool.submit(work, servers.port_of(servers.entry), done, stop) for _ in range(WORKERS)]
         try:

@@ -73,7 +73,7 @@ def main():
         NAMESPACES.isolate()
     report = Report()
     if options.control:
-        names = options.names - scenarios.NEED_SHARDS - events.NEED_SHARDS - sick_nodes.WITHOUT_CONTROL
+        names = options.names - scenarios.NEED_SHARDS - events.WITHOUT_CONTROL - sick_nodes.WITHOUT_CONTROL
         runner.run(report, Valkey, options, names.difference(giving_up.SCENARIOS))
         runner.run(report, FailingOverValkey, options, names.intersection(giving_up.SCENARIOS))
     if options.binary:

@@ -72,13 +72,17 @@ def start_applications(report, servers, stack, pattern):
 
 
 def run_events(report, make, options, names):
-    with running(report, make, options, {}) as servers, ExitStack() as stack:
+    with running(report, make, options, {"cluster.maxmemory": events.MAXMEMORY}) as servers, ExitStack() as stack:
         clients = list(start_applications(report, servers, stack, options.clients))
         for name in names:
-            with report.event(servers, name) as tallies, Traffic(clients, tallies) as traffic:
+            resting = [client for client in clients if name == "overflow" and client.needs_noeviction]
+            for client in resting:
+                note(f"{client.name} takes no part in {name}: it would lose data, and needs noeviction")
+            working = [client for client in clients if client not in resting]
+            with report.event(servers, name) as tallies, Traffic(working, tallies) as traffic:
                 if tally := events.EVENTS[name](servers, traffic):
                     tallies.append(tally)
-            clients = [writer.client for writer in traffic.writers if not writer.tally.exited]
+            clients = [writer.client for writer in traffic.writers if not writer.tally.exited] + resting
 
 
 def run_sick_nodes(report, make, options, names):

@@ -1,4 +1,4 @@
-//! A store that has lost most of its disks, while its applications keep running.
+//! A cluster that has lost most of its disks, while its applications keep running.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,16 @@ use crate::orders::{ask, raftcache};
 const SHARDS: u16 = 2;
 const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-async fn connect(cluster: &ProcessCluster, at: usize) -> MultiplexedConnection {
+pub async fn connect(cluster: &ProcessCluster, at: usize) -> MultiplexedConnection {
     let client = redis::Client::open(format!("redis://{}", cluster.members[at].resp)).unwrap();
     let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
     client.get_multiplexed_async_connection_with_config(&config).await.unwrap()
 }
 
-async fn call(redis: &mut MultiplexedConnection, line: &str) -> redis::RedisResult<redis::Value> {
+pub async fn call(
+    redis: &mut MultiplexedConnection,
+    line: &str,
+) -> redis::RedisResult<redis::Value> {
     let (name, args) = line.split_once(' ').unwrap_or((line, ""));
     redis::cmd(name).arg(Vec::from_iter(args.split_whitespace())).query_async(redis).await
 }
@@ -49,9 +52,7 @@ async fn store_without_two_disks() -> ProcessCluster {
 }
 
 async fn store_with_jobs() -> ProcessCluster {
-    let flags = &["--set", "cluster.on_majority_loss=wait"];
-    let shape = Shape { shards: SHARDS, flags, ..Shape::new("wal") };
-    let cluster = ProcessCluster::start(shape).await;
+    let cluster = ProcessCluster::start(Shape { shards: SHARDS, ..Shape::new("wal") }).await;
     let mut redis = connect(&cluster, 1).await;
     for queue in QUEUES.into_iter().chain(["jobs"]) {
         call(&mut redis, &format!("RPUSH {queue} old")).await.unwrap();
@@ -111,9 +112,7 @@ async fn a_producer_that_keeps_running_costs_no_queue_its_old_jobs() {
     // This node has no survivor.
     assert!(!ask(&cluster, 1, &["shard", "recover", "0", "--from", "2"]).status.success());
     assert_closed(&cluster).await;
-    for shard in 0..SHARDS {
-        raftcache(&cluster, 1, &["shard", "recover", &shard.to_string(), "--from", "1"]);
-    }
+    raftcache(&cluster, 1, &["shard", "recover"]);
     for producer in producers {
         assert_eq!(producer.await.unwrap(), Some(redis::Value::Int(2)), "it follows the old job");
     }

@@ -20,13 +20,13 @@ fn sent(address: &str, request: &str) -> TcpStream {
     socket
 }
 
-fn posted(address: &str, body: &str) -> TcpStream {
+pub fn posted(address: &str, body: &str) -> TcpStream {
     let head = format!("POST /call HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json");
     sent(address, &format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
 }
 
 /// Waits until the series that begin with `name` add up to `sum`.
-async fn metric_is(cluster: &ProcessCluster, at: usize, name: &str, sum: u64) {
+pub async fn metric_is(cluster: &ProcessCluster, at: usize, name: &str, sum: u64) {
     until(&format!("{name} is {sum}"), FORMS, async || {
         let (_, page) = cluster.page(at, "/metrics").await;
         let series = page.lines().filter(|line| line.starts_with(name));

@@ -12,6 +12,7 @@ use raftcache_front::testing::grpc_json::Reflection;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::commands::{grpcurls, readme, run};
 use raftcache_test_support::dev::Dev;
+use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 
 use crate::half_a_turn;
@@ -39,6 +40,31 @@ async fn the_printed_commands_work_at_every_node_and_a_signal_ends_it() {
     }
     // Nothing that its user would have to look up.
     assert!(!log.contains("\"WARN\"") && !log.contains("\"ERROR\""), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_directory_keeps_its_keys_after_ctrl_c() {
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (data, ports) = (dir.path().join("data"), free_ports(21, 1));
+    for (run, flag, kept) in [
+        ("first", None, None),
+        ("second", None, Some("first")),
+        ("discarding", Some("--discard-logs"), None),
+        ("third", None, None),
+        ("fourth", None, Some("third")),
+    ] {
+        let flags = Vec::from_iter(["--data-dir", data.to_str().unwrap()].into_iter().chain(flag));
+        let mut dev = Dev::on_ports(dir.path(), run, &flags, ports.clone()).await;
+        for i in 0..24 {
+            let (key, mut node) = (format!("key:{i}"), client(&dev.grpc[i % 3]));
+            let found = value(node.get(get(&key)).await.unwrap().into_inner());
+            assert_eq!(found.as_deref(), kept.map(str::as_bytes), "{key} in the {run} run");
+            node.set(set(&key, run)).await.unwrap();
+        }
+        dev.process.signal("INT");
+        assert!(dev.process.exit(Duration::from_secs(30)).await.success());
+    }
 }
 
 /// Runs a line in a shell that finds the binary under test. Returns the exit code and all output.
@@ -71,7 +97,7 @@ async fn with_tls_the_printed_commands_work_in_a_shell_also_after_a_restart() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("it's $my data");
-    let flags = ["--tls", "--shards=1", "--durability=wal", "--data-dir", data.to_str().unwrap()];
+    let flags = ["--tls", "--shards=1", "--data-dir", data.to_str().unwrap()];
     let expected = [
         ("grpcurl", "\"applied\": true"),
         ("grpcurl", "hello"),

@@ -13,7 +13,7 @@ use crate::half_a_turn;
 /// Runs `raftcache LINE` in the cluster's directory, and checks its exit code and parts of its output. Leading words
 /// such as `A=b` set `RAFTCACHE_A`.
 #[track_caller]
-fn expect(cluster: &ProcessCluster, line: &str, code: i32, parts: &[&str]) {
+pub fn expect(cluster: &ProcessCluster, line: &str, code: i32, parts: &[&str]) {
     let variables = line.split(' ').map_while(|word| word.split_once('='));
     let output = Command::new(raftcache_test_support::binary())
         .args(line.split(' ').skip_while(|word| word.contains('=')))

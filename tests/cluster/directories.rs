@@ -182,6 +182,7 @@ async fn what_the_cluster_replaced_is_set_aside_and_listed() {
     .await;
     println!("{aside}");
     assert!(cluster.process(2).err().contains("set aside"), "a warning for each");
+    assert!(crate::orders::ask(&cluster, 0, &["shard", "recover", "--empty"]).status.success());
     // What was written since stays; the rest comes back from the survivor.
     client(&cluster.members[0].grpc).set(set("kept:0", "new".to_owned())).await.unwrap();
     recover(&cluster, 0, "3");
@@ -243,13 +244,17 @@ async fn in_memory_a_shard_waits_for_an_operator_and_gets_back_what_survived() {
     (0..2).for_each(|at| cluster.launch(at));
     for at in 0..3 {
         until("the node says what it waits for", SOON, async || {
-            let (code, said) = cluster.page(at, "/ready").await;
-            (code == 503 && said.contains("raftcache shard recover 0")).then_some(())
+            let (code, said) = cluster.page(at, "/status").await;
+            (code == 200 && said.contains("raftcache shard recover 0")).then_some(())
         })
         .await;
     }
     let dir = cluster.data_dir(2);
-    assert_eq!(listed(&dir)["replicas_set_aside"], serde_json::json!([]), "it may still decide");
+    cluster.all_ready().await;
+    until("all shards have restarted", SOON, async || {
+        (cluster.status(0).await.table.closed_shards().count() == 4).then_some(())
+    })
+    .await;
     let (done, said) = recovery(&cluster, 3, &["--empty"]);
     assert!(done && said.contains("SHARD"), "{said}");
     (0..4).for_each(|shard| recover(&cluster, shard, "3"));

@@ -1,6 +1,9 @@
 //! The steps of docs/operate/durability.md, while clients read and write.
 
+use std::time::Duration;
+
 use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
 use crate::half_a_turn;
 use crate::load::{Load, PATIENT, Seen};
@@ -21,6 +24,37 @@ async fn roll(cluster: &mut ProcessCluster, prefix: &str, flags: &[&str]) -> See
     load.finish(cluster).await
 }
 
+async fn closes_lost_shards(cluster: &ProcessCluster) {
+    let client = redis::Client::open(format!("redis://{}", cluster.members[0].resp)).unwrap();
+    let redis = &mut client.get_connection().unwrap();
+    until("on-majority-loss is wait", Duration::from_secs(30), async || {
+        let mut get = redis::cmd("CONFIG");
+        let (_, value): (String, String) =
+            get.arg(&["GET", "on-majority-loss"]).query(redis).unwrap();
+        (value == "wait").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_leave_memory_together_serve_empty_and_close_later_losses() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
+    (0..3).for_each(|at| cluster.kill(at));
+    // Alone, no node can change the cluster in its first start with logs.
+    for at in 0..3 {
+        cluster.launch_with(at, TO_WAL);
+        let logs = cluster.data_dir(at).join("wal");
+        until("the logs exist", Duration::from_secs(30), async || logs.exists().then_some(()))
+            .await;
+        cluster.kill(at);
+    }
+    (0..3).for_each(|at| cluster.launch_with(at, TO_WAL));
+    cluster.all_ready().await;
+    closes_lost_shards(&cluster).await;
+    assert_eq!(cluster.status(0).await.table.closed_shards().count(), 0);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_changes_the_durability_both_ways_and_loses_nothing() {
     let _turn = half_a_turn().await;
@@ -31,6 +65,7 @@ async fn a_rolling_restart_changes_the_durability_both_ways_and_loses_nothing() 
     for (prefix, flags) in [("first", TO_WAL), ("second", TO_MEMORY), ("third", TO_WAL)] {
         written.push(roll(&mut cluster, prefix, flags).await);
         if flags == TO_WAL {
+            closes_lost_shards(&cluster).await;
             (0..3).for_each(|at| cluster.kill(at));
             (0..3).for_each(|at| cluster.launch_with(at, flags));
             cluster.all_ready().await;

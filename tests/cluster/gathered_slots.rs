@@ -195,7 +195,8 @@ async fn the_commands_of_the_manual_work_on_gathered_slots() {
             matches!(args[1], "recover" | "transfer"),
             "{command}: {slots:?}"
         );
-        assert_eq!(keys(&cluster).await, written, "{command}");
+        let expected = if args.contains(&"--empty") { 0 } else { written };
+        assert_eq!(keys(&cluster).await, expected, "{command}");
     }
 }
 

@@ -95,9 +95,6 @@ fn a_store_and_a_cache_get_their_settings() {
         &[
             "resp = \"10.0.0.2:6379\"",
             "eviction = \"noeviction\"",
-            "on_majority_loss = \"wait\"",
-            "cross_shard = \"ordered\"",
-            "pop_delivery = \"at-least-once\"",
             "linearizable_reads = \"lease\"",
             "zone = \"b\"",
             "maxmemory = \"2GiB\"",
@@ -113,10 +110,32 @@ fn a_store_and_a_cache_get_their_settings() {
             "resp = \"0.0.0.0:6379\"",
             "resp = \"b.example:6379\"",
             "eviction = \"lru\"",
+            "on_majority_loss = \"empty\"",
             "linearizable_reads = \"quorum\"",
             "[\"a.example:9001\", \"b.example:9001\", \"[fd00::3]:9001\"]",
         ],
     );
+}
+
+#[test]
+fn only_a_flag_or_a_redis_conf_replaces_a_default() {
+    let (lru, none) = ("eviction = \"lru\"", "eviction = \"noeviction\"");
+    let keys = ["eviction", "on_majority_loss", "pop_delivery", "cross_shard", "protected_mode"];
+    for (flags, conf, expected) in [
+        ("", "", &[][..]),
+        (" --store", "", &[none]),
+        (" --cache", "", &[lru, "on_majority_loss = \"empty\""]),
+        (" --from redis.conf", "maxmemory-policy allkeys-lru\nprotected-mode yes", &[lru]),
+        (" --from redis.conf", "protected-mode NO", &[none, "protected_mode = false"]),
+    ] {
+        let scratch = Scratch::with(&[("redis.conf", conf.as_bytes())]);
+        scratch.run(&format!("init{flags} {HOSTS}"), 0);
+        let file = scratch.read(&format!("{NODE}/node.toml"));
+        let named = file.lines().filter(|line| keys.iter().any(|key| line.starts_with(key)));
+        let named = Vec::from_iter(named.map(|line| line.split('#').next().unwrap().trim()));
+        assert_eq!(named, expected, "{flags} {conf}");
+        assert_has(&scratch.settings(NODE), &["[auth]", "/etc/raftcache/password\"", "node.crt"]);
+    }
 }
 
 #[test]
@@ -152,7 +171,6 @@ fn nothing_is_overwritten_and_a_failure_leaves_nothing() {
         ("--cache --dir new --zones a,b, a,b,c", "node 3 would not start: node.zone"),
         ("--cache --dir new --replicas 5 a,b,c", "cluster.replicas"),
         ("--cache --dir new --ca absent a,b,c", "ca.key"),
-        ("--dir new a,b,c", "--cache|--store"),
         ("--cache --store --dir new a,b,c", "cannot be used with"),
         ("--cache --dir new a,b", "1 or 3 to 64"),
         ("--cache --dir new a,b,A", "twice"),
@@ -271,6 +289,7 @@ fn a_line_that_cannot_be_carried_over_is_named_without_its_password() {
         (b"hunter2", "expected a directive"),
         (b"maxmemory lots", "maxmemory: the value is not a size"),
         (b"maxmemory-policy newest", "unknown eviction policy"),
+        (b"protected-mode maybe", "expected one of yes, no"),
         (b"user shop on hunter2", "modifier number 2"),
         (b"user shop on\nuser shop off", "line 2: user: the name shop is taken"),
         (b"aclfile absent.acl", "cannot find"),

@@ -131,11 +131,23 @@ impl ScriptedCluster {
         script.arg(action).env("RUN_DIR", self.dir.path());
         script.envs([("NODES", "1 2 3"), ("WAIT_S", "120"), ("DURABILITY", "memory")]);
         script.envs([("SHARDS", "1"), ("WORKERS", "1")]);
-        for (name, at) in [("GRPC", 0), ("HTTP", 1), ("PEER", 6), ("RESP", 9), ("RESP_CLUSTER", 12)]
-        {
-            script.env(format!("{name}_PORT"), self.ports[at].to_string());
-        }
+        script.envs(self.port_variables());
         script
+    }
+
+    fn port_variables(&self) -> [(String, String); 5] {
+        [("GRPC", 0), ("HTTP", 1), ("PEER", 6), ("RESP", 9), ("RESP_CLUSTER", 12)]
+            .map(|(name, at)| (format!("{name}_PORT"), self.ports[at].to_string()))
+    }
+
+    /// Runs a target with the Makefile's default durability.
+    fn make(&self, target: &str) {
+        let mut make = Command::new("make");
+        make.args([target, "WAIT_S=120"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+        make.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        make.env("BINARY", binary()).env("RUN_DIR", self.dir.path()).envs(self.port_variables());
+        let done = make.output().unwrap();
+        assert!(done.status.success(), "{}", said(&done));
     }
 
     fn start(&self) -> Output {
@@ -165,6 +177,29 @@ async fn the_start_script_refuses_the_ports_of_another_cluster() {
         assert!(!refused.status.success() && said(&refused).contains("is in use"), "{refused:?}");
         assert!(!second.dir.path().join("node1.pid").exists());
     }
+}
+
+#[tokio::test]
+async fn make_start_cluster_keeps_its_keys() {
+    let _turn = half_a_turn().await;
+    let cluster = ScriptedCluster::on(free_ports(15, 1));
+    let ask = |line: &str| {
+        let mut command = Command::new(binary());
+        let addr = format!("127.0.0.1:{}", cluster.ports[0]);
+        said(
+            &command
+                .args(line.split(' '))
+                .env_clear()
+                .env("RAFTCACHE_ADDR", addr)
+                .output()
+                .unwrap(),
+        )
+    };
+    cluster.make("start-cluster");
+    ask("set greeting hello");
+    cluster.make("stop-cluster");
+    cluster.make("start-cluster");
+    assert_eq!(ask("get greeting").trim(), "hello");
 }
 
 /// Four founders of 1740 MiB give a shard 116 MiB. Three pods of 2 GiB take 682 MiB each, not six times that.

@@ -144,6 +144,7 @@ async fn a_controller_that_lost_its_majority_is_begun_anew() {
         (running == 3).then_some(())
     })
     .await;
+    raftcache(&cluster, 0, &["shard", "recover"]);
     let load = Load::start(&cluster, "anew", 48, (SHARDS, PATIENT)).await;
     load.acknowledged(3).await;
     // Whatever was in the old controller's log, its successors survive a restart of all nodes.

@@ -187,6 +187,8 @@ async fn a_recovery_evicts_only_with_the_flag() {
     }
     (0..2).for_each(|at| cluster.launch(at));
     cluster.all_ready().await;
+    // A closed shard keeps its room, and takes only one recovery.
+    raftcache(&cluster, 0, &["shard", "recover", "--empty"]);
     let recover = ["shard", "recover", &shard, "--from", "3"];
     let said = until("the survivor is set aside, and read", FORMS, async || {
         let output = ask(&cluster, 0, &recover);

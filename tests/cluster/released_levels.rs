@@ -1,5 +1,8 @@
 //! Data directories and backups of the released levels still open. `tests/fixtures/make.sh` made them.
 
+mod clusters;
+mod level5;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -19,7 +22,7 @@ use crate::orders::{ask, raftcache};
 use crate::pages::total;
 use crate::{following, half_a_turn};
 
-pub const RELEASED: [u8; 4] = [1, 2, 3, 4];
+pub const RELEASED: [u8; 5] = [1, 2, 3, 4, 5];
 /// From level 2 on, a release wrote its data before the snapshot, and again in the log's tail.
 const PARTS: [&str; 2] = ["early", "late"];
 const KEYS: usize = 100;
@@ -202,6 +205,9 @@ async fn check_keys(level: u8, cluster: &ProcessCluster) {
     if level >= 4 {
         check_level_4(cluster);
     }
+    if level >= 5 {
+        level5::check_values(cluster);
+    }
     for n in 0..LOCKS {
         assert_eq!(redis::<i64>(cluster, &["GET", &format!("counter{n}")]).unwrap(), 1);
     }
@@ -345,7 +351,7 @@ async fn upgraded(level: u8, name: &str) -> ProcessCluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prepared_batch_commits_and_shards_stay_automatic() {
     let _turn = half_a_turn().await;
-    for level in [3, 4] {
+    for level in [3, 4, 5] {
         let cluster = upgraded(level, "prepared").await;
         for n in 1..=16 {
             assert_eq!(redis::<u8>(&cluster, &["GET", &format!("key{n}")]).unwrap(), n);
@@ -358,8 +364,17 @@ async fn a_prepared_batch_commits_and_shards_stay_automatic() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gathered_slots_of_level_4_stay_gathered_and_can_spread() {
+    spread_gathered_slots(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gathered_slots_of_level_5_stay_gathered_and_can_spread() {
+    spread_gathered_slots(5).await;
+}
+
+async fn spread_gathered_slots(level: u8) {
     let _turn = half_a_turn().await;
-    let cluster = upgraded(4, "gathered").await;
+    let cluster = upgraded(level, "gathered").await;
     check_level_4(&cluster);
     assert_eq!(cluster.status(0).await.table.slot_layout.unwrap().state, "gathered");
     assert_eq!(key_counts(&cluster).await, [28, 0, 0, 0, 0, 0]);
@@ -374,14 +389,19 @@ async fn gathered_slots_of_level_4_stay_gathered_and_can_spread() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_of_level_4_is_replayed_and_an_interrupted_one_changes_nothing() {
+async fn a_transfer_is_replayed_and_an_interrupted_one_changes_nothing() {
     let _turn = half_a_turn().await;
-    let cluster = upgraded(4, "transfer").await;
+    for level in [4, 5] {
+        check_transfer(&upgraded(level, "transfer").await);
+    }
+}
+
+fn check_transfer(cluster: &ProcessCluster) {
     let whole = Vec::from_iter((1..=16).map(|n| format!("{n}{}", "x".repeat(100_000))));
-    let list = |key: &str| redis::<Vec<String>>(&cluster, &["LRANGE", key, "0", "-1"]).unwrap();
+    let list = |key: &str| redis::<Vec<String>>(cluster, &["LRANGE", key, "0", "-1"]).unwrap();
     assert!(list("{c}copied") == whole);
     assert!(list("{a}source") == whole && list("{c}renamed").is_empty());
-    redis::<()>(&cluster, &["RENAME", "{a}source", "{c}renamed"]).unwrap();
+    redis::<()>(cluster, &["RENAME", "{a}source", "{c}renamed"]).unwrap();
     assert!(list("{a}source").is_empty() && list("{c}renamed") == whole);
 }
 
@@ -398,6 +418,11 @@ async fn a_follower_of_level_3_resumes_at_its_upgraded_source() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_of_level_4_resumes_at_its_upgraded_source() {
     resume_at_upgraded_source(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_level_5_resumes_at_its_upgraded_source() {
+    resume_at_upgraded_source(5).await;
 }
 
 async fn resume_at_upgraded_source(level: u8) {

@@ -65,7 +65,7 @@ async fn settings_are_named_and_return_on_request() {
     for line in [
         "SET k v",
         "CONFIG SET notify-keyspace-events Ex",
-        "CONFIG SET pop-delivery at-least-once",
+        "CONFIG SET pop-delivery at-most-once",
         "ACL SETUSER shop on >shop ~k +get",
         "ACL SETUSER default >old",
     ] {
@@ -79,10 +79,10 @@ async fn settings_are_named_and_return_on_request() {
     );
 
     let differences = [
-        "policy: noeviction instead of lru",
+        "policy: noeviction instead of volatile-cache-lru",
         "size: 16MiB, 6000 entries instead of 32MiB",
         "keyspace-events: ",
-        "pop-delivery: at-least-once instead of at-most-once",
+        "pop-delivery: at-most-once instead of at-least-once",
         "scripts: 1",
         "users: default, saver, shop",
     ];

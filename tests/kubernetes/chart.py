@@ -13,6 +13,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/raftcache"
 SECURED = ("tls.existingSecret=t,auth.existingSecret=a,auth.clusterSecretKey=password,serviceMonitor.enabled=true,"
            "serviceMonitor.basicAuthSecret=m,prometheusRule.enabled=true")
+OPEN = "auth.protectedMode=false"
 BACKUP = "backup.url=s3://bucket/shop,backup.existingSecret=s3"
 REFUSALS = {
     "backup.url=s3://bucket": "needs credentials",
@@ -44,6 +45,7 @@ REFUSALS = {
     "persistence.enabled=false": "needs durability=memory",
     "auth.aclKey=users": "need auth.existingSecret",
     "auth.existingSecret=a,serviceMonitor.enabled=true": "basicAuthSecret",
+    "serviceMonitor.enabled=true": "basicAuthSecret",
     "config.cluster.seeds=a:1": "the chart manages cluster.seeds",
     "config.auth.password=a": "the chart manages auth.password",
     "config.tls.http=mutual": "probes and hooks",
@@ -66,6 +68,11 @@ SETTINGS = {
     "config.http.allowed_hosts={a,b}": 'allowed_hosts = ["a", "b"]',
     r"config.raft\.pre_vote=false": "pre_vote = false",
     SECURED: "required = true",
+    "auth.protectedMode=null": "required = true",
+    "auth.existingSecret=a": "protected_mode = true",
+    "tls.existingSecret=t": "protected_mode = true",
+    OPEN: "protected_mode = false",
+    "purpose=cache,maxmemoryPolicy=allkeys-lfu": 'eviction = "lfu"',
 }
 
 
@@ -83,15 +90,38 @@ def template(values, chart=CHART):
     return "helm", "template", "shop", chart, "--namespace", "test", "--set", values
 
 
-def scaled_down(before: str, after: str) -> str:
-    """The manifests of an upgrade from five pods to three. A file stands in for the installed StatefulSet."""
+def connected(values: str, installed: str | None = None, has_secret: bool = False) -> str:
+    """The manifests of an install, or of an upgrade from the values `installed`. Files stand in for the cluster."""
     with tempfile.TemporaryDirectory() as directory:
         chart = shutil.copytree(CHART, Path(directory, "chart"))
-        installed = output(*template(f"replicaCount=5,{before}"), "--show-only", "templates/statefulset.yaml")
-        (chart / "installed.yaml").write_text(installed)
-        sizes = chart / "templates/_sizes.tpl"
-        sizes.write_text(re.sub(r"lookup [^|]*", '.Files.Get "installed.yaml" | fromYaml ', sizes.read_text()))
-        return str(output(*template(f"replicaCount=3,{after}", chart)))
+        before = output(*template(installed), "--show-only", "templates/statefulset.yaml") if installed else ""
+        for name, pattern, content in [
+            ("list", r'lookup "apps/v1" "StatefulSet" \S+ ""', "items: []"),
+            ("installed", r'lookup "apps/v1" "StatefulSet" [^|]*', before),
+            ("secret", r'lookup "v1" "Secret" \S+ \$name', "kind: Secret" if has_secret else ""),
+        ]:
+            (chart / f"{name}.yaml").write_text(content)
+            for file in (chart / "templates").iterdir():
+                file.write_text(re.sub(pattern, f'.Files.Get "{name}.yaml" | fromYaml ', file.read_text()))
+        return str(output(*template(values, chart), *["--is-upgrade"] * bool(installed)))
+
+
+def scaled_down(before: str, after: str) -> str:
+    """The manifests of an upgrade from five pods to three."""
+    return connected(f"replicaCount=3,{after}", f"replicaCount=5,{before}", has_secret=True)
+
+
+def variables(rendered: str) -> dict[str, str]:
+    """The settings of the first pod."""
+    found = re.findall(r"name: (RAFTCACHE_\w+)\s+value: (.*)", rendered.replace("$(POD_NAME)", "shop-raftcache-0"))
+    return {name: json.loads(value) for name, value in found} | {"RAFTCACHE_NODE__ID": "1"}
+
+
+def credentials(rendered: str) -> tuple[str, str]:
+    """The directories of a node's password and of its cluster secret."""
+    env = variables(rendered)
+    password, secret = (Path(env.get(f"RAFTCACHE_{key}_FILE", "")).parent.name for key in ("AUTH__PASSWORD", "CLUSTER__SECRET"))
+    return password, secret
 
 
 def scale_down_limits(before, after):
@@ -165,6 +195,8 @@ class Chart(unittest.TestCase):
         rendered = job("backup.userSecret=u")
         self.assertIn('{name: "u", key: password}', rendered)
         self.assertNotIn("auth", rendered)
+        generated = output(*template(f"{BACKUP},backup.userSecret=u"), "--show-only", "templates/backup.yaml")
+        self.assertNotIn("credentials", generated)
         self.assertIn('secretName: "a"', output(*template(f"{SECURED},{BACKUP},backup.userSecret=u")))
         self.assertIn("suspend: true", job("replicaCount=0"))
         self.assertRegex(job(f"fullnameOverride={'a' * 52}"), r"name: \w{45}-backup\n")
@@ -187,7 +219,7 @@ class Chart(unittest.TestCase):
 
     def test_a_purpose_gives_the_settings_of_init(self) -> None:
         def chosen(*arguments: str, **options) -> list[str]:
-            keys = "eviction|on_majority_loss|pop_delivery|linearizable_reads|standalone|cross_shard|durability"
+            keys = "eviction|on_majority_loss|pop_delivery|linearizable_reads|standalone|durability"
             return re.findall(rf"(?m)^(?:{keys}) = \S+", output(BINARY, "serve", "--print-config", *arguments, **options))
 
         for flags, values in [
@@ -195,14 +227,51 @@ class Chart(unittest.TestCase):
             (["--store"], "purpose=store,maxmemoryPolicy=noeviction"),
             (["--store", "--lease-reads"], "purpose=store,leaseReads=true"),
         ]:
-            rendered = output(*template(values)).replace("$(POD_NAME)", "shop-raftcache-0")
+            rendered = output(*template(values))
             self.assertIn("{name: redis, port: 6379, targetPort: resp}", rendered)
-            found = re.findall(r"name: (RAFTCACHE_\w+)\s+value: (.*)", rendered)
-            env = {name: json.loads(value) for name, value in found} | {"RAFTCACHE_NODE__ID": "1"}
+            env = variables(rendered)
             with tempfile.TemporaryDirectory() as directory:
                 output(BINARY, "init", *flags, "--dir", f"{directory}/new", "a,b,c")
                 of_init = chosen("--config", f"{directory}/new/nodes/a/node.toml", env={})
-            self.assertEqual((len(of_init), chosen(env=env)), (7, of_init), values)
+            self.assertEqual((len(of_init), chosen(env=env)), (6, of_init), values)
+
+    def test_the_defaults_of_a_node_stay_unnamed(self) -> None:
+        self.assertNotRegex(output(*template("ipv6=false")), "EVICTION|MAJORITY_LOSS|POP_DELIVERY|CROSS_SHARD|PROTECTED")
+        # That image would refuse the variable.
+        self.assertNotIn("PROTECTED", output(*template(f"{OPEN},image.tag=0.1.5")))
+
+    def test_only_an_install_generates_credentials(self) -> None:
+        def generated(rendered: str) -> list[str]:
+            return re.findall(r'(?m)^  (?:password|cluster-secret): "(\w{40})"', rendered)
+
+        self.assertEqual(len({*generated(connected("ipv6=false")), *generated(connected("ipv6=false"))}), 4)
+        for rendered in (output(*template("ipv6=false")), connected("ipv6=false", has_secret=True),
+                         scaled_down("ipv6=false", "ipv6=true"), connected(SECURED), connected(OPEN)):
+            self.assertNotIn("kind: Secret", rendered)
+
+    def test_an_install_generates_what_is_not_given(self) -> None:
+        for values, expected in {
+            "ipv6=false": ("credentials", "credentials"),
+            "auth.existingSecret=a": ("auth", "credentials"),
+            "tls.existingSecret=t": ("credentials", ""),
+            "tls.existingSecret=t,config.tls.peer=off": ("credentials", "credentials"),
+            SECURED: ("auth", "auth"),
+            OPEN: ("", ""),
+        }.items():
+            self.assertEqual(credentials(connected(values)), expected, values)
+
+    def test_an_upgrade_keeps_the_credentials_and_needs_them(self) -> None:
+        for after in OPEN, "tls.existingSecret=t":
+            self.assertEqual(credentials(scaled_down("ipv6=false", after)), ("credentials", "credentials"), after)
+        self.assertEqual(credentials(connected(OPEN, OPEN)), ("", ""))
+        for before, after, lacks in [
+            (OPEN, "ipv6=false", "no password .* and no proof"),
+            (f"{OPEN},auth.existingSecret=a", "auth.existingSecret=a", "has no proof"),
+            (SECURED, "tls.existingSecret=t", "has no password"),
+            ("ipv6=false", "ipv6=false", "credentials is missing"),
+        ]:
+            with self.assertRaisesRegex(AssertionError, f"{lacks}.*{OPEN}"):
+                connected(after, before)
 
     def test_a_store_is_fixed_at_the_install(self) -> None:
         self.assertIn("noeviction", scaled_down("purpose=store", "purpose=store"))
@@ -214,13 +283,15 @@ class Chart(unittest.TestCase):
     def test_a_node_takes_the_settings(self):
         with tempfile.TemporaryDirectory() as mounted:
             output(BINARY, "cert", "create", "--dir", f"{mounted}/tls", "--node", "tls")
-            Path(mounted, "auth").mkdir()
-            Path(mounted, "auth/password").write_text("0123456789abcdef")
+            for name in "auth/password", "credentials/password", "credentials/cluster-secret":
+                Path(mounted, name).parent.mkdir(exist_ok=True)
+                Path(mounted, name).write_text("0123456789abcdef")
+            Path(mounted, "node.toml").touch()
             for values, line in SETTINGS.items():
-                rendered = output(*template(values)).replace("$(POD_NAME)", "shop-raftcache-0")
-                found = re.findall(r"name: (RAFTCACHE_\w+)\s+value: (.*)", rendered.replace("/etc/raftcache", mounted))
-                env = {name: json.loads(value) for name, value in found} | {"RAFTCACHE_NODE__ID": "1"}
+                env = variables(output(*template(values)).replace("/etc/raftcache", mounted))
                 self.assertIn(f"\n{line} ", output(BINARY, "serve", "--print-config", env=env), values)
+                checked = call(BINARY, "config", "check", f"{mounted}/node.toml", env=env, cwd=mounted)
+                self.assertEqual(checked.stdout, "OK\n", f"{values}: {checked.stderr}")
 
 
 if __name__ == "__main__":

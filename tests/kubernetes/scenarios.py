@@ -1,5 +1,6 @@
 """Installs, scales and rolls the chart while a client writes. run.sh starts it."""
 
+import base64
 import json
 import re
 import secrets
@@ -9,7 +10,7 @@ from pathlib import Path
 
 import machine
 from machine import Failed, run, until
-from writer import Writer
+from writer import Connection, Writer
 
 CHART = "deploy/helm/raftcache"
 SET = "statefulset/raftcache"
@@ -43,6 +44,10 @@ def replica_ids():
 
 def helm(values):
     return run(f"helm upgrade --install raftcache {CHART} --reuse-values --set {values}")
+
+
+def generated_password() -> str:
+    return base64.b64decode(get("secret/raftcache-credentials")["data"]["password"]).decode()
 
 
 def refused(message, action, *arguments):
@@ -81,7 +86,7 @@ class Release:
 
     def check(self, step, count):
         until(step, lambda: is_settled(count))
-        self.writer = self.writer or Writer(self.host, *self.credentials)
+        self.writer = self.writer or Writer(self.host, *(self.credentials or (None, generated_password())))
         assert all(shard["generation"] == 1 for shard in until("the status", table)["shards"])
         assert not any(pod["status"]["containerStatuses"][0]["restartCount"] for pod in pods().values())
         assert not get("events --field-selector reason=FailedPreStopHook")["items"]
@@ -227,8 +232,48 @@ def single():
     release.uninstall()
 
 
+def generated() -> None:
+    """The credentials of an install outlast an upgrade, a rollback and the release."""
+    release = Release("generated")
+    helm(SMALL)
+    release.check("install", 3)
+    password = generated_password()
+    assert password not in run("helm get manifest raftcache")
+    stranger = Connection(release.host, None, None)
+    stranger.file.write(b"GET key0\r\n")
+    stranger.file.flush()
+    assert stranger.file.readline().startswith(b"-NOAUTH")
+    helm("podDisruptionBudget.enabled=false")
+    run("helm rollback raftcache")
+    run("helm uninstall raftcache")
+    until("the pods are gone", lambda: not pods())
+    # The uninstall has taken the rights of the hooks.
+    run("kubectl delete events --field-selector reason=FailedPreStopHook")
+    helm(SMALL)
+    release.check("install over kept volumes", 3)
+    assert generated_password() == password
+    release.uninstall()
+
+
+def unprotected() -> None:
+    """An open release upgrades only if it says so, and gets its cluster secret in two rounds."""
+    release = Release("unprotected")
+    run(f"kubectl create secret generic auth --from-literal password=pass --from-literal peers={secrets.token_hex(16)}")
+    release.credentials = (None, "pass")
+    helm(f"{SMALL},auth.existingSecret=auth,auth.protectedMode=false")
+    release.check("install", 3)
+    before = get(SET)["metadata"]["generation"]
+    refused("auth.protectedMode=false", helm, "auth.protectedMode=true")
+    assert get(SET)["metadata"]["generation"] == before
+    release.roll(3, "auth.protectedMode=true,auth.clusterSecretKey=peers,config.cluster.secret_required=false")
+    release.roll(3, "config.cluster.secret_required=true")
+    release.uninstall()
+
+
 def manifests():
     release = Release("raftcache")
+    keys = " ".join(f"--from-literal {key}={secrets.token_hex(16)}" for key in ("password", "cluster-secret"))
+    run(f"kubectl create secret generic raftcache-credentials {keys}")
     run("kubectl apply --kustomize deploy/kubernetes")
     release.check("kubectl apply", 3)
     release.writer.stop.set()
@@ -237,7 +282,7 @@ def manifests():
 
 
 def main():
-    known = {scenario.__name__: scenario for scenario in (wal, memory, secured, overdue, single, manifests)}
+    known = {scenario.__name__: scenario for scenario in (wal, memory, secured, overdue, single, generated, unprotected, manifests)}
     if set(sys.argv[1:]) - set(known):
         sys.exit(f"the scenarios are: {' '.join(known)}")
     machine.start(re.search(r'image: "(.*)"', Path("deploy/kubernetes/raftcache.yaml").read_text())[1])

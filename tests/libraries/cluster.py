@@ -1,4 +1,4 @@
-"""A cluster with durability `wal`, and the kill of its leader."""
+"""A cluster with the defaults of `raftcache serve`, and the kill of its leader."""
 
 import json
 import subprocess
@@ -14,10 +14,9 @@ class Cluster(LocalCluster):
     def __init__(self, binary, shards, ports, directory):
         directory.mkdir()
         nodes = [Node(number, ports, directory) for number in (1, 2, 3)]
-        super().__init__(binary, nodes, ["--expected-nodes=3", "--durability=wal"], isolated=True)
+        super().__init__(binary, nodes, [], isolated=True)
         self.may_gather = shards is None
-        if not self.may_gather:
-            self.defaults["cluster.shards"] = shards
+        self.defaults = {} if self.may_gather else {"cluster.shards": shards}
         self.label = "default shards" if self.may_gather else f"shards={shards}"
         self.shards, self.entry = shards or SHARDS_DEFAULT, nodes[0]
 
@@ -45,9 +44,8 @@ class Cluster(LocalCluster):
         layout = json.loads(self.entry.request("/status"))["table"].get("slot_layout")
         return layout is not None and layout["state"] == "gathered"
 
-    def node_command(self, verb, node):
-        """Runs `raftcache node VERB` for `node`."""
-        command = [self.binary, "node", verb, str(node.number), "--addr", self.entry.address["grpc"]]
+    def command(self, *words):
+        command = [self.binary, *map(str, words), "--addr", self.entry.address["grpc"]]
         subprocess.run([*command, f"--timeout-ms={PATIENCE_S * 1000}"], env={}, check=True, stdout=subprocess.DEVNULL)
 
     def kill_leader(self, node):
@@ -71,3 +69,16 @@ class Cluster(LocalCluster):
         self.wait(f"a successor of node {node.number} in every shard", replaced)
         self.launch(node)
         self.wait_ready()
+
+
+class SpreadCluster(Cluster):
+    """A default cluster that has got one more shard. After that its slots never gather, so requests keep spanning shards."""
+
+    def __init__(self, binary, ports, directory):
+        super().__init__(binary, None, ports, directory)
+        self.label, self.may_gather = "spread slots", False
+        self.shards += 1
+
+    def start(self):
+        super().start()
+        self.command("shard", "add")

@@ -1,4 +1,4 @@
-"""Runs Redis client libraries, unchanged, on a default cluster and on six fixed shards while their leaders are killed."""
+"""Runs Redis client libraries, unchanged, on default clusters whose cache overflows while their leaders are killed."""
 
 import argparse
 import importlib.metadata
@@ -13,6 +13,7 @@ import time
 import traceback
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import cycle, islice
@@ -20,23 +21,24 @@ from pathlib import Path
 
 import caching
 import checks
+import full_cache
 import modules
 import probes
 import queues
 import sentinels
 import sizes
 from checks import Skip, node_redis
-from cluster import Cluster
+from cluster import Cluster, SpreadCluster
 from failover import scenario
+from pages import PageCache
 
 from benches.local_cluster import PATIENCE_S, Node, unused_ports
 
 CHECKS = checks.CHECKS | queues.CHECKS | caching.CHECKS | modules.CHECKS
 PROBES = probes.PROBES | modules.PROBES
-SPREAD_SHARDS = 6
-# None leaves the number unset.
-SHARDS = (None, SPREAD_SHARDS)
-FAILOVER_SHARDS = (1, SPREAD_SHARDS)
+MAXMEMORY = "16MiB"
+# None leaves the number unset. With one shard, as `raftcache init` begins, the Sentinels' master leads everything.
+FAILOVER_SHARDS = (None, 1)
 # The row that is also tried while a node is removed.
 REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
@@ -45,7 +47,7 @@ DEBIAN_PACKAGES = ("phpredis", "node-redis", "Laravel", "Symfony", "Sidekiq", "r
 # A waiter fails after redis-py's 5 s in one BLPOP. On a saturated machine, the three holders before it take that long.
 LOCK_ROW = "python-redis-lock: Lock"
 BULK_ROW = "bullmq: addBulk"
-ROWS = [*CHECKS, *PROBES, BULK_ROW, *sentinels.USES]
+ROWS = [*CHECKS, *PROBES, *full_cache.USES, BULK_ROW, *sentinels.USES]
 FAILOVER_ROWS = [*scenario.CLIENTS, scenario.COMPARISON]
 
 
@@ -136,6 +138,33 @@ def run_libraries(report, target, selected, cluster=None, kills=0):
     assert not hanging, f"these checks hang: {hanging}"
 
 
+@contextmanager
+def idle_uses(report, target, selected):
+    """Begins the uses of `full_cache` before the body, and lets them finish after it."""
+    resume, threads = threading.Event(), []
+
+    def run(name, is_idle):
+        def overflow():
+            is_idle.set()
+            resume.wait()
+
+        report.run(target.label, name, partial(full_cache.USES[name], target, fresh_key(), overflow))
+        is_idle.set()
+
+    # In turn, because two threads cannot import Celery at once.
+    for name in filter(selected, full_cache.USES):
+        is_idle = threading.Event()
+        threads.append(threading.Thread(target=run, args=(name, is_idle), name=name, daemon=True))
+        threads[-1].start()
+        assert is_idle.wait(2 * PATIENCE_S), f"{name} hangs before the overflow"
+    # If the body fails, the uses never finish, and so get no verdict.
+    yield
+    resume.set()
+    for thread in threads:
+        thread.join(3 * PATIENCE_S)
+        assert not thread.is_alive(), f"{thread.name} hangs after the overflow"
+
+
 def gather(report, target, cluster):
     """Runs jobs on the queue libraries until their load has gathered the slots."""
     started = time.monotonic()
@@ -158,12 +187,18 @@ def run_cluster(report, cluster, selected, kills):
     target = Target(cluster.label, address["resp"], address["resp_cluster"], cluster.shards)
 
     def run():
-        cluster.settings["cluster.eviction"] = "noeviction"
+        cluster.settings["cluster.maxmemory"] = MAXMEMORY
         cluster.start()
-        if cluster.may_gather and any(map(selected, queues.CHECKS)):
-            report.run(target.label, "the slots gather", partial(gather, report, target, cluster))
-        run_libraries(report, target, lambda name: selected(name) and name != LOCK_ROW, cluster, kills)
+        pages = PageCache(target.url())
+        # One cluster suffices: the uses write while its slots are spread, and their keys then move.
+        with idle_uses(report, target, lambda name: cluster.may_gather and selected(name)):
+            with pages.writing():
+                if cluster.may_gather and any(map(selected, queues.CHECKS)):
+                    report.run(target.label, "the slots gather", partial(gather, report, target, cluster))
+                run_libraries(report, target, lambda name: selected(name) and name != LOCK_ROW, cluster, kills)
+            figures = pages.overflow()
         cluster.assert_alive()
+        return f": {figures}"
 
     report.run(target.label, "the cluster", run)
 
@@ -177,10 +212,10 @@ def run_removal(report, cluster, spare):
         yield key
         leaders = {leader for leader, _ in cluster.leaders().values()}
         node = next(node for node in cluster.nodes[1:3] if node.number in leaders)
-        cluster.node_command("drain", node)
+        cluster.command("node", "drain", node.number)
         yield key
         node.terminate()
-        cluster.node_command("remove", node)
+        cluster.command("node", "remove", node.number)
         yield key
 
     def run():
@@ -194,24 +229,23 @@ def run_removal(report, cluster, spare):
 
 def run_clusters(report, binary, selected, kills):
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), unused_ports()
-    clusters = [Cluster(binary, shards, ports, root / f"shards-{shards or 'default'}") for shards in SHARDS]
+    default, spread = clusters = [Cluster(binary, None, ports, root / "default"), SpreadCluster(binary, ports, root / "spread")]
     try:
         # In turn: the libraries keep their own time-outs, and the workers of one cluster saturate a small machine.
         for cluster in clusters:
             run_cluster(report, cluster, selected, kills)
         if selected(REMOVAL_ROW):
-            clusters.append(Cluster(binary, SPREAD_SHARDS, ports, root / "removal"))
+            clusters.append(Cluster(binary, None, ports, root / "removal"))
             run_removal(report, clusters[-1], Node(4, ports, root / "removal"))
         # These rows have limits of wall time, so they run without the workers above.
-        for cluster in clusters[: len(SHARDS)]:
+        for cluster in (default, spread):
             target = Target(cluster.label, cluster.entry.address["resp"], None, cluster.shards)
             if selected(BULK_ROW):
                 report.run(target.label, BULK_ROW, partial(queues.bulk, target))
             if selected(LOCK_ROW):
                 report.run(target.label, "the cluster", partial(run_libraries, report, target, LOCK_ROW.__eq__, cluster, kills))
         for name in filter(selected, sentinels.USES):
-            cluster = clusters[len(SHARDS) - 1]
-            report.run(cluster.label, name, partial(sentinels.run, name, cluster, fresh_key))
+            report.run(spread.label, name, partial(sentinels.run, name, spread, fresh_key))
     finally:
         queues.stop_workers()
         for cluster in clusters:
@@ -224,8 +258,7 @@ def run_clusters(report, binary, selected, kills):
 
 def run_many_jobs(report, binary, selected, count):
     with tempfile.TemporaryDirectory(prefix="raftcache-jobs-") as root:
-        cluster = Cluster(binary, SPREAD_SHARDS, unused_ports(), Path(root, "cluster"))
-        cluster.settings["cluster.eviction"] = "noeviction"
+        cluster = SpreadCluster(binary, unused_ports(), Path(root, "cluster"))
         target = Target(cluster.label, cluster.entry.address["resp"], None, cluster.shards)
         try:
             cluster.start()
@@ -236,12 +269,11 @@ def run_many_jobs(report, binary, selected, count):
 
 
 def run_sizes(report, binary, selected, scale):
-    """Each use runs on six shards. With a `scale`, leaders are killed meanwhile."""
+    """Each use runs on spread slots. With a `scale`, leaders are killed meanwhile."""
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-sizes-")), unused_ports()
-    shards = SPREAD_SHARDS
     if names := list(filter(selected, sizes.USES)):
-        cluster = Cluster(binary, shards, ports, root / f"shards{shards}")
-        target = Target(f"shards={shards}", cluster.entry.address["resp"], None, shards)
+        cluster = SpreadCluster(binary, ports, root / "spread")
+        target = Target(cluster.label, cluster.entry.address["resp"], None, cluster.shards)
         try:
             cluster.start()
             for name in names:
@@ -307,7 +339,8 @@ def main():
         run_sizes(report, shutil.which(args.binary), args.only.search, args.scale)
     else:
         target = Target("Redis", args.redis, args.redis_cluster)
-        report.run(target.label, "the server", lambda: run_libraries(report, target, args.only.search))
+        with idle_uses(report, target, args.only.search):
+            report.run(target.label, "the server", lambda: run_libraries(report, target, args.only.search))
         if args.only.search(BULK_ROW):
             report.run(target.label, BULK_ROW, lambda: queues.bulk(target))
         for name in filter(args.only.search, sizes.USES):

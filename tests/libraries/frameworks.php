@@ -1,6 +1,6 @@
 <?php
 // Does one round with a framework for each key on standard input, and prints "ok".
-// Usage: frameworks.php laravel|symfony|messenger HOST PORT
+// Usage: frameworks.php laravel|laravel_backlog|symfony|messenger HOST PORT
 
 function equal($found, $expected) {
     if ($found !== $expected) {
@@ -8,7 +8,7 @@ function equal($found, $expected) {
     }
 }
 
-function laravel($host, $port) {
+function laravel_cache_and_queue($host, $port) {
     require 'Illuminate/Cache/autoload.php';
     require 'Illuminate/Queue/autoload.php';
     require 'Illuminate/Redis/autoload.php';
@@ -17,18 +17,43 @@ function laravel($host, $port) {
     $cache = new Illuminate\Cache\Repository(new Illuminate\Cache\RedisStore($redis));
     $queue = new Illuminate\Queue\RedisQueue($redis);
     $queue->setContainer($container);
+    return [$cache, $queue];
+}
+
+function take_jobs($queue, $key) {
+    foreach (['now', 'later'] as $data) {
+        $job = $queue->pop($key);
+        equal($job?->payload()['data'], $data);
+        $job->delete();
+    }
+    equal($queue->size($key), 0);
+}
+
+function laravel($host, $port) {
+    [$cache, $queue] = laravel_cache_and_queue($host, $port);
     return function ($key) use ($cache, $queue) {
         $values = ["$key-a" => 'a', "$key-b" => 'b', "$key-c" => 'c'];
         $cache->putMany($values, 600);
         equal($cache->many(array_keys($values)), $values);
         $queue->push('Job', 'now', $key);
         $queue->later(0, 'Job', 'later', $key);
-        foreach (['now', 'later'] as $data) {
-            $job = $queue->pop($key);
-            equal($job->payload()['data'], $data);
-            $job->delete();
+        take_jobs($queue, $key);
+    };
+}
+
+// The first round leaves two jobs and a lock, and the second one must find them.
+function laravel_backlog($host, $port) {
+    [$cache, $queue] = laravel_cache_and_queue($host, $port);
+    $isFirst = true;
+    return function ($key) use ($cache, $queue, &$isFirst) {
+        equal($cache->lock($key, 600)->get(), $isFirst);
+        if ($isFirst) {
+            $queue->push('Job', 'now', $key);
+            $queue->later(0, 'Job', 'later', $key);
+        } else {
+            take_jobs($queue, $key);
         }
-        equal($queue->size($key), 0);
+        $isFirst = false;
     };
 }
 
@@ -52,7 +77,7 @@ function messenger($host, $port) {
 }
 
 [, $framework, $host, $port] = $argv;
-$round = ['laravel' => laravel(...), 'symfony' => symfony(...), 'messenger' => messenger(...)][$framework]($host, $port);
+$round = $framework($host, $port);
 while ($line = fgets(STDIN)) {
     $round(trim($line));
     echo "ok\n";

@@ -52,10 +52,13 @@ class Celery:
         result = self.task.delay(*args)
         return lambda: result.get(PATIENCE_S)
 
-    def chord(self, count, size):
+    def send_chord(self, count, size):
         import celery
 
-        return celery.chord([self.text.s(size) for _ in range(count)], app=self.app)(self.length.s()).get(4 * PATIENCE_S)
+        return celery.chord([self.text.s(size) for _ in range(count)], app=self.app)(self.length.s())
+
+    def chord(self, count, size):
+        return self.send_chord(count, size).get(4 * PATIENCE_S)
 
     def work(self):
         self.app.worker_main(["worker", "--concurrency=2"])
@@ -99,14 +102,14 @@ class Huey:
 
 
 class Dramatiq:
-    def __init__(self, url, _name):
+    def __init__(self, url, name):
         import dramatiq.brokers.redis
         import dramatiq.results.backends
 
         self.broker = dramatiq.brokers.redis.RedisBroker(url=url)
         self.results = dramatiq.results.backends.RedisBackend(url=url)
         self.broker.add_middleware(dramatiq.results.Results(backend=self.results))
-        self.actor = dramatiq.actor(job, broker=self.broker, store_results=True)
+        self.actor = dramatiq.actor(job, broker=self.broker, queue_name=name, store_results=True)
 
     def enqueue(self, *args):
         message = self.actor.send(*args)

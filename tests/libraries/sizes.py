@@ -23,7 +23,7 @@ KILL_EVERY_S = 20
 
 
 def prints_each_number(count, *command):
-    done = subprocess.run([*command, str(count)], capture_output=True, text=True, timeout=30 * PATIENCE_S, check=False)
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=30 * PATIENCE_S, check=False)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr
     numbers = sorted(map(int, done.stdout.split()))
     assert numbers == list(range(count)), f"{len(numbers)} jobs of {count}"
@@ -31,12 +31,14 @@ def prints_each_number(count, *command):
 
 def laravel(target, key, scale):
     require("php with Laravel", ["php", "-r", "require 'Illuminate/Queue/autoload.php'; new Redis();"])
-    prints_each_number(2_000 * scale, "php", HERE / "laravel.php", *target.address.split(":"), f"{{{key}}}")
+    count = 2_000 * scale
+    prints_each_number(count, "php", HERE / "laravel.php", *target.address.split(":"), f"{{{key}}}", count)
 
 
 def sidekiq(target, key, scale):
     require("ruby with Sidekiq", ["ruby", "-rsidekiq", "-e", ""])
-    prints_each_number(1_000 * scale, "ruby", HERE / "sidekiq.rb", target.url(), key)
+    count = 1_000 * scale
+    prints_each_number(count, "ruby", HERE / "sidekiq.rb", target.url(), key, count)
 
 
 def bullmq_removal(target, key, scale):

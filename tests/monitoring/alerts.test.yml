@@ -160,6 +160,18 @@ tests:
           - {labels: '{alertname="RaftcacheSlotMoveStuck", job="raftcache-a"}', value: 1}
       - {expr: *firing, eval_time: 8m, exp_samples: []}
 
+  - name: a shard stays closed after its alarm was acknowledged
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_alarms_active{job="raftcache-a", instance="a1", kind="majority_lost"}', values: 1 0 0}
+      - {series: 'raftcache_cluster_closed_shards{job="raftcache-a", instance="a1"}', values: 1 1 0}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheMajorityLost", job="raftcache-a"}', value: 1}
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+
   - name: one node keeps refusing writes, and another does so briefly
     interval: 1m
     input_series:
@@ -373,6 +385,28 @@ tests:
         eval_time: 21m
         exp_samples:
           - {labels: '{alertname="RaftcacheHighEvictionRate", job="raftcache-a"}', value: 1}
+
+  - name: kept keys count against the whole node, and only under the policy that keeps them
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_shard_kept_bytes{job="raftcache-a", instance="a1", shard="0"}', values: 80x70}
+      - {series: 'raftcache_shard_max_bytes{job="raftcache-a", instance="a1", shard="0"}', values: 90x70}
+      - {series: 'raftcache_shard_max_bytes{job="raftcache-a", instance="a1", shard="1"}', values: 10x70}
+      - {series: 'raftcache_cluster_eviction_info{job="raftcache-a", instance="a1", policy="volatile-cache-lru"}', values: 1x70}
+      - {series: 'raftcache_shard_kept_bytes{job="raftcache-b", instance="b1", shard="0"}', values: 70x70}
+      - {series: 'raftcache_shard_max_bytes{job="raftcache-b", instance="b1", shard="0"}', values: 90x70}
+      - {series: 'raftcache_shard_max_bytes{job="raftcache-b", instance="b1", shard="1"}', values: 10x70}
+      - {series: 'raftcache_cluster_eviction_info{job="raftcache-b", instance="b1", policy="volatile-cache-lru"}', values: 1x70}
+      - {series: 'raftcache_shard_kept_bytes{job="raftcache-c", instance="c1", shard="0"}', values: 80x70}
+      - {series: 'raftcache_shard_max_bytes{job="raftcache-c", instance="c1", shard="0"}', values: 90x70}
+      - {series: 'raftcache_shard_max_bytes{job="raftcache-c", instance="c1", shard="1"}', values: 10x70}
+      - {series: 'raftcache_cluster_eviction_info{job="raftcache-c", instance="c1", policy="lru"}', values: 1x70}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheKeptKeysFillCache", job="raftcache-a", instance="a1"}', value: 1}
 
   - name: flags of a node
     interval: 1m

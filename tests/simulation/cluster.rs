@@ -319,6 +319,11 @@ impl Cluster {
     fn config(&self, id: u64) -> Config {
         let own_reads = self.stores.lock()[&id].reads;
         let mut config = Config {
+            durability: if self.plan.durable {
+                config::Durability::Wal
+            } else {
+                config::Durability::Memory
+            },
             node: config::Node { id, zone: format!("z{id}"), ..config::Node::default() },
             advertise: Addresses {
                 peer: format!("n{id}"),
@@ -334,7 +339,8 @@ impl Cluster {
                 shard_size_max: self.plan.shard_bytes,
                 linearizable_reads: own_reads.unwrap_or(self.plan.reads),
                 sets_reads: own_reads.is_some(),
-                eviction: self.plan.eviction,
+                // The default is left unnamed, so that a cluster can form at an older level.
+                eviction: Some(self.plan.eviction).filter(|policy| !policy.spares_kept_keys()),
                 on_majority_loss: self.plan.on_majority_loss,
                 ..controller::Cluster::default()
             },
@@ -388,6 +394,12 @@ impl Cluster {
         for id in ids {
             self.start(*id).await;
         }
+    }
+
+    /// The node's shard logs are gone, as after damage, and it notices that at its next start.
+    pub fn lose_logs(&self, id: u64) {
+        assert!(self.life(id).is_none(), "only of a node that is down");
+        self.stores.lock()[&id].shard_disk.wipe();
     }
 
     /// Test of the tests: the node's shard logs, and its memory of having had any, are gone.

@@ -317,7 +317,7 @@ fn no_shard_is_created_with_too_few_replicas() {
 
 #[test]
 fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
-    for first_build in [Level::ONE, Level::TWO, Level::THREE, Level::FOUR, Level::MAX] {
+    for first_build in (Level::ONE.0..=Level::MAX.0).map(Level) {
         simulate(Plan { first_build, ..plan(1, 1) }, async |cluster| {
             for id in [1, 4] {
                 cluster.crash(id);

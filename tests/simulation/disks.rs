@@ -79,12 +79,12 @@ pub async fn ask_extensible(
 }
 
 pub async fn put(cluster: &Cluster, id: u64, key: &str, value: &str) -> Result<Response, Error> {
-    let set = Set {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        value: Value { data: Bytes::copy_from_slice(value.as_bytes()), kind: ValueKind::Text },
-        expiry: Expiry::Never,
-        condition: Condition::Always,
-    };
+    let set = Set::new(
+        Bytes::copy_from_slice(key.as_bytes()),
+        Value { data: Bytes::copy_from_slice(value.as_bytes()), kind: ValueKind::Text },
+        Expiry::Never,
+        Condition::Always,
+    );
     ask(cluster, id, Operation::from(Command::Set(set))).await
 }
 

@@ -125,7 +125,7 @@ fn watch(key: Bytes, of: If) -> Vec<Watch> {
 }
 
 fn set(key: &str, value: u64, expiry: Expiry, of: If) -> Command {
-    Command::Set(Set { key: bytes(key), value: number(value), expiry, condition: condition(of) })
+    Command::Set(Set::new(bytes(key), number(value), expiry, condition(of)))
 }
 
 fn owner(client: u32) -> Bytes {

@@ -73,6 +73,10 @@ async fn pop(client: &mut Client) -> Option<Vec<i64>> {
         }
         return None;
     };
+    life.serve(delivery.begin_leases()).await?;
+    if delivery.has_lapsed() {
+        return None;
+    }
     delivery.confirm();
     Some(numbers(reply(&result?.ok()?)))
 }

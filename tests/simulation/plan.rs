@@ -37,7 +37,8 @@ pub struct Plan {
     pub changes_reads: bool,
     /// The policy that the cluster forms with.
     pub eviction: EvictionPolicy,
-    pub on_majority_loss: OnMajorityLoss,
+    /// `None` for the default.
+    pub on_majority_loss: Option<OnMajorityLoss>,
     pub delay: Range<Duration>,
     pub drop_probability: f64,
     pub reorder: bool,
@@ -106,8 +107,8 @@ impl Plan {
             durable,
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },
             changes_reads: bug == Bug::None && matches!(seed % 11, 3 | 6 | 9),
-            eviction: EvictionPolicy::default(),
-            on_majority_loss: OnMajorityLoss::default(),
+            eviction: EvictionPolicy::VolatileCacheLru,
+            on_majority_loss: None,
             delay: low..high,
             drop_probability: if lossy { 0.01 } else { 0.0 },
             reorder,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_admin_model::FinishOrder;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_base::transport::FrameKind;
@@ -13,6 +14,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::{cluster_record, forward};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{Error, Level, NodeId, Reason, RespValue};
+use raftcache_front::admin::orders::Perform as _;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +29,7 @@ use crate::run::{
 use crate::scripts::{Scripted, reply};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const RELEASED: [Level; 4] = [Level::ONE, Level::TWO, Level::THREE, Level::FOUR];
+const RELEASED: [Level; 5] = [Level::ONE, Level::TWO, Level::THREE, Level::FOUR, Level::FIVE];
 
 fn quiet(first_build: Level) -> Plan {
     Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(2, Bug::None) }
@@ -71,8 +73,9 @@ async fn roll(cluster: &Cluster, ids: &[u64], build: Level) {
 
 async fn finish(cluster: &Cluster, id: u64) -> Result<Arc<RoutingTable>, Error> {
     let life = cluster.life(id).ok_or(Reason::Stopping)?;
-    let finished = life.dead.run_until_cancelled(life.service.finish_upgrade(now() + TIMEOUT));
-    finished.await.unwrap_or_else(|| Err(Reason::Stopping.into()))
+    let order = FinishOrder::default().perform(&*life.service, now() + TIMEOUT);
+    life.dead.run_until_cancelled(order).await.ok_or(Reason::Stopping)??;
+    Ok(life.service.table())
 }
 
 /// No node holds a table or a replica above the level of its directory, where an older build could start.
@@ -144,6 +147,7 @@ fn finish_changes_nothing_while_a_node_is_older_or_down() {
         (Level::TWO, Level::TWO),
         (Level::THREE, Level::THREE),
         (Level::FOUR, Level::FOUR),
+        (Level::FIVE, Level::FIVE),
     ] {
         simulate(quiet(level), async |cluster| {
             roll(&cluster, &[3], old_build).await;
@@ -257,7 +261,7 @@ fn a_forced_controller_returns_to_the_level_of_the_shards_and_no_further() {
             roll(&cluster, &cluster.ids(), to).await;
             // Node 1 raises its directory, but its table misses the upgrade.
             cluster.network.set_filter(Box::new(|from, to, kind| {
-                kind == FrameKind::Level || (from.0 != 1 && to.0 != 1)
+                matches!(kind, FrameKind::Level | FrameKind::Status) || (from.0 != 1 && to.0 != 1)
             }));
             sleep(TIMEOUT).await;
             finish(&cluster, 2).await.unwrap();

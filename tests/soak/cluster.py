@@ -39,6 +39,8 @@ class SoakCluster(LocalCluster):
         nodes = [Node(number, ports, directory, LISTENERS) for number in (1, 2, 3)]
         # Without a number of shards, the slots would gather, and no script would span shards.
         flags = ["--expected-nodes=3", "--shards=6", "--durability=wal", f"--maxmemory={size_mib}MiB", "--log-format=json"]
+        # The load leaves its growing collections to eviction.
+        flags.append("--maxmemory-policy=allkeys-lru")
         super().__init__(binary, nodes, flags, isolated=True)
         self.defaults = {}
         # Never killed, because a restart hides a leak.

@@ -79,7 +79,7 @@ impl Client {
         Scan { client: self.clone(), options, cursor: 0, ended: false }
     }
 
-    /// Counts the unexpired keys. The count is not one snapshot across shards.
+    /// Counts the unexpired keys. A linearizable count is of one point in time, unless the node's `resp.cross_shard` is `per-shard`.
     ///
     /// # Errors
     /// Fails as [`Client::get`] does.

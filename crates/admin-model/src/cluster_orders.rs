@@ -73,7 +73,10 @@ pub struct ShardOrder {
     /// Let a shard that waits for an operator serve without its lost keys, instead of recovering them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub empty: bool,
-    /// The replica whose data it gets; if none is named, the one that was set aside last, or the last full one of a closed shard.
+    /// With `empty`: the caller has filled this generation of a closed shard. It opens, unless the shard has restarted since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u32>,
+    /// The replica whose data it gets; by default the node's replica of the lost generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<u64>,
     /// The position to resume from, as the previous response gave it.
@@ -122,13 +125,16 @@ pub struct ShardRecovery {
     pub present: u64,
     /// Keys that are too large for the shard.
     pub refused: u64,
-    /// Keys that the cluster evicted meanwhile.
+    /// Keys evicted meanwhile by the shards that get the recovered keys.
     #[serde(default)]
     pub evicted: u64,
     /// Writes over several shards that the replica had prepared but not committed. They are not restored, although other
     /// shards may have committed their parts. A total, not a count for this call.
     #[serde(default)]
     pub undecided: u64,
+    /// Slots of the shard that the replica did not hold. A closed shard then stays closed. The same for each call.
+    #[serde(default)]
+    pub missing_slots: u64,
     /// The indexes of the fatal log entries that were skipped. Their writes are not restored. The same for each call.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_entries: Vec<u64>,

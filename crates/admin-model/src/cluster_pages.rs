@@ -2,7 +2,7 @@
 
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
-use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
+use raftcache_core::cluster::table::{NO_STORE, Phase, ReplicaPlacement, RoutingTable};
 use raftcache_core::types::{Generation, MigrationId, NodeId, RoutingEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -225,15 +225,38 @@ pub struct ShardSummary {
     /// Slots it owns.
     pub slots: usize,
     pub replicas: Vec<ReplicaPlacement>,
+    /// It has lost its majority, and serves no client until it is recovered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
+    /// It is closed, and has not restarted yet. Only below level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
+    /// The replicas that a closed shard had before its restart, except on disks that are given up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_replicas: Vec<ReplicaPlacement>,
+}
+
+impl TableSummary {
+    pub fn closed_shards(&self) -> impl Iterator<Item = &ShardSummary> {
+        self.shards.iter().filter(|shard| shard.closed)
+    }
 }
 
 impl ShardsPage {
     pub fn new(table: &RoutingTable) -> Self {
+        let lost =
+            |shard: &ShardId| table.closed.get(shard).into_iter().flat_map(|it| &it.replicas);
+        let has_store = |placed: &&ReplicaPlacement| {
+            table.nodes.get(&placed.node).is_some_and(|info| info.store_id != NO_STORE)
+        };
         let shards = table.shards.iter().map(|(shard, placement)| ShardSummary {
             shard: *shard,
             generation: placement.generation,
             slots: table.slots.iter().filter(|owner| *owner == shard).count(),
             replicas: placement.replicas.clone(),
+            closed: table.awaits_recovery(*shard),
+            waits: placement.waits,
+            lost_replicas: Vec::from_iter(lost(shard).filter(has_store).copied()),
         });
         ShardsPage { shards: shards.collect() }
     }

@@ -1,5 +1,7 @@
 //! Fetches the nodes' status pages and merges them into the cluster's status.
 
+pub(crate) mod survivors;
+
 use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -39,9 +41,10 @@ impl ClusterStatus {
         self.nodes.iter().flat_map(|report| &report.status).flat_map(|status| &status.loading)
     }
 
-    /// Every node answered, is ready, runs its replicas and accepts writes, and no alarm is active.
+    /// Every node answered, is ready, runs its replicas and accepts writes, no alarm is active, and no shard is closed.
     pub fn healthy(&self) -> bool {
         self.table.alarms.is_empty()
+            && self.table.closed_shards().next().is_none()
             && self.nodes.iter().all(|report| {
                 report.status.as_ref().is_some_and(|s| {
                     s.ready

@@ -28,7 +28,7 @@ mod saved_settings;
 mod shard_usage;
 mod slow_requests;
 mod top_pages;
-mod upgrade_state;
+mod upgrade;
 pub mod user_input;
 
 pub use alarm_ack::Ack;
@@ -47,9 +47,13 @@ pub use diagnosis_pages::{DoctorPage, LogLevelOrder, LogLevelPage};
 pub use fault_tolerance::FaultTolerance;
 pub use feeder_status::{FeederState, FeederStatus};
 pub use following::{FollowPage, FollowStopOrder, PromoteOrder, RATE_DEFAULT};
+pub use gather::survivors::{ChosenSurvivor, NoSurvivor, SurvivorCondition, SurvivorStatus};
 pub use gather::{ClusterStatus, NodeReport, gather_from};
 pub use gathered_slots::{GatherAdvice, LayoutSummary};
-pub use grpc_metadata::{DATABASE_METADATA, REPLACE_METADATA};
+pub use grpc_metadata::{
+    CLOSED_METADATA, DATABASE_METADATA, GENERATION_METADATA, KEPT_METADATA, REPLACE_METADATA,
+    SOURCE_POLICY_METADATA, SourcePolicy,
+};
 pub use hot_key_list::{HotKeyOrder, HotKeyRow, HotKeysPage};
 pub use import_needs::ImportNeeds;
 pub use node_status::{
@@ -65,4 +69,4 @@ pub use top_pages::{
     MemoryHeld, MissingNode, TimeSpent, TopClient, TopCommand, TopKey, TopMemoryPage, TopPrefix,
     TopScript, TopTimePage,
 };
-pub use upgrade_state::{FinishOrder, NodeBuild, UpgradePage};
+pub use upgrade::{DefaultsPlan, FinishOrder, LevelSetting, NewDefault, NodeBuild, UpgradePage};

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use raftcache_base::metrics::node_counters::NodeCounters;
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::shard::machine::DatabaseStats;
 use raftcache_core::types::{GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, FeederStatus};
+use crate::{Fault, FeederStatus, SurvivorStatus};
 
 /// A node's status; the JSON of `/status` and `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -48,6 +49,9 @@ pub struct NodeStatus {
     /// shards, unless other nodes still serve that shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fatal_entries: Vec<FatalEntry>,
+    /// What is left here of the replicas that closed shards name. Builds below level 6 report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub survivors: Vec<SurvivorStatus>,
     /// The text of the alarm `move_stalled`, while it is active. Each node raises and ends it by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_stalled: Option<String>,
@@ -156,6 +160,9 @@ pub struct NodeLevels {
     pub directory_level: Level,
     /// Every node's build has `level_max`, and the cluster is below it: `raftcache upgrade finish` is due.
     pub upgrade_pending: bool,
+    /// The node's own values of the settings whose default depends on the level.
+    #[serde(skip_serializing_if = "Choices::is_empty")]
+    pub named: Choices,
 }
 
 /// How far a node's graceful shutdown has come.
@@ -215,6 +222,9 @@ pub struct ReplicaStatus {
     /// The part of `bytes` that cannot spill to the disk tier.
     #[serde(default)]
     pub unspillable_bytes: u64,
+    /// The part of `bytes` in collections, locks and kept strings, under every policy.
+    #[serde(default)]
+    pub kept_bytes: u64,
     /// Limit of logical bytes.
     pub bytes_max: u64,
     /// Cache entries evicted since this replica started.

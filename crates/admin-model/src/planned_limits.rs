@@ -48,6 +48,9 @@ impl PlannedLimits {
             EvictionPolicy::NoEviction => {
                 format!("{figures}: the cluster refuses writes until you delete about {lost}")
             }
+            EvictionPolicy::VolatileCacheLru => format!(
+                "{figures}: the cluster evicts about {lost}, or refuses writes if too many are kept"
+            ),
             policy if policy.is_volatile() => format!(
                 "{figures}: the cluster evicts about {lost}, or refuses writes if too few have a TTL"
             ),

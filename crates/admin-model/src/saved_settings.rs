@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{OnMajorityLoss, RoutingTable};
 use raftcache_core::types::limits::SHARDS_MAX;
 use raftcache_core::types::validate::invalid;
 use raftcache_core::types::{Error, EvictionPolicy};
@@ -23,6 +23,9 @@ pub struct SavedSettings {
     /// Absent below level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pop_delivery: Option<PopDelivery>,
+    /// Absent below level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_majority_loss: Option<OnMajorityLoss>,
     /// The stored rules of each user, by name.
     pub users: Option<BTreeMap<String, String>>,
     /// The number of loaded scripts. Their texts travel apart, because they need not be UTF-8.
@@ -65,6 +68,10 @@ impl SavedSettings {
             hot_keys: Some(table.hot_keys),
             keyspace_events: Some(table.keyspace_events.to_string()),
             pop_delivery: table.level.has_pop_confirmations().then_some(table.pop_delivery),
+            on_majority_loss: table
+                .level
+                .has_waiting_by_default()
+                .then_some(table.formed.on_majority_loss),
             users: Some(users.map(|(name, user)| (name.clone(), user.rules.clone())).collect()),
             scripts,
         }

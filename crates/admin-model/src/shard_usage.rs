@@ -25,6 +25,8 @@ struct ReplicaUsage {
     keys: u64,
     #[serde(default)]
     unspillable_bytes: u64,
+    #[serde(default)]
+    kept_bytes: u64,
     /// The limit in its log.
     #[serde(default)]
     bytes_max: u64,
@@ -52,6 +54,7 @@ impl ShardUsage {
                 bytes: of.bytes,
                 keys: of.keys.saturating_sub(of.locks),
                 unspillable_bytes: of.unspillable_bytes,
+                kept_bytes: of.kept_bytes,
                 bytes_max: of.bytes_max,
                 evictions: of.evictions,
             };
@@ -75,6 +78,14 @@ impl ShardUsage {
     /// Logical bytes of each shard of which a replica answered.
     pub fn bytes(&self) -> BTreeMap<ShardId, u64> {
         self.held(CacheLimit::Size)
+    }
+
+    /// The part of `bytes` that `volatile-cache-lru` never evicts. Below level 6, that is the collections and locks.
+    pub fn kept_bytes(&self) -> BTreeMap<ShardId, u64> {
+        self.shards
+            .iter()
+            .filter_map(|(shard, of)| Some((*shard, of.first()?.kept_bytes)))
+            .collect()
     }
 
     /// The usage of each shard of which a replica answered, in the unit of `limit`.
@@ -202,6 +213,7 @@ mod tests {
             bytes: 0,
             keys: 0,
             unspillable_bytes: 0,
+            kept_bytes: 0,
             bytes_max: 0,
             evictions: *evictions,
         };

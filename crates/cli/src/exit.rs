@@ -63,7 +63,9 @@ pub fn code(error: &anyhow::Error) -> u8 {
 pub(crate) fn of_reason(reason: &str) -> u8 {
     match reason {
         "invalid_argument" | "too_large" | "cross_shard" | "foreign_key" => USAGE,
-        "tls" | "unauthenticated" | "wrong_password" | "permission_denied" => USAGE,
+        "tls" | "unauthenticated" | "wrong_password" | "permission_denied" | "protected_mode" => {
+            USAGE
+        }
         // The stored value does not allow the operation. This counts as a failed condition.
         "not_integer" | "overflow" | "wrong_kind" => NO,
         // As for an error that the script raises itself.

@@ -5,12 +5,13 @@ use std::fmt::Write as _;
 use raftcache_admin_model::{
     Cause, CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage,
     NodeReport, NodeState, NodeSummary, ReadSettings, ReplicaStatus, ShardRecovery, ShardSummary,
-    SlotsPage,
+    ShardUsage, SlotsPage,
 };
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
 use raftcache_core::cluster::table::Phase;
 use raftcache_core::text::units::size;
+use raftcache_core::types::EvictionPolicy;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, NodeId};
 
@@ -33,6 +34,7 @@ pub fn cluster(status: &ClusterStatus) -> String {
     text.push_str(&aligned(&head, nodes.collect()));
     text.push('\n');
     text.push_str(&shards(status));
+    text.extend(kept_keys(status));
     if status.nodes.iter().filter_map(|node| node.status.as_ref()).any(|of| of.auto_shards) {
         text.push_str("\nshards split automatically\n");
     }
@@ -44,7 +46,9 @@ pub fn cluster(status: &ClusterStatus) -> String {
         text += &format!("\n{reads}\n");
     }
     let is_notable = |page: &&EvictionPage| {
-        page.policy != "lru"
+        ![EvictionPolicy::Lru, EvictionPolicy::VolatileCacheLru]
+            .iter()
+            .any(|of| of.name() == page.policy)
             || page.entries_max > 0
             || page.shard_memory_max > 0
             || !page.pending_shards.is_empty()
@@ -66,6 +70,22 @@ pub fn cluster(status: &ClusterStatus) -> String {
         text.push_str(&alarms(&table.alarms, STATUS_ALARMS_MAX));
     }
     text
+}
+
+/// How much of the cache the default policy cannot evict.
+fn kept_keys(status: &ClusterStatus) -> Option<String> {
+    let page = status
+        .table
+        .eviction
+        .as_ref()
+        .filter(|page| page.policy == EvictionPolicy::VolatileCacheLru.name())?;
+    let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
+    let usage = ShardUsage::new(nodes.flat_map(|node| node.replicas.iter().cloned()).collect());
+    let bytes: u64 = usage.kept_bytes().values().sum();
+    let percent = 100 * u128::from(bytes) / u128::from(page.bytes_max.max(1));
+    let [kept, all] = [bytes, page.bytes_max].map(size::print_rounded);
+    (bytes > 0)
+        .then(|| format!("\nkept keys take {kept} of {all} ({percent} %), and are never evicted\n"))
 }
 
 /// Renders the eviction policy and the limits.
@@ -176,6 +196,7 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
         refused,
         evicted,
         undecided,
+        missing_slots,
         skipped_entries,
         ..
     } = recovery;
@@ -192,6 +213,10 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     }
     if *refused > 0 {
         writeln!(text, "{refused} are LOST: they are too large for the shard")
+            .expect("writing to a String cannot fail");
+    }
+    if *missing_slots > 0 {
+        writeln!(text, "{missing_slots} slots are MISSING: the replica did not hold them")
             .expect("writing to a String cannot fail");
     }
     for index in skipped_entries {
@@ -309,6 +334,7 @@ fn shard_row(shard: &ShardSummary, status: &ClusterStatus) -> Vec<String> {
     let leader = replicas.iter().filter(|(_, r)| r.role == "leader").max_by_key(|(_, r)| r.term);
     let mut row =
         vec![shard.shard.0.to_string(), shard.generation.0.to_string(), shard.slots.to_string()];
+    let mark = if shard.closed { "  CLOSED: run raftcache shard recover" } else { "" };
     match leader {
         Some((node, r)) => {
             row.push(node.0.to_string());
@@ -318,7 +344,7 @@ fn shard_row(shard: &ShardSummary, status: &ClusterStatus) -> Vec<String> {
         None => row.extend(["none", "-", "-", "-", "-", "-"].map(str::to_owned)),
     }
     row.push(lag(shard, &replicas, leader.map(|(_, r)| *r)));
-    row.push(placed(shard, &replicas, leader.map(|(_, r)| *r)));
+    row.push(placed(shard, &replicas, leader.map(|(_, r)| *r)) + mark);
     row
 }
 

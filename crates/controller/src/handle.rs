@@ -41,6 +41,8 @@ pub struct ControllerSettings {
     pub info: NodeInfo,
     /// See `Cluster::shard_memory`.
     pub shard_memory: u64,
+    /// The logs of the node's shards are on disk.
+    pub is_durable: bool,
     /// The node's restart count: it grows with every start.
     pub incarnation: u64,
     /// Shard replicas that ran here in earlier incarnations and whose logs are gone.
@@ -194,7 +196,7 @@ impl Controller {
     }
 
     /// Saves the founders that this node chose or received, if any. The node announces them or votes only afterwards.
-    /// Returns false if saving failed. Without `decide` only received founders count: the node chooses at the end of a
+    /// Returns false if they are not saved yet. Without `decide` only received founders count: the node chooses at the end of a
     /// round, on fresh answers.
     pub(crate) fn adopt(&self, decide: bool) -> bool {
         let _saving = self.inner.saving.lock();
@@ -204,6 +206,15 @@ impl Controller {
             FormationStep::Found(founders) if decide => founders,
             _ => return true,
         };
+        // A node that joins imports no users. That is saved first, or its next start would take its settings for a
+        // member's changed ones.
+        let store_id = self.inner.settings.info.store_id;
+        let is_founder = founders.get(self.node()).is_some_and(|it| it.store_id == store_id);
+        if !is_founder && !self.users().skip_import() {
+            let waiting_for = "the file `users` to be saved".to_owned();
+            self.set_join_state(JoinState::Forming { waiting_for });
+            return false;
+        }
         match self.inner.founders.save(&founders) {
             Ok(()) => {
                 let nodes: Vec<u64> = founders.members().iter().map(|node| node.node.0).collect();

@@ -10,6 +10,7 @@
 
 mod alarms;
 mod answer;
+mod auto_value;
 mod configured_features;
 mod follow_calls;
 pub mod formation;
@@ -42,6 +43,7 @@ pub use handle::{Controller, ControllerSettings};
 pub use host::{ControllerHost, HostError, ReplicaHost};
 pub use migrations::{Migrations, MoveAlarm, MoveProgress};
 pub use quotas::Quotas;
+pub use recovery::Remains;
 pub use replicas::driver::Driver;
 pub use settings::Cluster;
 pub use shard_reconciler::ShardSetting;

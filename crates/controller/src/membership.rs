@@ -6,10 +6,12 @@ use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
+use raftcache_core::cluster::defaults;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, RegisterNode};
 use raftcache_core::types::{Level, ReplicaId};
 use tokio::time::{sleep, timeout};
 
+use crate::formation::founders::Founders;
 use crate::formation::hello::check_hello;
 use crate::formation::join_state::JoinState;
 use crate::formation::{FormationStep, WaitReason};
@@ -47,6 +49,7 @@ impl Controller {
                     self.watch_builds(),
                     self.confirm_users(),
                     self.import_users(),
+                    self.warn_of_differing_settings(),
                     self.turn_on_configured_features(),
                 )
             });
@@ -180,12 +183,14 @@ impl Controller {
 
     /// Returns false if the settings were refused: a retry cannot help.
     async fn propose_form(&self) -> bool {
-        let Some(form) = self.form() else { return true };
-        let level = self.raise_founders(&form.founders).await;
-        let form = Form { level, eviction: form.eviction.at(level), ..form };
+        let settled = self.inner.formation.lock().settled().cloned();
+        let Some(founders) = settled else { return true };
+        let form = self.form(&founders, self.raise_founders(founders.members()).await);
         if !form.eviction.may_form_at(form.level) {
-            let error =
-                "cluster.eviction needs level 2, but a founder is silent or has an older build";
+            let needed = form.eviction.policy.level();
+            let error = format!(
+                "cluster.eviction needs {needed}, but a founder is silent or has an older build"
+            );
             tracing::warn!(error, "cannot form the cluster; will retry");
             sleep(PROPOSE_TIMEOUT).await;
             return true;
@@ -203,11 +208,11 @@ impl Controller {
         true
     }
 
-    fn form(&self) -> Option<Form> {
-        let formation = self.inner.formation.lock();
-        let founders = formation.settled()?;
+    fn form(&self, founders: &Founders, level: Level) -> Form {
         let settings = &self.inner.settings;
-        Some(Form {
+        let named = settings.cluster.choices();
+        let on_majority_loss = defaults::on_majority_loss(level, settings.is_durable);
+        Form {
             cluster_id: founders.cluster_id(),
             founders: founders.members().to_vec(),
             nodes_min: u16::try_from(settings.cluster.expected()).unwrap_or(u16::MAX),
@@ -215,11 +220,12 @@ impl Controller {
             replicas: settings.cluster.replicas,
             bytes_max: settings.cluster.shard_bytes(),
             reads: settings.cluster.linearizable_reads,
-            on_majority_loss: settings.cluster.on_majority_loss,
+            on_majority_loss: named.on_majority_loss.unwrap_or(on_majority_loss),
+            pop_delivery: named.pop_delivery.unwrap_or(defaults::pop_delivery(level)),
             seed: settings.seed,
-            eviction: settings.cluster.eviction_config(settings.shard_memory),
-            level: Level::ONE,
-        })
+            eviction: settings.cluster.eviction_config(settings.shard_memory, level),
+            level,
+        }
     }
 
     /// Raises the data directory to the cluster's level, or pauses if the disk fails. Returns false if this build is too

@@ -77,6 +77,8 @@ impl Controller {
             table.level.allows(Level::REPLICA_COUNT_CHANGES)?;
         }
         if let Order::SetEviction(change) = order {
+            // An older build could not read the policy's name.
+            change.policy.map_or(Ok(()), |policy| table.level.allows(policy.level()))?;
             return Box::pin(self.change_eviction(change, deadline)).await;
         }
         let proposed = self.propose_to_leader(&order.command(&table), deadline).await?;

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Recover};
+use raftcache_core::cluster::slot_owners::OwnerReport;
 use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::codec::cluster_record;
 use raftcache_core::types::ids::names;
@@ -22,6 +23,20 @@ use crate::timing::{HELLO_TIMEOUT, POLL_INTERVAL, REPORT_TIMEOUT};
 
 /// How long to look for a leader of the old controller, if the deadline allows: much longer than an election.
 const LEADER_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the nodes know beside the routing tables in their memory.
+pub struct Remains<'a> {
+    /// From this node's disk, for the case that no node has a table.
+    pub table_copy: Option<RoutingTable>,
+    /// Asks the shards' replicas for their slots. Also returns the nodes that gave no answer.
+    pub owners: BoxFuture<'a, (Vec<OwnerReport>, BTreeSet<NodeId>)>,
+}
+
+impl std::fmt::Debug for Remains<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Remains").finish_non_exhaustive()
+    }
+}
 
 fn refused(field: &'static str, problem: String) -> Error {
     Reason::InvalidArgument { field, problem }.into()
@@ -78,23 +93,38 @@ fn check(
     Ok(())
 }
 
+/// Refuses to settle disputed slots without the `needed` nodes.
+fn check_answers(needed: &BTreeSet<NodeId>) -> Result<(), Error> {
+    if needed.is_empty() {
+        return Ok(());
+    }
+    let nodes = Vec::from_iter(needed.iter().map(|node| node.0.to_string())).join(", ");
+    let problem = format!(
+        "leaves out nodes {nodes}, which give no answer and may have the keys of slots that were moving: start them, \
+         or name those whose disks are gone"
+    );
+    Err(refused("gone", problem))
+}
+
 impl Controller {
     /// Forces a new controller on this node and returns the new routing table. Once the decision is saved, the recovery
     /// continues by itself, also after a restart.
     ///
     /// # Errors
     /// `InvalidArgument` if the nodes in `gone` are not a majority of the controller, if one of them answers with its
-    /// registered store, or if the controller has a leader; `DeadlineAfterPropose` if the recovery is not finished yet.
+    /// registered store, if the controller has a leader, or if a silent node may have slots that were moving;
+    /// `DeadlineAfterPropose` if the recovery is not finished yet.
     pub async fn recover(
         &self,
         gone: &BTreeSet<NodeId>,
         accept_data_loss: bool,
+        remains: Remains<'_>,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         let known = self.inner.recovery.borrow().clone();
         let recover = match known {
             Some(recover) => recover,
-            None => self.decide(gone, accept_data_loss, deadline).await?,
+            None => self.decide(gone, accept_data_loss, remains, deadline).await?,
         };
         let mut tables = self.table();
         let shown = tables.wait_for(|table| table.epoch >= recover.table.epoch);
@@ -109,6 +139,7 @@ impl Controller {
         &self,
         gone: &BTreeSet<NodeId>,
         accept_data_loss: bool,
+        remains: Remains<'_>,
         deadline: Instant,
     ) -> Result<Arc<Recover>, Error> {
         let arrived = now();
@@ -119,6 +150,7 @@ impl Controller {
         self.exchange_users(self.known_peers(), now() + HELLO_TIMEOUT).await;
         self.users().check_arrival(arrived)?;
         let table = Arc::clone(&self.inner.table.borrow());
+        let table = remains.table_copy.filter(|_| table.cluster_id == 0).map_or(table, Arc::new);
         check(&table, self.node(), gone, accept_data_loss)?;
         let stores = gone.iter().map(|node| (*node, self.known_store_id(*node)));
         let run = stores.map(async |(node, store)| self.runs_on(node, store).await.then_some(node));
@@ -136,7 +168,17 @@ impl Controller {
         // Random in each incarnation.
         let seed = self.inner.settings.seed;
         let table = RoutingTable::clone(&table).with_newer_users(self.users().newest());
-        let table = table.recovered(self.node(), seed.wrapping_add(self.node().0));
+        let last_known = table.last_migration;
+        let mut table = table.recovered(self.node(), seed.wrapping_add(self.node().0));
+        if table.level.has_closing_at_loss() {
+            // Only now: the last decisions of the old controller have arrived during the probe.
+            let (reports, silent) = remains.owners.await;
+            let disputed = table.adopt_owners(&reports, last_known, gone);
+            if !disputed.is_empty() {
+                check_answers(&table.needed_answers(&silent, gone))?;
+                tracing::warn!(?disputed, "shards have slots without a single owner, and restart");
+            }
+        }
         let recover = Recover { table, seed, gone: gone.clone() };
         let command =
             cluster_record::encode_command(&ClusterCommand::Recover(Box::new(recover.clone())));

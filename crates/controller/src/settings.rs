@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftcache_base::runtime::secret::Secret;
+use raftcache_core::cluster::defaults::{self, Choices};
 use raftcache_core::cluster::eviction_config::{
     ENTRIES_MAX, EvictionConfig, SHARD_BYTES_MAX, SHARD_MEMORY_MIN,
 };
@@ -13,10 +14,10 @@ use raftcache_core::cluster::sizing::{NodeMemory, shard_bytes_of};
 use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
-use raftcache_core::types::{EvictionPolicy, limits};
+use raftcache_core::types::{EvictionPolicy, Level, limits};
 use serde::{Deserialize, Deserializer, Serializer};
 
-use crate::shard_count;
+use crate::{auto_value, shard_count};
 
 /// Beside a disk tier, data that cannot spill gets one part in this many of the memory.
 const UNSPILLABLE_SHARE: u64 = 3;
@@ -57,19 +58,24 @@ section! {
         shard_memory_max: u64 = 0, 0..=SHARD_BYTES_MAX;
         /// [Most entries](docs/guide/eviction.md#limit-the-entries) of the whole cache; 0 for no limit.
         entries_max: u64 = 0, 0..=ENTRIES_MAX;
-        /// The [eviction policy](docs/guide/eviction.md). Allowed: a policy's name.
-        eviction: EvictionPolicy = EvictionPolicy::Lru;
+        /// The [eviction policy](docs/guide/eviction.md). `auto` is `volatile-cache-lru`, which evicts only cache entries.
+        /// Allowed: `auto`, or a policy's name.
+        #[serde(with = "auto_value")]
+        eviction: Option<EvictionPolicy> = None;
         /// How leaders confirm the linearizable reads of this node's clients. [`lease`](docs/operate/lease-reads.md) is
         /// faster, but needs machines that are never paused. If it is not set, the node uses the value that the cluster
         /// formed with. Allowed: `quorum`, `lease`.
         linearizable_reads: LinearizableReads = LinearizableReads::Quorum;
         /// Action when a majority of a shard's replicas have lost their logs. `empty` restarts the shard empty at once.
-        /// `wait` waits for an operator to run `raftcache shard recover`. Allowed: `empty`, `wait`.
-        on_majority_loss: OnMajorityLoss = OnMajorityLoss::Empty;
+        /// `wait` closes it until an operator runs `raftcache shard recover`. `auto` waits, unless the durability is `memory`.
+        /// Later, use `CONFIG SET on-majority-loss`. Allowed: `auto`, `empty`, `wait`.
+        #[serde(with = "auto_value")]
+        on_majority_loss: Option<OnMajorityLoss> = None;
         /// With `at-least-once`, the cluster [puts back the pops](docs/reference/blocking.md#a-node-dies-during-a-pop)
-        /// of a dead node. Each start of this node then turns that on, also after a `CONFIG SET` has turned it off.
-        /// Allowed: `at-most-once`, `at-least-once`.
-        pop_delivery: PopDelivery = PopDelivery::AtMostOnce;
+        /// of a dead node. `auto` chooses that for a new cluster. If you name it, each start of this node turns it on, also
+        /// after a `CONFIG SET` has turned it off. Allowed: `auto`, `at-most-once`, `at-least-once`.
+        #[serde(with = "auto_value")]
+        pop_delivery: Option<PopDelivery> = None;
         /// The classes of [keyspace notifications](docs/guide/pubsub.md#receive-keyspace-notifications), such as `Ex`. A starting node gives them to a
         /// cluster that has none, also after a `CONFIG SET` has turned them off. `CONFIG SET` changes them.
         /// Allowed: letters as in Redis.
@@ -154,14 +160,22 @@ impl Cluster {
         (bytes - bytes % SHARD_MEMORY_MIN).clamp(SHARD_MEMORY_MIN, SHARD_BYTES_MAX)
     }
 
-    pub fn eviction_config(&self, shard_memory: u64) -> EvictionConfig {
-        EvictionConfig {
-            policy: self.eviction,
+    /// The values that this node names, of the settings whose default depends on the level.
+    pub fn choices(&self) -> Choices {
+        let Cluster { eviction, on_majority_loss, pop_delivery, .. } = *self;
+        Choices { eviction, on_majority_loss, pop_delivery }
+    }
+
+    /// The eviction settings of a cluster that this node forms at `level`.
+    pub fn eviction_config(&self, shard_memory: u64, level: Level) -> EvictionConfig {
+        let config = EvictionConfig {
+            policy: self.eviction.unwrap_or(defaults::eviction(level)),
             entries_max: self.entries_max,
             shard_memory,
             maxmemory: self.memory_report().maxmemory,
             ..EvictionConfig::default()
-        }
+        };
+        config.at(level)
     }
 
     pub fn has_secret(&self) -> bool {

@@ -10,7 +10,7 @@ use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::shard::machine::{Machine, version_epoch};
 use raftcache_core::types::{Command, Error, Level, Reply, SetLevel, ShardId, Write};
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::SharedService;
+use raftcache_service::{FinishOrder, LevelSetting, SharedService, node_statuses};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -179,9 +179,13 @@ fn may_have_forgotten_level(controller: &Controller, table: &RoutingTable) -> bo
 /// Raises the cluster to the level of its shards, which an operator has ordered. The build may have a higher one.
 async fn restore_level(controller: &Controller, table: &RoutingTable, service: &SharedService) {
     let reached = led_shards(service).map(|(_, group)| group.replica().summary().level).max();
-    if let Some(level) = reached.filter(|level| *level > table.level)
-        && let Err(error) = controller.raise_cluster(level, now() + REPORT_TIMEOUT).await
-    {
+    let Some(level) = reached.filter(|level| *level > table.level) else { return };
+    let deadline = now() + REPORT_TIMEOUT;
+    let statuses = node_statuses(&**service, service.status(), deadline).await;
+    // The table has also forgotten which defaults the upgrade took. The shards remember the eviction policy.
+    let order = FinishOrder { keep: vec![LevelSetting::Eviction] };
+    let changes = order.plan(table, level, &statuses).map(|plan| plan.changes);
+    if let Err(error) = controller.raise_cluster(level, changes, deadline).await {
         tracing::info!(target: LEVELS, %error, "cannot finish the upgrade again; will retry");
         sleep(REPORT_TIMEOUT).await;
     }

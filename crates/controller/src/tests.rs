@@ -182,6 +182,7 @@ impl World {
             lost: Vec::new(),
             last_replica: ReplicaId(0),
             shard_memory: 0,
+            is_durable: false,
             cluster: Cluster {
                 seeds: self.seeds.clone(),
                 expected_nodes: 0,

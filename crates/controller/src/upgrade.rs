@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{self, FrameKind, PeerRefusal, UNKNOWN_KIND};
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Founder, SetClusterLevel};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason};
@@ -41,19 +42,25 @@ fn lowest(builds: &Builds) -> Result<Level, String> {
 
 impl Controller {
     /// Raises the cluster to the highest level of this build. Returns when every shard has reached it, or after half
-    /// of the time that the raise left before `deadline`; the table shows which. Safe to repeat, at any node.
+    /// of the time that the raise left before `deadline`; the table shows which. Safe to repeat, at any node. The
+    /// settings in `defaults` change in the same entry. `None` says that they are unknown, so the raise must wait.
     ///
     /// # Errors
     /// `InvalidArgument` if a node has an older build, `UpgradeWaits` if a node does not answer or slots move: nothing
     /// was changed. An `Unknown` error if data directories may have been raised.
-    pub async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        self.raise_cluster(self.inner.settings.level_max, deadline).await
+    pub async fn finish_upgrade(
+        &self,
+        defaults: Option<Choices>,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.raise_cluster(self.inner.settings.level_max, defaults, deadline).await
     }
 
     /// Raises the cluster to `level`. Waits and fails as `finish_upgrade` does.
     pub(crate) async fn raise_cluster(
         &self,
         level: Level,
+        defaults: Option<Choices>,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         // A no-op gives a current table, and shows that the controller has a quorum before any directory is raised.
@@ -61,9 +68,11 @@ impl Controller {
         let table =
             read.map_err(|error| waits(format!("the controller does not answer ({error})")))?;
         if table.level < level {
-            let set = SetClusterLevel { level, stores: table.stores() };
+            let set = SetClusterLevel::new(level, table.stores());
             self.check_builds(&set, deadline).await?;
             set.check(&table).map_err(waits)?;
+            let unknown = || waits("a node has not reported its settings; try again".to_owned());
+            let set = SetClusterLevel { defaults: defaults.ok_or_else(unknown)?, ..set };
             self.set_level(set, deadline).await.map_err(|error| match error.outcome() {
                 Outcome::Unknown => error,
                 Outcome::Rejected => Reason::Lost { detail: error.to_string() }.into(),
@@ -224,6 +233,7 @@ impl Controller {
             level,
             level_max: settings.level_max,
             directory_level: settings.directory.level(),
+            named: settings.cluster.choices(),
             upgrade_pending: level < settings.level_max
                 && self.inner.all_upgraded.load(Ordering::Relaxed),
         }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
 use raftcache_base::metrics::denials::Requester;
 use raftcache_base::metrics::event_log::EventLog;
-use raftcache_core::acl::{Access, CopyRight, Denial, Rights};
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::acl::{Access, CopyRight, Denial, OrderRight, Rights};
+use raftcache_core::types::Error;
 
 use crate::admin::order_event::OrderOrigin;
 use crate::socket::activity::Activity;
@@ -28,8 +28,8 @@ pub enum Category {
     Monitor,
     /// A user who may run `INFO`, or give orders. With `auth.open_metrics`, everybody.
     Metrics,
-    /// A user with `@admin`, and with this access to all keys.
-    Admin(Option<Access>),
+    /// A user with `@admin`, and with this right.
+    Admin(OrderRight),
     /// A user who reads all keys, with `@admin` or this right.
     Copy(CopyRight),
     /// A user who may run `INFO` or give orders, or who takes backups and must find the leaders.
@@ -38,17 +38,33 @@ pub enum Category {
 
 impl Category {
     /// For what has no category: it fails closed.
-    pub const UNLISTED: Category = Category::Admin(Some(Access::BOTH));
+    pub const UNLISTED: Category = Category::Admin(OrderRight::RECOVER.on_all_keys(Access::BOTH));
+    pub const OPERATE: Category = Category::Admin(OrderRight::OPERATE);
+    pub const RECOVER: Category = Category::Admin(OrderRight::RECOVER);
+    pub const CONFIGURE: Category = Category::Admin(OrderRight::CONFIGURE);
+    pub const RESTORE: Category = Category::Admin(OrderRight::RESTORE);
+    /// A follower cluster replaces its keys with those of its source.
+    pub const FOLLOW: Category = Category::Admin(OrderRight::OPERATE.on_all_keys(Access::WRITE));
+    /// For a `follow start` that may delete keys.
+    pub const FOLLOW_WITH_LOSS: Category =
+        Category::Admin(OrderRight::RECOVER.on_all_keys(Access::WRITE));
+    /// For lists of the keys and commands that other clients use.
+    pub const OBSERVE: Category = Category::reading_all(&["monitor"]);
+
+    /// For an admin call that reads all keys, as these Redis commands do.
+    pub const fn reading_all(twins: &'static [&'static str]) -> Category {
+        Category::Admin(OrderRight::like(twins).on_all_keys(Access::READ))
+    }
 
     pub(crate) fn check(self, rights: &Rights) -> Result<(), Denial> {
         match self {
             Category::Probe | Category::Connection | Category::Data => Ok(()),
-            Category::Monitor | Category::Metrics => {
-                rights.check_order(None).or_else(|_| rights.check_as("info", None))
-            }
-            Category::Admin(all_keys) => rights.check_order(all_keys),
+            Category::Monitor | Category::Metrics => rights
+                .check_order(OrderRight::like(&["info"]))
+                .or_else(|_| rights.check_as("info", None)),
+            Category::Admin(right) => rights.check_order(right),
             Category::Copy(right) if rights.names(right) => Ok(()),
-            Category::Copy(_) => rights.check_order(Some(Access::READ)),
+            Category::Copy(_) => Category::reading_all(&["sync", "psync"]).check(rights),
             Category::Topology if rights.names(CopyRight::Backup) => Ok(()),
             Category::Topology => Category::Monitor.check(rights),
         }
@@ -69,6 +85,11 @@ impl Sender<'_> {
         Requester { context: "toplevel", address }
     }
 
+    /// Whether the sender may do everything, so that no check is needed.
+    pub fn is_unrestricted(self, auth: &Authenticator) -> bool {
+        !auth.has_users() && auth.check_without_users(self.requester().address).is_ok()
+    }
+
     /// `None` if the cluster has no users. The header is then ignored: it may be meant for a proxy.
     ///
     /// # Errors
@@ -76,7 +97,7 @@ impl Sender<'_> {
     pub async fn user(self, auth: &Authenticator) -> Result<Option<Arc<User>>, Error> {
         let version = auth.version();
         if version == 0 {
-            return Ok(None);
+            return auth.check_without_users(self.requester().address).map(|()| None);
         }
         match self
             .activity
@@ -114,10 +135,8 @@ impl Sender<'_> {
             Ok(Some(user)) => {
                 check(user.rights()).map_err(|denial| auth.deny(user, &denial, self.requester()))?
             }
-            Err(Error { reason: Reason::Unauthenticated, .. }) => {
-                auth.denials().count_unauthenticated()
-            }
-            Ok(None) | Err(_) => {}
+            Ok(None) => {}
+            Err(error) => auth.denials().count_stranger(&error.reason),
         }
         user
     }
@@ -142,12 +161,10 @@ impl Sender<'_> {
     pub async fn audit(
         self,
         auth: &Authenticator,
-        all_keys: Option<Access>,
+        category: Category,
         order: String,
     ) -> Result<OrderOrigin<'_>, Error> {
-        self.audit_if(auth, |rights| rights.check_order(all_keys), order)
-            .await
-            .map(|(origin, _)| origin)
+        self.audit_if(auth, |rights| category.check(rights), order).await.map(|(origin, _)| origin)
     }
 
     /// Logs an order with its user and address, if `check` accepts the user's current rights. Also returns the user.

@@ -1,6 +1,6 @@
 //! `resp.cross_shard`: which requests take effect at one point in time, although they could be split by shard.
 
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{CallEffect, Command, TransactionStep};
 use raftcache_service::{Operation, ShardSpan};
@@ -9,19 +9,38 @@ use crate::front_end::FrontEnd;
 use crate::resp::resp_options::CrossShardMode;
 
 impl FrontEnd {
-    /// A flush follows the setting in every protocol.
+    /// The operations on all keys follow the setting in every protocol. So does a batch of gRPC or HTTP that writes.
+    ///
+    /// Below level 6, a batch under its caller's request id stays split by shard. An older coordinator would tell only one
+    /// shard of the id, and a split retry would apply twice on the others (INV-6).
     #[inline]
-    pub(crate) fn span_of(&self, operation: &Operation, asked: ShardSpan) -> ShardSpan {
+    pub(crate) fn span_of(
+        &self,
+        operation: &Operation,
+        asked: ShardSpan,
+        has_request_id: bool,
+    ) -> ShardSpan {
         match (operation, asked) {
-            (Operation::Flush { .. }, ShardSpan::Needed) => self.command_span(),
+            (
+                Operation::Flush { .. } | Operation::Size { .. } | Operation::Keys(_),
+                ShardSpan::Needed,
+            ) => self.command_span(),
+            (Operation::Multi(batch), ShardSpan::Needed)
+                if !self.is_resp
+                    && (!has_request_id || self.service.level().has_ordered_pipelines())
+                    && batch.is_pipeline()
+                    && batch.steps.iter().any(|step| step.write().is_some())
+                    && self.orders_pipelines() =>
+            {
+                ShardSpan::Whole
+            }
             _ => asked,
         }
     }
 
-    /// The span of a flush, or of a command with a step for each of its keys.
+    /// The span of an operation on all keys, or of a command with a step for each of its keys.
     pub(crate) fn command_span(&self) -> ShardSpan {
         match self.limits.resp.cross_shard {
-            CrossShardMode::Auto if is_upgraded(&self.table()) => ShardSpan::Needed,
             CrossShardMode::PerShard => ShardSpan::Needed,
             _ => ShardSpan::Whole,
         }
@@ -33,17 +52,21 @@ impl FrontEnd {
         steps: &[TransactionStep],
         has_split_command: bool,
     ) -> ShardSpan {
-        let is_ordered = self.limits.resp.cross_shard == CrossShardMode::Ordered;
-        match is_ordered || has_split_command || steps.iter().any(writes_collection) {
+        match self.orders_pipelines() || has_split_command || steps.iter().any(writes_collection) {
             true => self.command_span(),
             false => ShardSpan::Needed,
         }
     }
-}
 
-/// Whether a shard is older than level 3. The cluster's applications then keep the speed that they had.
-fn is_upgraded(table: &RoutingTable) -> bool {
-    table.shards.values().any(|shard| !shard.genesis.level.has_cross_shard_commits())
+    fn orders_pipelines(&self) -> bool {
+        match self.limits.resp.cross_shard {
+            CrossShardMode::Auto => {
+                self.service.level().has_ordered_pipelines()
+                    && !is_disabled(Safeguard::OrderedPipelines)
+            }
+            mode => mode == CrossShardMode::Ordered,
+        }
+    }
 }
 
 fn writes_collection(step: &TransactionStep) -> bool {

@@ -53,7 +53,7 @@ pub struct FrontEnd {
     pub(crate) spare: LargeRequestMemory,
     pub(crate) retry_hint: RetryHint,
     /// A Redis connection reserves its own memory, and counts its errors as it renders them.
-    is_resp: bool,
+    pub(crate) is_resp: bool,
     shedder: Option<Arc<Shedder>>,
     ledger: Arc<TimeLedger>,
     protocol: &'static str,
@@ -401,7 +401,7 @@ impl FrontEnd {
         // The reservation for reading the message has ended.
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
         let _spare = (bytes > MESSAGE_BYTES_MAX).then(|| Box::new(self.spare.hold(bytes)));
-        let span = self.span_of(&operation, call.span);
+        let span = self.span_of(&operation, call.span, request_id.is_some());
         let (charged, budget) = (budget, budget.clone());
         let request =
             Request { operation, request_id, arrived, deadline, extension_s, span, trace, budget };

@@ -19,6 +19,7 @@ use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Database, Error, ErrorKind, Level, OperationKind, Outcome,
@@ -80,7 +81,8 @@ pub fn only_reads(args: &[Bytes]) -> bool {
     matches!(command_table::resolve(args), Some(Ok(row)) if row.has_flag("readonly"))
 }
 
-/// Runs a command, and charges its reply to `budget`. A `request` that is an error is counted and returned.
+/// Runs a command, and charges its reply to `budget`. A `request` that is an error is counted and returned. Leaves in
+/// `unsent` the pops that must be confirmed once the reply is written.
 ///
 /// # Errors
 /// `InvalidArgument` for a command that `Call` does not serve; otherwise a failure of the service, as for
@@ -90,6 +92,7 @@ pub async fn run(
     request: Result<GenericCall, Error>,
     call: RequestContext<'_>,
     budget: &ReplyBudget,
+    unsent: &mut Option<Delivery>,
 ) -> Result<RespValue, Error> {
     let refuse = async |error| {
         let counted = Box::pin(front.run(OperationKind::Call, Err(error), call, budget)).await;
@@ -138,9 +141,9 @@ pub async fn run(
     if let Ok(row) = row
         && let Some(command) = BlockingCommand::parse(row, args, &planned.context)
     {
-        return Box::pin(block(front, (command, row), &request, call, budget)).await;
+        return Box::pin(block(front, (command, row), &request, call, budget, unsent)).await;
     }
-    execute(front, planned, user.as_deref(), call, budget).await.map(counted)
+    execute(front, planned, user.as_deref(), call, budget, unsent).await.map(counted)
 }
 
 /// Runs a blocking command within the call's deadline. Only its pops count as requests. A caller that leaves drops this
@@ -151,6 +154,7 @@ async fn block(
     request: &GenericCall,
     call: RequestContext<'_>,
     budget: &ReplyBudget,
+    unsent: &mut Option<Delivery>,
 ) -> Result<RespValue, Error> {
     let options = WaitOptions { deadline: Some(call.deadline), request_id: request.request_id };
     let mut waiter = admit_waiter(&*front.service, command, options)?;
@@ -168,7 +172,7 @@ async fn block(
         };
         let authorization = Authorization::Checked(user.as_deref());
         let call = RequestContext { arrived, authorization, ..call };
-        let result = deliver(front, checked, call, budget).await;
+        let result = deliver(front, checked, call, budget, unsent).await;
         if let Some(reply) = waiter.finish(result)? {
             return Ok(reply);
         }
@@ -181,11 +185,19 @@ async fn deliver(
     checked: Checked,
     call: RequestContext<'_>,
     budget: &ReplyBudget,
+    unsent: &mut Option<Delivery>,
 ) -> Result<Response, Error> {
     let (delivery, own) = delivers_elements(&checked.0).then(|| Delivery::new(budget)).unzip();
     let budget = own.as_ref().unwrap_or(budget);
     let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
-    if let Some(delivery) = delivery {
+    let Some(delivery) = delivery else { return result };
+    delivery.begin_leases().await;
+    if delivery.has_lapsed() {
+        return Err(Reason::Lost { detail: "the lease of the pop has lapsed".to_owned() }.into());
+    }
+    if delivery.awaits_write() && !is_disabled(Safeguard::ConfirmAfterWrite) {
+        *unsent = Some(delivery);
+    } else {
         delivery.confirm();
     }
     result
@@ -198,6 +210,7 @@ async fn execute(
     user: Option<&User>,
     call: RequestContext<'_>,
     budget: &ReplyBudget,
+    unsent: &mut Option<Delivery>,
 ) -> Result<RespValue, Error> {
     let mut call = RequestContext { authorization: Authorization::Checked(user), ..call };
     let plan = match plan {
@@ -228,7 +241,8 @@ async fn execute(
         operation,
         Operation::Shard(ShardOp::Write(_)) | Operation::Multi(_) | Operation::Flush { .. }
     );
-    let result = deliver(front, (operation, request_id.filter(|_| has_id)), call, budget).await;
+    let result =
+        deliver(front, (operation, request_id.filter(|_| has_id)), call, budget, unsent).await;
     if let Some(error) = service_failure(&result, writes) {
         return Err(error);
     }

@@ -1,5 +1,5 @@
-//! Warns of shards that migrations have left above their quotas (docs/adr/0016-quotas.md), of quotas that
-//! this node cannot hold, and of evictions that may be unintended.
+//! Warns of shards that migrations have left above their quotas (docs/adr/0016-quotas.md), and of quotas that
+//! this node cannot hold.
 
 use raftcache_core::cluster::capacity::{memory_shortage, tier_shortage};
 use raftcache_core::cluster::table::RoutingTable;
@@ -22,18 +22,6 @@ pub(crate) fn warnings(table: &RoutingTable, registry: &Registry<ShardGroup>) ->
         })
     };
     registry.all().into_iter().filter_map(warning).collect()
-}
-
-/// An application that stores jobs or sessions without a TTL does not expect them to vanish.
-pub(crate) fn eviction_warning(
-    table: &RoutingTable,
-    registry: &Registry<ShardGroup>,
-) -> Option<String> {
-    let groups = registry.all().into_iter();
-    let keys: u64 = groups.map(|(_, group)| group.replica().summary().lasting_evictions).sum();
-    (keys > 0 && table.evicts_any_key()).then(|| {
-        format!("{keys} keys without a TTL were evicted; to keep such keys, raise maxmemory or set maxmemory-policy noeviction")
-    })
 }
 
 /// Reports a cluster whose limits do not suit this node's disk tier, or its lack of one.

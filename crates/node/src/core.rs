@@ -33,7 +33,7 @@ use raftcache_storage::snapshot::files::SnapshotFiles;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, Durability};
 use crate::doctor::Checkup;
 use crate::environment::Environment;
 use crate::guards::memory_guard::MemoryGuard;
@@ -42,7 +42,7 @@ use crate::guards::{
 };
 use crate::handler::PeerHandler;
 use crate::host::roles::ControlHost;
-use crate::host::{Host, held_replicas, leftovers, lost};
+use crate::host::{Host, held_replicas, leftovers, lost, survivor_checks, table_copy};
 use crate::memory::feed_rings::RingBudget;
 use crate::memory::shares::MemoryShares;
 use crate::memory::{page_cache, replica_shares, spill_storage};
@@ -313,6 +313,8 @@ fn spawn_guards(
         task::spawn("storage guard", storage_guard::run(host(), cancel())),
         task::spawn("low disk", low_disk::run(host(), cancel())),
         task::spawn("lost replicas", lost::run(host(), cancel())),
+        task::spawn("survivor checks", survivor_checks::run(host(), controller.table(), cancel())),
+        task::spawn("table copy", table_copy::run(host(), controller.table(), cancel())),
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
@@ -321,6 +323,11 @@ fn spawn_guards(
         task::spawn("replica shares", shares),
     ];
     let storage = Arc::clone(&host().storage);
+    if !storage.disk.simulated() && config.durability != Durability::Memory {
+        let leave =
+            crate::environment::leave_memory(Arc::clone(&storage), controller.clone(), cancel());
+        guards.push(task::spawn("leave memory", leave));
+    }
     if !storage.disk.simulated() && page_cache::is_scarce(config) {
         guards.push(task::spawn("page cache", page_cache::run(storage, cancel())));
     }
@@ -417,6 +424,8 @@ async fn make_host(
         stalled: std::sync::atomic::AtomicUsize::new(0),
         leaving: parking_lot::Mutex::default(),
         recovering: Default::default(),
+        survivors: parking_lot::Mutex::default(),
+        table_at_start: parking_lot::Mutex::default(),
         starts: Default::default(),
         lost: parking_lot::Mutex::default(),
         shortened: lost::shortened_earlier(node, &shortened_on_disk),
@@ -476,6 +485,7 @@ fn controller_settings(
         last_replica: host.last_replica(),
         cluster: config.cluster.clone(),
         shard_memory: config.cluster.shard_memory(config.tier.is_on(), memory),
+        is_durable: config.durability != Durability::Memory,
         seed: environment.seed,
         level_max: environment.level_max,
         directory: Arc::clone(&environment.directory),

@@ -8,14 +8,17 @@ use anyhow::Context;
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::{task, watchdog};
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::table::OnMajorityLoss;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, Durability};
 use crate::serve::{self, RunningNode};
 
 /// How often readiness is polled while the cluster forms.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The nodes' runtimes. All live until the last node has stopped, because a watchdog monitors each.
 struct Runtimes(Vec<Runtime>);
@@ -67,6 +70,9 @@ pub fn run(
             () = cancel.cancelled() => {}
             formed = wait_formed(&nodes, &mut out) => {
                 formed?;
+                if configs[0].durability == Durability::Memory {
+                    Box::pin(reopen_empty(&nodes[0])).await.context("cannot open the emptied shards")?;
+                }
                 greet(&configs, &mut out)?;
                 cancel.cancelled().await;
             }
@@ -105,6 +111,19 @@ async fn wait_formed(nodes: &[RunningNode], out: &mut impl Write) -> anyhow::Res
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// A cluster that formed with logs closes the shards that lose them. Here the user has chosen to start without the keys.
+async fn reopen_empty(node: &RunningNode) -> anyhow::Result<()> {
+    let (controller, deadline) = (node.node().controller(), now() + REOPEN_TIMEOUT);
+    let mut table = controller.current_table(deadline).await?;
+    if table.formed.on_majority_loss == OnMajorityLoss::Wait {
+        table = controller.order(Order::SetOnMajorityLoss(OnMajorityLoss::Empty), deadline).await?;
+    }
+    for shard in table.shards.keys().filter(|shard| table.awaits_recovery(**shard)) {
+        controller.order(Order::RestartShard(*shard), deadline).await?;
+    }
+    Ok(())
 }
 
 /// A path as one word of a POSIX shell.

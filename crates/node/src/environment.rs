@@ -1,5 +1,6 @@
 //! A node's dependencies on the outside world. Simulations replace them as a whole.
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,11 +10,11 @@ use raftcache_base::metrics::heap;
 use raftcache_base::runtime::clock::{SharedClock, SystemClock};
 use raftcache_base::transport::SharedTransport;
 use raftcache_base::transport::tcp_peer::TcpTransport;
-use raftcache_controller::{FoundersFile, FoundersStore};
+use raftcache_controller::{Controller, FoundersFile, FoundersStore};
 use raftcache_core::types::{GroupId, Level, NodeId};
 use raftcache_service::follow::{GrpcDialer, SourceDialer};
 use raftcache_storage::directory_level::DirectoryLevel;
-use raftcache_storage::disk::{Disk, RealDisk};
+use raftcache_storage::disk::{Disk, RealDisk, offload};
 use raftcache_storage::engine::{raft_engine_wal, sled_wal};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
 use raftcache_storage::identity::{self, DirLock, Identity, boot_id};
@@ -21,6 +22,7 @@ use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::set_aside;
 use raftcache_storage::wal::wal_slot::WalSlot;
 use raftcache_storage::wal::{self, FlushMode, Wal};
+use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Durability, WalEngine};
 use crate::newer_data;
@@ -108,6 +110,11 @@ impl Environment {
         let boot = boot_id();
         let identity =
             Identity::start(Arc::clone(&disk), dir, node, boot, unflushed, rand::random)?;
+        if config.durability == Durability::Memory {
+            File::create(dir.join(MEMORY_MARK))
+                .and_then(|_| File::open(dir)?.sync_all())
+                .with_context(|| format!("cannot create {MEMORY_MARK} in {}", dir.display()))?;
+        }
         let health = StorageHealth::new(Arc::clone(&metrics), unflushed);
         let control = control.into_slot(dir, &health)?;
         let shard_wal = shards.map(|store| store.into_slot(dir, &health)).transpose()?;
@@ -146,6 +153,29 @@ impl Environment {
 
 /// Subdirectory of the shards' log store.
 pub(crate) const SHARD_LOGS: &str = "wal";
+
+/// An empty file: the node has run with durability `memory`, and the cluster may still have the default for that.
+const MEMORY_MARK: &str = "in-memory";
+
+/// For a node with logs on disk. The mark stays until the cluster has changed, so a start that ends early leaves the work to the next.
+pub(crate) async fn leave_memory(
+    storage: Arc<NodeStorage>,
+    controller: Controller,
+    cancel: CancellationToken,
+) {
+    let work = async {
+        let mark = storage.data_dir.join(MEMORY_MARK);
+        let path = mark.clone();
+        if offload(&storage.disk, move || path.try_exists()).await? {
+            controller.take_durable_default().await;
+            offload(&storage.disk, move || std::fs::remove_file(mark)).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    if let Some(Err(error)) = cancel.run_until_cancelled(Box::pin(work)).await {
+        tracing::warn!(%error, "cannot read or remove the file in-memory in the data directory");
+    }
+}
 
 /// Number of shard replicas whose logs or snapshots `dir` holds.
 fn logs_held(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<usize> {

@@ -11,7 +11,7 @@ use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::key_census::KeyReport;
 use raftcache_service::{NodeStatus, Registry, SharedService, StatusSource, TOP_TAG};
 
-use crate::host::Host;
+use crate::host::{Host, owner_survey};
 use crate::timeline::exchange;
 
 /// Routes each frame to a replica, the service or the controller.
@@ -46,6 +46,7 @@ impl Handler for PeerHandler {
             | FrameKind::Applied
             | FrameKind::Snapshot => self.raft(from, group, kind, payload),
             FrameKind::Forward => self.service.handle_forward(from, group, payload),
+            FrameKind::Pops => self.service.handle_pops(group, payload),
             FrameKind::CrossShard => cross_shard::serve(self.registry.get(group), group, payload),
             FrameKind::Hello
             | FrameKind::Control
@@ -99,6 +100,10 @@ impl Handler for PeerHandler {
 
 impl PeerHandler {
     fn serve_status(&self, payload: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        if payload == owner_survey::QUESTION {
+            let host = std::sync::Arc::clone(&self.host);
+            return Box::pin(async move { Ok(owner_survey::answer(&host).await) });
+        }
         if !payload.starts_with(TOP_TAG) {
             return Box::pin(std::future::ready(self.status(&payload)));
         }

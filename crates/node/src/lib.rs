@@ -23,6 +23,7 @@ mod newer_data;
 mod node_control;
 pub mod open_files;
 mod process_load;
+pub mod protected_mode;
 pub mod serve;
 mod shard_tasks;
 mod status_source;

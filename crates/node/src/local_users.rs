@@ -1,11 +1,10 @@
-//! Loads a node's users from its data directory and its settings, saves the newest, and warns of open ports.
+//! Loads a node's users from its data directory and its settings, and saves the newest.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use raftcache_base::auth::{Authenticator, KnownUsers, SavedUsers};
+use raftcache_base::auth::{Authenticator, KnownUsers, OwnSources, SavedUsers};
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::{task, watch};
 use raftcache_controller::{Controller, NO_USERS};
@@ -37,19 +36,16 @@ pub(crate) async fn load(
             "the saved users are of another data directory: {REMEDY}"
         );
         let mut warnings = Vec::new();
-        Ok((settings.new_sources(&saved.imported, &mut warnings)?, saved, warnings))
+        Ok((OwnSources::read(&settings, &saved, &mut warnings)?, saved, warnings))
     });
     let (sources, saved, warnings) = read.await?;
     crate::telemetry::warn_of_settings(&warnings);
-    for source in &sources {
+    for source in &sources.pending {
         tracing::info!(target: "raftcache::audit", setting = source.setting(), "the setting is new to this node");
     }
     let users =
         KnownUsers::new(Authenticator::new(&config.auth, &environment.metrics), saved, sources);
-    let own = config.advertised().peer;
-    let has_peers =
-        config.cluster.expected() > 1 || config.cluster.seeds.iter().any(|seed| *seed != own);
-    anyhow::ensure!(!config.auth.required || users.has_any() || has_peers, NO_USERS);
+    anyhow::ensure!(!config.auth.required || users.has_any() || config.has_peers(), NO_USERS);
     Ok(Arc::new(users))
 }
 
@@ -60,15 +56,15 @@ pub(crate) fn spawn(
     controller: &Controller,
     cancel: &CancellationToken,
 ) -> JoinHandle<Option<()>> {
-    let (config, controller, cancel) = (config.clone(), controller.clone(), cancel.clone());
+    let (is_required, controller, cancel) =
+        (config.auth.required, controller.clone(), cancel.clone());
     let (storage, store_id) = (Arc::clone(&environment.storage), environment.store_id);
     let changes = controller.users().subscribe();
     task::spawn("users", async move {
         let watch = async {
-            if config.auth.required {
+            if is_required {
                 controller.require_users().await;
             }
-            warn_of_open_ports(&config, controller.users()).await;
         };
         let save = save_changes(controller.users(), changes, storage, store_id, &cancel);
         tokio::join!(save, cancel.run_until_cancelled(watch));
@@ -87,47 +83,15 @@ async fn save_changes(
         let mut backoff = SAVE_BACKOFF;
         loop {
             let (saved, to) = (changes.borrow_and_update().clone(), Arc::clone(&storage));
-            let epoch = saved.users.epoch;
-            let save = move || users_file::save(to.disk.as_ref(), &to.data_dir, store_id, &saved);
+            let copy = saved.clone();
+            let save = move || users_file::save(to.disk.as_ref(), &to.data_dir, store_id, &copy);
             match offload(&storage.disk, save).await {
-                Ok(()) => break users.mark_saved(epoch),
+                Ok(()) => break users.mark_saved(saved),
                 Err(error) => tracing::warn!(%error, "cannot save the users; will retry"),
             }
             if cancel.run_until_cancelled(tokio::time::sleep(backoff.pause())).await.is_none() {
                 return;
             }
-        }
-    }
-}
-
-async fn warn_of_open_ports(config: &Config, users: &KnownUsers) {
-    let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
-    let listen = &config.listen;
-    let has_public_port = [listen.resp, listen.grpc, listen.http]
-        .iter()
-        .chain(&listen.resp_cluster)
-        .chain(&listen.resp_sentinel)
-        .any(is_public);
-    let has_open_peer_port = is_public(&listen.peer) && !config.authenticates_peers();
-    users.wait_confirmed().await;
-    let (mut changes, mut warned) = (users.subscribe(), (false, false));
-    loop {
-        let clients = has_public_port && !config.auth.required && users.has_open_default();
-        let peers = has_open_peer_port && users.has_any();
-        if clients && !warned.0 {
-            tracing::warn!(
-                "a client port is not on loopback, and the user default needs no password: set auth.password"
-            );
-        }
-        if peers && !warned.1 {
-            tracing::warn!(
-                "anyone who reaches listen.peer can pose as a node and bypass the users: set cluster.secret, or \
-                 tls.cert and tls.ca"
-            );
-        }
-        warned = (clients, peers);
-        if changes.changed().await.is_err() {
-            return;
         }
     }
 }

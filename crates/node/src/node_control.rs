@@ -8,7 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_base::auth::{KnownUsers, UserChange};
 use raftcache_base::runtime::clock::Instant;
-use raftcache_controller::Controller;
+use raftcache_controller::{Controller, Remains};
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{LoadScript, Order};
@@ -19,7 +20,7 @@ use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use raftcache_service::follow::SourceDialer;
 use raftcache_service::{ClusterControl, ControllerContents, ScriptLookup, Survivor};
 
-use crate::host::Host;
+use crate::host::{Host, owner_survey};
 
 pub(crate) struct NodeControl {
     pub(crate) controller: Controller,
@@ -52,16 +53,21 @@ impl ClusterControl for NodeControl {
         accept_data_loss: bool,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.recover(&gone, accept_data_loss, deadline).await }.boxed()
+        let (controller, host) = (self.controller.clone(), Arc::clone(&self.host));
+        Box::pin(async move {
+            let owners = Box::pin(owner_survey::ask(&host, &gone));
+            let remains = Remains { table_copy: host.table_of_lost_controller(), owners };
+            controller.recover(&gone, accept_data_loss, remains, deadline).await
+        })
     }
 
     fn finish_upgrade(
         &self,
+        defaults: Option<Choices>,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
         let controller = self.controller.clone();
-        async move { controller.finish_upgrade(deadline).await }.boxed()
+        async move { controller.finish_upgrade(defaults, deadline).await }.boxed()
     }
 
     fn report_lost(

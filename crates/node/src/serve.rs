@@ -54,8 +54,9 @@ pub struct RunningNode {
 /// Opens the environment, with a transport that proves this node to its peers.
 async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerSecurity>)> {
     let opened = task::spawn_blocking(move || {
-        // First, so that a bad certificate leaves the data directory unchanged.
+        // First, so that a bad certificate or an open port leaves the data directory unchanged.
         let security = Arc::new(config.load_security()?);
+        crate::telemetry::warn_of_settings(&crate::protected_mode::check(&config)?);
         let (environment, data) = Environment::open(&config)?;
         if config.debug.profiling {
             let limit = memory_guard::limit(config.memory.process_max);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
-use raftcache_admin_model::{Fault, GatherAdvice, LoadProgress};
+use raftcache_admin_model::{Fault, GatherAdvice, LoadProgress, SurvivorStatus};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_controller::{Controller, MoveAlarm};
 use raftcache_core::types::{Level, NodeId};
@@ -109,6 +109,10 @@ impl StatusSource for NodeStatusSource {
 
     fn fatal_entries(&self) -> Vec<FatalEntry> {
         self.host.held_entries()
+    }
+
+    fn survivors(&self) -> Vec<SurvivorStatus> {
+        self.host.survivors.lock().values().cloned().collect()
     }
 
     fn loading(&self) -> Vec<LoadProgress> {

@@ -19,6 +19,7 @@ mod overlap;
 mod part_writer;
 mod reaping;
 mod retry_horizon;
+mod riders;
 mod script_entry;
 mod take;
 mod ticks;
@@ -54,6 +55,7 @@ use self::limit::{Decision, LimitGate, QuotaLink};
 pub(crate) use self::long_units::EntryForm;
 use self::part_writer::PartWriter;
 use self::reaping::{Reaping, TICKS_PER_ENTRY};
+use self::riders::Riders;
 use self::take::Taken;
 use self::ticks::Ticks;
 use self::turns::Turns;
@@ -93,6 +95,7 @@ struct QueuedUnit {
 pub struct BatchQueue {
     tx: mpsc::Sender<QueuedUnit>,
     inbox: mpsc::Sender<Box<Delivery>>,
+    riders: mpsc::Sender<Box<QueuedUnit>>,
     pub(crate) link: Arc<BatchLink>,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
@@ -249,6 +252,7 @@ pub struct Batcher {
     metrics: RaftMetrics,
     rx: mpsc::Receiver<QueuedUnit>,
     inbox: mpsc::Receiver<Box<Delivery>>,
+    riders: Riders,
     turns: Turns,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
@@ -289,11 +293,7 @@ impl Batcher {
         let settings = replica.settings();
         let (tx, rx) = mpsc::channel(BUDGET_SHARES * settings.queue_operations_max);
         let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
-        let queued = Arc::new(AtomicUsize::new(0));
-        let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let capacity = Arc::new(AtomicUsize::new(usize::MAX));
-        let refused_at_capacity = Arc::new(AtomicBool::new(false));
-        let tick = Arc::new(Notify::new());
+        let (riders_tx, riders) = Riders::new();
         let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
         let delay = DelayWatch::new(settings.delay(), Resource::ShardDelay, seconds);
         let gate = LimitGate::new(quota, metrics.queue_delay.with_label_values(&["shard_quota"]));
@@ -302,11 +302,12 @@ impl Batcher {
             tx,
             inbox: inbox_tx,
             link: Arc::default(),
-            queued: Arc::clone(&queued),
-            queued_bytes: Arc::clone(&queued_bytes),
-            capacity: Arc::clone(&capacity),
-            refused_at_capacity: Arc::clone(&refused_at_capacity),
-            tick: Arc::clone(&tick),
+            riders: riders_tx,
+            queued: Arc::default(),
+            queued_bytes: Arc::default(),
+            capacity: Arc::new(AtomicUsize::new(usize::MAX)),
+            refused_at_capacity: Arc::default(),
+            tick: Arc::default(),
             limit: settings.queue_operations_max,
             bytes_limit: settings.queue_size_max,
             shares: LocalShares::default(),
@@ -325,11 +326,12 @@ impl Batcher {
             rx,
             inbox,
             turns: Turns::new(Arc::clone(&queue.link)),
-            queued,
-            queued_bytes,
-            capacity,
-            refused_at_capacity,
-            tick,
+            riders,
+            queued: Arc::clone(&queue.queued),
+            queued_bytes: Arc::clone(&queue.queued_bytes),
+            capacity: Arc::clone(&queue.capacity),
+            refused_at_capacity: Arc::clone(&queue.refused_at_capacity),
+            tick: Arc::clone(&queue.tick),
             opened: 0,
             opening: None,
             checked_term: 0,
@@ -369,6 +371,9 @@ impl Batcher {
             let can_propose = self.in_flight.len() < in_flight_max && !log_full;
             let next_round = if can_propose { self.pace().await } else { NextRound::AfterAnswer };
             let can_decide = can_propose && !self.is_paced;
+            if can_decide && !self.backlog.is_empty() {
+                self.board_riders();
+            }
             let decision = if can_decide { self.decide() } else { Decision::Wait };
             let mut needs_stamp = matches!(
                 decision,
@@ -396,6 +401,7 @@ impl Batcher {
                     self.is_paced = !self.in_flight.is_empty();
                 }
                 () = next_round.timer(), if self.is_paced => {}
+                () = self.riders.overdue(), if self.in_flight.is_empty() => self.board_riders(),
                 () = self.replica.log_shrunk(), if log_full => {}
                 // Until then nothing can be stamped.
                 () = clock.changed(), if needs_stamp => {}

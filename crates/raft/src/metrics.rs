@@ -48,11 +48,12 @@ metric_set! {
             r.counters("fill_answers_total", "Replies to reads that may lead to a fill, counted at the leader", &["answer"])
                 .with_zeros(["hit", "stale", "fill", "busy"]);
         /// Pops that [their node did not confirm](blocking.md#a-node-dies-during-a-pop), counted on the shard's leader:
-        /// `put_back`, whose elements may be delivered twice, `key_deleted`, or `failed`, which may have lost elements.
+        /// `delivered`, as a node knew; `put_back`, whose elements may be delivered twice; `key_deleted`; or `failed`, which may
+        /// have lost elements.
         #[metric(Section::Requests, "requests")]
         pub unconfirmed_pops: IntCounterVec =
             r.counters("unconfirmed_pops_total", "Pops that their node did not confirm in time", &["result"])
-                .with_zeros(["put_back", "key_deleted", "failed"]);
+                .with_zeros(["delivered", "put_back", "key_deleted", "failed"]);
         /// Runs of [scripts](scripts.md), counted on the shard's leader: `replied`, `error` (its writes stay),
         /// `refused` (a key of another shard, or a wait for quota or memory), or stopped by `time`, `memory`, `writes`,
         /// `write_size`, `work` (large values), `reply_size`, `value_size`, `killed` or `fault` (the interpreter failed).

@@ -40,6 +40,8 @@ use tokio_util::task::TaskTracker;
 pub use self::leaving::Leaving;
 use self::leaving::Throttle;
 use self::locked_reads::{ReadWait, refuse_locked, shown_version};
+use self::unconfirmed_pops::PopWatch;
+pub use self::unconfirmed_pops::{POP_CHECK_INTERVAL, PopState};
 pub use self::write_limit::WriteLimit;
 pub use crate::batcher::donors::Donor;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
@@ -96,6 +98,7 @@ struct Inner {
     ticked: Mutex<Option<Instant>>,
     /// A tokio lock: held while `RecordFeed` is applied, so that all readers share one entry.
     renewing: Mutex<()>,
+    pops: PopWatch,
     cancel: CancellationToken,
     tasks: TaskTracker,
 }
@@ -183,11 +186,11 @@ impl ShardGroup {
             lease_reads: immediate_reads::LeaseCounters::new(metrics.of()),
             ticked: Mutex::default(),
             renewing: Mutex::default(),
+            pops: PopWatch::new(metrics.of()),
             cancel,
             tasks,
         };
-        let group = ShardGroup { inner: Arc::new(inner) };
-        Ok(group.recovering_batches().putting_pops_back(metrics.of()))
+        Ok(ShardGroup { inner: Arc::new(inner) }.recovering_batches())
     }
 
     /// Panics of its tasks on request.

@@ -54,6 +54,7 @@ use crate::dispatch::acknowledger::Acknowledger;
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::dispatch::forwarded::serve_frame;
 use crate::dispatch::measure::Measures;
+use crate::dispatch::pop_exchange::PopExchange;
 use crate::dispatch::script_routing::prepare_scripts;
 use crate::feed::{FeedHub, FeedWatch, WatchOptions};
 use crate::forward::{Forwarder, Links};
@@ -137,7 +138,6 @@ impl<G: LocalGroup> Service<G> {
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
         let (wire, users, busy) = (Arc::clone(&transport), parts.control.users(), Arc::default());
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
-        let waiters = Waiters::new(node, router.clone(), &transport, &users, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let leaders = ShardLeaders::new(node, router.clone(), &transport, parts.clock);
         let (learner, replicas) = (Arc::clone(&router), router.registry().clone());
@@ -157,6 +157,7 @@ impl<G: LocalGroup> Service<G> {
             waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
         let inner = Inner {
+            waiters: Waiters::new(node, router.clone(), &transport, &users, seed, &metrics),
             replica_counter: ReplicaCounter::new(node, router.clone(), &transport),
             admission: Admission::new(options.admission, raft.queue_delay_interval, &metrics),
             batch_queue: BatchQueue::new(&options.admission, raft.queue_delay_target),
@@ -175,6 +176,7 @@ impl<G: LocalGroup> Service<G> {
                 ids: RequestIds::new(seed),
                 acknowledger: Acknowledger::new(dispatcher.clone()),
                 abandoned: AbandonedPops::new(&metrics),
+                pops: PopExchange::new(seed),
                 measures: Measures::new(&metrics),
                 mitigator: Mitigator::new(&metrics),
                 tracer: Tracer::new(node, &options.tracing, options.slowlog, seed, &metrics),
@@ -188,7 +190,6 @@ impl<G: LocalGroup> Service<G> {
             hot_keys: HotKeys::new(node, &transport, seed, &metrics),
             scripts,
             broker,
-            waiters,
             feed,
             metrics: Arc::clone(&metrics),
             key_census: KeyCensus::default(),
@@ -273,6 +274,7 @@ impl<G: LocalGroup> Service<G> {
         self.inner.feed.shutdown().await;
         self.inner.dispatcher.coordinator.shutdown().await;
         self.inner.dispatcher.abandoned.shutdown().await;
+        self.inner.dispatcher.pops.shutdown().await;
         self.inner.dispatcher.acknowledger.shutdown().await;
         self.inner.dispatcher.forwarder.shutdown().await;
     }
@@ -534,6 +536,7 @@ impl<G: LocalGroup> Inner<G> {
         }
         let in_force = || dispatcher.router.request_limits();
         stamp_and_check(limits, cache, in_force, &mut request.operation)?;
+        request.operation.mark_kept();
         // Before it is forwarded: an older build could not decode it.
         if level < Level::MAX {
             Box::pin(self.fit_level(&mut request.operation, request.deadline)).await?;
@@ -560,21 +563,13 @@ impl<G: LocalGroup> Inner<G> {
             Operation::Shard(operation) => {
                 let spans = dispatcher.spans_shards(&operation);
                 let shard_request = ShardRequest::new(operation, caller)?;
-                let answer = if let Some(hot) = &hot
-                    && let Some((read, query)) = dispatcher.mitigate(hot, &shard_request)?
-                    && !spans
-                {
-                    Box::pin(dispatcher.read_hot(&shard_request, read, query)).await
-                } else if spans {
-                    Box::pin(dispatcher.run_spanning(&shard_request)).await
-                } else {
-                    dispatcher.run(&shard_request).await
-                };
+                let answer = dispatcher.run_mitigated(&shard_request, spans, hot.as_deref()).await;
                 answer.map(Response::Shard)
             }
             // Boxed: every request would carry their size.
             Operation::Multi(op) => Box::pin(dispatcher.multi(op, caller, hot.as_deref())).await,
             Operation::Scan(scan) => Box::pin(dispatcher.scan(scan, caller)).await,
+            Operation::Keys(keys) => Box::pin(dispatcher.keys(*keys, caller)).await,
             Operation::Size { scope, consistency } => {
                 Box::pin(dispatcher.size(scope, consistency, caller)).await
             }

@@ -42,8 +42,8 @@ mod service_options;
 pub mod testing;
 
 pub use raftcache_admin_model::{
-    FatalEntry, GatherAdvice, ImportCheck, NodeLevels, NodeStatus, ReplicaStatus, ShardRecovery,
-    ShardUsage, ShutdownPhase, Verified,
+    FatalEntry, FinishOrder, GatherAdvice, ImportCheck, LevelSetting, NodeLevels, NodeStatus,
+    ReplicaStatus, ShardRecovery, ShardUsage, ShutdownPhase, Verified,
 };
 pub use raftcache_core::types::commands::fields::Limits;
 
@@ -51,6 +51,7 @@ pub use admin::admin_api::Admin;
 pub use admin::import::{Import, Imported};
 pub use admin::import_keys::{ImportBatch, ImportEffect, ImportForm, ImportWrite};
 pub use admin::memory_census::{KeyBytes, LargeKey, MemoryReport, TOP_ROWS_MAX};
+pub use admin::node_statuses::node_statuses;
 pub use admin::shard_recovery::RecoverShard;
 pub use admin::start_following::StartFollowing;
 pub use admin::top::TOP_TAG;
@@ -71,7 +72,9 @@ pub use control::survivor_cache::{Survivor, SurvivorCache, SurvivorPermit, Survi
 pub use cross_shard::Coordinator;
 pub use execute::{Service, ServiceParts};
 pub use node_service::{NodeService, SharedService};
-pub use request::{Multi, MultiKind, Operation, Request, Response, ScanRequest, ShardSpan};
+pub use request::{
+    KeysRequest, Multi, MultiKind, Operation, Request, Response, ScanRequest, ShardSpan,
+};
 pub use routing::feed_replica::FeedReplica;
 pub use routing::local_group::LocalGroup;
 pub use routing::registry::Registry;

@@ -21,7 +21,9 @@ impl ServiceParts<ShardGroup> {
     /// Builds the service of a node. A generic or `async` function compiles in the crate that uses it; behind the trait
     /// object, the whole request path compiles here.
     pub fn build(self) -> SharedService {
-        Arc::new(Service::new(self))
+        let service = Service::new(self);
+        service.inner.dispatcher.start_pop_exchange();
+        Arc::new(service)
     }
 }
 
@@ -58,6 +60,13 @@ pub trait NodeService: Admin {
     fn handle_forward(
         &self,
         from: NodeId,
+        group: GroupId,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
+
+    /// Serves a `FrameKind::Pops`.
+    fn handle_pops(
+        &self,
         group: GroupId,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
@@ -124,6 +133,15 @@ impl NodeService for Service<ShardGroup> {
             payload.len(),
             Box::pin(async move { service.handle_forward(from, group, payload).await }),
         )
+    }
+
+    fn handle_pops(
+        &self,
+        group: GroupId,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        let dispatcher = Arc::clone(&self.inner.dispatcher);
+        Box::pin(async move { dispatcher.serve_pops(group, &payload).await })
     }
 
     async fn serve_top(&self, question: &[u8]) -> Result<Bytes, PeerRefusal> {

@@ -23,6 +23,7 @@ pub mod shortened_replicas;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim_files;
 pub mod snapshot;
+pub mod table_file;
 pub mod tier;
 pub mod users_file;
 pub mod wal;

@@ -14,8 +14,9 @@ replicaCount: 3
 # Opens the ports for Sentinel clients. Images of version 0.1.0 do not start with them, so that tag turns them off.
 sentinelPorts: true
 
-# As `raftcache init`: cache, which evicts keys when it is full, or store, for queues, sessions and locks. With either,
-# the Service presents a plain Redis on port 6379. A store is fixed at the install. Empty: the node's defaults.
+# Empty: a full cluster evicts only cache entries, and keeps queues, locks and counters. As with `raftcache init`, a store
+# evicts nothing, and a cache evicts any key and restarts a lost shard empty. Choose at the install. With either, the
+# Service presents a plain Redis on port 6379.
 purpose: ""
 # Faster reads. The risk: a machine that is paused with its clocks can answer with old values for a moment.
 leaseReads: false
@@ -25,7 +26,7 @@ durability: wal
 
 # The data of one pod at the install, such as 512Mi. Empty: derived from the memory limit.
 maxmemory: ""
-# The policy at the install, such as noeviction. Empty: allkeys-lru.
+# The policy at the install, such as noeviction. Empty: that of purpose.
 maxmemoryPolicy: ""
 
 cluster:
@@ -70,7 +71,10 @@ tls:
   # A Secret with tls.crt, tls.key and ca.crt. The certificate needs the name node.raftcache.internal.
   existingSecret: ""
 
+# An install generates the password and the cluster secret that you do not give, in the Secret NAME-credentials.
 auth:
+  # false: generate nothing, and let the pods start without them. Then whoever reaches a pod has all keys.
+  protectedMode: true
   # A Secret with the keys below.
   existingSecret: ""
   # The password of the user `default`. The hooks log in with it.

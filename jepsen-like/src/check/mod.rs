@@ -4,6 +4,7 @@
 
 pub mod cycles;
 pub mod deliveries;
+pub mod doubles;
 pub mod fifo;
 pub mod layers;
 pub mod register;

@@ -24,6 +24,9 @@ pub struct SecurityArgs {
     /// nodes, and a password.
     #[arg(long)]
     pub tls: bool,
+    /// A cluster that is started here gets a password, and no TLS.
+    #[arg(long, conflicts_with_all = ["running", "tls"])]
+    pub with_password: bool,
     /// The CA of the nodes' certificates; implies --tls (RAFTCACHE_CACERT).
     #[arg(long, value_name = "FILE", requires = "running")]
     cacert: Option<OsString>,
@@ -82,20 +85,22 @@ impl ClientSettings {
         Ok(ClientSettings { security: builder.env().build()?, tls_values })
     }
 
+    /// Creates a password in `dir`. Also returns the section for the nodes' configuration.
+    pub(super) fn with_password(dir: &Path) -> anyhow::Result<(ClientSettings, String)> {
+        let (builder, section) = create_password(dir)?;
+        Ok((ClientSettings { security: builder.build()?, tls_values: Default::default() }, section))
+    }
+
     /// Creates certificates and a password in `dir`. Also returns the sections for the nodes' configuration.
-    pub(super) fn create(binary: &Path, dir: &Path) -> anyhow::Result<(ClientSettings, String)> {
+    pub(super) fn with_tls(binary: &Path, dir: &Path) -> anyhow::Result<(ClientSettings, String)> {
         let mut create = Command::new(binary);
         super::command::run(create.args(["cert", "create", "--dir"]).arg(dir), CREATE_TIMEOUT)?;
-        let [ca, cert, key, password] =
-            ["ca.crt", "node.crt", "node.key", "password"].map(|name| dir.join(name));
-        let mut file =
-            std::fs::File::options().write(true).create_new(true).mode(0o600).open(&password)?;
-        writeln!(file, "{:032x}", rand::random::<u128>())?;
+        let [ca, cert, key] = ["ca.crt", "node.crt", "node.key"].map(|name| dir.join(name));
+        let (builder, auth) = create_password(dir)?;
         let sections = format!(
-            "[tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\npeer = \"require\"\n\
-             [auth]\npassword_file = {password:?}\nrequired = true\n"
+            "[tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\npeer = \"require\"\n{auth}"
         );
-        let security = Security::builder().ca_file(&ca).password_file(password).build()?;
+        let security = builder.ca_file(&ca).build()?;
         Ok((ClientSettings { security, tls_values: [Some(ca.into()), None, None, None] }, sections))
     }
 
@@ -110,4 +115,13 @@ impl ClientSettings {
             .env("RAFTCACHE_PASSWORD", OsStr::from_bytes(password))
             .env_remove("RAFTCACHE_PASSWORD_FILE")
     }
+}
+
+fn create_password(dir: &Path) -> anyhow::Result<(SecurityBuilder, String)> {
+    let password = dir.join("password");
+    let mut file =
+        std::fs::File::options().write(true).create_new(true).mode(0o600).open(&password)?;
+    writeln!(file, "{:032x}", rand::random::<u128>())?;
+    let section = format!("[auth]\npassword_file = {password:?}\nrequired = true\n");
+    Ok((Security::builder().password_file(password), section))
 }

@@ -39,6 +39,8 @@ pub struct Shape {
     pub own_clocks: bool,
     /// TLS on all ports, mutual TLS between the nodes, and a password.
     pub tls: bool,
+    /// A password, also without TLS.
+    pub password: bool,
     /// Compression and a tiny disk tier.
     pub tier: bool,
     /// An upgrade in `memory` durability does not get a longer log.
@@ -64,6 +66,14 @@ impl Shape {
     /// Whether this is an upgrade whose logs keep the entries of the old level to its end.
     pub fn keeps_old_entries(&self) -> bool {
         self.old_binary.is_some() && !(self.durability == "memory" && self.default_log_size)
+    }
+
+    /// Whether the nodes name an eviction policy.
+    pub fn names_policy(&self) -> bool {
+        self.limits
+            .iter()
+            .flat_map(|lines| lines.lines())
+            .any(|line| line.starts_with("eviction ="))
     }
 
     fn raft_settings(&self) -> &'static str {
@@ -228,8 +238,11 @@ impl Processes {
             "nemesis: clock needs libfaketime (Debian: apt install libfaketime)"
         );
         let dir = tempfile::Builder::new().prefix("raftcache-jepsen-").tempdir()?;
-        let secure = || ClientSettings::create(&shape.binary, &dir.path().join("tls"));
-        let (clients, security) = shape.tls.then(secure).transpose()?.unwrap_or_default();
+        let (clients, security) = match (shape.tls, shape.password) {
+            (true, _) => ClientSettings::with_tls(&shape.binary, &dir.path().join("tls"))?,
+            (false, true) => ClientSettings::with_password(dir.path())?,
+            (false, false) => Default::default(),
+        };
         let clients = Arc::new(clients);
         let ports = free_ports(4 * (shape.nodes + shape.spares))?;
         let own = |port| SocketAddr::from(([127, 0, 0, 1], port));
@@ -589,6 +602,7 @@ mod tests {
                 durability: durability.to_owned(),
                 own_clocks: false,
                 tls: false,
+                password: false,
                 tier: false,
                 default_log_size,
             };

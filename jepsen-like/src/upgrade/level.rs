@@ -96,9 +96,17 @@ pub(super) async fn finish(processes: &Processes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs commands on a new connection. The inner error is that of the node or the connection.
-fn exchange<T>(
+/// Runs commands on a new connection of the clients' user. The inner error is that of the node or the connection.
+pub(super) fn exchange<T>(
     node: &Node,
+    commands: impl FnOnce(&mut Connection) -> RedisResult<T>,
+) -> anyhow::Result<RedisResult<T>> {
+    exchange_as(node, node.clients.security.credentials(), commands)
+}
+
+pub(super) fn exchange_as<T>(
+    node: &Node,
+    credentials: Option<(&str, &[u8])>,
     commands: impl FnOnce(&mut Connection) -> RedisResult<T>,
 ) -> anyhow::Result<RedisResult<T>> {
     let address = node.resp.as_ref().context("a node without a Redis port")?;
@@ -106,6 +114,9 @@ fn exchange<T>(
     Ok(tokio::task::block_in_place(|| {
         let mut connection = client.get_connection_with_timeout(ANSWERS)?;
         connection.set_read_timeout(Some(ANSWERS))?;
+        if let Some((user, password)) = credentials {
+            cmd("AUTH").arg(user).arg(password).exec(&mut connection)?;
+        }
         commands(&mut connection)
     }))
 }

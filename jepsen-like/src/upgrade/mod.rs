@@ -1,11 +1,12 @@
 //! The nemesis `upgrade`: a cluster of an old release goes to the new build and its level while clients work.
 //!
-//! Nodes go forward one by one, one goes back and forward again, and `finish` raises the level. The other nemeses strike
+//! Nodes go forward one by one, all go back and forward again, and `finish` raises the level. The other nemeses strike
 //! between the steps and during `finish`. Any step that does not happen fails the run.
 
 mod level;
 mod old_build;
 mod replica_states;
+mod settings;
 
 use std::time::Duration;
 
@@ -96,6 +97,7 @@ pub async fn run(
 impl Upgrade<'_> {
     async fn steps(&mut self) -> anyhow::Result<()> {
         let nodes = self.cluster.nodes();
+        let shape = processes(self.cluster)?.shape().clone();
         let keys = level::key_of_each_shard(&nodes[0].table().await?);
         let mut order = Vec::from_iter(0..nodes.len());
         order.shuffle(&mut self.random);
@@ -106,20 +108,25 @@ impl Upgrade<'_> {
         if has_modules {
             level::modules_work(&nodes, &keys).await?;
         }
-        for at in order {
+        for &at in &order {
             if at == last {
-                // That `first` goes back later shows that this refusal has changed no directory.
+                // That the nodes go back later shows that this refusal has changed no directory.
                 level::finish_is_refused(processes(self.cluster)?, &nodes[first])?;
             }
             self.roll(at, Build::New).await?;
         }
         level::is_kept(&nodes, &keys, old_level).await?;
-        self.roll(first, Build::Old).await?;
-        self.roll(first, Build::New).await?;
+        for build in [Build::Old, Build::New] {
+            for &at in &order {
+                self.roll(at, build).await?;
+            }
+            settings::are_old(&nodes, &shape, old_level).await?;
+        }
         level::is_kept(&nodes, &keys, old_level).await?;
-        let keeps_old_entries = processes(self.cluster)?.shape().keeps_old_entries();
+        let keeps_old_entries = shape.keeps_old_entries();
         let old_entries = replica_states::applied(&nodes[first]).await?;
         self.finish().await?;
+        settings::are_new(&nodes, &shape).await?;
         if has_modules {
             level::modules_are_kept(&nodes, &keys).await?;
         }
@@ -145,6 +152,7 @@ impl Upgrade<'_> {
         if keeps_old_entries {
             replica_states::replayed(&nodes[nodes.len() - 1], &old_entries).await?;
         }
+        settings::are_new(&nodes, &shape).await?;
         level::modules_work(&nodes, &keys).await?;
         level::command_works(&nodes, &keys).await
     }
@@ -161,6 +169,7 @@ impl Upgrade<'_> {
     async fn rest(&mut self) -> anyhow::Result<()> {
         self.cluster.ready(SETTLES).await?;
         replica_states::complete(&self.cluster.nodes()).await?;
+        settings::password_is_needed(&self.cluster.nodes()).await?;
         tokio::time::sleep(self.timing.calm).await;
         // A restart would hide it.
         self.cluster.alive()

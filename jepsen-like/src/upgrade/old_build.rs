@@ -14,9 +14,9 @@ use crate::nodes::listed;
 use crate::wire::page;
 
 /// What the old build must say of an upgraded directory.
-const NEWER_DIRECTORY: &str = "format 21";
+const NEWER_DIRECTORY: &str = "format 22";
 /// What it must say when the cluster refuses it.
-const NEWER_CLUSTER: &str = "the cluster is at level 5";
+const NEWER_CLUSTER: &str = "the cluster is at level 6";
 /// How long it is watched after that, if it keeps trying.
 const WATCHED: Duration = Duration::from_secs(3);
 

@@ -119,6 +119,8 @@ pub struct Pace {
     pub staleness: Duration,
     /// Whether Redis clients send some operations as Lua scripts.
     pub scripts: bool,
+    /// The cluster is at level 6 from the start, so every pipeline keeps its order.
+    pub ordered_pipelines: bool,
     /// Whether values are large enough to be compressed and spilled.
     pub large_values: bool,
 }
@@ -234,6 +236,11 @@ impl Caller {
     /// Whether the next operation is a script: so often of 100 times, if this process sends any.
     pub fn chooses_script(&mut self, percent: u32) -> bool {
         self.pace.scripts && matches!(self.wire, Wire::Resp(_)) && self.chance(percent)
+    }
+
+    /// See `Pace::ordered_pipelines`.
+    pub fn has_ordered_pipelines(&self) -> bool {
+        self.pace.ordered_pipelines
     }
 
     /// Runs a script that replies with `N` integers, in a random mode.

@@ -1,9 +1,9 @@
 //! Redis clients send scripts, transactions, plain commands and pops in one pipeline, and some leave before the replies.
 //! The clients of other protocols send single scripts, which fall between those items.
 //!
-//! An item pushes its id to *logs*, which are lists that all clients share, and to its pipeline's own queue. Or it pops from
-//! that queue. The last read of the logs shows which items were applied, how often, and in which order. All commands write
-//! lists, because plain string commands of different shards have no order by default.
+//! An item pushes its id to *logs*, which all clients share, and to its pipeline's own queue. Or it pops from that queue.
+//! The last read of the logs shows which items were applied, how often, and in which order. The logs of every other group
+//! are strings, and the rest are lists.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -25,11 +25,40 @@ const ITEMS_MAX: usize = 12;
 const PIPELINES_PER_GROUP: u64 = 60;
 /// A client leaves within about one commit, or during an election.
 const PATIENCE_US_MAX: [u64; 2] = [5_000, 1_000_000];
+/// Of an id in a log.
+const DIGITS: usize = 16;
 
+/// After the id come pairs of a command and its key.
 const PUSH: &str = "local lengths = {}
-    for at = 2, #ARGV do lengths[at - 1] = redis.call('RPUSH', ARGV[at], ARGV[1]) end
+    for at = 2, #ARGV, 2 do lengths[at / 2] = redis.call(ARGV[at], ARGV[at + 1], ARGV[1]) end
     return lengths";
-const POP: &str = "return redis.call('LPOP', ARGV[1])";
+const POP: &str = "return redis.call(ARGV[1], ARGV[2])";
+
+/// The type of a group's logs.
+#[derive(Clone, Copy, PartialEq)]
+enum LogType {
+    List,
+    String,
+}
+
+impl LogType {
+    fn of(group: &str, caller: &Caller) -> Self {
+        let is_odd = group.ends_with(['1', '3', '5', '7', '9']);
+        if is_odd && caller.has_ordered_pipelines() { LogType::String } else { LogType::List }
+    }
+
+    /// The command that adds an id to a list of an item, and what that adds to its length.
+    fn push(self, list: usize) -> (&'static str, i64) {
+        match self {
+            LogType::String if list != QUEUE => ("APPEND", DIGITS as i64),
+            _ => ("RPUSH", 1),
+        }
+    }
+
+    fn read(self) -> &'static str {
+        if self == LogType::String { "GETRANGE" } else { "LRANGE" }
+    }
+}
 
 /// How an item is sent.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -241,24 +270,30 @@ fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-fn numbers(texts: &[String]) -> Vec<i64> {
-    texts.iter().map(|text| number(text)).collect()
+/// The ids of a log, whose parts are its elements or its whole string.
+fn ids_of(parts: &[String]) -> Vec<i64> {
+    let digits = parts.concat().into_bytes();
+    digits.chunks(DIGITS).map(|id| number(&String::from_utf8_lossy(id))).collect()
 }
 
 impl PipelineItem {
     /// `keys` has the key of each log, and then that of the queue.
-    fn commands(&self, keys: &[String]) -> Vec<Vec<String>> {
-        let (name, script, id, lists, form) = match self {
+    fn commands(&self, keys: &[String], logs: LogType) -> Vec<Vec<String>> {
+        let (script, id, calls, form) = match self {
             PipelineItem::Push { id, lists, form } => {
-                ("RPUSH", PUSH, vec![id.to_string()], lists.clone(), *form)
+                let calls = Vec::from_iter(lists.iter().map(|list| (logs.push(*list).0, *list)));
+                (PUSH, vec![format!("{id:0DIGITS$}")], calls, *form)
             }
-            PipelineItem::Pop(form) => ("LPOP", POP, Vec::new(), vec![QUEUE], *form),
+            PipelineItem::Pop(form) => (POP, Vec::new(), vec![("LPOP", QUEUE)], *form),
         };
-        let used = Vec::from_iter(lists.iter().map(|list| keys[*list].clone()));
-        let plain = used.iter().map(|key| [words(&format!("{name} {key}")), id.clone()].concat());
+        let used = Vec::from_iter(calls.iter().map(|(_, list)| keys[*list].clone()));
+        let calls = Vec::from_iter(
+            calls.iter().map(|(name, list)| words(&format!("{name} {}", keys[*list]))),
+        );
+        let plain = calls.iter().map(|call| [&call[..], &id[..]].concat());
         let eval = |declared: &[String]| {
             let head = ["EVAL".to_owned(), script.to_owned(), declared.len().to_string()];
-            vec![[&head[..], declared, &id[..], &used[..]].concat()]
+            vec![[&head[..], declared, &id[..], &calls.concat()].concat()]
         };
         match form {
             ItemForm::Plain => plain.collect(),
@@ -269,22 +304,37 @@ impl PipelineItem {
             ItemForm::Undeclared => eval(&keys[..1]),
         }
     }
+
+    /// The numbers of a reply. A length counts ids.
+    fn numbers(&self, texts: &[String], logs: LogType) -> Vec<i64> {
+        let unit = |place: usize| match self {
+            PipelineItem::Push { lists, .. } => {
+                lists.get(place).map_or(1, |list| logs.push(*list).1)
+            }
+            PipelineItem::Pop(_) => 1,
+        };
+        texts.iter().enumerate().map(|(place, text)| number(text) / unit(place)).collect()
+    }
 }
 
 /// A pipeline without any answered item counts as failed, so that the report shows an outage.
-fn outcomes(replies: &[Answered<Vec<String>>]) -> Answered<Vec<ItemOutcome>> {
+fn outcomes(
+    items: &[PipelineItem],
+    replies: &[Answered<Vec<String>>],
+    logs: LogType,
+) -> Answered<Vec<ItemOutcome>> {
     let failures = replies.iter().filter_map(|reply| reply.as_ref().err());
     if let Some(failure) = failures.max_by_key(|failure| failure.unknown)
         && replies.iter().all(Result::is_err)
     {
         return Err(failure.clone());
     }
-    let outcome = |reply: &Answered<Vec<String>>| match reply {
-        Ok(texts) => ItemOutcome::Ok(numbers(texts)),
+    let outcome = |(item, reply): (&PipelineItem, &Answered<Vec<String>>)| match reply {
+        Ok(texts) => ItemOutcome::Ok(item.numbers(texts, logs)),
         Err(failure) if failure.unknown => ItemOutcome::Unknown,
         Err(_) => ItemOutcome::Rejected,
     };
-    Ok(replies.iter().map(outcome).collect())
+    Ok(items.iter().zip(replies).map(outcome).collect())
 }
 
 #[derive(Debug)]
@@ -306,18 +356,22 @@ impl Clients {
 
     fn draw_items(&self, caller: &mut Caller) -> Vec<PipelineItem> {
         let forms = [ItemForm::Plain, ItemForm::Multi, ItemForm::Script, ItemForm::Undeclared];
+        // Plain pushes to the logs alone travel as one request, without anything else that would keep their order.
+        let is_plain = caller.chance(25);
+        let (forms, last_list) =
+            if is_plain { (&forms[..1], LOGS - 1) } else { (&forms[..], QUEUE) };
         let mut items = Vec::new();
         let mut list = 0;
         // A pipeline that seldom changes its list goes to the shards, and the others go to the coordinator.
         let change_percent = if caller.chance(50) { 10 } else { 50 };
         for _ in 0..caller.random.random_range(2..=ITEMS_MAX) {
             let form = forms[caller.random.random_range(0..forms.len())];
-            if caller.chance(change_percent / 2) {
+            if !is_plain && caller.chance(change_percent / 2) {
                 items.push(PipelineItem::Pop(form));
                 continue;
             }
             if caller.chance(change_percent) {
-                list = caller.random.random_range(0..=QUEUE);
+                list = caller.random.random_range(0..=last_list);
             }
             let lists = Vec::from_iter((0..=QUEUE).filter(|other| {
                 *other == list || form != ItemForm::Plain && caller.chance(change_percent)
@@ -331,11 +385,12 @@ impl Clients {
     async fn push_to_all(&self, caller: &mut Caller, group: &str) {
         let id = self.ids.next();
         let item = PipelineItem::Push { id, lists: (0..LOGS).collect(), form: ItemForm::Script };
-        let pushes =
-            Vec::from_iter(self.logs(group).iter().map(|log| words(&format!("RPUSH {log} {id}"))));
-        let call = caller.begin(group, &Op::Send(vec![item]));
+        let logs = LogType::of(group, caller);
+        let push = |log: &String| words(&format!("{} {log} {id:0DIGITS$}", logs.push(0).0));
+        let pushes = Vec::from_iter(self.logs(group).iter().map(push));
+        let call = caller.begin(group, &Op::Send(vec![item.clone()]));
         let lengths = caller.wire.atomic_calls(&pushes).await;
-        call.end(&outcomes(&[lengths.map(|lengths| lengths.concat())]));
+        call.end(&outcomes(&[item], &[lengths.map(|lengths| lengths.concat())], logs));
     }
 }
 
@@ -348,24 +403,25 @@ impl Workload for Clients {
         let mut keys = self.logs(&group);
         keys.push(self.kind.key(&group, format!("queue:{}", self.ids.next())));
         let items = self.draw_items(caller);
-        let commands = Vec::from_iter(items.iter().map(|item| item.commands(&keys)));
+        let logs = LogType::of(&group, caller);
+        let commands = Vec::from_iter(items.iter().map(|item| item.commands(&keys, logs)));
         let patience_us_max = PATIENCE_US_MAX[usize::from(caller.chance(50))];
         let patience = Duration::from_micros(caller.random.random_range(0..patience_us_max));
         let patience = caller.chance(30).then_some(patience);
-        let call = caller.begin(&group, &Op::Send(items));
+        let call = caller.begin(&group, &Op::Send(items.clone()));
         if let Wire::Resp(wire) = &mut caller.wire {
             let replies = wire.pipeline_or_leave(&commands, patience).await;
-            call.end(&replies.and_then(|replies| outcomes(&replies)));
+            call.end(&replies.and_then(|replies| outcomes(&items, &replies, logs)));
         }
     }
 
     async fn last(&self, caller: &mut Caller) {
         for group in self.groups.all() {
-            let logs = self.logs(&group);
-            let reads = Vec::from_iter(logs.iter().map(|log| words(&format!("LRANGE {log} 0 -1"))));
+            let (logs, name) = (self.logs(&group), LogType::of(&group, caller).read());
+            let reads = Vec::from_iter(logs.iter().map(|log| words(&format!("{name} {log} 0 -1"))));
             let call = caller.begin(&group, &Op::Read);
             let read = caller.wire.atomic_calls(&reads).await.map_err(Failure::of_read);
-            call.end(&read.map(|logs| Vec::from_iter(logs.iter().map(|log| numbers(log)))));
+            call.end(&read.map(|logs| Vec::from_iter(logs.iter().map(|log| ids_of(log)))));
         }
     }
 }

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::{Caller, Keys, Kind, Values, Workload, number};
 use crate::check::fifo::{self, QueueStep};
-use crate::check::{Verdict, judge};
-use crate::history::{Error, History};
+use crate::check::{Verdict, doubles, judge};
+use crate::history::{Error, History, Timed};
 
 /// Timeouts of a consumer and of the drain, seconds.
 const WAIT: &str = "0.3";
@@ -39,12 +39,21 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<QueueStep>>
     }))
 }
 
-/// See [`fifo`].
+/// See [`fifo`] and [`doubles`].
 ///
 /// # Errors
 /// Fails as [`History::by_key`] does.
 pub fn check(history: &History, kind: Kind) -> Result<Verdict, Error> {
-    Ok(judge(&history.by_key(kind, step)?, fifo::check))
+    let mut queues = history.by_key(kind, step)?;
+    let popped = |event: &Timed<QueueStep>| match event.step {
+        QueueStep::Took(job) if history.operations[event.at].op == "pop" => Some(job),
+        _ => None,
+    };
+    let undo = |pop: &mut Timed<QueueStep>| {
+        (pop.step, pop.returned) = (QueueStep::MayHavePutBack, i64::MAX);
+    };
+    doubles::excuse(history, &mut queues, popped, |_| &[], undo);
+    Ok(judge(&queues, fifo::check))
 }
 
 #[derive(Debug)]

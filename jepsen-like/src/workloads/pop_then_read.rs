@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Caller, Kind, Values, Workload, number};
-use crate::check::{Finding, Verdict, judge};
+use crate::check::{Finding, Verdict, doubles, judge};
 use crate::history::{Error, History, Timed};
 use crate::wire::Wire;
 
@@ -26,7 +26,12 @@ pub enum Op {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum JobStep {
     Push(i64),
-    Popped { job: i64, has_payload: bool },
+    Popped {
+        job: i64,
+        has_payload: bool,
+    },
+    /// A pop whose job has returned, because its node failed.
+    PutBack,
 }
 
 fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<JobStep>> {
@@ -41,7 +46,14 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<JobStep>> {
 /// # Errors
 /// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
-    Ok(judge(&history.by_key(Kind::CrossPop, step)?, check_jobs))
+    let mut queues = history.by_key(Kind::CrossPop, step)?;
+    // A pop without its payload stays, to be found.
+    let popped = |event: &Timed<JobStep>| match event.step {
+        JobStep::Popped { job, has_payload: true } => Some(job),
+        _ => None,
+    };
+    doubles::excuse(history, &mut queues, popped, |_| &[], |pop| pop.step = JobStep::PutBack);
+    Ok(judge(&queues, check_jobs))
 }
 
 /// Each job is popped at most once, and has its payload. A pipeline is no transaction: if it failed, its second command

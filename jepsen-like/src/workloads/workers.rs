@@ -1,6 +1,7 @@
 //! Workers with a socket time-out: Redis clients send `BRPOP`, and leave if the reply is late. The other clients push.
 //!
-//! Every acknowledged job is delivered or still queued, once. Only the end of a node's process excuses a loss.
+//! Every acknowledged job is delivered or still queued, once. Only the failure of a node excuses a double
+//! ([`doubles`]). Nothing excuses a loss, except before an upgrade is finished: older levels have `at-most-once`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Caller, Kind, Values, Workload, number};
-use crate::check::{Finding, Verdict, judge};
+use crate::check::{Finding, Verdict, doubles, judge};
 use crate::history::{Error, History, Timed};
 use crate::wire::Wire;
 
@@ -21,10 +22,8 @@ const QUEUES: usize = 6;
 const PATIENCE: Duration = Duration::from_secs(1);
 const HASTE_US_MAX: u64 = 3_000;
 /// How long the last reads wait for jobs that are still being put back.
-const PUT_BACK_WAIT: Duration = Duration::from_secs(10);
+const PUT_BACK_WAIT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(250);
-/// The faults that end a process, and with it the put-backs that it owes.
-const CRASHES: [&str; 5] = ["kill", "restart", "damage", "nodes", "upgrade"];
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -41,7 +40,15 @@ enum WorkerStep {
     Push(i64),
     Delivered(i64),
     Abandoned,
+    /// A delivery whose job has returned, because its node failed.
+    PutBack,
     Queued(Vec<i64>),
+}
+
+impl WorkerStep {
+    fn queued(&self) -> &[i64] {
+        if let WorkerStep::Queued(jobs) = self { jobs } else { &[] }
+    }
 }
 
 fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<WorkerStep>> {
@@ -57,9 +64,16 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<WorkerStep>
 /// # Errors
 /// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
-    let crashes = history.faults.iter().filter(|fault| CRASHES.contains(&fault.fault.as_str()));
-    let excused_until = crashes.map(|fault| fault.until_us.cast_signed()).max().unwrap_or(0);
-    Ok(judge(&history.by_key(Kind::Workers, step)?, |all| check_queue(all, excused_until)))
+    let upgrades = history.faults.iter().filter(|fault| fault.fault == "upgrade");
+    let excused_until = upgrades.map(|fault| fault.until_us.cast_signed()).max().unwrap_or(0);
+    let mut queues = history.by_key(Kind::Workers, step)?;
+    let delivered = |event: &Timed<WorkerStep>| match event.step {
+        WorkerStep::Delivered(job) => Some(job),
+        _ => None,
+    };
+    let undo = |pop: &mut Timed<WorkerStep>| pop.step = WorkerStep::PutBack;
+    doubles::excuse(history, &mut queues, delivered, WorkerStep::queued, undo);
+    Ok(judge(&queues, |all| check_queue(all, excused_until)))
 }
 
 fn check_queue(all: &[Timed<WorkerStep>], excused_until: i64) -> Finding {
@@ -69,6 +83,7 @@ fn check_queue(all: &[Timed<WorkerStep>], excused_until: i64) -> Finding {
             WorkerStep::Push(job) => _ = pushes.insert(*job, event),
             WorkerStep::Delivered(job) => seen.push((*job, event)),
             WorkerStep::Abandoned => excused += usize::from(event.call < excused_until),
+            WorkerStep::PutBack => {}
             WorkerStep::Queued(jobs) => last = Some((jobs, event)),
         }
     }

@@ -22,6 +22,8 @@ class Client(ExitStack):
     runs_jobs, pause_s, prefix = False, 0.05, "token"
     # Whether the library may send a command again after a lost connection.
     resends = True
+    # Whether it stores its data as a cache stores pages, so that a full cache evicts it.
+    needs_noeviction = False
 
     def __init__(self, servers, mode=PLAIN, node=None):
         super().__init__()

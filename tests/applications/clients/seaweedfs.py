@@ -23,6 +23,8 @@ FLAGS = (
 
 class SeaweedFs(Client):
     library, pause_s = "SeaweedFS", 0.2
+    # A file is a plain SET.
+    needs_noeviction = True
 
     def start(self):
         require("weed", ["weed", "version"])

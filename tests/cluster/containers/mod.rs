@@ -110,6 +110,19 @@ async fn secured_containers_need_the_password_and_never_see_the_key_of_the_ca() 
     }
 }
 
+#[tokio::test]
+async fn containers_without_a_password_start_only_on_loopback() {
+    let _turn = crate::half_a_turn().await;
+    if skipped() {
+        return;
+    }
+    let stack = Stack::build();
+    let refusal = stack.refusal_with_bind("0.0.0.0");
+    assert!(refusal.contains("auth.protected_mode"), "{refusal}");
+    let refusal = stack.make(&["up", "RAFTCACHE_BIND=0.0.0.0"]).unwrap_err();
+    assert!(refusal.contains("beyond loopback, without a password"), "{refusal}");
+}
+
 fn up(stack: &Stack, when: &str) {
     let started = now();
     // It fails where a container does not become healthy.

@@ -65,6 +65,7 @@ impl Lone {
         let [grpc, http, resp] = [&ports[0], &ports[1], &ports[2]].map(String::clone);
         let set = [
             "RAFTCACHE_NODE__ID=1".to_owned(),
+            "RAFTCACHE_PUBLISHED_ON=127.0.0.1".to_owned(),
             "RAFTCACHE_DURABILITY=memory".to_owned(),
             "RAFTCACHE_CLUSTER__EXPECTED_NODES=1".to_owned(),
             "RAFTCACHE_CLUSTER__REPLICAS=1".to_owned(),
@@ -196,11 +197,21 @@ impl Stack {
     }
 
     fn compose(&self, args: &[&str]) {
+        output(&mut self.compose_command(args)).unwrap();
+    }
+
+    /// Runs node 1 with this RAFTCACHE_BIND until it ends, and publishes nothing. Returns why it failed.
+    pub fn refusal_with_bind(&self, address: &str) -> String {
+        let mut run = self.compose_command(&["run", "--rm", "--no-deps", "-T", "node1"]);
+        output(run.env("RAFTCACHE_BIND", address)).unwrap_err()
+    }
+
+    fn compose_command(&self, args: &[&str]) -> Command {
         let v2 = output(&mut bounded("docker", &["compose", "version"])).is_ok();
         let compose = if v2 { ("docker", &["compose"][..]) } else { ("docker-compose", &[][..]) };
         let mut command = bounded(compose.0, &[compose.1, args].concat());
         command.envs(self.env.iter().cloned()).env("RAFTCACHE_IMAGE", &self.image);
-        output(&mut command).unwrap();
+        command
     }
 
     /// The fourth node, as docs/operate/deploy.md has it.

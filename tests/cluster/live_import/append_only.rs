@@ -2,6 +2,8 @@
 
 use std::process::{Command, Stdio};
 
+use raftcache_test_support::oracle::Oracle;
+
 use super::commands::{OF_ALL_SERVERS, OF_NEWER_SERVERS};
 use super::rig::{ReplicatingServer, RespSession, RunningCommand, assert_same, six_shards};
 
@@ -18,13 +20,13 @@ fn idle_ms(session: &mut RespSession) -> u64 {
 async fn a_directory_of_each_server_arrives_whichever_file_is_named() {
     let _turn = crate::half_a_turn().await;
     let (cluster, mut ours) = six_shards().await;
-    for (program, flags, name) in [
-        ("redis-server", "", "appendonly.aof.2.base.rdb"),
-        ("redis-server-8", "--aof-use-rdb-preamble no", "appendonly.aof.manifest"),
-        ("valkey-server", "--aof-timestamp-enabled yes", ""),
+    for (oracle, flags, name) in [
+        (Oracle::Redis7, "", "appendonly.aof.2.base.rdb"),
+        (Oracle::Redis8, "--aof-use-rdb-preamble no", "appendonly.aof.manifest"),
+        (Oracle::Valkey9, "--aof-timestamp-enabled yes", ""),
     ] {
         let flags = format!("--appendonly yes --appendfsync always {flags}");
-        let Some(source) = ReplicatingServer::start(program, &flags).await else { continue };
+        let Some(source) = ReplicatingServer::start(oracle, &flags).await else { continue };
         let mut theirs = source.session();
         theirs.load_library("old");
         theirs.run(
@@ -35,7 +37,7 @@ async fn a_directory_of_each_server_arrives_whichever_file_is_named() {
         theirs.load_library("new");
         theirs.run("INCR counter, DEL deleted, XADD queue 2 a 2, FUNCTION DELETE old");
         theirs.run(&format!("{OF_ALL_SERVERS}, SORT l DESC STORE sorted"));
-        if program != "redis-server" {
+        if oracle != Oracle::Redis7 {
             theirs.run(OF_NEWER_SERVERS);
         }
         theirs.run(RENEWALS);
@@ -57,7 +59,7 @@ async fn a_directory_of_each_server_arrives_whichever_file_is_named() {
 #[tokio::test]
 async fn a_snapshot_arrives_through_a_pipe_from_redis_cli() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("redis-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Redis7, "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     theirs.run("SET a 1, RPUSH l a b");
     let mut transfer = Command::new("redis-cli");

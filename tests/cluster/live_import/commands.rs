@@ -1,6 +1,10 @@
 //! Writes arrive in whichever form a server replicates them.
 
-use super::rig::{ReplicatingServer, RunningCommand, assert_same, six_shards};
+use raftcache_test_support::harness::FORMS;
+use raftcache_test_support::oracle::Oracle;
+use raftcache_test_support::process::until;
+
+use super::rig::{ReplicatingServer, RespSession, RunningCommand, assert_same, six_shards};
 
 pub const OF_ALL_SERVERS: &str = "SET a 1 EX 900, SET a 2 XX GET KEEPTTL, SETEX b 900 1, GETEX b PERSIST, SETNX c 1,
     GETSET c 2, INCRBYFLOAT f 1.1, MSETNX m1 1 m2 2 m3 3, EXPIRE m1 900 NX, EXPIRE m1 990 GT, PEXPIRE m2 -1, GETDEL m3,
@@ -21,11 +25,11 @@ pub const OF_NEWER_SERVERS: &str = "SET n 1, SET n 2 IFEQ 1, MSETEX 2 n1 1 n2 2 
 async fn every_form_is_replayed_from_each_server() {
     let _turn = crate::half_a_turn().await;
     let (cluster, mut ours) = six_shards().await;
-    for (program, is_diskless) in
-        [("redis-server", "yes"), ("redis-server-8", "yes"), ("valkey-server", "no")]
+    for (oracle, is_diskless) in
+        [(Oracle::Redis7, "yes"), (Oracle::Redis8, "yes"), (Oracle::Valkey9, "no")]
     {
         let flags = format!("--repl-diskless-sync {is_diskless}");
-        let Some(source) = ReplicatingServer::start(program, &flags).await else { continue };
+        let Some(source) = ReplicatingServer::start(oracle, &flags).await else { continue };
         let mut theirs = source.session();
         theirs.load_library("old");
         theirs.run("SET before 1");
@@ -33,7 +37,7 @@ async fn every_form_is_replayed_from_each_server() {
         theirs.run("FLUSHALL, FUNCTION DELETE old");
         theirs.load_library("new");
         theirs.run(OF_ALL_SERVERS);
-        if program != "redis-server" {
+        if oracle != Oracle::Redis7 {
             theirs.run(OF_NEWER_SERVERS);
         }
         theirs.run("SET last yes");
@@ -51,7 +55,7 @@ async fn every_form_is_replayed_from_each_server() {
 #[tokio::test]
 async fn a_key_survives_if_its_deadline_passes_while_its_renewal_lags() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Valkey9, "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     theirs.run("MSET kept 1 counter 5 renamed 1 ends 1, RPUSH list a, HSET ttls a 1 b 2");
     let import = RunningCommand::follow(&cluster, &source.address, "").await;
@@ -68,10 +72,34 @@ async fn a_key_survives_if_its_deadline_passes_while_its_renewal_lags() {
     assert_same(&ours.contents(1), &theirs.contents(1));
 }
 
+async fn until_keeps(ours: &mut RespSession, keeps_any: bool) {
+    until(&format!("whether a key is kept: {keeps_any}"), FORMS, async || {
+        let keeps_none = ours.ask::<String>("INFO memory").contains("raftcache_kept_memory:0\r");
+        (keeps_none != keeps_any).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_replayed_string_is_kept_if_its_source_never_evicts_it() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = ReplicatingServer::start(Oracle::Redis7, "").await else { return };
+    let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
+    for (policy, ttl, is_kept) in [("allkeys-lru", "", false), ("noeviction", "EX 900", true)] {
+        theirs.run(&format!("FLUSHALL, CONFIG SET maxmemory-policy {policy}"));
+        let import = RunningCommand::follow(&cluster, &source.address, "--delete-existing").await;
+        theirs.run(if is_kept { "DEL k" } else { "INCR k" });
+        until_keeps(&mut ours, !is_kept).await;
+        theirs.run(&format!("SET k {} {ttl}", "v".repeat(300)));
+        until_keeps(&mut ours, is_kept).await;
+        import.finish("read 0 keys again").await;
+    }
+}
+
 #[tokio::test]
 async fn a_selection_takes_values_from_outside_and_leaves_other_keys_alone() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("redis-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Redis7, "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     ours.run("SET mine 1");
     let from = format!("{}/0", source.address);
@@ -94,7 +122,7 @@ async fn a_selection_takes_values_from_outside_and_leaves_other_keys_alone() {
 #[tokio::test]
 async fn what_raftcache_lacks_is_read_again_or_named() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("redis-server-8", "--databases 17").await else {
+    let Some(source) = ReplicatingServer::start(Oracle::Redis8, "--databases 17").await else {
         return;
     };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
@@ -133,13 +161,13 @@ fn as_user_of_the_guide(source: &ReplicatingServer) -> String {
 async fn the_user_of_the_guide_follows_and_verifies_beside_an_idle_worker() {
     let _turn = crate::half_a_turn().await;
     let (cluster, _) = six_shards().await;
-    for (program, flags) in [
-        ("redis-server", ""),
-        ("redis-server-8", ""),
-        ("valkey-server", ""),
-        ("valkey-server", "--cluster-enabled yes"),
+    for (oracle, flags) in [
+        (Oracle::Redis7, ""),
+        (Oracle::Redis8, ""),
+        (Oracle::Valkey9, ""),
+        (Oracle::Valkey9, "--cluster-enabled yes"),
     ] {
-        let Some(source) = ReplicatingServer::start(program, flags).await else { continue };
+        let Some(source) = ReplicatingServer::start(oracle, flags).await else { continue };
         let mut theirs = source.session();
         if !flags.is_empty() {
             theirs.run("CLUSTER ADDSLOTSRANGE 0 16383");
@@ -166,8 +194,8 @@ async fn the_user_of_the_guide_follows_and_verifies_beside_an_idle_worker() {
 async fn a_result_that_redis_leaves_open_is_read_again() {
     let _turn = crate::half_a_turn().await;
     let (cluster, mut ours) = six_shards().await;
-    for program in ["redis-server", "redis-server-8", "valkey-server"] {
-        let Some(source) = ReplicatingServer::start(program, "").await else { continue };
+    for oracle in Oracle::ALL {
+        let Some(source) = ReplicatingServer::start(oracle, "").await else { continue };
         let mut theirs = source.session();
         let import = RunningCommand::follow(&cluster, &source.address, "--delete-existing").await;
         theirs.run(
@@ -190,7 +218,7 @@ const RANDOM_WRITES: &str = "INCR s@, APPEND s@ 1, SET s@ 1 PX %, RENAME s@ s@, 
 #[tokio::test]
 async fn random_writes_with_short_ttls_end_equal_for_the_user_of_the_guide() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Valkey9, "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     let import = RunningCommand::follow(&cluster, &as_user_of_the_guide(&source), "").await;
     let (writes, mut draws) = (Vec::from_iter(RANDOM_WRITES.split(',')), 0_u64);

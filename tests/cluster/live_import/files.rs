@@ -1,5 +1,7 @@
 //! Files that the servers saved.
 
+use raftcache_test_support::oracle::Oracle;
+
 use super::commands::{OF_ALL_SERVERS, OF_NEWER_SERVERS};
 use super::rig::{ReplicatingServer, RunningCommand, assert_same, six_shards};
 
@@ -7,22 +9,22 @@ use super::rig::{ReplicatingServer, RunningCommand, assert_same, six_shards};
 async fn a_file_of_each_server_arrives_and_a_damaged_one_writes_nothing() {
     let _turn = crate::half_a_turn().await;
     let (cluster, mut ours) = six_shards().await;
-    for (program, flags) in [
-        ("redis-server", "--maxmemory-policy allkeys-lru"),
-        ("redis-server-8", "--maxmemory-policy allkeys-lfu"),
-        ("valkey-server", "--rdbchecksum no"),
+    for (oracle, flags) in [
+        (Oracle::Redis7, "--maxmemory-policy allkeys-lru"),
+        (Oracle::Redis8, "--maxmemory-policy allkeys-lfu"),
+        (Oracle::Valkey9, "--rdbchecksum no"),
     ] {
-        let Some(source) = ReplicatingServer::start(program, flags).await else { continue };
+        let Some(source) = ReplicatingServer::start(oracle, flags).await else { continue };
         let (mut theirs, long) = (source.session(), "long".repeat(5_000));
         theirs.load_library("tools");
         theirs.run(OF_ALL_SERVERS);
         theirs.run(&format!("HSET h2 a {long}, SADD s4 {long}, SADD s5 a, ZADD z4 1 {long}"));
-        if program != "redis-server" {
+        if oracle != Oracle::Redis7 {
             theirs.run(&format!("{OF_NEWER_SERVERS}, HSETEX ttls2 EX 900 FIELDS 1 a {long}"));
         }
         let expected = theirs.contents(4);
         let (mut code, mut text) = (0, "1 function libraries");
-        if program == "redis-server-8" {
+        if oracle == Oracle::Redis8 {
             theirs.run("VADD vectors VALUES 1 1 e, ARINSERT array 1 1.5 a a-longer-text, XADD once IDMP p 1 * a 1");
             (code, text) = (1, "key \"vectors\": the module type vectorset is not supported");
         }

@@ -5,7 +5,7 @@ mod commands;
 mod files;
 mod module_server;
 mod modules;
-mod rig;
+pub mod rig;
 mod round_trip;
 mod sentinels;
 mod source_duties;

@@ -3,6 +3,7 @@
 use std::process::{Command, Stdio};
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster};
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use raftcache_test_support::skip;
@@ -116,7 +117,7 @@ async fn a_server_with_the_modules_is_filled_scanned_and_followed() {
 #[tokio::test]
 async fn other_servers_exchange_only_the_types_that_they_share() {
     let _turn = crate::half_a_turn().await;
-    let Some(plain) = ReplicatingServer::start("redis-server", "").await else { return };
+    let Some(plain) = ReplicatingServer::start(Oracle::Redis7, "").await else { return };
     let (cluster, mut ours) = six_shards().await;
     fill(&mut ours, 20_000);
     ours.run("SET string 1");

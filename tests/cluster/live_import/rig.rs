@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::{Process, until};
 use redis::{Connection, FromRedisValue, Value};
@@ -139,23 +140,23 @@ pub struct ReplicatingServer {
 }
 
 impl ReplicatingServer {
-    pub async fn start(program: &str, flags: &str) -> Option<Self> {
-        let server = Self::launch(program, None, flags).await?;
+    pub async fn start(oracle: Oracle, flags: &str) -> Option<Self> {
+        let server = Self::launch(oracle, None, flags).await?;
         server.session().until_says("INFO persistence", "\nloading:0").await;
         Some(server)
     }
 
-    pub async fn sentinel(program: &str, config: &str) -> Option<Self> {
-        Self::launch(program, Some(config), "--sentinel").await
+    pub async fn sentinel(oracle: Oracle, config: &str) -> Option<Self> {
+        Self::launch(oracle, Some(config), "--sentinel").await
     }
 
-    async fn launch(program: &str, config: Option<&str>, flags: &str) -> Option<Self> {
+    async fn launch(oracle: Oracle, config: Option<&str>, flags: &str) -> Option<Self> {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2, 1));
         let file = dir.path().join("server.conf");
         if let Some(config) = config {
             std::fs::write(&file, config).unwrap();
         }
-        let child = Command::new(program)
+        let child = Command::new(oracle.program()?)
             .args(config.and(Some(file)))
             .args(["--port", &ports[0].to_string(), "--cluster-port", &ports[1].to_string()])
             .args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0"])
@@ -163,16 +164,13 @@ impl ReplicatingServer {
             .current_dir(dir.path())
             .stdout(Stdio::null())
             .spawn();
-        let missing =
-            |error: &_| raftcache_test_support::skip::missing(format!("{program}: {error}"));
-        let (child, address) =
-            (Killed(child.inspect_err(missing).ok()?), format!("127.0.0.1:{}", ports[0]));
+        let (child, address) = (Killed(child.unwrap()), format!("127.0.0.1:{}", ports[0]));
         until("the server listens", FORMS, async || RespSession::open(&address).ok()).await;
         Some(ReplicatingServer { _child: child, address, ports, dir })
     }
 
-    pub async fn load(program: &str, dir: &Path) -> Option<Self> {
-        Self::start(program, &format!("--dir {}", dir.display())).await
+    pub async fn load(oracle: Oracle, dir: &Path) -> Option<Self> {
+        Self::start(oracle, &format!("--dir {}", dir.display())).await
     }
 
     pub fn session(&self) -> RespSession {

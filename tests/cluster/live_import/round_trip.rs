@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::process::until;
 
 use super::rig::{ReplicatingServer, RespSession, RunningCommand, assert_same, six_shards};
@@ -108,7 +109,7 @@ impl SourceLoad {
 async fn a_valkey_under_writes_moves_in_and_out_again() {
     let _turn = crate::half_a_turn().await;
     let keys = std::env::var("IMPORT_KEYS").map_or(3_000, |keys| keys.parse().unwrap());
-    let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Valkey9, "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     fill(&mut theirs, keys);
     if std::env::var_os("IMPORT_KEYS").is_some() {
@@ -139,12 +140,12 @@ async fn a_valkey_under_writes_moves_in_and_out_again() {
     println!("verified in {:?}", now() - started);
     let expected = theirs.contents(1);
     assert!(expected.len() as u64 > keys * 9 / 10);
-    for (program, format) in [("valkey-server", "valkey-9"), ("redis-server-8", "redis-7.4")] {
+    for (oracle, format) in [(Oracle::Valkey9, "valkey-9"), (Oracle::Redis8, "redis-7.4")] {
         let (dir, started) = (tempfile::tempdir().unwrap(), now());
         let line = format!("export --format {format} --file {}/dump.rdb", dir.path().display());
         RunningCommand::start(&cluster, &line).expect(0, "keys").await;
-        println!("exported for {program} in {:?}", now() - started);
-        let Some(server) = ReplicatingServer::load(program, dir.path()).await else { continue };
+        println!("exported for {oracle} in {:?}", now() - started);
+        let Some(server) = ReplicatingServer::load(oracle, dir.path()).await else { continue };
         assert_same(&server.session().contents(1), &expected);
     }
 }
@@ -152,7 +153,7 @@ async fn a_valkey_under_writes_moves_in_and_out_again() {
 #[tokio::test]
 async fn each_write_is_applied_once_while_every_node_is_killed_in_turn() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Valkey9, "").await else { return };
     let mut cluster = ProcessCluster::start(Shape { shards: 6, ..Shape::new("wal") }).await;
     let mut theirs = source.session();
     fill(&mut theirs, 5_000);

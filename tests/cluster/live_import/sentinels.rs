@@ -1,6 +1,7 @@
 //! The URL of `import` or `export` names a Sentinel.
 
 use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::oracle::Oracle;
 
 use super::rig::{ReplicatingServer, RespSession, RunningCommand, assert_same, six_shards};
 
@@ -11,9 +12,9 @@ async fn a_sentinel_leads_to_its_master_or_the_command_says_why_not() {
     let run = async |line: String, code: i32, text: &str| {
         RunningCommand::start(&cluster, &line).expect(code, text).await;
     };
-    for program in ["redis-server", "valkey-server"] {
-        let Some(source) = ReplicatingServer::start(program, "").await else { continue };
-        let server = ReplicatingServer::sentinel(program, "").await.unwrap();
+    for oracle in [Oracle::Redis7, Oracle::Valkey9] {
+        let Some(source) = ReplicatingServer::start(oracle, "").await else { continue };
+        let server = ReplicatingServer::sentinel(oracle, "").await.unwrap();
         let (mut theirs, mut sentinel) = (source.session(), server.session());
         let (at, file) = (&server.address, server.dir.path().join("password"));
         ours.run("FLUSHALL");
@@ -54,13 +55,13 @@ async fn a_sentinel_leads_to_its_master_or_the_command_says_why_not() {
 #[tokio::test]
 async fn a_dead_master_is_followed_to_the_successor_that_any_sentinel_names() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = ReplicatingServer::start("redis-server", "").await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Redis7, "").await else { return };
     let flags = format!("--replicaof 127.0.0.1 {}", source.ports[0]);
-    let replica = ReplicatingServer::start("redis-server", &flags).await.unwrap();
+    let replica = ReplicatingServer::start(Oracle::Redis7, &flags).await.unwrap();
     replica.session().until_says("INFO replication", "master_link_status:up").await;
     let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", source.ports[0]);
-    let first = ReplicatingServer::sentinel("redis-server", &monitor).await.unwrap();
-    let second = ReplicatingServer::sentinel("redis-server", &monitor).await.unwrap();
+    let first = ReplicatingServer::sentinel(Oracle::Redis7, &monitor).await.unwrap();
+    let second = ReplicatingServer::sentinel(Oracle::Redis7, &monitor).await.unwrap();
     let (cluster, mut ours) = six_shards().await;
     first.session().until_says("INFO sentinel", "slaves=1,sentinels=2").await;
     let import = RunningCommand::follow(&cluster, &first.address, "").await;

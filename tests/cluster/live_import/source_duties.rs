@@ -1,6 +1,7 @@
 //! The source works as it would without the import.
 
 use raftcache_test_support::harness::FORMS;
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::process::until;
 
 use super::rig::{ReplicatingServer, RespSession, RunningCommand, assert_same, six_shards};
@@ -13,7 +14,7 @@ async fn valkey_cluster(ranges: &[&str]) -> Option<Vec<ReplicatingServer>> {
     let flags = format!("--cluster-enabled yes {PATIENT}");
     let mut servers = Vec::new();
     for _ in 0..=ranges.len() {
-        servers.push(ReplicatingServer::start("valkey-server", &flags).await?);
+        servers.push(ReplicatingServer::start(Oracle::Valkey9, &flags).await?);
     }
     let mut nodes = Vec::from_iter(servers.iter().map(ReplicatingServer::session));
     for (epoch, (node, range)) in (1..).zip(nodes.iter_mut().zip(ranges)) {
@@ -97,9 +98,9 @@ async fn until_refuses_writes(source: &mut RespSession) {
 async fn the_import_stands_in_for_no_replica_and_delays_no_shutdown() {
     let _turn = crate::half_a_turn().await;
     let (cluster, mut ours) = six_shards().await;
-    for program in ["redis-server", "redis-server-8", "valkey-server"] {
-        let Some(source) = ReplicatingServer::start(program, PATIENT).await else { continue };
-        let replica = ReplicatingServer::start(program, "").await.unwrap();
+    for oracle in Oracle::ALL {
+        let Some(source) = ReplicatingServer::start(oracle, PATIENT).await else { continue };
+        let replica = ReplicatingServer::start(oracle, "").await.unwrap();
         let (mut theirs, mut spare) = (source.session(), replica.session());
         let attach = format!("REPLICAOF 127.0.0.1 {}", source.ports[0]);
         spare.run(&attach);

@@ -1,12 +1,14 @@
 //! The source loses its backlog, fails over, or moves a slot.
 
+use raftcache_test_support::oracle::Oracle;
+
 use super::rig::{ReplicatingServer, RunningCommand, assert_same, six_shards};
 
 #[tokio::test]
 async fn a_full_resync_drops_deleted_keys_and_a_failover_is_followed() {
     let _turn = crate::half_a_turn().await;
     let flags = "--enable-debug-command yes";
-    let Some(source) = ReplicatingServer::start("redis-server", flags).await else { return };
+    let Some(source) = ReplicatingServer::start(Oracle::Redis7, flags).await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     theirs.run("MSET deleted 1 counter 1, SADD set a b, SELECT 1, SET deleted 1");
     let import = RunningCommand::follow(&cluster, &source.address, "").await;
@@ -16,7 +18,7 @@ async fn a_full_resync_drops_deleted_keys_and_a_failover_is_followed() {
     ours.until_says("GET counter", "2").await;
 
     let flags = format!("--replicaof 127.0.0.1 {}", source.ports[0]);
-    let replica = ReplicatingServer::start("redis-server", &flags).await.unwrap();
+    let replica = ReplicatingServer::start(Oracle::Redis7, &flags).await.unwrap();
     let mut promoted = replica.session();
     promoted.until_says("INFO replication", "master_link_status:up").await;
     let line = format!("import --follow --from {}", replica.address);
@@ -35,7 +37,7 @@ async fn a_full_resync_drops_deleted_keys_and_a_failover_is_followed() {
 #[tokio::test]
 async fn a_cluster_is_followed_through_a_dead_master_but_not_through_a_slot_move() {
     let _turn = crate::half_a_turn().await;
-    let start = || ReplicatingServer::start("valkey-server", "--cluster-enabled yes");
+    let start = || ReplicatingServer::start(Oracle::Valkey9, "--cluster-enabled yes");
     let Some(seed) = start().await else { return };
     let (other, spare) = (start().await.unwrap(), start().await.unwrap());
     let [mut low, mut high, mut replica] = [&seed, &other, &spare].map(ReplicatingServer::session);

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::skip;
 
@@ -18,7 +19,7 @@ const OPENSSL_COMMANDS: [&str; 4] = [
 #[tokio::test]
 async fn follow_verify_and_export_work_with_the_plain_certificates_of_openssl() {
     let _turn = crate::half_a_turn().await;
-    let Some(server) = ReplicatingServer::start("redis-server", "").await else { return };
+    let Some(server) = ReplicatingServer::start(Oracle::Redis7, "").await else { return };
     for line in OPENSSL_COMMANDS {
         match Command::new("openssl").args(line.split(' ')).current_dir(&server.dir).output() {
             Ok(output) => assert!(output.status.success(), "{line}: {output:?}"),

@@ -48,7 +48,7 @@ impl Following {
 }
 
 /// The exit code and both outputs of a command that needs no cluster.
-fn offline(command: &str, dir: &Path, flags: &[&str]) -> (i32, String) {
+pub fn offline(command: &str, dir: &Path, flags: &[&str]) -> (i32, String) {
     let mut run = Command::new(raftcache_test_support::binary());
     let output = run.args(["backup", command]).arg(dir).args(flags).env_clear().output().unwrap();
     (
@@ -61,7 +61,7 @@ fn bases(dir: &Path) -> Vec<Value> {
     serde_json::from_str(&offline("list", dir, &["--json"]).1).unwrap_or_default()
 }
 
-fn listed(dir: &Path, field: &str) -> Vec<Value> {
+pub fn listed(dir: &Path, field: &str) -> Vec<Value> {
     bases(dir).iter().filter_map(|base| base[field].as_array()).flatten().cloned().collect()
 }
 
@@ -72,7 +72,7 @@ fn times(dir: &Path) -> Vec<(u64, u64)> {
     listed(dir, "times").iter().map(range).collect()
 }
 
-fn restore(cluster: &ProcessCluster, dir: &Path, time: impl ToString, flags: &[&str]) -> Value {
+pub fn restore(cluster: &ProcessCluster, dir: &Path, time: impl ToString, flags: &[&str]) -> Value {
     let args = ["backup", "restore", dir.to_str().unwrap(), "--json", "--until", &time.to_string()];
     serde_json::from_str(&raftcache(cluster, 0, &[&args, flags].concat())).unwrap()
 }

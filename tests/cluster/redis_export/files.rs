@@ -10,10 +10,11 @@ use std::time::Duration;
 use raftcache_client::{FillAnswer, FillOptions};
 use raftcache_jepsen::spilling::{SpillCounts, settings};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::process::until;
 
 use super::sample::Sample;
-use super::{OLD_REDIS, REDIS, RealServer, VALKEY, ask, connect, library, run, six_shards};
+use super::{RealServer, ask, connect, library, run, six_shards};
 use crate::logs::Killed;
 
 fn names_in(dir: &Path) -> Vec<String> {
@@ -52,16 +53,16 @@ async fn each_server_loads_its_formats_with_compressed_and_spilled_values() {
     let export = format!("export --file {}", path.display());
 
     run(&cluster, &export, 1, &["3 keys were NOT EXPORTED whole", "\"hash\": the TTLs", "--pipe"]);
-    for program in [OLD_REDIS, REDIS, VALKEY] {
-        let Some(mut server) = RealServer::start(program, Some(&path), &[]).await else { continue };
+    for oracle in Oracle::ALL {
+        let Some(mut server) = RealServer::start(oracle, Some(&path), &[]).await else { continue };
         let has_field_ttls = pipe(&mut server, &path) == 0;
-        assert!(has_field_ttls || program == OLD_REDIS);
+        assert!(has_field_ttls || oracle == Oracle::Redis7);
         Sample { has_field_ttls, ..sample }.check(&mut server);
     }
-    for (program, format) in [(REDIS, "redis-7.4"), (VALKEY, "valkey-9")] {
+    for (oracle, format) in [(Oracle::Redis8, "redis-7.4"), (Oracle::Valkey9, "valkey-9")] {
         run(&cluster, &format!("{export} --replace --format {format}"), 0, &["exported 26 keys"]);
         assert_eq!(names_in(dir.path()), ["dump.rdb"]);
-        let Some(mut server) = RealServer::start(program, Some(&path), &[]).await else { continue };
+        let Some(mut server) = RealServer::start(oracle, Some(&path), &[]).await else { continue };
         sample.check(&mut server);
         run(&cluster, &format!("import --verify --from {}", server.url), 0, &["verified 26 keys"]);
     }
@@ -93,11 +94,11 @@ async fn data_that_a_file_cannot_hold_is_named_and_the_rest_loads() {
         &["exported 1 keys\n1 of them had a soft TTL"],
     );
     run(&cluster, &export, 1, &["key \"odd\"", "library \"seven\""]);
-    for program in [OLD_REDIS, REDIS, VALKEY] {
-        let Some(mut server) = RealServer::start(program, Some(&path), &[]).await else { continue };
+    for oracle in Oracle::ALL {
+        let Some(mut server) = RealServer::start(oracle, Some(&path), &[]).await else { continue };
         assert_eq!(server.ask::<Vec<String>>("KEYS *"), ["kept"]);
         assert_eq!(server.ask::<String>("GET kept"), "filled");
-        assert_eq!(pipe(&mut server, &path), usize::from(program != VALKEY), "{program}");
+        assert_eq!(pipe(&mut server, &path), usize::from(oracle != Oracle::Valkey9), "{oracle}");
         assert!(server.ask::<redis::Value>("XRANGE odd - +") == ask(&mut ours, "XRANGE odd - +"));
     }
 }
@@ -124,7 +125,7 @@ async fn a_file_has_one_instant_and_a_failed_export_keeps_it() {
         output
     });
     assert!(output.status.success(), "{output:?}");
-    if let Some(mut server) = RealServer::start(OLD_REDIS, Some(&path), &[]).await {
+    if let Some(mut server) = RealServer::start(Oracle::Redis7, Some(&path), &[]).await {
         let counts: Vec<u64> = server.ask(&format!("MGET {}", keys.join(" ")));
         assert!(counts.iter().rev().is_sorted() && counts[0] <= counts[23] + 1, "{counts:?}");
     }

@@ -9,17 +9,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
-use raftcache_test_support::skip;
 use redis::{Connection, FromRedisValue};
 
 use crate::logs::Killed;
-
-/// Redis 7.0, which has no TTLs of fields.
-const OLD_REDIS: &str = "redis-server";
-const REDIS: &str = "redis-server-8";
-const VALKEY: &str = "valkey-server";
 
 struct RealServer {
     _child: Killed,
@@ -32,12 +27,12 @@ struct RealServer {
 
 impl RealServer {
     /// Loads `rdb` with all checks.
-    async fn start(program: &str, rdb: Option<&Path>, flags: &[&str]) -> Option<Self> {
+    async fn start(oracle: Oracle, rdb: Option<&Path>, flags: &[&str]) -> Option<Self> {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2, 1));
         if let Some(rdb) = rdb {
             std::fs::copy(rdb, dir.path().join("dump.rdb")).unwrap();
         }
-        let child = Command::new(program)
+        let child = Command::new(oracle.program()?)
             .args(["--port", &ports[0].to_string(), "--cluster-port", &ports[1].to_string()])
             .args(["--bind", "127.0.0.1", "--save", "", "--logfile", "log"])
             .args(["--enable-debug-command", "yes", "--sanitize-dump-payload", "yes"])
@@ -45,12 +40,11 @@ impl RealServer {
             .current_dir(dir.path())
             .stdout(Stdio::null())
             .spawn();
-        let mut child =
-            Killed(child.inspect_err(|error| skip::missing(format!("{program}: {error}"))).ok()?);
+        let mut child = Killed(child.unwrap());
         let url = format!("redis://127.0.0.1:{}", ports[0]);
         let connection = until("the server has loaded its data", FORMS, async || {
             let log = || std::fs::read_to_string(dir.path().join("log"));
-            assert!(child.0.try_wait().unwrap().is_none(), "{program}: {:?}", log());
+            assert!(child.0.try_wait().unwrap().is_none(), "{oracle}: {:?}", log());
             let mut connection = redis::Client::open(&*url).unwrap().get_connection().ok()?;
             redis::cmd("DBSIZE").exec(&mut connection).ok().map(|()| connection)
         })

@@ -1,10 +1,11 @@
 //! `raftcache export --to`.
 
 use raftcache_test_support::harness::FORMS;
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::process::until;
 
 use super::sample::Sample;
-use super::{OLD_REDIS, REDIS, RealServer, VALKEY, ask, library, run, six_shards};
+use super::{RealServer, ask, library, run, six_shards};
 
 fn set_keys(count: usize, bytes: usize) -> String {
     let pairs = (0..count).map(|n| format!(" key{n} {}", "v".repeat(bytes)));
@@ -17,8 +18,8 @@ async fn large_and_small_values_of_every_type_arrive_in_each_server() {
     let (cluster, mut ours) = six_shards().await;
     let sample = Sample { element_bytes: 64_000, has_field_ttls: true };
     sample.fill(&mut ours);
-    for program in [OLD_REDIS, REDIS, VALKEY] {
-        let Some(mut server) = RealServer::start(program, None, &[]).await else { continue };
+    for oracle in Oracle::ALL {
+        let Some(mut server) = RealServer::start(oracle, None, &[]).await else { continue };
         let export = format!("export --to {}", server.url);
         if server.ask::<Vec<String>>("COMMAND LIST FILTERBY PATTERN httl").is_empty() {
             run(
@@ -44,7 +45,9 @@ async fn a_cluster_gets_each_key_at_its_master_and_the_libraries_at_all() {
     let mut masters = Vec::new();
     for slots in ["0 8000", "8001 16383"] {
         let flags = ["--cluster-enabled", "yes"];
-        let Some(mut master) = RealServer::start(OLD_REDIS, None, &flags).await else { return };
+        let Some(mut master) = RealServer::start(Oracle::Redis7, None, &flags).await else {
+            return;
+        };
         master.ask::<()>(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
         masters.push(master);
     }
@@ -87,7 +90,8 @@ async fn a_cluster_gets_each_key_at_its_master_and_the_libraries_at_all() {
 #[tokio::test]
 async fn a_server_that_is_full_or_refuses_fails_the_export() {
     let _turn = crate::half_a_turn().await;
-    let Some(mut server) = RealServer::start(OLD_REDIS, None, &["--maxmemory", "3mb"]).await else {
+    let Some(mut server) = RealServer::start(Oracle::Redis7, None, &["--maxmemory", "3mb"]).await
+    else {
         return;
     };
     let (cluster, mut ours) = six_shards().await;
@@ -117,14 +121,16 @@ async fn clusters_at_the_released_levels_are_exported() {
     let _turn = crate::half_a_turn().await;
     for level in crate::released_levels::RELEASED {
         // The data of level 3 has hash fields with TTLs, which Redis 7.0 lacks.
-        let program = if level >= 3 { REDIS } else { OLD_REDIS };
-        let Some(mut server) = RealServer::start(program, None, &[]).await else { return };
+        let oracle = if level >= 3 { Oracle::Redis8 } else { Oracle::Redis7 };
+        let Some(mut server) = RealServer::start(oracle, None, &[]).await else { return };
         let cluster = crate::released_levels::start_on(level, "raft-engine").await;
         ask::<()>(&mut super::connect(&cluster), "SET added v EX 9000");
         // The server has no modules for the documents and filters of level 4.
         for name in ["json3", "json600", "filter3", "filter600"] {
             ask::<()>(&mut super::connect(&cluster), &format!("DEL {name}early {name}late"));
         }
+        // Nor has it the released entries of level 5.
+        ask::<()>(&mut super::connect(&cluster), "DEL producedearly producedlate");
         run(&cluster, &format!("export --skip-locks --to {}", server.url), 0, &[]);
         run(&cluster, &format!("import --verify --from {}", server.url), 0, &["no differences"]);
         assert!(matches!(server.ask::<i64>("TTL added"), 8_000..=9_001));

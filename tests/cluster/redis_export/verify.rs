@@ -1,6 +1,8 @@
 //! `raftcache import --verify`.
 
-use super::{REDIS, RealServer, VALKEY, ask, library, run, six_shards};
+use raftcache_test_support::oracle::Oracle;
+
+use super::{RealServer, ask, library, run, six_shards};
 
 const HASH: &str = "HSET @ f v g v; HPEXPIREAT @ 4102444800000 FIELDS 1 g";
 const STREAM: &str = "XADD @ 1 f v; XADD @ 2 f v; XGROUP CREATE @ g 0; XGROUP CREATECONSUMER @ g b; \
@@ -55,8 +57,12 @@ async fn each_kind_of_difference_is_named() {
     ask::<()>(&mut ours, &fill.join("; "));
     let dense = ["--databases", "17", "--hll-sparse-max-bytes", "0"];
     let without_dump = ["--databases", "17", "--rename-command", "DUMP", ""];
-    for (program, flags) in [(VALKEY, &dense[..]), (REDIS, &dense[..2]), (REDIS, &without_dump)] {
-        let Some(mut source) = RealServer::start(program, None, flags).await else { continue };
+    for (oracle, flags) in [
+        (Oracle::Valkey9, &dense[..]),
+        (Oracle::Redis8, &dense[..2]),
+        (Oracle::Redis8, &without_dump),
+    ] {
+        let Some(mut source) = RealServer::start(oracle, None, flags).await else { continue };
         let verify = format!("import --verify --from {}", source.url);
         source.ask::<()>(&fill.join("; "));
         run(&cluster, &verify, 0, &["verified 32 keys: no differences", "within 1000 ms"]);
@@ -80,7 +86,7 @@ async fn each_kind_of_difference_is_named() {
         cases().for_each(|(case, key)| source.ask(&case.1.replace('@', &key)));
         let said = run(&cluster, &format!("{verify} --skip-functions"), 1, &["\n33 keys DIFFER"]);
         for ((.., message), key) in cases() {
-            assert!(said.contains(&format!("\"{key}\": {message}")), "{program} {key}: {said}");
+            assert!(said.contains(&format!("\"{key}\": {message}")), "{oracle} {key}: {said}");
         }
         run(&cluster, &format!("{verify} --match s*"), 0, &["verified 1 keys"]);
         run(
@@ -96,7 +102,7 @@ async fn each_kind_of_difference_is_named() {
 #[tokio::test]
 async fn a_key_or_field_may_be_absent_only_if_it_is_about_to_expire() {
     let _turn = crate::half_a_turn().await;
-    let Some(mut source) = RealServer::start(VALKEY, None, &[]).await else { return };
+    let Some(mut source) = RealServer::start(Oracle::Valkey9, None, &[]).await else { return };
     let (cluster, mut ours) = six_shards().await;
     let fill = "SET @ v EX 600; HSETEX hash-@ EX 600 FIELDS 1 f v; HSET both f v; HSETEX both EX 600 FIELDS 1 @ v";
     ask::<()>(&mut ours, &fill.replace('@', "ours"));

@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 use parking_lot::Mutex;
 use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_test_support::oracle::Oracle;
 
 use super::*;
 
@@ -88,7 +89,7 @@ async fn each_key_is_copied_once_through_a_cut_link_and_a_killed_node() {
 #[tokio::test]
 async fn a_restart_a_wrong_clock_and_the_ttls_of_dragonfly_lose_nothing() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = SourceProcess::start_as("redis-server-8", &[]).await else { return };
+    let Some(source) = SourceProcess::start_as(Oracle::Redis8, &[]).await else { return };
     let (cluster, mut ours) = target(&[]).await;
     let fill = "r('HSET', 'h', 'a', 1, 'b', 2) r('HEXPIRE', 'h', 900, 'FIELDS', 1, 'b') r('SET', 'k', 1, 'EX', 900) r('SADD', 's', 1)";
     lua(&mut connect(&source.url).unwrap(), fill);
@@ -144,12 +145,14 @@ async fn a_restart_fails_a_comparison_and_the_copy_of_libraries() {
         ("--verify", "SCAN", true),
         ("--verify", "SCAN", false),
     ] {
-        let mut has_restarted = false;
+        // The first `INFO memory` reads the policy, before any key.
+        let (mut has_restarted, mut skips) = (false, word == "memory");
         let url = proxy(&source, move |words| {
             if *words == ["INFO", "server"] {
                 run_instead(words, &format!("return 'run_id:{has_restarted}'"));
             }
-            let restarts = !has_restarted && words.iter().any(|found| found == word);
+            let has_word = words.iter().any(|found| found == word);
+            let restarts = !has_restarted && has_word && !std::mem::take(&mut skips);
             has_restarted |= restarts;
             !(restarts && cuts)
         });

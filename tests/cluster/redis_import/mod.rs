@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::oracle::Oracle;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, Value};
@@ -24,10 +25,14 @@ struct SourceProcess {
 impl SourceProcess {
     async fn start(cluster_enabled: &str) -> Option<Self> {
         let program = std::env::var("IMPORT_FROM").unwrap_or("redis-server".to_owned());
-        Self::start_as(&program, &["--cluster-enabled", cluster_enabled]).await
+        Self::launch(&program, &["--cluster-enabled", cluster_enabled]).await
     }
 
-    async fn start_as(program: &str, flags: &[&str]) -> Option<Self> {
+    async fn start_as(oracle: Oracle, flags: &[&str]) -> Option<Self> {
+        Self::launch(oracle.program()?, flags).await
+    }
+
+    async fn launch(program: &str, flags: &[&str]) -> Option<Self> {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2, 1));
         let child = Command::new(program)
             .args(["--port", &ports[0].to_string(), "--cluster-port", &ports[1].to_string()])
@@ -218,7 +223,7 @@ fn fill_with_a_library(source: &SourceProcess) -> Connection {
 async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
     let _turn = crate::half_a_turn().await;
     let flags = ["--rename-command", "DUMP", ""];
-    let Some(source) = SourceProcess::start_as("redis-server-8", &flags).await else { return };
+    let Some(source) = SourceProcess::start_as(Oracle::Redis8, &flags).await else { return };
     let (cluster, mut ours) = target(&[]).await;
     let mut theirs = fill_with_a_library(&source);
     for expected in ["1 function libraries were copied", "1 function libraries existed"] {
@@ -252,7 +257,7 @@ async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
 #[tokio::test]
 async fn every_run_names_what_level_two_cannot_hold() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = SourceProcess::start_as("valkey-server", &[]).await else { return };
+    let Some(source) = SourceProcess::start_as(Oracle::Valkey9, &[]).await else { return };
     let cluster = crate::released_levels::start_on(2, "raft-engine").await;
     fill_with_a_library(&source);
     for _ in 0..2 {
@@ -278,7 +283,7 @@ async fn every_run_names_what_level_two_cannot_hold() {
 #[tokio::test]
 async fn a_hash_arrives_while_its_fields_expire() {
     let _turn = crate::half_a_turn().await;
-    let Some(source) = SourceProcess::start_as("valkey-server", &["--hz", "500"]).await else {
+    let Some(source) = SourceProcess::start_as(Oracle::Valkey9, &["--hz", "500"]).await else {
         return;
     };
     let (cluster, mut ours) = target(&[]).await;
@@ -361,6 +366,11 @@ async fn all_masters_of_a_cluster_are_copied_and_eviction_fails_the_import() {
     for number in 0..300 {
         ask::<()>(&mut masters[0], &format!("SETRANGE {{bar}}{number} 50000 x"));
     }
-    let (code, said) = import(&cluster, &first.url, &[]);
-    assert!(code == 1 && said.contains("EVICTED"), "{said}");
+    // The strings stay kept until every master may evict them.
+    for (master, evicts) in masters.iter_mut().zip([false, true]) {
+        ask::<()>(master, "CONFIG SET maxmemory-policy allkeys-lru");
+        ask::<()>(&mut ours, "FLUSHALL");
+        let (code, said) = import(&cluster, &first.url, &[]);
+        assert!(code == 1 && said.contains("EVICTED") == evicts, "{said}");
+    }
 }

@@ -2,7 +2,9 @@
 
 mod console_routes;
 mod copy_presets;
+mod denied_twins;
 mod secure_clients;
+mod strangers;
 mod tls_peers;
 mod tls_ports;
 mod user_rights;

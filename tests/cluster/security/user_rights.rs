@@ -27,7 +27,7 @@ const STRANGER: &str = "";
 pub(super) static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
 
-pub(super) struct Redis(BufReader<TcpStream>);
+pub(super) struct Redis(pub(super) BufReader<TcpStream>);
 
 impl Redis {
     pub(super) async fn connect(node: &Member, user: &str) -> Redis {
@@ -131,7 +131,7 @@ pub(super) async fn grpc(
 }
 
 /// Three nodes with one more user, and a connection of the admin to the first.
-async fn start(user: &str, rules: &str) -> (ProcessCluster, Redis) {
+pub(super) async fn start(user: &str, rules: &str) -> (ProcessCluster, Redis) {
     let flags = &["--set", "auth.password=correct-horse"];
     let cluster = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
     let mut admin = Redis::connect(&cluster.members[0], "default").await;

@@ -10,7 +10,7 @@ use raftcache_test_support::process::{Process, until};
 use crate::half_a_turn;
 
 /// Sends inline commands, separated by `;`, in one pipeline.
-async fn send(cluster: &ProcessCluster, at: usize, commands: &str) -> TcpStream {
+pub(super) async fn send(cluster: &ProcessCluster, at: usize, commands: &str) -> TcpStream {
     let connect = async || TcpStream::connect(&cluster.members[at].resp).ok();
     let mut stream = until("the port is open", FORMS, connect).await;
     stream.set_read_timeout(Some(FORMS)).unwrap();
@@ -19,14 +19,14 @@ async fn send(cluster: &ProcessCluster, at: usize, commands: &str) -> TcpStream 
 }
 
 /// All replies but that of `QUIT`, on one line.
-fn replies(mut stream: TcpStream) -> String {
+pub(super) fn replies(mut stream: TcpStream) -> String {
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     text.strip_suffix("\r\n+OK\r\n").unwrap_or(&text).replace("\r\n", " ")
 }
 
 /// Checks the beginning of the first replies that a client would not retry.
-async fn expect(cluster: &ProcessCluster, at: usize, commands: &str, expected: &str) {
+pub(super) async fn expect(cluster: &ProcessCluster, at: usize, commands: &str, expected: &str) {
     let text = until(commands, FORMS, async || {
         let text = replies(send(cluster, at, commands).await);
         let retries = ["-TRYAGAIN", "-CLUSTERDOWN", "-UNKNOWN", "-LOADING"]
@@ -103,7 +103,7 @@ async fn no_node_serves_a_stranger_after_a_start_or_a_recovery() {
     );
 }
 
-async fn refusal(cluster: &mut ProcessCluster, flags: &[&str]) -> String {
+pub(super) async fn refusal(cluster: &mut ProcessCluster, flags: &[&str]) -> String {
     cluster.launch_with(0, flags);
     let mut process = cluster.running[0].take().unwrap();
     assert!(!process.exit(FORMS).await.success());

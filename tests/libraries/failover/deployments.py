@@ -135,9 +135,10 @@ class RaftcacheDeployment(Deployment):
 
     def __init__(self, ports, directory, binary, shards):
         super().__init__(ports, directory)
-        self.label, self.relay = f"shards={shards}", PeerRelay(self.nodes, ports)
-        self.cluster = LocalCluster(binary, self.nodes, ["--expected-nodes=3", "--durability=wal"], isolated=True)
-        self.cluster.settings = {"cluster.shards": shards, "auth.password": PASSWORD, "sentinel.master_names": NAME}
+        self.label, self.relay = f"shards={shards or 'default'}", PeerRelay(self.nodes, ports)
+        self.cluster = LocalCluster(binary, self.nodes, [], isolated=True)
+        self.cluster.defaults = {"cluster.shards": shards} if shards else {}
+        self.cluster.settings = {"auth.password": PASSWORD, "sentinel.master_names": NAME}
 
     def launch(self, node):
         self.cluster.settings["advertise.peer"] = f"{HOST}:{self.relay.port[node]}"

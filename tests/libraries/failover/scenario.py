@@ -135,7 +135,7 @@ def run(report, binary, selected, shard_counts):
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-sentinel-")), unused_ports()
     names = list(filter(selected, CLIENTS))
     real = Scenario(deployments.RedisDeployment(ports, root / "redis"), names)
-    ours = [Scenario(deployments.RaftcacheDeployment(ports, root / f"shards{count}", binary, count), names) for count in shard_counts]
+    ours = [Scenario(deployments.RaftcacheDeployment(ports, root / f"shards-{count}", binary, count), names) for count in shard_counts]
     with ExitStack() as stack:
         for scenario in (real, *ours):
             stack.callback(scenario.stop)

@@ -87,12 +87,15 @@ fn dev_takes_the_same_spellings_and_warns_of_variables() {
 }
 
 #[test]
-fn a_variable_that_is_not_utf8_is_warned_of() {
+fn a_variable_that_is_not_utf8_is_refused() {
     let mut command = Command::new(raftcache_test_support::binary());
     command.args(["serve", "--print-config", "--node-id", "1"]).args(LONE).env_clear();
     let output = command.env("RAFTCACHE_NODE__ZONE", OsStr::from_bytes(b"\xfc")).output().unwrap();
     let said = text(&output.stderr);
-    assert!(output.status.success() && said.contains("RAFTCACHE_NODE__ZONE is ignored"), "{said}");
+    assert!(
+        !output.status.success() && said.contains("RAFTCACHE_NODE__ZONE is not UTF-8"),
+        "{said}"
+    );
 }
 
 /// Runs the arguments in `line`, in `dir`.

@@ -41,6 +41,12 @@ pub async fn all(http: &Caller) {
             http.call(method, path, headers, "").await.is(403, "forbidden");
         }
     }
+    // A page can change `User-Agent`, and its `GET` then has no sign of a browser.
+    let disguised = [rebound, ("user-agent", "curl/8.5.0")];
+    for path in [key, "/keys", "/status"] {
+        http.call("GET", path, &disguised, "").await.is(403, "forbidden");
+    }
+    assert_eq!(http.call("GET", "/live", &disguised, "").await.status, 200);
     http.get(key).await.is(404, "not_found");
 
     let (own, proxy) = (format!("http://{}", http.addr), ("host", "cache.internal"));

@@ -24,7 +24,7 @@ async fn eviction(node: &OneNode) {
     http.post(PATH, &json!({ "shard_memory": "1KiB" })).await.names("shard_memory");
     // This node has no disk tier.
     http.post(PATH, &json!({ "shard_size": "1TiB", "shard_memory": "1MiB" })).await.names("size");
-    assert_eq!(http.post(PATH, &json!({ "policy": "lru" })).await.json(), before);
+    assert_eq!(http.post(PATH, &json!({ "policy": "volatile-cache-lru" })).await.json(), before);
 }
 
 /// Every start here is refused before the node dials.

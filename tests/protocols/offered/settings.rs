@@ -23,7 +23,7 @@ pub fn items() -> Lines {
     let mut loader = Loader::new();
     // The default `auto` does not show that a key takes a duration.
     for key in loader.values.keys().cloned().collect::<Vec<_>>() {
-        if plain(&loader.values[&key]) == "auto" && loader.choices(&key).is_empty() {
+        if plain(&loader.values[&key]) == "auto" && key.ends_with("_timeout") {
             loader.values.insert(key, "10m".into());
         }
     }

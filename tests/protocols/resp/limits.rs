@@ -314,9 +314,10 @@ async fn a_command_past_its_own_limits_is_refused_by_name() {
     })
     .await;
     let mut client = nodes.client(0).await;
-    // More steps than one request takes are split.
     assert_eq!(client.ask("MSET a 1 b 2 c 3 d 4").await, ok());
-    assert_eq!(client.ask("DEL a b c d e f g").await, Reply::Integer(4));
+    let text = "ERR operations: are 7, at most 4 (limits.transaction_operations_max)";
+    assert_eq!(client.ask("DEL a b c d e f g").await, error(text));
+    assert_eq!(client.ask("DEL a b c d").await, Reply::Integer(4));
     assert_eq!(client.ask("MULTI").await, ok());
     for _ in 0..4 {
         assert_eq!(client.ask("SET {t}k v").await, Reply::Simple("QUEUED".to_owned()));

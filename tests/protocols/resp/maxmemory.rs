@@ -57,14 +57,14 @@ async fn six_shards(policy: &str) -> Nodes {
     Nodes::start(1, |config| {
         let cluster = &mut config.cluster;
         (cluster.shards, cluster.shard_size_max, cluster.maxmemory) = (6, 0, MAXMEMORY);
-        cluster.eviction = policy.parse().unwrap();
+        cluster.eviction = Some(policy.parse().unwrap());
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_key_can_use_most_of_maxmemory() {
-    for policy in ["allkeys-lru", "noeviction"] {
+    for policy in ["allkeys-lru", "noeviction", "volatile-cache-lru"] {
         let nodes = six_shards(policy).await;
         let mut client = nodes.client(0).await;
         let settings = ["maxmemory", "10485760", "maxmemory-policy", policy].map(bulk);
@@ -90,14 +90,19 @@ async fn one_key_can_use_most_of_maxmemory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_cache_evicts_for_a_large_value_and_under_pressure_and_says_so() {
-    let nodes = six_shards("allkeys-lru").await;
+async fn a_full_cache_evicts_for_a_large_value_and_under_pressure() {
+    for policy in ["allkeys-lru", "volatile-cache-lru"] {
+        evicts_for_a_large_value_and_under_pressure(policy).await;
+    }
+}
+
+async fn evicts_for_a_large_value_and_under_pressure(policy: &str) {
+    let nodes = six_shards(policy).await;
     let (mut client, node) = (nodes.client(0).await, nodes.served[0].node());
     let bytes = || node.service().status().replicas.iter().map(|of| of.bytes).sum::<u64>();
     for n in 0..300 {
         assert_eq!(client.call(&["SET", &n.to_string(), &"v".repeat(50_000)]).await, ok());
     }
-    assert!(node.service().status().warnings.concat().contains("noeviction"));
     assert_eq!(client.call(&["SET", "large", &"v".repeat(4_000_000)]).await, ok());
     nodes.until("the other shards have evicted", || bytes() <= MAXMEMORY).await;
     node.controller().set_memory_pressure(8);

@@ -52,7 +52,6 @@ async fn a_stranger_finds_the_master_and_reaches_nothing_else() {
         "CLIENT KILL TYPE normal",
         "CLIENT PAUSE 100000",
         "CLIENT TRACKING ON BCAST",
-        "CLIENT LIST USER default",
         "ACL LIST",
         "ACL SETUSER default nopass",
         "SHUTDOWN",
@@ -66,7 +65,7 @@ async fn a_stranger_finds_the_master_and_reaches_nothing_else() {
     ];
     assert_refused(&mut stranger, &orders, "ERR").await;
     assert!(stranger.call(&["PING", &"x".repeat(100_000)]).await.text().contains("too large"));
-    assert_eq!(stranger.ask("CLIENT LIST").await.text().lines().count(), 1);
+    assert_refused(&mut stranger, &["CLIENT LIST", "CLIENT LIST USER default"], "NOPERM").await;
     let info = stranger.ask("INFO all").await;
     assert!(info.text().contains("redis_mode:sentinel") && !info.text().contains("keyspace"));
     assert_eq!(stranger.ask("COMMAND INFO get").await.items(), [Reply::Nil]);
@@ -234,12 +233,13 @@ async fn roles_and_events_follow_the_master_until_the_quorum_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_required_authentication_a_stranger_sees_no_other_client() {
-    let nodes = Nodes::with_sentinels(1, |config| {
-        (config.auth.password, config.auth.required) = ("data".to_owned().into(), true);
-    })
-    .await;
+async fn a_stranger_sees_other_sentinel_clients_only_while_the_cluster_has_no_password() {
+    let nodes = Nodes::with_sentinels(1, |_| {}).await;
     let mut stranger = nodes.sentinel(0).await;
+    let mut user = data_client(&nodes, 0).await;
+    assert_eq!(stranger.ask("CLIENT LIST").await.text().lines().count(), 1);
+    assert_refused(&mut stranger, &["CLIENT LIST USER default"], "ERR").await;
+    assert_eq!(user.ask("ACL SETUSER default >data").await, ok());
     assert_eq!(stranger.ask(ASK).await.items()[0], bulk("127.0.0.1"));
     assert_eq!(stranger.ask("AUTH any").await, ok());
     assert_refused(&mut stranger, &["CLIENT LIST"], "NOPERM").await;

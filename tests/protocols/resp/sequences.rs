@@ -252,7 +252,7 @@ async fn a_full_shard_refuses_only_the_item_that_needs_room() {
     for shards in [1, 6] {
         let nodes = Nodes::start(1, |config| {
             (config.cluster.shards, config.cluster.entries_max) = (shards, 24);
-            config.cluster.eviction = "noeviction".parse().unwrap();
+            config.cluster.eviction = Some("noeviction".parse().unwrap());
         })
         .await;
         let mut client = nodes.client(0).await;

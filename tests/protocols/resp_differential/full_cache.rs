@@ -42,7 +42,7 @@ async fn start((nodes, shards): (u16, u16), policy: &str) -> Nodes {
     Nodes::start(nodes, |config| {
         let cluster = &mut config.cluster;
         (cluster.shards, cluster.shard_size_max, cluster.maxmemory) = (shards, 0, MAXMEMORY as u64);
-        cluster.eviction = policy.parse().unwrap();
+        cluster.eviction = Some(policy.parse().unwrap());
     })
     .await
 }

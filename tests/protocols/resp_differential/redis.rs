@@ -3,28 +3,11 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+pub use raftcache_test_support::oracle::Oracle;
+use raftcache_test_support::oracle::find_program;
 use raftcache_test_support::ports::free_ports;
 
 use crate::resp_differential::client::{Client, words};
-
-/// The server whose replies a test expects.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Oracle {
-    Redis7,
-    Redis8,
-    Valkey9,
-}
-
-impl Oracle {
-    /// The name on `PATH`, and the start of the version.
-    fn program(self) -> (&'static str, &'static str) {
-        match self {
-            Oracle::Redis7 => ("redis-server", "7.0"),
-            Oracle::Redis8 => ("redis-server-8", "8.8"),
-            Oracle::Valkey9 => ("valkey-server", "9.1"),
-        }
-    }
-}
 
 /// A redis-server on loopback without persistence, killed when it is dropped.
 pub struct Redis {
@@ -48,26 +31,17 @@ impl Redis {
 
     /// Starts `oracle`, or reports a skip if it is not installed.
     pub async fn start_as(oracle: Oracle) -> Option<Redis> {
-        let (program, wanted) = oracle.program();
         let flags = ["--save", "", "--appendonly", "no", "--hz", "100"];
-        Redis::launch(program, &format!("v={wanted}."), &flags).await
+        Redis::launch(oracle.program()?, &flags).await
     }
 
     /// Starts Kvrocks, which has `JSON.*` and `BF.*` without modules, or reports a skip.
     pub async fn start_kvrocks() -> Option<Redis> {
         let flags = ["--workers", "1", "--resp3-enabled", "yes", "--log-dir", "stdout"];
-        Redis::launch("kvrocks", "version 2.14.", &flags).await
+        Redis::launch(find_program(&["kvrocks"], "kvrocks version 2.14.")?, &flags).await
     }
 
-    /// `wanted` is a part of what `--version` prints.
-    async fn launch(program: &str, wanted: &str, flags: &[&str]) -> Option<Redis> {
-        let version = Command::new(program).arg("--version").output();
-        let version = version.map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
-        let version = version.unwrap_or_else(|error| error.to_string());
-        if !version.contains(wanted) {
-            raftcache_test_support::skip::missing(format!("{program} {wanted}, found: {version}"));
-            return None;
-        }
+    async fn launch(program: &str, flags: &[&str]) -> Option<Redis> {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1, 1)[0];
         let child = Command::new(program)

@@ -53,7 +53,7 @@ async fn info_with(client: &mut Client, line: &str) -> String {
 
 async fn configured(port: u16) -> Vec<Reply> {
     let script = "CONFIG SET save ;CONFIG SET appendonly NO Timeout 0;CONFIG SET stop-writes-on-bgsave-error no;\
-        CONFIG SET tcp-keepalive 300 lua-time-limit 5000 protected-mode no;CONFIG GET TimeOut;\
+        CONFIG SET tcp-keepalive 300 lua-time-limit 5000;CONFIG GET TimeOut;\
         CONFIG SET notify-keyspace-events xE maxmemory-policy NoEviction save  slowlog-max-len 7;\
         CONFIG SET notify-keyspace-events Ex;CONFIG SET slowlog-max-len 9 timeout x;CONFIG SET databases 17;\
         CONFIG SET appendonly x;CONFIG SET timeout 0 save;CONFIG SET timeout 0 TIMEOUT 0;\

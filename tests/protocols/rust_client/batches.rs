@@ -112,28 +112,43 @@ async fn a_part_that_fails_says_nothing_of_the_others() {
     let nodes = two_shards().await;
     let options = Options { attempts_max: 2, ..nodes.options() };
     let client = Client::connect(options).await.unwrap();
+    let outcomes = async || -> Vec<Result<(), Outcome>> {
+        let done = client.multi_set([(key(0, 0), "v"), (key(1, 0), "v")]).await;
+        done.into_iter().map(|done| done.map(drop).map_err(|error| error.outcome)).collect()
+    };
+    let too_large = Act::Refuse(Reason::TooLarge { bytes: 2, bytes_max: 1 }.into());
+    nodes.script(2, vec![too_large.clone()]);
+    assert_eq!(outcomes().await, [Ok(()), Err(Outcome::Rejected)]);
+    nodes.script(2, vec![Act::DoAndLose, too_large]);
+    assert_eq!(outcomes().await, [Ok(()), Err(Outcome::Unknown)]);
+}
+
+#[tokio::test]
+async fn a_batch_that_writes_goes_whole_to_one_node() {
+    let nodes = two_shards().await;
+    let options = Options { attempts_max: 2, ..nodes.options() };
+    let client = Client::connect(options).await.unwrap();
     let mut batch = Batch::new();
     batch.increment(key(0, 0), 1).increment(key(1, 0), 1).get(key(1, 1)).get(key(0, 1));
     let outcomes = async || -> Vec<Result<(), Outcome>> {
         let done = client.batch(&batch).await;
         done.into_iter().map(|done| done.map(drop).map_err(|error| error.outcome)).collect()
     };
+    assert!(outcomes().await.iter().all(Result::is_ok));
+    assert_eq!(nodes.served(), [1, 0, 0]);
     let too_large = Act::Refuse(Reason::TooLarge { bytes: 2, bytes_max: 1 }.into());
-    nodes.script(2, vec![too_large.clone()]);
     let (rejected, unknown) = (Err(Outcome::Rejected), Err(Outcome::Unknown));
-    assert_eq!(outcomes().await, [Ok(()), rejected, rejected, Ok(())]);
-    nodes.script(2, vec![Act::DoAndLose, too_large]);
-    assert_eq!(outcomes().await, [Ok(()), unknown, rejected, Ok(())], "a read changes nothing");
+    nodes.script(1, vec![Act::DoAndLose, too_large]);
+    assert_eq!(outcomes().await, [unknown, unknown, rejected, rejected], "a read changes nothing");
 
-    // Both answers get lost, and both parts are tried again: each is applied once.
+    // The answer gets lost, and the batch is tried again: it is applied once.
     nodes.script(1, vec![Act::DoAndLose]);
-    nodes.script(2, vec![Act::DoAndLose]);
     let done = client.batch(&batch).await;
     let value = |at: usize| match &done[at] {
         Ok(Done::Increment(counted)) => counted.value,
         other => panic!("{other:?}"),
     };
-    assert_eq!((value(0), value(1)), (3, 2));
+    assert_eq!((value(0), value(1)), (3, 3));
 }
 
 /// The client holds a table in which all keys are of one shard, and the nodes know better.

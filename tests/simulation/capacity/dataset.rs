@@ -12,8 +12,8 @@ use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Condition, Expiry, Get, Outcome, Query, Set, ShardId, Slot, TransactionStep, Value,
-    ValueKind,
+    Command, Condition, Expiry, Get, Keep, Outcome, Query, Set, ShardId, Slot, TransactionStep,
+    Value, ValueKind,
 };
 use raftcache_service::{Multi, Operation, Response};
 use tokio_util::sync::CancellationToken;
@@ -73,6 +73,8 @@ pub struct Dataset {
     writes: Mutex<Vec<Writes>>,
     /// Every other key gets a deadline, far beyond the end of the run.
     pub has_deadlines: bool,
+    /// The writes have the mark that a script or a transaction would give them.
+    pub is_kept: bool,
 }
 
 /// A tag in the last quarter of a shard's slots, which a split gives away.
@@ -128,6 +130,7 @@ impl Dataset {
             value_bytes: value_bytes as usize,
             writes,
             has_deadlines: false,
+            is_kept: false,
         }
     }
 
@@ -164,7 +167,8 @@ impl Dataset {
             let expires = self.has_deadlines && key.is_multiple_of(2);
             let expiry = if expires { Expiry::AfterMs(1 << 32) } else { Expiry::Never };
             let (key, condition) = (self.keys[*key].clone(), condition.clone());
-            Command::Set(Set { key, value, expiry, condition })
+            let keep = if self.is_kept { Keep::Always } else { Keep::ByWrite };
+            Command::Set(Set { key, value, expiry, condition, keep })
         };
         let operation = match keys {
             [one] => Operation::from(set(one)),

@@ -1,5 +1,5 @@
 //! Full clusters whose policy and limits change under faults and moves. Replicas stay equal (INV-3), and `noeviction`
-//! keeps every acknowledged key.
+//! keeps every acknowledged key. So does the default policy with the kept keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +155,33 @@ async fn no_eviction(seed: u64) -> Result<Vec<String>, String> {
     Box::pin(change_under_faults((&cluster, &book, &dataset), &[policy], &stop, work)).await?;
     dataset.verify("moves and lower limits under noeviction").await?;
     Ok(book.close(&cluster.plan).0)
+}
+
+/// A full cache gets kept keys, of which one hash tag has more than twice the average quota.
+async fn kept_keys(seed: u64) -> Result<Vec<String>, String> {
+    let (cluster, book) = (started(plan(seed)).await?, Book::new());
+    let (pages, stop) = (Dataset::new(&cluster, &book, 160), CancellationToken::new());
+    pages.offer(Duration::ZERO, &stop).await;
+    let names =
+        (0..330).map(|n| if n % 11 == 0 { format!("job-{n}") } else { format!("{{jobs}}{n}") });
+    let keys = (vec!["{jobs}".to_owned()], names.map(Into::into).collect());
+    let mut jobs = Dataset::of_keys(&cluster, &book, keys, 7 * 1024);
+    (jobs.is_kept, jobs.has_deadlines) = (true, true);
+    jobs.offer(Duration::ZERO, &stop).await;
+    let leaders = cluster.replicas().into_iter().filter(|of| of.role == "leader");
+    let kept_bytes: u64 = leaders.map(|of| of.kept_bytes).sum();
+    if kept_bytes < jobs.len() as u64 * 7 * 1024 {
+        return Err(format!("kept keys were refused beside cache entries; {}", usage(&cluster)));
+    }
+    let (work, among) = (Box::pin(pages.churn(&stop)), [EvictionPolicy::VolatileCacheLru]);
+    Box::pin(change_under_faults((&cluster, &book, &jobs), &among, &stop, work)).await?;
+    jobs.verify("moves and lower limits beside cache entries").await?;
+    Ok(book.close(&cluster.plan).0)
+}
+
+#[test]
+fn kept_keys_take_the_room_of_cache_entries_and_stay() {
+    try_seeds(kept_keys);
 }
 
 #[test]

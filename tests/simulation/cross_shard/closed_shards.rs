@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
-use raftcache_core::cluster::machine::{Order, RecoveryStep};
 use raftcache_core::cluster::table::OnMajorityLoss;
 use raftcache_core::types::{Command, Consistency, Get, Increment, Query, Reason, ShardId};
 use raftcache_service::{Operation, RecoverShard};
@@ -60,40 +59,52 @@ async fn lose_and_recover(cluster: &Cluster) {
     let nodes = Vec::from_iter(table.shards[&ShardId(0)].nodes().iter().map(|node| node.0));
     let outsider = (1..=cluster.plan.nodes).find(|node| !nodes.contains(node)).unwrap();
     cluster.isolate(outsider);
-    Box::pin(cluster.restart(&nodes[1..])).await;
-    until("the shard waits", || cluster.table().unwrap().shards[&ShardId(0)].waits).await;
-    let service = cluster.life(nodes[0]).unwrap().service.clone();
-    let begin =
-        Order::Recovery(ShardId(0), table.shards[&ShardId(0)].generation, RecoveryStep::Begin);
-    service.order(begin, now() + RECOVERY).await.unwrap();
+    for node in &nodes[1..] {
+        cluster.crash(*node);
+        cluster.lose_logs(*node);
+    }
+    for node in &nodes[1..] {
+        Box::pin(cluster.start(*node)).await;
+    }
+    until("the shard restarts", || cluster.generations()[&ShardId(0)].0 > 1).await;
     // Time for an election.
     sleep(Duration::from_secs(5)).await;
     cluster.network.heal();
     join_all((0..3 * COUNTERS).map(|turn| is_refused(cluster, outsider, turn))).await;
-    let recover = RecoverShard { shard: ShardId(0), replica: None, next: 0, allow_eviction: false };
-    let done = service.recover_shard(recover, now() + RECOVERY).await.unwrap();
-    assert!(done.written > 0 && (done.present, done.next) == (0, None), "{done:?}");
+    for (shard, closed) in &cluster.table().unwrap().closed {
+        let survivor = closed.replicas.iter().find(|it| !nodes[1..].contains(&it.node.0)).unwrap();
+        let service = cluster.life(survivor.node.0).unwrap().service.clone();
+        let recover = RecoverShard { shard: *shard, replica: None, next: 0, allow_eviction: false };
+        let done = service.recover_shard(recover, now() + RECOVERY).await.unwrap();
+        assert!(done.written > 0 && (done.present, done.next) == (0, None), "{done:?}");
+    }
     assert!(cluster.table().unwrap().closed.is_empty());
+}
+
+/// With logs on disk the cluster has its default, and else it names `wait`.
+fn run(seed: u64, durable: bool) {
+    let on_majority_loss = (!durable).then_some(OnMajorityLoss::Wait);
+    let plan = Plan { nodes: 5, durable, on_majority_loss, ..Plan::steady(seed, 2) };
+    simulate(plan, async |cluster| {
+        for counter in 0..COUNTERS {
+            put(&cluster, 1, &format!("counter{counter}"), &START.to_string()).await.unwrap();
+        }
+        // The survivor need not be of the majority that acknowledged.
+        sleep(Duration::from_secs(1)).await;
+        let refusals = Cell::new(0);
+        let clients = (0..30).map(|n| use_counters(&cluster, 1 + n % 5, n * 7, &refusals));
+        tokio::select! {
+            biased;
+            () = Box::pin(lose_and_recover(&cluster)) => {}
+            _ = join_all(clients) => unreachable!("the clients never end"),
+        }
+        assert!(refusals.get() > 0, "seed {seed}");
+    });
 }
 
 #[test]
 fn no_client_reaches_a_shard_before_its_keys_are_back() {
     for seed in 1..=4 {
-        let plan = Plan { nodes: 5, durable: false, ..Plan::steady(seed, 2) };
-        simulate(Plan { on_majority_loss: OnMajorityLoss::Wait, ..plan }, async |cluster| {
-            for counter in 0..COUNTERS {
-                put(&cluster, 1, &format!("counter{counter}"), &START.to_string()).await.unwrap();
-            }
-            // The survivor need not be of the majority that acknowledged.
-            sleep(Duration::from_secs(1)).await;
-            let refusals = Cell::new(0);
-            let clients = (0..30).map(|n| use_counters(&cluster, 1 + n % 5, n * 7, &refusals));
-            tokio::select! {
-                biased;
-                () = Box::pin(lose_and_recover(&cluster)) => {}
-                _ = join_all(clients) => unreachable!("the clients never end"),
-            }
-            assert!(refusals.get() > 0, "seed {seed}");
-        });
+        run(seed, seed > 1);
     }
 }

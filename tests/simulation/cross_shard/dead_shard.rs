@@ -16,6 +16,7 @@ use crate::cluster::Cluster;
 use crate::disks::{ask, ask_extensible, until};
 use crate::plan::Plan;
 use crate::run::{formed, simulate};
+use crate::sequences::redis_client::{RedisClient, is_error};
 
 const ONE_WAY: Duration = Duration::from_millis(2);
 const MEASURED: Duration = Duration::from_secs(4);
@@ -25,7 +26,7 @@ const EXTENSION_S: u16 = 55;
 const INCREMENT: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', ARGV[1])}";
 
 /// The pairs of nodes that hold the majority of exactly one shard, each with that shard.
-fn outages(cluster: &Cluster) -> Vec<([u64; 2], ShardId)> {
+pub fn outages(cluster: &Cluster) -> Vec<([u64; 2], ShardId)> {
     let (table, mut outages) = (cluster.table().unwrap(), Vec::new());
     for pair in (1..5).flat_map(|first| (first + 1..=5).map(move |second| [first, second])) {
         let dead = table.shards.iter().filter(|(_, placed)| {
@@ -108,6 +109,13 @@ async fn runs_prefix(cluster: &Cluster, node: u64, free: &str, waiting: &str) {
     );
 }
 
+/// A pipeline runs the commands of the other shards, although one of its slots is locked.
+async fn fails_one_command(cluster: &Cluster, node: u64, free: &str, waiting: &str) {
+    let lines = [free, waiting, free].map(|key| format!("SET {key} 1"));
+    let replies = RedisClient::to(cluster, node).ask(&lines).await.unwrap().concat();
+    assert!(replies[0] == "OK" && is_error(&replies[1]) && replies[2] == "OK", "{replies:?}");
+}
+
 async fn compare_rates(cluster: &Cluster, is_lowest: bool) {
     let (table, outages) = (cluster.table().unwrap(), outages(cluster));
     let outage = outages.iter().find(|(_, dead)| (*dead == ShardId(0)) == is_lowest);
@@ -147,6 +155,7 @@ async fn compare_rates(cluster: &Cluster, is_lowest: bool) {
     assert!(before.iter().zip(&after).all(|(before, after)| 10 * after >= 8 * before));
     for waiting in [key(prepared[0], 0), key(dead, 0)] {
         runs_prefix(cluster, nodes[0], &key(prepared[1], 6), &waiting).await;
+        fails_one_command(cluster, nodes[0], &key(prepared[1], 7), &waiting).await;
     }
 
     for node in victims {

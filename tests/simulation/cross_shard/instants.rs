@@ -22,7 +22,7 @@ use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::Request;
 use tokio::time::{sleep, sleep_until};
 
-use super::requests::{command, pipeline, transaction, values};
+use super::requests::{pipeline, transaction, values};
 use super::unlocked;
 use crate::cluster::Cluster;
 use crate::disks::{ask, put, until};
@@ -36,14 +36,14 @@ fn soon() -> Instant {
     now() + Duration::from_secs(20)
 }
 
-fn leader(cluster: &Cluster, shard: u16) -> (u64, ShardGroup) {
+pub fn leader(cluster: &Cluster, shard: u16) -> (u64, ShardGroup) {
     let group = GroupId::of_shard(ShardId(shard));
     let node = cluster.leader_of(group).unwrap();
     (node, cluster.life(node).unwrap().service.registry().get(group).unwrap())
 }
 
 /// A key of each of three shards, once each node leads one.
-async fn spread_keys(cluster: &Cluster) -> [String; 3] {
+pub async fn spread_keys(cluster: &Cluster) -> [String; 3] {
     let shards = [0, 1, 2].map(ShardId);
     let leaders = || shards.into_iter().filter_map(|of| cluster.leader_of(GroupId::of_shard(of)));
     until("the leaders are spread", || BTreeSet::from_iter(leaders()).len() == 3).await;
@@ -59,9 +59,12 @@ async fn read_keys(
     keys: &[String],
     is_transaction: bool,
 ) -> Vec<i64> {
-    let line = format!("mget {}", keys.join(" "));
+    read_lines(cluster, node, &format!("mget {}", keys.join(" ")), is_transaction).await
+}
+
+async fn read_lines(cluster: &Cluster, node: u64, lines: &str, is_transaction: bool) -> Vec<i64> {
     let request = Request {
-        operation: if is_transaction { transaction(&line) } else { pipeline(&line) },
+        operation: if is_transaction { transaction(lines) } else { pipeline(lines) },
         request_id: None,
         arrived: now(),
         deadline: soon(),
@@ -134,28 +137,45 @@ fn without_baselines_a_transaction_of_reads_shows_two_instants() {
     assert!(!reads_show_instants(true));
 }
 
-/// The read of a distant node often reaches one shard before the deadline, and the other after it.
-#[test]
-fn keys_with_one_deadline_expire_together() {
+/// Whether two keys look alike that `write` gives one deadline, 500 ms ahead. The `read` of a distant node often reaches one
+/// shard before the deadline, and the other after it. `K` stands for a key.
+fn expire_together(write: &str, read: &str) -> bool {
     simulate(Plan::steady(1, 3), async |cluster| {
         let keys = spread_keys(&cluster).await;
         let reader = leader(&cluster, 2).0;
         let delays = Duration::from_millis(10)..Duration::from_millis(70);
         cluster.network.set_slow(NodeId(reader), delays);
+        let reads = [0, 1].map(|shard| read.replace('K', &keys[shard])).join("; ");
         for is_transaction in [false, true].repeat(8) {
             let read_at = now() + Duration::from_millis(460);
-            let sets = [0_u16, 1].map(|shard| {
-                let line = format!("set {} 1 px 500", keys[usize::from(shard)]);
-                ask(&cluster, leader(&cluster, shard).0, command(&line))
+            let writes = [0_u16, 1].map(|shard| {
+                let lines = write.replace('K', &keys[usize::from(shard)]);
+                ask(&cluster, leader(&cluster, shard).0, transaction(&lines))
             });
-            for written in join_all(sets).await {
+            for written in join_all(writes).await {
                 written.unwrap();
             }
             sleep_until(read_at).await;
-            let read = read_keys(&cluster, reader, &keys[..2], is_transaction).await;
-            assert_eq!(read[0], read[1], "in a transaction: {is_transaction}");
+            let read = read_lines(&cluster, reader, &reads, is_transaction).await;
+            if read[0] != read[1] {
+                return false;
+            }
         }
-    });
+        true
+    })
+}
+
+#[test]
+fn keys_with_one_deadline_expire_together() {
+    assert!(expire_together("set K 1 px 500", "get K"));
+}
+
+#[test]
+fn without_probes_hash_fields_with_one_deadline_expire_apart() {
+    let write = "hset K due 1 lasting 1; hpexpire K 500 fields 1 due";
+    assert!(expire_together(write, "hlen K"));
+    let _disabled = disable(Safeguard::DueFieldsProbed);
+    assert!(!expire_together(write, "hlen K"));
 }
 
 async fn backed_up(cluster: &Cluster, backup: u64, shard: u16, key: &str) -> i64 {

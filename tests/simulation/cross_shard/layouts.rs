@@ -168,6 +168,16 @@ fn a_queue_gathers_the_slots_and_hash_tags_do_not() {
     });
 }
 
+#[test]
+fn pipelines_of_plain_writes_gather_the_slots() {
+    simulate(quiet(), async |cluster| {
+        warm_up(&cluster).await;
+        let sets = |turn: u32| Vec::from_iter((0..8).map(|at| format!("SET page:{turn}:{at} 1")));
+        pipeline_for_long(&mut RedisClient::to(&cluster, 2), sets).await;
+        assert!(cluster.table().unwrap().gathered_in().is_some());
+    });
+}
+
 /// Sends a pipeline about 30 times a second, for three times as long as slots need to gather. Returns the first words of
 /// the replies.
 async fn pipeline_for_long(
@@ -191,7 +201,7 @@ fn single_keys_and_cluster_clients_leave_the_slots_spread() {
         let is_spread = || cluster.table().unwrap().slots == ring;
         let mut plain = RedisClient::to(&cluster, 2);
         let single_keys =
-            |at| vec![format!("SET a{at} 1"), format!("INCR b{at}"), format!("GET a{at}")];
+            |at| vec![format!("SET a{at} 1"), format!("INCR {{a{at}}}b"), format!("GET a{at}")];
         assert_eq!(Vec::from_iter(pipeline_for_long(&mut plain, single_keys).await), ["1", "OK"]);
         assert!(is_spread());
 

@@ -4,8 +4,8 @@
 mod bulk_steps;
 mod closed_shards;
 mod cuts;
-mod dead_shard;
-mod instants;
+pub mod dead_shard;
+pub mod instants;
 mod layouts;
 mod requests;
 mod rules;

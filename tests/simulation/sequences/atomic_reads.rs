@@ -5,6 +5,7 @@ use std::cell::Cell;
 use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::{NodeId, ShardId};
+use raftcache_front::resp::resp_options::CrossShardMode;
 use tokio::time::sleep;
 
 use super::redis_client::{RedisClient, RedisPort, multi};
@@ -25,6 +26,13 @@ struct Reader {
     loses_link: bool,
     /// A transaction of `GET`s takes the place of the `MGET`.
     is_transaction: bool,
+}
+
+/// Without the order of pipelines, which would hide the mutant. Cluster clients take the same ways.
+fn unordered_port() -> RedisPort {
+    let mut port = RedisPort::default();
+    port.limits.resp.cross_shard = CrossShardMode::Atomic;
+    port
 }
 
 impl Reader {
@@ -83,7 +91,9 @@ fn without_starting_over_an_mget_whose_first_round_fails_sees_half_of_an_mset() 
 fn without_baselines_a_long_mget_with_one_hash_tag_sees_half_of_an_mset() {
     let keys = Vec::from_iter((0..2 * ORDINARY_ENTRY_STEPS_MAX).map(|at| format!("{{tag}}{at}")));
     needs(Safeguard::CommandReadsAtOnce, "half", &fixed_delay(1), async |cluster| {
-        Reader { keys: keys.clone(), ..Reader::default() }.run(cluster).await
+        Reader { port: unordered_port(), keys: keys.clone(), ..Reader::default() }
+            .run(cluster)
+            .await
     });
 }
 
@@ -98,6 +108,7 @@ fn without_a_whole_retry_an_mget_above_the_reply_budget_sees_half_of_an_mset() {
                 keys: vec![format!("{{{tag}}}a"), format!("{{{tag}}}b")],
                 padding_bytes: 100_000,
                 is_at_leader: true,
+                port: unordered_port(),
                 ..Reader::default()
             };
             reader.port.limits.resp.output_size_max = 250_000;

@@ -3,13 +3,14 @@
 //! - An acknowledged item is applied once, a refused one never, and any other at most once. A `MULTI` is whole.
 //! - An acknowledged item takes effect before all later items, also for other connections. An unknown one may apply late.
 //! - No item gets the error of another.
-//! - Each job is delivered or still queued, once.
+//! - Each job is delivered or still queued, once. Only a script loses one with its node, and only a pop at the moment of
+//!   its node's failure doubles one.
 
 use std::collections::BTreeSet;
 
 use raftcache_core::redis::call::call_errors::stop_in_message;
 
-use super::items::{DIGITS, Item, JOBS, LISTS, STRING, Transcript};
+use super::items::{DIGITS, Item, JOBS, JOURNALS, LISTS, Transcript};
 use super::redis_client::{RedisClient, is_error};
 
 /// What the faults of a run excuse.
@@ -18,8 +19,10 @@ pub enum Excused {
     Nothing,
     /// Items may be refused or unknown.
     Errors,
-    /// Each unknown pop may also lose its job.
-    ErrorsAndJobs,
+    /// Each unknown script that has popped may also lose its job. So many jobs were delivered just as their node failed.
+    ErrorsAndJobs {
+        in_doubt: usize,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,9 +73,11 @@ pub async fn violations(
     for key in &transcript.journals[..LISTS] {
         journals.push(numbers(&client.must(&[format!("LRANGE {key} 0 -1")]).await));
     }
-    let text = client.must(&[format!("GET {}", transcript.journals[STRING])]).await.concat();
-    let starts = (0..text.len()).step_by(DIGITS);
-    journals.push(starts.map(|at| text[at..at + DIGITS].parse::<usize>().unwrap()).collect());
+    for key in &transcript.journals[LISTS..] {
+        let text = client.must(&[format!("GET {key}")]).await.concat();
+        let starts = (0..text.len()).step_by(DIGITS);
+        journals.push(starts.map(|at| text[at..at + DIGITS].parse::<usize>().unwrap()).collect());
+    }
     let queued = numbers(&client.must(&[format!("LRANGE {} 0 -1", transcript.queue)]).await);
     let verdicts = transcript.items.iter().map(|(item, reply)| verdict(*item, reply.as_deref()));
     let checker = Checker { transcript, verdicts: verdicts.collect(), journals, excused };
@@ -138,7 +143,7 @@ impl Checker<'_> {
     fn view(&self, journals: &[usize], lengths: &[String]) -> Result<(usize, usize), String> {
         let (mut latest, mut missed) = (0, usize::MAX);
         for (&journal, length) in journals.iter().zip(numbers(lengths)) {
-            let length = if journal == STRING { length / DIGITS } else { length };
+            let length = if journal >= LISTS { length / DIGITS } else { length };
             let Some((seen, unseen)) = self.journals[journal].split_at_checked(length) else {
                 return Err(format!("lost writes: journal {journal} once had {length}"));
             };
@@ -165,7 +170,7 @@ impl Checker<'_> {
     }
 
     fn snapshot(&self, lengths: &[String]) -> Result<(), String> {
-        let (latest, missed) = self.view(&Vec::from_iter(0..=STRING), lengths)?;
+        let (latest, missed) = self.view(&Vec::from_iter(0..JOURNALS), lengths)?;
         if missed < latest {
             return Err(format!(
                 "order: {} showed before {}",
@@ -178,7 +183,11 @@ impl Checker<'_> {
 
     fn jobs(&self, queued: &[usize]) -> Result<(), String> {
         let mut jobs: Vec<usize> = Vec::new();
-        let mut unknown = 0;
+        let (mut unknown, mut in_scripts) = (0, 0);
+        let (excuses_scripts, in_doubt) = match self.excused {
+            Excused::ErrorsAndJobs { in_doubt } => (true, in_doubt),
+            Excused::Nothing | Excused::Errors => (false, 0),
+        };
         for (number, (item, reply)) in self.transcript.items.iter().enumerate() {
             match (self.verdicts[number], reply) {
                 (Verdict::Acknowledged, Some(values)) if item.pops() => {
@@ -187,20 +196,22 @@ impl Checker<'_> {
                 (Verdict::Unknown, _) if item.pops() => {
                     // A script that has popped is in its journal.
                     let has_number = |at: usize| self.journals[at].contains(&number);
-                    unknown += usize::from(item.written().into_iter().all(has_number));
+                    let may_have_popped = item.written().into_iter().all(has_number);
+                    unknown += usize::from(may_have_popped);
+                    in_scripts += usize::from(may_have_popped && !matches!(item, Item::Pop));
                 }
                 _ => continue,
             }
             // An unknown pop may put its job back later.
-            if unknown == 0 && !jobs.is_sorted() {
+            if unknown + in_doubt == 0 && !jobs.is_sorted() {
                 return Err(format!("order: {} popped an earlier job", self.name(number)));
             }
         }
         jobs.extend_from_slice(queued);
         let distinct = BTreeSet::from_iter(&jobs).len();
         let (lost, doubled) = (JOBS - distinct, jobs.len() - distinct);
-        let lost_max = if self.excused == Excused::ErrorsAndJobs { unknown } else { 0 };
-        if lost > lost_max || doubled > 0 {
+        let lost_max = if excuses_scripts { in_scripts } else { 0 };
+        if lost > lost_max || doubled > in_doubt {
             return Err(format!("jobs: {lost} lost, {lost_max} excused, {doubled} doubled"));
         }
         Ok(())

@@ -3,8 +3,10 @@
 //! Some clients leave before their replies. Six consecutive seeds combine one and three shards with shards that have room,
 //! evict, and refuse writes.
 
+use std::ops::Range;
+
 use futures_util::future::join_all;
-use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::random::Random;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
@@ -13,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::checker::{Excused, Verdict, verdict, violations};
-use super::items::{Item, JOBS, LISTS, STRING, Transcript};
+use super::items::{Item, JOBS, JOURNALS, LISTS, Transcript};
 use super::ms;
 use super::redis_client::{RedisClient, Values, is_error, multi};
 use crate::book::Book;
@@ -31,12 +33,15 @@ fn pipeline(random: &mut Random) -> Vec<Item> {
     let mut below = |end: usize| random.bits() as usize % end;
     // Few journals give few runs, which go to their shards. More go to the coordinator.
     let (count, lists) = (2 + below(ITEMS_MAX - 1), 1 + below(LISTS));
+    let has_only_strings = below(4) == 0;
     let item = |_| {
-        let one = below(lists);
-        let other = (one + 1 + below(LISTS)) % (LISTS + 1);
+        let (one, string) = (below(lists), LISTS + below(JOURNALS - LISTS));
+        let other = (one + 1 + below(JOURNALS - 1)) % JOURNALS;
         match below(16) {
+            0..4 if has_only_strings => Item::Read(string),
+            _ if has_only_strings => Item::Write(string),
             0 => Item::Write(one),
-            1 => Item::Write(STRING),
+            1 => Item::Write(string),
             2 => Item::Read(one),
             3 => Item::Read(other),
             4 => Item::TwoKeys(one, other),
@@ -58,11 +63,17 @@ async fn snapshot(cluster: &Cluster, node: u64, reads: &[String]) -> Option<Valu
     lengths.iter().all(|value| !is_error(value)).then_some(lengths)
 }
 
-async fn work(cluster: &Cluster, node: u64, transcript: &mut Transcript, stop: &CancellationToken) {
+/// Returns for each plain pop the time from its pipeline's start until its notice has surely arrived.
+async fn work(
+    cluster: &Cluster,
+    node: u64,
+    transcript: &mut Transcript,
+    stop: &CancellationToken,
+) -> Vec<Range<Instant>> {
     let mut random = Random::new(cluster.plan.seed ^ (node << 32));
-    let reads = multi((0..=STRING).map(|journal| transcript.read(journal)));
+    let reads = multi((0..JOURNALS).map(|journal| transcript.read(journal)));
     let mut connection: Option<RedisClient> = None;
-    let mut pops = 0;
+    let (mut pops, mut spans) = (0, Vec::new());
     while !stop.is_cancelled() && pops + ITEMS_MAX <= JOBS {
         sleep(ms(random.bits() % 400)).await;
         let Some(mut client) = connection.take().or_else(|| RedisClient::connect(cluster, node))
@@ -77,7 +88,10 @@ async fn work(cluster: &Cluster, node: u64, transcript: &mut Transcript, stop: &
             _ => ms(60_000),
         };
         let run = async {
+            let began = now();
             let answered = timeout(patience, transcript.run(&mut client, &items)).await;
+            let plain = items.iter().filter(|item| matches!(item, Item::Pop));
+            spans.extend(plain.map(|_| began..now() + cluster.plan.delay.end));
             matches!(answered, Ok(Some(()))).then_some(client)
         };
         let observe = async {
@@ -91,6 +105,7 @@ async fn work(cluster: &Cluster, node: u64, transcript: &mut Transcript, stop: &
         connection = kept;
         transcript.snapshots.extend(lengths);
     }
+    spans
 }
 
 /// Fills the shards with ever smaller values, which expire during the run.
@@ -114,8 +129,9 @@ async fn add_shard(cluster: &Cluster) {
     cluster.life(1).unwrap().service.order(add, now() + ms(30_000)).await.unwrap();
 }
 
-/// Brings each fault once before slots begin to move, and once after.
-async fn bring_faults(cluster: &Cluster, stop: &CancellationToken) {
+/// Brings each fault once before slots begin to move, and once after. Returns when each node was cut off or killed.
+async fn bring_faults(cluster: &Cluster, stop: &CancellationToken) -> Vec<(u64, Instant)> {
+    let mut failures = Vec::new();
     let mut random = Random::new(cluster.plan.seed ^ 0x5e9);
     for round in 0..6 {
         if round == 3 {
@@ -126,6 +142,7 @@ async fn bring_faults(cluster: &Cluster, stop: &CancellationToken) {
         let victim = cluster.leader_of(GroupId::of_shard(shard)).unwrap_or(1);
         if round % 3 == 2 {
             cluster.isolate(victim);
+            failures.push((victim, now()));
         } else {
             cluster.network.set_filter(Box::new(move |from, _, kind| {
                 from.0 != victim || !matches!(kind, FrameKind::Forward | FrameKind::CrossShard)
@@ -135,6 +152,7 @@ async fn bring_faults(cluster: &Cluster, stop: &CancellationToken) {
         sleep(ms([400, 400, 2_000, 6_000][random.bits() as usize % 4])).await;
         if round % 3 == 1 {
             cluster.crash(victim);
+            failures.push((victim, now()));
             sleep(ms(random.bits() % 2_000)).await;
             Box::pin(cluster.start(victim)).await;
         }
@@ -146,6 +164,7 @@ async fn bring_faults(cluster: &Cluster, stop: &CancellationToken) {
     }
     sleep(ms(3_000)).await;
     stop.cancel();
+    failures
 }
 
 async fn under_faults(seed: u64) -> Vec<String> {
@@ -163,14 +182,19 @@ async fn under_faults(seed: u64) -> Vec<String> {
     let clients = transcripts.iter_mut().zip(cluster.ids());
     let clients =
         join_all(clients.map(|(transcript, node)| work(&cluster, node, transcript, &stop)));
-    tokio::join!(clients, Box::pin(bring_faults(&cluster, &stop)));
+    let (spans, failures) = tokio::join!(clients, Box::pin(bring_faults(&cluster, &stop)));
     let mut found = Vec::from_iter(formed(&cluster).await.err());
     found.extend(settled(&cluster).await.err());
     // Virtual time, in which the requests of departed clients end.
     sleep(ms(10_000)).await;
     let mut reader = RedisClient::to(&cluster, 1);
-    for transcript in &transcripts {
-        found.extend(violations(transcript, &mut reader, Excused::ErrorsAndJobs).await);
+    for ((transcript, spans), node) in transcripts.iter().zip(spans).zip(cluster.ids()) {
+        let met_failure = |span: &Range<Instant>| {
+            failures.iter().any(|(of, at)| *of == node && span.contains(at))
+        };
+        let in_doubt = spans.into_iter().filter(met_failure).count();
+        found
+            .extend(violations(transcript, &mut reader, Excused::ErrorsAndJobs { in_doubt }).await);
     }
     let items = transcripts.iter().flat_map(|transcript| &transcript.items);
     let verdicts = Vec::from_iter(items.map(|(item, reply)| verdict(*item, reply.as_deref())));

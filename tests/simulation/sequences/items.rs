@@ -1,7 +1,7 @@
 //! The items of a client's pipelines, and the record of their replies.
 //!
 //! A client has its own keys: a queue of jobs, and journals. An item appends its number to journals, and returns lengths
-//! of journals. Only one journal is a string, because adjacent string commands of different shards have no order.
+//! of journals.
 
 use raftcache_core::types::ShardId;
 use raftcache_core::types::slot::slot_of;
@@ -11,9 +11,9 @@ use crate::cluster::Cluster;
 
 /// The first journals are lists.
 pub const LISTS: usize = 3;
-/// The journal that is a string.
-pub const STRING: usize = LISTS;
-/// Of a number in that string.
+/// The others are strings.
+pub const JOURNALS: usize = LISTS + 2;
+/// Of a number in a string.
 pub const DIGITS: usize = 5;
 pub const JOBS: usize = 500;
 
@@ -90,7 +90,7 @@ impl Transcript {
             let mut names = (0..1_000).map(|at| format!("journal:{client}:{journal}:{at}"));
             names.find(|name| table.owner(slot_of(name.as_bytes())) == Some(shard)).unwrap()
         };
-        let journals = (0..=STRING).map(key).collect();
+        let journals = (0..JOURNALS).map(key).collect();
         let queue = format!("queue:{client}");
         let jobs = Vec::from_iter((0..JOBS).map(|job| job.to_string())).join(" ");
         RedisClient::to(cluster, 1).must(&[format!("RPUSH {queue} {jobs}")]).await;
@@ -99,13 +99,13 @@ impl Transcript {
 
     /// The command that reads a journal's length.
     pub fn read(&self, journal: usize) -> String {
-        format!("{} {}", if journal == STRING { "STRLEN" } else { "LLEN" }, self.journals[journal])
+        format!("{} {}", if journal >= LISTS { "STRLEN" } else { "LLEN" }, self.journals[journal])
     }
 
     fn lines(&self, number: usize) -> Vec<String> {
         let Transcript { journals, queue, .. } = self;
         let write = |journal: usize| {
-            let name = if journal == STRING { "APPEND" } else { "RPUSH" };
+            let name = if journal >= LISTS { "APPEND" } else { "RPUSH" };
             format!("{name} {} {number:0DIGITS$}", journals[journal])
         };
         let script = |keys: &[&String], rest: &str| {

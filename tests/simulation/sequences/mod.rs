@@ -2,13 +2,15 @@
 //!
 //! [`rounds`] counts what each shape of request costs. [`faults`] sends seeded pipelines of [`items`] under faults, and
 //! [`rules`] arranges one history for each safeguard. [`checker`] judges the histories of both. [`waiting`] checks INV-10,
-//! and [`giving_up`] that abandoned writes do not run late.
+//! and [`giving_up`] that abandoned writes do not run late. [`over_shards`] has plain pipelines and listings.
 
 mod atomic_reads;
 mod checker;
 mod faults;
 mod giving_up;
 mod items;
+mod over_shards;
+mod pop_notices;
 mod read_transactions;
 pub mod redis_client;
 mod rounds;

@@ -50,13 +50,14 @@ const TARGETS: [(Shape, [u128; 2], [u64; 2]); 12] = [
     (Shape::QueueScripts, [1, 2], [1, 12]),
     (Shape::ScriptsAmongGets, [1, 2], [1, 12]),
     (Shape::Transactions, [1, 2], [1, 12]),
-    (Shape::LargeSets, [1, 1], [1, 6]),
+    (Shape::LargeSets, [1, 2], [1, 12]),
     (Shape::HashesWithExpiry, [1, 2], [1, 12]),
     (Shape::GetsAndHashWrite, [1, 2], [1, 1]),
     (Shape::FourWrites, [1, 2], [1, 6]),
     (Shape::WatchedTransaction, [2, 3], [1, 6]),
     (Shape::Job, [3, 6], [3, 18]),
-    (Shape::PushToWaiters, [1, 2], [1, 2]),
+    // The shard is idle afterwards, so the confirmation of the pop has no entry to ride in.
+    (Shape::PushToWaiters, [1, 2], [2, 3]),
 ];
 
 /// The pipelines of a shape. The client sends each after the replies to the one before.
@@ -114,7 +115,7 @@ async fn scan(client: &mut RedisClient) {
     assert_eq!(keys, SCANNED_KEYS);
 }
 
-fn logged_entries(cluster: &Cluster) -> u64 {
+pub(super) fn logged_entries(cluster: &Cluster) -> u64 {
     let replicas = cluster.life(LEADER).unwrap().service.status().replicas;
     replicas.iter().filter(|it| it.group.shard().is_some()).map(|it| it.applied_index).sum()
 }

@@ -1,4 +1,4 @@
-//! Under `pop-delivery at-least-once` no job is lost, and only a failure of the workers' own node doubles one.
+//! On default settings no job is lost, and only a failure of the workers' own node doubles one.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::Order;
-use raftcache_core::testing::mutant::Safeguard;
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{NodeId, ShardId};
 use raftcache_raft::metrics::RaftMetrics;
 use tokio::time::sleep;
@@ -25,9 +25,8 @@ use crate::run::equal;
 const BYSTANDER: u64 = 3;
 const QUEUES: usize = 8;
 /// Jobs in each queue.
-const JOBS: usize = 200;
+pub(super) const JOBS: usize = 200;
 const WORKERS: usize = 16;
-const AT_LEAST_ONCE: &str = "at-least-once";
 
 /// What a worker sends to take up to two jobs from queues of two shards.
 type Shape = fn(&str, &str) -> Vec<String>;
@@ -38,15 +37,15 @@ const TRANSACTION: Shape = |a, b| multi(PIPELINE(a, b));
 const FIRST_OF_TWO: Shape = |a, b| vec![format!("LMPOP 2 {a} {b} LEFT COUNT 2")];
 
 /// With frequent snapshots.
-fn plan() -> Plan {
+pub(super) fn plan() -> Plan {
     Plan { durable: true, snapshot_log_size: 2 * 1024, ..fixed_delay(2) }
 }
 
 /// Returns full queues, whose shards alternate.
-async fn fill(cluster: &Cluster, delivery: &str) -> Vec<String> {
+pub(super) async fn fill(cluster: &Cluster) -> Vec<String> {
     let name = |at: usize| keys_of(cluster, ShardId(at as u16 % 2)).nth(at).unwrap();
     let queues = Vec::from_iter((0..QUEUES).map(name));
-    let mut lines = vec![format!("CONFIG SET pop-delivery {delivery}")];
+    let mut lines = Vec::new();
     for queue in &queues {
         let jobs = Vec::from_iter((0..JOBS).map(|number| format!("job-{queue}-{number}")));
         lines.push(format!("RPUSH {queue} {}", jobs.join(" ")));
@@ -57,7 +56,7 @@ async fn fill(cluster: &Cluster, delivery: &str) -> Vec<String> {
 }
 
 /// Each job must be delivered or still queued.
-async fn judge(
+pub(super) async fn judge(
     cluster: &Cluster,
     queues: &[String],
     mut jobs: Vec<String>,
@@ -103,8 +102,8 @@ async fn work(
     tokio::join!(biased; join_all(workers), event).0.concat()
 }
 
-/// The confirmations of a worker's last two requests may be on their way.
-const IN_DOUBT: usize = 2 * 2 * WORKERS;
+/// The notices of one link's delay may be on their way. A quarter of the workers get a reply in that time, with two jobs.
+const IN_DOUBT: usize = 2 * WORKERS / 4;
 
 #[test]
 fn without_put_backs_by_leaders_a_dead_node_loses_jobs() {
@@ -116,7 +115,7 @@ fn without_put_backs_by_leaders_a_dead_node_loses_jobs() {
         (FOLLOWER, FIRST_OF_TWO),
     ] {
         needs(Safeguard::UnconfirmedPopsReturn, "lost", &plan(), async |cluster| {
-            let queues = fill(cluster, AT_LEAST_ONCE).await;
+            let queues = fill(cluster).await;
             let jobs = work(cluster, &queues, node, shape, async { cluster.crash(node) }).await;
             judge(cluster, &queues, jobs, IN_DOUBT).await?;
             let put_back = cluster.counted(|of| {
@@ -128,9 +127,11 @@ fn without_put_backs_by_leaders_a_dead_node_loses_jobs() {
 }
 
 #[test]
-fn by_default_a_dead_node_loses_jobs_and_doubles_none() {
+fn at_most_once_a_dead_node_loses_jobs_and_doubles_none() {
     let story = async |cluster: &Cluster| {
-        let queues = fill(cluster, "at-most-once").await;
+        let choice = ["CONFIG SET pop-delivery at-most-once".to_owned()];
+        RedisClient::to(cluster, BYSTANDER).must(&choice).await;
+        let queues = fill(cluster).await;
         let jobs =
             work(cluster, &queues, FOLLOWER, BLOCKING, async { cluster.crash(FOLLOWER) }).await;
         judge(cluster, &queues, jobs, 0).await
@@ -147,7 +148,7 @@ fn nodes_that_restart_at_once_lose_no_job() {
         (&[FOLLOWER, LEADER, BYSTANDER], PIPELINE),
     ] {
         let story = async |cluster: &Cluster| {
-            let queues = fill(cluster, AT_LEAST_ONCE).await;
+            let queues = fill(cluster).await;
             let jobs =
                 work(cluster, &queues, nodes[0], shape, Box::pin(cluster.restart(nodes))).await;
             judge(cluster, &queues, jobs, IN_DOUBT).await
@@ -158,7 +159,7 @@ fn nodes_that_restart_at_once_lose_no_job() {
 
 /// The workers are at `FOLLOWER`. A real peer closes a silent connection after 1.5 s; here it takes twice as long.
 async fn pause(cluster: &Cluster, node: u64, length_ms: u64, doubled_max: usize) -> Verdict {
-    let queues = fill(cluster, AT_LEAST_ONCE).await;
+    let queues = fill(cluster).await;
     let event = async {
         cluster.process(node).pause();
         sleep(ms(length_ms.min(3_000))).await;
@@ -178,14 +179,16 @@ async fn pause(cluster: &Cluster, node: u64, length_ms: u64, doubled_max: usize)
 
 #[test]
 fn without_repeated_confirmations_a_lost_frame_doubles_a_job() {
+    // An inquiry would find the pop too.
+    let _disabled = disable(Safeguard::PopInquiries);
     needs(Safeguard::ConfirmationRetries, "doubled", &plan(), async |cluster| {
-        let queues = fill(cluster, AT_LEAST_ONCE).await;
+        let queues = fill(cluster).await;
         let mut worker = RedisClient::to(cluster, FOLLOWER);
         let jobs = ask(&mut worker, &[format!("RPOP {}", queues[0])]).await?;
-        let until = now() + ms(1_000);
-        cluster
-            .network
-            .set_filter(Box::new(move |_, _, kind| kind != FrameKind::Forward || now() > until));
+        let until = now() + ms(2_000);
+        cluster.network.set_filter(Box::new(move |_, _, kind| {
+            !matches!(kind, FrameKind::Forward | FrameKind::Pops) || now() > until
+        }));
         judge(cluster, &queues, jobs, 0).await
     });
 }
@@ -208,7 +211,7 @@ fn only_a_long_pause_of_the_workers_node_doubles_jobs() {
 fn the_death_of_another_node_doubles_no_job() {
     for shape in [BLOCKING, TRANSACTION] {
         let story = async |cluster: &Cluster| {
-            let queues = fill(cluster, AT_LEAST_ONCE).await;
+            let queues = fill(cluster).await;
             let jobs =
                 work(cluster, &queues, FOLLOWER, shape, async { cluster.crash(LEADER) }).await;
             judge(cluster, &queues, jobs, 0).await
@@ -217,7 +220,7 @@ fn the_death_of_another_node_doubles_no_job() {
     }
 }
 
-async fn move_slots(cluster: &Cluster) {
+pub(super) async fn move_slots(cluster: &Cluster) {
     let life = cluster.life(BYSTANDER).unwrap();
     life.service.order(Order::AddShards(2), now() + ms(5_000)).await.unwrap();
     until("the move", || cluster.slots_left() == 0).await;
@@ -226,7 +229,7 @@ async fn move_slots(cluster: &Cluster) {
 #[test]
 fn a_move_doubles_no_job() {
     let story = async |cluster: &Cluster| {
-        let queues = fill(cluster, AT_LEAST_ONCE).await;
+        let queues = fill(cluster).await;
         let jobs = work(cluster, &queues, FOLLOWER, BLOCKING, move_slots(cluster)).await;
         judge(cluster, &queues, jobs, 0).await
     };
@@ -235,7 +238,7 @@ fn a_move_doubles_no_job() {
 
 /// The replies do not fit their sockets. Slots move, and then the node dies.
 async fn unwritten_replies(cluster: &Cluster) -> Verdict {
-    let queues = fill(cluster, AT_LEAST_ONCE).await;
+    let queues = fill(cluster).await;
     let port = RedisPort { socket_bytes: 64, ..RedisPort::default() };
     let mut clients = Vec::new();
     for queue in &queues {

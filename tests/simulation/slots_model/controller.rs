@@ -117,6 +117,7 @@ impl Controller {
             bytes_max: SHARD_BYTES_MAX_FLOOR,
             reads: Default::default(),
             on_majority_loss: Default::default(),
+            pop_delivery: Default::default(),
             seed: 1,
             level: Level::ONE,
             eviction: Default::default(),

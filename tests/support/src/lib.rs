@@ -9,6 +9,7 @@ pub mod fuzz_targets;
 pub mod harness;
 pub mod mount;
 pub mod one_shard;
+pub mod oracle;
 pub mod ports;
 pub mod process;
 pub mod skip;

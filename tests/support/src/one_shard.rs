@@ -51,6 +51,7 @@ impl StatusSource for ShardStatus {
             follower_lag: None,
             voters: Vec::new(),
             unspillable_bytes: 0,
+            kept_bytes: 0,
             locks: 0,
             saved_bytes: 0,
         }]

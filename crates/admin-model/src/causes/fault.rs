@@ -41,14 +41,13 @@ pub enum FaultKind {
     ClockWrong,
     ClocksDisagree,
     MemoryLow,
-    CacheEvicts,
     CpuBusy,
     BackupLags,
     /// An effect of a fault that stops replicas.
     NoControllerQuorum,
     /// An effect of a full disk, which may be that of another node.
     RefusesForSpace,
-    /// From a newer build.
+    /// From another build.
     #[serde(other)]
     Unknown,
 }
@@ -84,7 +83,7 @@ pub(super) struct Remedy {
 }
 
 /// One for each kind that is a cause, in their order.
-pub(super) const REMEDIES: [Remedy; 17] = [
+pub(super) const REMEDIES: [Remedy; 16] = [
     Remedy {
         kind: FaultKind::NodeDown,
         title: "No answer from NODES",
@@ -122,8 +121,8 @@ pub(super) const REMEDIES: [Remedy; 17] = [
     Remedy {
         kind: FaultKind::MajorityLost,
         title: "Most replicas of a shard lost their data",
-        advice: "Waiting does not help. For each such shard, run `raftcache shard recover SHARD --from NODE` with a \
-                 surviving node, or pass `--empty`. Then acknowledge the alarm.",
+        advice: "Waiting does not help. Run `raftcache shard recover`: it opens each closed shard from its fullest \
+                 surviving replica, or says what else to do. Then acknowledge the alarm.",
         runbook: "Recover a shard",
     },
     Remedy {
@@ -174,13 +173,6 @@ pub(super) const REMEDIES: [Remedy; 17] = [
         title: "Memory is low on NODES",
         advice: "Add memory and raise `memory.process_max`, or add nodes.",
         runbook: "RaftcacheMemoryHigh",
-    },
-    Remedy {
-        kind: FaultKind::CacheEvicts,
-        title: "The cache has filled up, and evicted keys without a TTL",
-        advice: "If those keys matter, raise `maxmemory`, or run `raftcache eviction set noeviction`. `raftcache top` \
-                 names the largest keys.",
-        runbook: "RaftcacheHighEvictionRate",
     },
     Remedy {
         kind: FaultKind::CpuBusy,

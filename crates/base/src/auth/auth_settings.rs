@@ -17,6 +17,9 @@ section! {
         acl_file: PathBuf = PathBuf::new();
         /// Never serve a client that has not authenticated. The Sentinel port follows `sentinel.password` instead.
         required: bool = false;
+        /// Serve only loopback and the Unix socket while the user `default` needs no password, and listen for peers
+        /// beyond loopback only with `cluster.secret` or TLS. Turn it off only where the network keeps strangers out.
+        protected_mode: bool = true;
         /// Serve `/metrics` without a user.
         open_metrics: bool = false;
     }

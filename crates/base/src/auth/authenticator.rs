@@ -1,7 +1,8 @@
 //! Finds the user that a client's credentials prove.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -29,6 +30,12 @@ const FAILURE_DELAY: Duration = Duration::from_millis(250);
 /// Longest wait for the check of a password.
 const CHECK_WAIT: Duration = Duration::from_secs(5);
 
+/// Whether only this machine can have or reach the address. Clients of the Unix socket have such an address.
+#[inline]
+pub fn is_local(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
 #[derive(Clone, Debug)]
 struct Account {
     user: Arc<User>,
@@ -48,6 +55,9 @@ pub struct Authenticator {
     watched_version: watch::Sender<u64>,
     installs: AtomicU64,
     is_required: bool,
+    is_protected: bool,
+    /// See `KnownUsers::confirm`.
+    is_confirmed: AtomicBool,
     has_open_metrics: bool,
     /// One hash at a time: it takes a core and 19 MiB.
     hashing: Arc<Semaphore>,
@@ -65,6 +75,8 @@ impl Authenticator {
             watched_version: watch::Sender::new(1),
             installs: AtomicU64::new(1),
             is_required: settings.required,
+            is_protected: settings.protected_mode,
+            is_confirmed: AtomicBool::new(false),
             has_open_metrics: settings.open_metrics,
             hashing: Arc::new(Semaphore::new(1)),
             failures: Failures::new(),
@@ -78,6 +90,7 @@ impl Authenticator {
         static OPEN: LazyLock<Arc<Authenticator>> = LazyLock::new(|| {
             let open = Authenticator::new(&AuthSettings::default(), &Metrics::new());
             open.install(Vec::new());
+            open.confirm();
             Arc::new(open)
         });
         &OPEN
@@ -107,13 +120,17 @@ impl Authenticator {
         });
     }
 
+    pub(super) fn confirm(&self) {
+        self.is_confirmed.store(true, Ordering::Release);
+    }
+
     /// Follows `version`.
     pub fn watch_version(&self) -> watch::Receiver<u64> {
         self.watched_version.subscribe()
     }
 
-    /// Changes whenever the users do; 0 while there are none and nothing is checked. Read it before a look-up whose
-    /// result is kept.
+    /// Changes whenever the users do; 0 while there are none, and only `check_without_users` applies. Read it before a
+    /// look-up whose result is kept.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
@@ -124,9 +141,37 @@ impl Authenticator {
         self.version() != 0
     }
 
-    /// `auth.required`.
-    pub fn is_required(&self) -> bool {
-        self.is_required
+    /// Whether a client without credentials is `default`.
+    pub fn has_open_default(&self) -> bool {
+        self.user(DEFAULT_USER.as_bytes()).is_some_and(|default| self.is_open(&default))
+    }
+
+    /// `auth.protected_mode`.
+    pub fn is_protected(&self) -> bool {
+        self.is_protected
+    }
+
+    /// Applies protected mode while `default` needs no password, as at version 0. `None` is a caller in this process.
+    ///
+    /// # Errors
+    /// `ProtectedMode` for another machine; `NotReady` while the node may still learn of a password.
+    #[inline]
+    pub fn check_without_users(&self, from: Option<SocketAddr>) -> Result<(), Error> {
+        if !self.is_protected || from.is_none_or(is_local) {
+            return Ok(());
+        }
+        match self.is_confirmed.load(Ordering::Acquire) {
+            true => Err(Reason::ProtectedMode.into()),
+            false => Err(Reason::NotReady.into()),
+        }
+    }
+
+    /// Applies protected mode under the current users. `verify` does that too.
+    ///
+    /// # Errors
+    /// Fails as `check_without_users` does.
+    pub fn check_address(&self, from: SocketAddr) -> Result<(), Error> {
+        self.account(DEFAULT_USER, Some(from)).map(drop)
     }
 
     pub fn has_open_metrics(&self) -> bool {
@@ -156,8 +201,14 @@ impl Authenticator {
         Some(Arc::clone(&self.accounts.read().as_ref()?.get(str::from_utf8(name).ok()?)?.user))
     }
 
-    fn account(&self, name: &str) -> Result<Option<Account>, Error> {
-        Ok(self.accounts.read().as_ref().ok_or(Reason::NotReady)?.get(name).cloned())
+    /// Applies protected mode under the same lock, so that no change of `default` falls between the two.
+    fn account(&self, name: &str, from: Option<SocketAddr>) -> Result<Option<Account>, Error> {
+        let accounts = self.accounts.read();
+        let accounts = accounts.as_ref().ok_or(Reason::NotReady)?;
+        if accounts.get(DEFAULT_USER).is_some_and(|default| self.is_open(&default.user)) {
+            self.check_without_users(from)?;
+        }
+        Ok(accounts.get(name).cloned())
     }
 
     /// Checks credentials that a client has just sent. A wrong password is recorded and delayed.
@@ -183,14 +234,14 @@ impl Authenticator {
         describe: impl FnOnce() -> (&'static str, Option<String>),
     ) -> Result<Arc<User>, Error> {
         let Credentials::Password { user, digest } = credentials else {
-            return self.verify(credentials).await;
+            return self.verify(credentials, from.address).await;
         };
         let (address, delayed) = (from.address.map(|address| address.ip()), now() + FAILURE_DELAY);
         if self.failures.is_guessing(address, user) {
             // Or a guesser would take a slow answer for a wrong password, and not wait for it.
             sleep_until(delayed).await;
         }
-        let verified = self.verify(credentials).await;
+        let verified = self.verify(credentials, from.address).await;
         if matches!(verified, Err(Error { reason: Reason::WrongPassword, .. })) {
             self.failures.add(address, user, *digest);
             let (command, client) = describe();
@@ -200,21 +251,26 @@ impl Authenticator {
         verified
     }
 
-    /// The user that these credentials prove now.
+    /// The user that these credentials prove now, for a client at this address.
     ///
     /// # Errors
-    /// `Unauthenticated`, `WrongPassword`; a retryable error if the users are unknown or too many passwords wait.
-    pub async fn verify(&self, credentials: &Credentials) -> Result<Arc<User>, Error> {
+    /// `Unauthenticated`, `WrongPassword`, `ProtectedMode`; a retryable error if the users are unknown or too many
+    /// passwords wait.
+    pub async fn verify(
+        &self,
+        credentials: &Credentials,
+        from: Option<SocketAddr>,
+    ) -> Result<Arc<User>, Error> {
         if let Credentials::Certificate(name) = credentials
-            && let Some(Account { user, .. }) = self.account(name)?
+            && let Some(Account { user, .. }) = self.account(name, from)?
         {
             return if user.is_enabled() { Ok(user) } else { Err(Reason::Unauthenticated.into()) };
         }
         let Credentials::Password { user, digest } = credentials else {
-            let default = self.account(DEFAULT_USER)?.map(|account| account.user);
+            let default = self.account(DEFAULT_USER, from)?.map(|account| account.user);
             return Ok(default.filter(|user| self.is_open(user)).ok_or(Reason::Unauthenticated)?);
         };
-        let account = self.account(user)?.filter(|account| account.user.is_enabled());
+        let account = self.account(user, from)?.filter(|account| account.user.is_enabled());
         let account = account.ok_or(Reason::WrongPassword)?;
         let fits = self.is_open(&account.user) || self.check(&account, *digest).await?;
         if fits { Ok(account.user) } else { Err(Reason::WrongPassword.into()) }
@@ -338,7 +394,10 @@ mod tests {
             &AuthSettings { required: true, ..AuthSettings::default() },
             &Metrics::new(),
         );
-        assert_eq!(auth.verify(&Credentials::None).await.unwrap_err().reason, Reason::NotReady);
+        assert_eq!(
+            auth.verify(&Credentials::None, None).await.unwrap_err().reason,
+            Reason::NotReady
+        );
         auth.install(Vec::new());
         assert!(auth.has_users());
         for credentials in [
@@ -346,7 +405,33 @@ mod tests {
             Credentials::Certificate("a".into()),
             Credentials::password(b"", b"any"),
         ] {
-            auth.verify(&credentials).await.unwrap_err();
+            auth.verify(&credentials, None).await.unwrap_err();
+        }
+    }
+
+    #[tokio::test]
+    async fn no_credentials_admit_another_machine_while_default_needs_no_password() {
+        let auth = Authenticator::new(&AuthSettings::default(), &Metrics::new());
+        let reason = async |credentials: &Credentials, from: &str| {
+            auth.verify(credentials, from.parse().ok()).await.err().map(|error| error.reason)
+        };
+        let app = User::parse("app", "on >right").unwrap();
+        auth.install(vec![app.clone()]);
+        assert_eq!(reason(&Credentials::None, "10.0.0.1:1").await, Some(Reason::NotReady));
+        auth.confirm();
+        let named =
+            [Credentials::password(b"app", b"right"), Credentials::Certificate("app".to_owned())];
+        for credentials in named.iter().chain([&Credentials::None]) {
+            for from in ["10.0.0.1:1", "[::ffff:10.0.0.1]:1", "[fd00::1]:1"] {
+                assert_eq!(reason(credentials, from).await, Some(Reason::ProtectedMode), "{from}");
+            }
+            for from in ["127.0.0.2:1", "[::ffff:127.0.0.1]:1", "[::1]:1"] {
+                assert_eq!(reason(credentials, from).await, None, "{from}");
+            }
+        }
+        auth.install(vec![app, User::parse(DEFAULT_USER, "off nopass").unwrap()]);
+        for credentials in &named {
+            assert_eq!(reason(credentials, "10.0.0.1:1").await, None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The newest users that a node has seen, with those of its settings on top until the cluster has imported them.
+//! The newest users that a node has seen, combined with those of its settings that the cluster has not imported.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use raftcache_core::cluster::stored_users::{Fingerprints, StoredUsers, UserRecord};
-use raftcache_core::types::{Error, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, Reason};
 use tokio_util::sync::CancellationToken;
 
 use super::auth_settings::AuthSettings;
 use super::authenticator::Authenticator;
+use super::own_sources::OwnSources;
 use super::sources::UserSource;
 use super::user::{DEFAULT_USER, User, UserChange, UserError};
 use crate::metrics::Metrics;
@@ -22,14 +23,13 @@ use crate::runtime::watch;
 pub struct SavedUsers {
     /// Invariant: their epoch only grows.
     pub users: Arc<StoredUsers>,
-    /// This node's settings, as they were when the cluster last took them.
+    /// This node's settings, as they were when the cluster last took them, or when the node joined.
     pub imported: Fingerprints,
 }
 
 #[derive(Default)]
 struct Installed {
-    /// Settings that the cluster is not known to have imported.
-    pending: Vec<UserSource>,
+    sources: OwnSources,
     /// Each user with the text that it was parsed from.
     users: BTreeMap<String, (String, User)>,
     /// The last change since the node started.
@@ -45,8 +45,8 @@ pub struct KnownUsers {
     /// parking_lot: never held across an await. `newest` and `confirmed` change only under it.
     installed: Mutex<Installed>,
     newest: watch::Sender<SavedUsers>,
-    /// The epoch of the users on disk.
-    saved: watch::Sender<RoutingEpoch>,
+    /// The users on disk.
+    saved: watch::Sender<SavedUsers>,
     /// The authenticator's version and `Installed::changed_at` at the confirmation.
     confirmed: OnceLock<(u64, Option<Instant>)>,
     /// Cancelled once `confirmed` is set.
@@ -63,24 +63,24 @@ impl fmt::Debug for KnownUsers {
 impl Default for KnownUsers {
     fn default() -> Self {
         let auth = Authenticator::new(&AuthSettings::default(), &Metrics::new());
-        let users = KnownUsers::new(auth, SavedUsers::default(), Vec::new());
+        let users = KnownUsers::new(auth, SavedUsers::default(), OwnSources::default());
         users.confirm();
         users
     }
 }
 
 impl KnownUsers {
-    pub fn new(auth: Authenticator, saved: SavedUsers, pending: Vec<UserSource>) -> Self {
+    pub fn new(auth: Authenticator, saved: SavedUsers, sources: OwnSources) -> Self {
         auth.install(Vec::new());
         let known = KnownUsers {
             auth,
             installed: Mutex::default(),
-            saved: watch::Sender::new(saved.users.epoch),
+            saved: watch::Sender::new(saved.clone()),
             newest: watch::Sender::new(saved),
             confirmed: OnceLock::new(),
             unconfirmed: CancellationToken::new(),
         };
-        let mut installed = Installed { pending, ..Installed::default() };
+        let mut installed = Installed { sources, ..Installed::default() };
         known.install(&mut installed);
         *known.installed.lock() = Installed { changed_at: None, ..installed };
         known
@@ -110,8 +110,7 @@ impl KnownUsers {
     }
 
     fn install(&self, installed: &mut Installed) {
-        let mut stored = StoredUsers::clone(&self.newest());
-        installed.pending.iter().for_each(|source| source.apply(&mut stored));
+        let stored = installed.sources.over(&self.newest());
         let (mut before, epoch) = (std::mem::take(&mut installed.users), stored.epoch.0);
         let mut has_changed = false;
         for (name, UserRecord { rules, .. }) in stored.records {
@@ -140,14 +139,44 @@ impl KnownUsers {
         !self.installed.lock().users.is_empty()
     }
 
-    /// Whether a client without credentials is `default`.
-    pub fn has_open_default(&self) -> bool {
-        self.installed.lock().users.get(DEFAULT_USER).is_none_or(|(_, user)| user.is_open())
+    /// The users from which a change or an import starts: those in force at this node if its cluster has these. The password
+    /// with which the node joined is among them only for a change of `default`, so that no other closes an open cluster.
+    pub fn before_change(&self, cluster: &StoredUsers, change: Option<&UserChange>) -> StoredUsers {
+        let with_default = change.is_some_and(UserChange::sets_default);
+        self.installed.lock().sources.merge(cluster, with_default)
     }
 
-    /// Settings that the cluster is not known to have imported.
+    /// Settings that this node has yet to import.
     pub fn pending(&self) -> Vec<UserSource> {
-        self.installed.lock().pending.clone()
+        self.installed.lock().sources.pending.clone()
+    }
+
+    /// For a node that joins a cluster: counts its pending settings as imported. Returns whether that is on disk.
+    pub fn skip_import(&self) -> bool {
+        let mut installed = self.installed.lock();
+        for source in std::mem::take(&mut installed.sources.pending) {
+            self.newest.send_modify(|newest| source.mark(&mut newest.imported));
+            installed.sources.skipped.push(source);
+        }
+        self.install(&mut installed);
+        let imported = self.newest.borrow().imported.clone();
+        self.saved.borrow().imported == imported
+    }
+
+    /// The names of the settings with which this node joined, and which differ from those that the cluster imported.
+    ///
+    /// # Errors
+    /// `Stopping`.
+    pub async fn differing_settings(&self) -> Result<Vec<&'static str>, Error> {
+        let (skipped, cluster) = (self.installed.lock().sources.skipped.clone(), self.newest());
+        if skipped.is_empty() {
+            return Ok(Vec::new());
+        }
+        let differing = move || {
+            let sources = skipped.iter().filter(|source| !source.is_in(&cluster.imported));
+            sources.map(UserSource::setting).collect()
+        };
+        self.auth.hash(differing).await
     }
 
     /// Drops the pending settings that the cluster has `imported`.
@@ -161,7 +190,7 @@ impl KnownUsers {
                 self.auth.hash(move || source.is_in(&imported).then_some(source)).await?
             {
                 let mut installed = self.installed.lock();
-                installed.pending.retain(|other| other.setting() != source.setting());
+                installed.sources.pending.retain(|other| other.setting() != source.setting());
                 self.newest.send_modify(|newest| source.mark(&mut newest.imported));
                 self.install(&mut installed);
             }
@@ -212,20 +241,22 @@ impl KnownUsers {
         Ok(1)
     }
 
-    pub fn mark_saved(&self, epoch: RoutingEpoch) {
-        self.saved.send_replace(epoch);
+    pub fn mark_saved(&self, saved: SavedUsers) {
+        self.saved.send_replace(saved);
     }
 
     /// Waits until the newest users are on disk.
     pub async fn wait_saved(&self) {
         let (mut saved, epoch) = (self.saved.subscribe(), self.newest().epoch);
-        assert!(saved.wait_for(|saved| *saved >= epoch).await.is_ok(), "this holds the sender");
+        let is_saved = saved.wait_for(|saved| saved.users.epoch >= epoch).await.is_ok();
+        assert!(is_saved, "this holds the sender");
     }
 
     /// Records that this node has caught up with the cluster's users since it started.
     pub fn confirm(&self) {
         let installed = self.installed.lock();
         self.confirmed.get_or_init(|| (self.auth.version(), installed.changed_at));
+        self.auth.confirm();
         self.unconfirmed.cancel();
     }
 
@@ -275,7 +306,10 @@ fn parse_or_disable(name: &str, rules: &str) -> Result<User, UserError> {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::RoutingEpoch;
+
     use super::*;
+    use crate::auth::Credentials;
 
     fn default_with(epoch: u64, rules: &str) -> Arc<StoredUsers> {
         let records = [(
@@ -289,15 +323,38 @@ mod tests {
     #[test]
     fn missed_users_void_earlier_checks_and_a_replay_changes_nothing() {
         let auth = Authenticator::new(&AuthSettings::default(), &Metrics::new());
-        let known = KnownUsers::new(auth, SavedUsers::default(), Vec::new());
+        let known = KnownUsers::new(auth, SavedUsers::default(), OwnSources::default());
         let (arrived, version) = (now(), known.auth().version());
         known.offer(&default_with(5, "on nopass +@all unknown-rule"));
         known.offer(&default_with(4, "on nopass +@all"));
-        assert!(!known.has_open_default());
+        assert!(!known.auth().user(b"default").unwrap().is_open());
         known.confirm();
         assert!(known.check_arrival(arrived).is_err() && known.check_version(version).is_err());
         let version = known.auth().version();
         known.offer(&default_with(6, "off"));
         known.check_version(version).unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_password_of_a_joining_node_holds_only_until_the_cluster_has_one() {
+        let settings = AuthSettings { password: "own".to_owned().into(), ..Default::default() };
+        let start = |saved: SavedUsers| {
+            let sources = OwnSources::read(&settings, &saved, &mut Vec::new()).unwrap();
+            KnownUsers::new(Authenticator::new(&settings, &Metrics::new()), saved, sources)
+        };
+        let first = start(SavedUsers::default());
+        assert!(!first.skip_import(), "nothing is saved yet");
+        let saved = first.subscribe().borrow().clone();
+        first.mark_saved(saved.clone());
+        assert!(first.skip_import());
+        for known in [first, start(saved)] {
+            let (auth, own) = (known.auth(), Credentials::password(b"", b"own"));
+            assert!(known.pending().is_empty());
+            assert_eq!(known.differing_settings().await.unwrap(), ["auth.password"]);
+            auth.verify(&own, None).await.unwrap();
+            auth.verify(&Credentials::None, None).await.unwrap_err();
+            known.offer(&default_with(5, "on >theirs"));
+            assert_eq!(auth.verify(&own, None).await.unwrap_err().reason, Reason::WrongPassword);
+        }
     }
 }

@@ -6,13 +6,15 @@ mod authenticator;
 mod credentials;
 mod failures;
 mod known_users;
+mod own_sources;
 pub mod password;
 mod sources;
 mod user;
 
 pub use auth_settings::AuthSettings;
-pub use authenticator::Authenticator;
+pub use authenticator::{Authenticator, is_local};
 pub use credentials::Credentials;
 pub use known_users::{KnownUsers, SavedUsers};
+pub use own_sources::OwnSources;
 pub use sources::{SourceError, UserSource, read_password};
 pub use user::{DEFAULT_USER, User, UserChange, UserError};

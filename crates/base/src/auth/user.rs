@@ -1,7 +1,7 @@
 //! One user, and the rules of `ACL SETUSER` that change it.
 
 use bytes::Bytes;
-use raftcache_core::acl::{Rights, RuleError, join_selectors};
+use raftcache_core::acl::{OrderRight, Rights, RuleError, join_selectors};
 use raftcache_core::redis::parse::printable;
 use raftcache_core::types::commands::ScriptUser;
 use raftcache_core::types::limits::{
@@ -36,6 +36,17 @@ pub enum UserChange {
     },
 }
 
+impl UserChange {
+    /// Whether it sets the rules of `default`.
+    pub(super) fn sets_default(&self) -> bool {
+        match self {
+            UserChange::Set { name, .. } => name == DEFAULT_USER,
+            UserChange::Remove { .. } => false,
+            UserChange::Replace { users } => users.iter().any(|user| user.name() == DEFAULT_USER),
+        }
+    }
+}
+
 /// Why a user is refused. The text never holds a password.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
@@ -63,6 +74,8 @@ pub struct User {
     rights: Rights,
     /// Invariant: follows from `name` and `rights`.
     for_scripts: ScriptUser,
+    /// Invariant: follows from `rights`. That check walks the command table, so no request repeats it.
+    may_operate: bool,
 }
 
 impl User {
@@ -94,6 +107,7 @@ impl User {
             passwords: Vec::new(),
             rights,
             for_scripts,
+            may_operate: false,
         })
     }
 
@@ -168,6 +182,7 @@ impl User {
                 "A user may have at most {USER_PASSWORDS_MAX} passwords"
             )));
         }
+        user.may_operate = user.rights.check_order(OrderRight::OPERATE).is_ok();
         user.for_scripts.rules = format!("{:#}", user.rights).into();
         if user.for_scripts.rules.len() > RIGHTS_BYTES_MAX {
             Err(RuleError::TooLong.into())
@@ -236,6 +251,11 @@ impl User {
 
     pub fn rights(&self) -> &Rights {
         &self.rights
+    }
+
+    /// Whether the rights allow the admin calls that have no twin among Redis's commands.
+    pub fn may_operate(&self) -> bool {
+        self.may_operate
     }
 
     pub fn passwords(&self) -> &[PasswordHash] {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
+use raftcache_core::types::Reason;
 
 use crate::runtime::clock::{Clock as _, Instant, SystemClock, now};
 
@@ -52,7 +53,7 @@ pub struct DenialLog {
 impl DenialLog {
     pub(super) fn new(total: IntCounterVec) -> Self {
         // `rate()` misses the first denial unless the series starts at 0.
-        for reason in ["auth", "channel", "command", "key", "unauthenticated"] {
+        for reason in ["auth", "channel", "command", "key", "protected_mode", "unauthenticated"] {
             total.with_label_values(&[reason]);
         }
         DenialLog { entries: Mutex::default(), next_id: AtomicU64::new(0), total }
@@ -97,9 +98,11 @@ impl DenialLog {
         entries.truncate(ENTRIES_MAX);
     }
 
-    /// Counts a request without credentials. It gets no entry.
-    pub fn count_unauthenticated(&self) {
-        self.total.with_label_values(&["unauthenticated"]).inc();
+    /// Counts a request that lacks credentials, or that protected mode refuses. It gets no entry.
+    pub fn count_stranger(&self, reason: &Reason) {
+        if matches!(reason, Reason::Unauthenticated | Reason::ProtectedMode) {
+            self.total.with_label_values(&[reason.name()]).inc();
+        }
     }
 
     pub fn latest(&self, count: usize) -> Vec<DenialEntry> {

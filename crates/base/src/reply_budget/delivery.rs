@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use super::ReplyBudget;
@@ -15,6 +16,12 @@ pub trait UndeliveredPop: Debug + Send {
 
     /// Whether the shard puts the elements back if this node dies before `confirm`.
     fn is_recorded(&self) -> bool;
+
+    /// Begins the time in which the reply may be written. An old pop returns its renewal, which must end first.
+    fn begin_lease(&self) -> Option<BoxFuture<'static, ()>>;
+
+    /// Whether the shard may put the elements back by now, so that the reply must not be written.
+    fn has_lapsed(&self) -> bool;
 }
 
 /// The client of one request with pops, as the service sees it.
@@ -32,6 +39,11 @@ impl Recipient {
 
     pub fn add(&self, pop: Box<dyn UndeliveredPop>) {
         self.pops.lock().push(pop);
+    }
+
+    /// Whether a pop so far is to be confirmed only once its reply is written to the socket.
+    pub fn awaits_write(&self) -> bool {
+        self.pops.lock().iter().any(|pop| pop.is_recorded())
     }
 
     /// Confirms the pops so far.
@@ -71,7 +83,24 @@ impl Delivery {
 
     /// Whether `confirm` must wait until the reply is written to the socket.
     pub fn awaits_write(&self) -> bool {
-        self.0.pops.lock().iter().any(|pop| pop.is_recorded())
+        self.0.awaits_write()
+    }
+
+    /// Await this between the end of the request and `has_lapsed`. It does nothing before its first poll.
+    pub fn begin_leases(&self) -> impl Future<Output = ()> + Send + use<> {
+        let recipient = Arc::clone(&self.0);
+        async move {
+            let renewals =
+                Vec::from_iter(recipient.pops.lock().iter().filter_map(|pop| pop.begin_lease()));
+            if !renewals.is_empty() {
+                Box::pin(join_all(renewals)).await;
+            }
+        }
+    }
+
+    /// Whether no more of the reply may be written: its elements may go to another client.
+    pub fn has_lapsed(&self) -> bool {
+        self.0.pops.lock().iter().any(|pop| pop.has_lapsed())
     }
 
     /// The client gets the reply.

@@ -239,7 +239,7 @@ impl OutboundConnection {
                 QueueStatus::Frames if self.yields && self.step.poll(cx).is_pending() => {
                     return Ok(());
                 }
-                QueueStatus::Frames => self.step.again(),
+                QueueStatus::Frames | QueueStatus::Urgent => self.step.again(),
             }
             let frames = self.link.take(self.generation);
             self.metrics.peer_messages.inc();

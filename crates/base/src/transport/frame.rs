@@ -235,6 +235,7 @@ mod tests {
             (51, MoveProgress),
             (57, Lag),
             (62, WaitRenewals),
+            (68, Pops),
         ]) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));

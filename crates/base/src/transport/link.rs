@@ -70,6 +70,8 @@ enum LinkPhase {
 pub enum QueueStatus {
     /// Frames are ready to send.
     Frames,
+    /// As `Frames`, and the newest must not wait for others.
+    Urgent,
     /// Nothing is ready; the waker is stored.
     Empty,
     /// This connection has been closed or replaced.
@@ -204,8 +206,13 @@ impl Link {
         if state.generation != generation {
             return QueueStatus::Closed;
         }
-        if matches!(state.phase, LinkPhase::Up) && !state.queue.is_empty() {
-            return QueueStatus::Frames;
+        if matches!(state.phase, LinkPhase::Up)
+            && let Some(newest) = state.queue.back()
+        {
+            // If the node dies before a notice of pops has left, they are delivered twice.
+            let is_notice =
+                (newest.kind, newest.group) == (FrameKind::Pops.tag(), GroupId::CONTROLLER);
+            return if is_notice { QueueStatus::Urgent } else { QueueStatus::Frames };
         }
         if state.waker.as_ref().is_none_or(|known| !known.will_wake(waker)) {
             state.waker = Some(waker.clone());

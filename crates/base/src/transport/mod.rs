@@ -110,6 +110,8 @@ pub enum FrameKind {
     MoveProgress = 51,
     /// Read how long a node waits for its disk or CPU. A build below level 5 refuses it as unknown.
     Lag = 57,
+    /// Report, look up, renew or confirm the pops of clients. Sent from level 6 on.
+    Pops = 68,
 }
 
 impl FrameKind {
@@ -151,6 +153,7 @@ impl FrameKind {
             50 => FrameKind::Holders,
             51 => FrameKind::MoveProgress,
             57 => FrameKind::Lag,
+            68 => FrameKind::Pops,
             _ => return None,
         })
     }

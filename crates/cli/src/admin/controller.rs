@@ -26,10 +26,10 @@ pub struct RecoverArgs {
     /// Any running node; the new controller starts there
     #[arg(long, value_name = "ID")]
     from: u64,
-    /// Nodes whose data directories are permanently lost
-    #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]
+    /// Nodes whose data directories are permanently lost; none for a single node whose controller is damaged
+    #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     gone: Vec<u64>,
-    /// Proceed even if shards have no majority without these nodes; those shards restart empty. In a store they then wait for `shard recover`
+    /// Proceed even if shards have no majority without these nodes; by default those shards are closed until `shard recover`
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]

@@ -13,4 +13,5 @@ pub mod rebalance;
 pub mod replicas;
 mod session;
 pub mod shard;
+pub mod shard_recovery;
 pub mod upgrade;

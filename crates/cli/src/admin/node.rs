@@ -59,7 +59,7 @@ pub struct DrainArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct ReplaceArgs {
-    /// Proceed even if shards have no majority without this node; those shards restart empty. In a store they then wait for `shard recover`
+    /// Proceed even if shards have no majority without this node; by default those shards are closed until `shard recover`
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]

@@ -1,20 +1,20 @@
-//! `raftcache shard list|add|remove|split-hot|recover`, `raftcache migrations` and `raftcache leader transfer`.
+//! `raftcache shard list|add|remove|split-hot`, `raftcache migrations` and `raftcache leader transfer`.
 
 use std::collections::HashMap;
 use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raftcache_admin_model::{ShardRecovery, SlotsPage, StatusPage};
+use raftcache_admin_model::SlotsPage;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::slots_change_request::Change;
-use raftcache_core::types::{Generation, GroupId, NodeId, ShardId};
+use raftcache_core::types::{GroupId, NodeId, ShardId};
 use tokio::time::timeout;
-use tonic::{Request, Status};
 
 use crate::admin::eviction::{loss_warning, staying_shards};
 use crate::admin::session::AdminSession;
+use crate::admin::shard_recovery::{self, RecoverArgs, refuse_closed};
 use crate::connection::target::{Admin, Target, TargetArgs, json, refused};
 use crate::diagnostics::status::cluster_status;
 use crate::poll::poll_until;
@@ -26,10 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 /// No migration takes this long unless a shard has no leader.
 const STALLED_MAX: Duration = Duration::from_secs(300);
-/// Timeout of one recovery request. The node returns a partial result before that.
-const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
-const REFUSED_KEYS_ADVICE: &str = "The keys stay set aside: make room, and repeat the command. \
-                                   A store keeps the shard closed until then, or until you pass --empty.";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -47,25 +43,8 @@ pub enum Command {
     ///
     /// Refused if too few nodes accept replicas: see `raftcache node list`.
     SplitHot(ChangeArgs),
-    /// Recover a shard that lost its majority from a surviving replica, or restart it empty.
+    /// Open the shards that lost their majority, each with the keys of its fullest surviving replica.
     Recover(RecoverArgs),
-}
-
-#[derive(Debug, clap::Args)]
-pub struct RecoverArgs {
-    /// The shard's number
-    shard: u16,
-    /// The node that set a replica of the shard aside
-    #[arg(long, value_name = "ID", required_unless_present = "empty", conflicts_with = "empty")]
-    from: Option<u64>,
-    /// Let a waiting or closed shard serve without its lost keys (see `cluster.on_majority_loss`)
-    #[arg(long)]
-    empty: bool,
-    /// Recover even if the cluster must evict keys to make room
-    #[arg(long, conflicts_with = "empty")]
-    allow_eviction: bool,
-    #[command(flatten)]
-    target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -141,16 +120,7 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::SplitHot(ChangeArgs { shard, wait }) => {
             change(Change::SplitShard(shard.into()), false, wait)
         }
-        Command::Recover(RecoverArgs { shard, from, allow_eviction, target, .. }) => {
-            let from = from.map(NodeId);
-            block_on(run_recover(
-                &target.try_into()?,
-                ShardId(shard),
-                from,
-                allow_eviction,
-                &mut stdout(),
-            ))
-        }
+        Command::Recover(args) => shard_recovery::run(args),
     }
 }
 
@@ -185,6 +155,9 @@ pub async fn run_slots(
         if let Some(warning) = loss_warning(&status, Default::default(), left) {
             writeln!(stderr(), "warning: {warning}")?;
         }
+    }
+    if progress.is_some() {
+        refuse_closed(&target.diagnose(target.page()).await?.table, "changed")?;
     }
     let mut session = AdminSession::open(target).await?;
     let mut answer = session.submit(|admin| send(admin, order)).await?;
@@ -252,82 +225,6 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// Recovers the shard from its replica on `from` and writes the counts. Without `from`, restarts the shard empty.
-/// Exit code 1 if the shard refuses some keys.
-///
-/// # Errors
-/// If no node can be reached, or the node refuses.
-pub async fn run_recover(
-    target: &Target,
-    shard: ShardId,
-    from: Option<NodeId>,
-    allow_eviction: bool,
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
-    let shard_id = shard.0.into();
-    let Some(from) = from else {
-        let mut admin = target.diagnose(target.admin()).await?;
-        let request = pb::ShardRecoverRequest { shard_id, empty: true, ..Default::default() };
-        let answer = admin.shard_recover(target.request(request)).await;
-        answer.map_err(|status| refused(&status, "done"))?;
-        return run_list(target, out).await;
-    };
-    let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
-    let generation = generation_of(target, &mut admin, shard).await;
-    let mut all: Option<ShardRecovery> = None;
-    loop {
-        let next = all.as_ref().and_then(|all| all.next).unwrap_or(0);
-        let replica_id = all.as_ref().map_or(0, |all| all.replica.0);
-        let order =
-            pb::ShardRecoverRequest { shard_id, empty: false, next, replica_id, allow_eviction };
-        let mut request = Request::new(order);
-        request.set_timeout(RECOVER_TIMEOUT);
-        let answer = admin.shard_recover(request).await;
-        let answer = match answer {
-            Ok(answer) => answer.into_inner(),
-            Err(status) => {
-                let current = generation_of(target, &mut admin, shard).await;
-                let has_restarted = generation.is_some() && current > generation;
-                return Err(recovery_error(&status, has_restarted));
-            }
-        };
-        let mut part: ShardRecovery = json(&answer.json)?;
-        if let Some(before) = all {
-            part.written += before.written;
-            part.present += before.present;
-            part.refused += before.refused;
-            part.evicted += before.evicted;
-        }
-        if part.next.is_none() {
-            let shown = target.show(&part, |part| render::recovery(part, from), out);
-            if part.refused > 0 {
-                writeln!(stderr(), "{REFUSED_KEYS_ADVICE}")?;
-            }
-            return exit::after_output(
-                shown,
-                part.refused == 0 && (part.evicted == 0 || allow_eviction),
-            );
-        }
-        all = Some(part);
-    }
-}
-
-/// `None` if the node does not answer, or knows no such shard.
-async fn generation_of(target: &Target, admin: &mut Admin, shard: ShardId) -> Option<Generation> {
-    let answer = admin.status(target.request(pb::StatusRequest {})).await.ok()?;
-    let page: StatusPage = json(&answer.into_inner().json).ok()?;
-    page.table.shards.into_iter().find(|it| it.shard == shard).map(|it| it.generation)
-}
-
-/// A recovery restarts a stopped shard before it knows whether the keys fit. Its refusal must not hide that (INV-5).
-fn recovery_error(status: &Status, has_restarted: bool) -> anyhow::Error {
-    if !has_restarted {
-        return refused(status, "done").into();
-    }
-    anyhow::Error::from(refused(status, "finished"))
-        .context("the shard has RESTARTED EMPTY, and lacks keys until you repeat this command")
-}
-
 /// Transfers the shard's leadership to `to`, waits for it, and writes the shards.
 ///
 /// # Errors
@@ -362,20 +259,4 @@ pub async fn run_transfer(
     let status = status?;
     target.show(&status.table.shards, |_| render::shards(&status), out)?;
     Ok(ExitCode::SUCCESS)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_recovery_tells_that_it_has_emptied_the_shard() {
-        let status = Status::invalid_argument("keys would be evicted");
-        let untouched = recovery_error(&status, false);
-        let emptied = recovery_error(&status, true);
-        assert!(!format!("{untouched:#}").contains("EMPTY"));
-        let text = format!("{emptied:#}");
-        assert!(text.contains("RESTARTED EMPTY") && text.contains("would be evicted"), "{text}");
-        assert_eq!(exit::code(&emptied), exit::code(&untouched));
-    }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use raftcache_admin_model::{NodeBuild, StatusPage, UpgradePage};
+use raftcache_admin_model::{LevelSetting, NewDefault, NodeBuild, StatusPage, UpgradePage};
 use raftcache_base::runtime::build_id::build_id;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
@@ -37,6 +37,9 @@ pub struct FinishArgs {
     /// Do not ask for confirmation; required without a terminal
     #[arg(long, short)]
     yes: bool,
+    /// Keep this setting, instead of taking the new default that `upgrade status` lists. May be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    keep: Vec<LevelSetting>,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -53,8 +56,8 @@ pub fn long_version() -> &'static str {
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
-        Command::Finish(FinishArgs { yes, target }) => {
-            block_on(run_finish(&target.try_into()?, yes, &mut stdout()))
+        Command::Finish(FinishArgs { yes, keep, target }) => {
+            block_on(run_finish(&target.try_into()?, yes, &keep, &mut stdout()))
         }
     }
 }
@@ -85,22 +88,35 @@ async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_finish(target: &Target, yes: bool, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+async fn run_finish(
+    target: &Target,
+    yes: bool,
+    keep: &[LevelSetting],
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
     let (mut admin, before) = connect(target).await?;
     if before.finished {
         target.show(&before, |page| text(page) + NOTHING_TO_FINISH, out)?;
         return Ok(ExitCode::SUCCESS);
     }
-    confirm(yes, NO_WAY_BACK, "Finish the upgrade?")?;
+    let changes = before.new_defaults.iter();
+    let changes = changes.filter(|of| of.stays_because.is_none() && !keep.contains(&of.setting));
+    let changes = changes.map(|of| format!("; {} changes to {}", of.setting, of.to));
+    confirm(yes, &(NO_WAY_BACK.to_owned() + &String::from_iter(changes)), "Finish the upgrade?")?;
     if !yes {
         // The node may have closed the connection during the question.
         admin = connect(target).await?.0;
     }
     let until = now() + SHARDS_TIMEOUT;
+    let request = pb::UpgradeFinishRequest { keep: keep.iter().map(ToString::to_string).collect() };
+    // Only the call that raises the level lists them.
+    let mut new_defaults = Vec::new();
     poll_until(POLL_INTERVAL, async |_| {
-        let answer = admin.upgrade_finish(target.request(pb::UpgradeFinishRequest {})).await;
+        let answer = admin.upgrade_finish(target.request(request.clone())).await;
         let answer = answer.map_err(|status| refused(&status, "finished"))?;
-        let page: UpgradePage = json(&answer.into_inner().json)?;
+        let mut page: UpgradePage = json(&answer.into_inner().json)?;
+        new_defaults.append(&mut page.new_defaults);
+        page.new_defaults.clone_from(&new_defaults);
         if page.finished {
             target.show(&page, text, out)?;
             return Ok(Some(ExitCode::SUCCESS));
@@ -133,7 +149,19 @@ fn text(page: &UpgradePage) -> String {
     };
     let head = ["NODE", "VERSION", "HIGHEST LEVEL", "DIRECTORY LEVEL", "BUILD", "NOTE"];
     let mut text = render::aligned(&head, page.nodes.iter().map(row).collect());
-    text += &format!("\nthe cluster is at {}\n", page.level);
+    text.push('\n');
+    for NewDefault { setting, from, to, stays_because } in &page.new_defaults {
+        text += &match stays_because {
+            Some(why) => format!("{setting} stays {from}, although the default is {to}: {why}\n"),
+            None if page.level < page.target_level => {
+                format!(
+                    "finish changes {setting} from {from} to {to}, unless you pass --keep {setting}\n"
+                )
+            }
+            None => format!("changed {setting} from {from} to {to}\n"),
+        };
+    }
+    text += &format!("the cluster is at {}\n", page.level);
     for missing in &page.missing {
         text += &format!("missing for {}: {missing}\n", page.target_level);
     }

@@ -18,6 +18,7 @@ use super::series::{BackupSeries, KEYS, KeptBackup, PruneReport, Retention};
 use super::shard_copier::{CopyMode, copy_shards};
 use super::store::Location;
 use super::verify::read_back;
+use crate::admin::shard_recovery::refuse_closed;
 use crate::connection::target::Target;
 use crate::interrupt::{self, unless_interrupted};
 use crate::progress::Progress;
@@ -82,6 +83,7 @@ pub async fn run_create(
     let series =
         keep.map(|keep| BackupSeries::open(location, Retention::Count(keep))).transpose()?;
     let mut connections = Connections::discover(target).await?;
+    refuse_closed(&target.page().await?.table, "copied")?;
     let (cluster_id, unix_ms) = (connections.cluster_id(), SystemClock.wall_ms());
     // From here on, a signal must release the lock.
     interrupt::listen()?;
@@ -154,6 +156,7 @@ pub async fn copy_cluster(
     progress: &mut Progress<'_>,
 ) -> anyhow::Result<(BackupDirectory, usize)> {
     let mut connections = Connections::discover(target).await?;
+    refuse_closed(&target.page().await?.table, "copied")?;
     let mut directory =
         BackupDirectory::begin(location, connections.cluster_id(), SystemClock.wall_ms())?;
     copy_shards(&mut connections, &mut directory, CopyMode::Export, progress).await?;

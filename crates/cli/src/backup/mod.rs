@@ -1,6 +1,7 @@
 //! `raftcache backup create|follow|verify|restore|list`: snapshots of all shards in a directory or in S3 (docs/adr/0015-backups.md).
 
 mod changes;
+mod closed_shards;
 mod connections;
 mod counts;
 mod create;

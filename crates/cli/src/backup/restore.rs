@@ -11,17 +11,20 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_admin_model::{DATABASE_METADATA, REPLACE_METADATA, StatusPage};
+use raftcache_admin_model::{
+    CLOSED_METADATA, DATABASE_METADATA, KEPT_METADATA, REPLACE_METADATA, StatusPage,
+};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::{Database, Level, ValueKind};
+use raftcache_core::types::{Database, Level, ShardId, ValueKind};
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
 use super::changes::{Changes, Replayed, RestoreTime, exact_utc, replay};
+use super::closed_shards::ClosedShards;
 use super::connections::{Connections, NodeConnection, REFUSALS, describe};
 use super::directory::BackupDirectory;
 use super::fit;
@@ -52,6 +55,9 @@ pub struct RestoreArgs {
     until: Option<RestoreTime>,
     #[command(flatten)]
     filter: KeyFilter,
+    /// Restore only the keys of the closed shards, which then open. The other shards stay as they are
+    #[arg(long, conflicts_with_all = ["pattern", "database"])]
+    closed_only: bool,
     /// Overwrite the keys that exist. Keys that the backup lacks stay
     #[arg(long)]
     replace: bool,
@@ -81,8 +87,11 @@ pub struct Restored {
     pub why: Option<String>,
     /// Locks in the backup, which are never restored.
     pub locks: u64,
-    /// Keys that the cluster evicted meanwhile: restored ones, or its own.
+    /// Keys that the cluster evicted meanwhile: restored ones, or its own. With `--closed-only`, those of the closed shards.
     pub evicted: u64,
+    /// The closed shards that have opened.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub opened: Vec<ShardId>,
     /// `None` if the backup has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub libraries: Option<RestoredLibraries>,
@@ -181,6 +190,7 @@ impl Restored {
         if let Some(why) = why {
             text += &format!("{refused} are LOST: {why}\n");
         }
+        self.opened.iter().for_each(|shard| text += &format!("{shard} is open again\n"));
         if let Some(RestoredLibraries { written, present, refused }) = libraries {
             text += &format!(
                 "restored {written} libraries of functions; {present} were there already\n"
@@ -234,29 +244,19 @@ async fn writable_cluster(target: &Target) -> anyhow::Result<Connections<'_>> {
 
 async fn restore(
     target: &Target,
-    connections: Connections<'_>,
+    mut connections: Connections<'_>,
     directory: BackupDirectory,
-    RestoreArgs { until, filter, replace, allow_eviction, settings }: RestoreArgs,
+    RestoreArgs { until, filter, closed_only, replace, allow_eviction, settings }: RestoreArgs,
     mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
+    let closed = ClosedShards::find(target, &filter, replace).await?;
+    let filter =
+        if closed_only { filter.within(closed.slots(&mut connections).await?) } else { filter };
     let directory = directory.filtered(filter);
     let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
     let inventory = Inventory::verify(&directory, &mut progress).await?;
-    let with_level = async |node: NodeConnection, page: StatusPage| {
-        let level = page.status.levels.level;
-        accepts_restore(node, page).await.map(|node| (node, level))
-    };
-    let node = connections.first(&connections.all_addrs(), with_level).await;
-    let (node, level) =
-        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
-    inventory.check_level(level)?;
-    // An older build would ignore the flag.
-    if replace {
-        level
-            .allows(Level::CUTS)
-            .map_err(|error| Error::Usage(format!("--replace: {error} (not restored)")))?;
-    }
+    let node = restoring_node(&connections, &inventory, replace).await?;
     let plan = SettingsPlan::new(&connections, &directory, &settings).await?;
     if let Some(plan) = &plan {
         plan.before_keys(&connections, &node, allow_eviction).await?;
@@ -274,8 +274,9 @@ async fn restore(
     node.admin().versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
     let until_unix_ms = until.map(|_| directory.manifest().begun_unix_ms);
     let restored = Restored { until_unix_ms, locks: inventory.counts.locks, ..Restored::default() };
+    let mode = ImportMode { replace, reaches_closed: !closed.is_empty() };
     let mut importer =
-        Importer { connections: &connections, node: node.clone(), replace, progress, restored };
+        Importer { connections: &connections, node: node.clone(), mode, progress, restored };
     let work = Box::pin(importer.import_all(&directory, &inventory, temp_dir.as_deref()));
     match reserved {
         Some(bytes) => {
@@ -294,21 +295,56 @@ async fn restore(
             "all keys were sent, but no node says whether any was evicted ({problems})"
         ))
     })?;
-    restored.evicted = after.usage.evicted_since(&before.usage).into_values().sum();
+    let mut evicted = after.usage.evicted_since(&before.usage);
+    evicted.retain(|shard, _| !closed_only || closed.contains(*shard));
+    restored.evicted = evicted.into_values().sum();
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
     if let Some(plan) = plan {
         let rest = plan.after_keys(&connections).await;
         restored.settings =
             Some(rest.with_context(|| restored.text() + "stopped at the settings")?);
     }
-    after_output(target.show(&restored, Restored::text, out), restored.is_complete(allow_eviction))
+    let is_complete = restored.is_complete(allow_eviction);
+    restored.opened =
+        closed.open(&connections, is_complete).await.with_context(|| restored.text())?;
+    after_output(target.show(&restored, Restored::text, out), is_complete)
+}
+
+/// A node that takes the restore, in a cluster whose level allows it.
+async fn restoring_node(
+    connections: &Connections<'_>,
+    inventory: &Inventory,
+    replace: bool,
+) -> anyhow::Result<NodeConnection> {
+    let with_level = async |node: NodeConnection, page: StatusPage| {
+        let level = page.status.levels.level;
+        accepts_restore(node, page).await.map(|node| (node, level))
+    };
+    let node = connections.first(&connections.all_addrs(), with_level).await;
+    let (node, level) =
+        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
+    inventory.check_level(level)?;
+    // An older build would ignore the flag.
+    if replace {
+        level
+            .allows(Level::CUTS)
+            .map_err(|error| Error::Usage(format!("--replace: {error} (not restored)")))?;
+    }
+    Ok(node)
+}
+
+/// The metadata of every batch.
+#[derive(Clone, Copy, Default)]
+struct ImportMode {
+    replace: bool,
+    reaches_closed: bool,
 }
 
 /// Sends batches to one node, and changes to another when that one fails.
 struct Importer<'a, 'p> {
     connections: &'a Connections<'a>,
     node: NodeConnection,
-    replace: bool,
+    mode: ImportMode,
     progress: Progress<'p>,
     restored: Restored,
 }
@@ -423,7 +459,7 @@ impl Importer<'_, '_> {
             while in_flight.len() < IN_FLIGHT_MAX
                 && let Some(entries) = retries.pop_front().or_else(|| batches.next())
             {
-                in_flight.push(send(self.node.clone(), entries, self.replace));
+                in_flight.push(send(self.node.clone(), entries, self.mode));
             }
             let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(needed) };
             let answer = answer.map(|(counts, next_pieces)| {
@@ -464,7 +500,7 @@ impl Importer<'_, '_> {
 
 /// Tries an empty request: a node of an older release does not know the call.
 async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConnection, String> {
-    match send(node.clone(), Vec::new(), false).await.2 {
+    match send(node.clone(), Vec::new(), ImportMode::default()).await.2 {
         Ok(_) => Ok(node),
         // Every node would deny it. The next call ends the command with that error.
         Err(status) if status.code() == Code::PermissionDenied => Ok(node),
@@ -489,15 +525,23 @@ pub(super) fn request_in<T>(database: Database, message: T) -> Request<T> {
 async fn send(
     node: NodeConnection,
     entries: Entries,
-    replace: bool,
+    mode: ImportMode,
 ) -> (String, Entries, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
     let now_unix_ms = SystemClock.wall_ms();
     let message =
         pb::RestoreRequest { entries: entries.iter().map(message).collect(), now_unix_ms };
     let (database, is_string) = entries.first().map_or((Database::ZERO, true), request_kind);
     let mut request = request_in(database, message);
-    if replace {
+    if mode.replace {
         request.metadata_mut().insert(REPLACE_METADATA, 1_u16.into());
+    }
+    if mode.reaches_closed {
+        request.metadata_mut().insert(CLOSED_METADATA, 1_u16.into());
+    }
+    if entries.iter().any(|entry| entry.is_kept) {
+        let digits =
+            String::from_iter(entries.iter().map(|entry| if entry.is_kept { '1' } else { '0' }));
+        request.metadata_mut().insert(KEPT_METADATA, digits.parse().expect("digits are ASCII"));
     }
     let answer = if is_string {
         node.admin().restore(request).await.map(|answer| (answer.into_inner(), Vec::new()))
@@ -533,6 +577,7 @@ mod tests {
             expire_at_ms: None,
             stale_at_ms: None,
             cost_ms: 0,
+            is_kept: false,
         };
         numbers.iter().map(entry).collect()
     }

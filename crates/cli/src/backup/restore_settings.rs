@@ -26,6 +26,7 @@ pub enum SettingKind {
     HotKeys,
     KeyspaceEvents,
     PopDelivery,
+    OnMajorityLoss,
     Scripts,
     Users,
 }
@@ -209,6 +210,12 @@ impl SettingsPlan {
                 Some(&present.pop_delivery.unwrap_or_default()),
                 ToString::to_string,
             ),
+            on_majority_loss: self.changed(
+                (SettingKind::OnMajorityLoss, "on-majority-loss"),
+                saved.on_majority_loss,
+                present.on_majority_loss.as_ref(),
+                ToString::to_string,
+            ),
             users: restores_users.then_some(users),
             scripts: None,
         };
@@ -217,6 +224,16 @@ impl SettingsPlan {
         if absent > 0 && self.note(SettingKind::Scripts, format!("scripts: {absent}")) {
             self.changes.scripts = scripts;
         }
+        self.plan_limits(&changes, present)?;
+        self.changes.settings = changes;
+        Ok(())
+    }
+
+    fn plan_limits(
+        &mut self,
+        changes: &SavedSettings,
+        present: &SavedSettings,
+    ) -> anyhow::Result<()> {
         if (changes.policy.is_some() || changes.size.is_some())
             && let Some(policy) = changes.policy.as_ref().or(present.policy.as_ref())
             && let Some(SavedSize { bytes, entries, unspillable_bytes }) =
@@ -225,7 +242,6 @@ impl SettingsPlan {
             let policy = policy.parse().map_err(|why| Error::Usage(format!("policy: {why}")))?;
             self.limits = Some(PlannedLimits { policy, bytes, entries, unspillable_bytes });
         }
-        self.changes.settings = changes;
         Ok(())
     }
 
@@ -268,16 +284,11 @@ impl SettingsPlan {
         connections: &Connections<'_>,
     ) -> anyhow::Result<RestoredSettings> {
         let SettingsPlan { changes: SettingsCopy { settings, scripts }, mut report, .. } = self;
-        let SavedSettings { hot_keys, keyspace_events, pop_delivery, users, .. } = settings;
         let none = SavedSettings::default;
-        if hot_keys.is_some() || keyspace_events.is_some() || pop_delivery.is_some() {
-            send(
-                connections,
-                &SavedSettings { hot_keys, keyspace_events, pop_delivery, ..none() },
-                None,
-                false,
-            )
-            .await?;
+        let users = settings.users.clone();
+        let others = SavedSettings { policy: None, size: None, users: None, ..settings };
+        if others != none() {
+            send(connections, &others, None, false).await?;
         }
         for script in &scripts {
             send(connections, &none(), Some(script), false).await?;

@@ -43,7 +43,7 @@ pub(super) fn machine(owned: SlotSet) -> Machine {
         // Taken in 1970, so this key has expired since.
         let expiry = if n == 0 { Expiry::AfterMs(9) } else { Expiry::Never };
         let key = format!("key {n}").into();
-        Command::Set(Set { key, value, expiry, condition: Condition::Always }).into()
+        Command::Set(Set::new(key, value, expiry, Condition::Always)).into()
     };
     let mut writes: Vec<Write> = (0..KEYS).map(set).collect();
     let lock = Lock { key: "lock".into(), owner: "me".into(), ttl_ms: 9, locks_max: 9 };
@@ -205,7 +205,7 @@ async fn a_part_streams_in_eviction_order_without_locks_and_expired_keys() {
         let key = Bytes::from(format!("key {}", n * 37 % KEYS));
         let value = Value { data: key.repeat(1_400).into(), kind: ValueKind::Text };
         let expiry = if n.is_multiple_of(10) { Expiry::AfterMs(9) } else { Expiry::Never };
-        Command::Set(Set { key, value, expiry, condition: Condition::Always }).into()
+        Command::Set(Set::new(key, value, expiry, Condition::Always)).into()
     };
     // The second round changes the eviction order, and leaves the order in the file.
     let writes = (0..KEYS).chain((0..KEYS).rev()).map(set).collect();

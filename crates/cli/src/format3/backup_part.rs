@@ -76,7 +76,7 @@ fn command(key: Bytes, entry: OldEntry, log_time_ms: u64) -> Command {
             since: Some(Version(u64::MAX)),
         }),
         Role::Plain | Role::Lock => {
-            Command::Set(Set { key, value: entry.value, expiry, condition: Condition::Always })
+            Command::Set(Set::new(key, entry.value, expiry, Condition::Always))
         }
     }
 }

@@ -69,7 +69,7 @@ impl BatchUpload {
                 request_id: None,
                 now_unix_ms: if self.is_relative { rules.cluster_now_ms() } else { 0 },
             };
-            let results = self.session.send(message).await?;
+            let results = self.session.send(message, rules.source_policy).await?;
             // At the front, so that one upload ends before the next begins: a shard keeps only a few.
             for request in self.record_all(keys, results)? {
                 requests.push_front(request);

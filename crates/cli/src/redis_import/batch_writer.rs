@@ -68,6 +68,7 @@ impl BatchWriter {
         allow_eviction: bool,
     ) -> anyhow::Result<Self> {
         let page = Box::pin(target.diagnose(target.page())).await?;
+        crate::admin::shard_recovery::refuse_closed(&page.table, "imported")?;
         let level = page.status.levels.level;
         level.allows(Level::PIECE_IMPORTS).map_err(|error| Error::Usage(error.to_string()))?;
         let mut nodes = ImportNode::find_all(target, &page).await?;
@@ -94,6 +95,7 @@ impl BatchWriter {
                 collection_bytes_max,
                 clock_offset_ms,
                 shift_ms: 0,
+                source_policy: Default::default(),
             },
             allow_eviction,
             presents_cluster: page.status.presents_cluster,

@@ -7,12 +7,13 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_admin_model::StatusPage;
+use raftcache_admin_model::{SOURCE_POLICY_METADATA, SourcePolicy, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_client::pb::error_detail::Outcome;
 use raftcache_client::pb::request_id::Sent;
 use raftcache_client::shared::error_detail::detail_of;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use super::{RETRY_PAUSE, RETRY_TIME_MAX};
@@ -102,6 +103,7 @@ impl ImportSession {
     pub async fn send(
         &mut self,
         mut message: pb::ImportKeysRequest,
+        policy: SourcePolicy,
     ) -> anyhow::Result<Vec<pb::ImportKeyResult>> {
         self.sequence += 1;
         let (began, mut sent, count) = (now(), Sent::First(true), message.entries.len());
@@ -114,6 +116,9 @@ impl ImportSession {
             });
             let mut request = Request::new(message.clone());
             request.set_timeout(self.timeout);
+            request
+                .metadata_mut()
+                .insert(SOURCE_POLICY_METADATA, MetadataValue::from_static(policy.name()));
             let ImportNode { addr, admin, .. } = &mut self.nodes[0];
             let results = match admin.import_keys(request).await {
                 Ok(answer) => answer.into_inner().results,

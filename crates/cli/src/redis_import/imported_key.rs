@@ -3,6 +3,7 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
+use raftcache_admin_model::SourcePolicy;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::collection::{
@@ -85,6 +86,7 @@ pub(super) struct ImportRules {
     pub clock_offset_ms: i64,
     /// Added to the source's times.
     pub shift_ms: i64,
+    pub source_policy: SourcePolicy,
 }
 
 impl ImportRules {

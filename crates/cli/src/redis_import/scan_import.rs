@@ -81,6 +81,8 @@ impl ScanImport<'_> {
         if masters.values().all(BTreeSet::is_empty) {
             self.writer.warn_if_cluster_is_presented();
         }
+        self.writer.rules.source_policy =
+            self.retry(async || source.policy(masters.keys()).await).await?;
         let (mut run_ids, mut listed) = (BTreeMap::new(), BTreeSet::new());
         // A later turn finds the databases that got their first keys meanwhile.
         loop {

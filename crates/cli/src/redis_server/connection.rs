@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use raftcache_admin_model::SourcePolicy;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::types::ids::SLOTS;
@@ -117,6 +118,19 @@ impl RedisServer {
             connection.ask(command!["SELECT", database.to_string()]).await?;
         }
         Ok(connection)
+    }
+
+    /// The strings that all these masters may evict.
+    pub async fn policy(
+        &self,
+        masters: impl Iterator<Item = &String>,
+    ) -> anyhow::Result<SourcePolicy> {
+        let mut policy = SourcePolicy::AllKeys;
+        for address in masters {
+            let info = self.connect(address, 0).await?.info("memory").await?;
+            policy = policy.min(SourcePolicy::of_info(&info));
+        }
+        Ok(policy)
     }
 
     /// The address of each master, with its slot ranges if the server is part of a cluster.

@@ -31,6 +31,7 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         follower_lag: None,
         voters: Vec::new(),
         unspillable_bytes: 0,
+        kept_bytes: 0,
         locks: 0,
         saved_bytes: 0,
     }
@@ -56,6 +57,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         advisories: Vec::new(),
         faults: Vec::new(),
         fatal_entries: Vec::new(),
+        survivors: Vec::new(),
         peers_connected: 2,
         peers_unreachable: Vec::new(),
         snapshot_rate_max: 0,
@@ -75,7 +77,15 @@ fn placement(shard: u16, first: u64) -> ShardSummary {
     let replicas = (0..3)
         .map(|i| ReplicaPlacement { replica: ReplicaId(first + i), node: NodeId(i + 1) })
         .collect();
-    ShardSummary { shard: ShardId(shard), generation: Generation(1), slots: 8_192, replicas }
+    ShardSummary {
+        shard: ShardId(shard),
+        generation: Generation(1),
+        slots: 8_192,
+        replicas,
+        closed: false,
+        waits: false,
+        lost_replicas: Vec::new(),
+    }
 }
 
 fn three_nodes() -> ClusterStatus {
@@ -238,8 +248,7 @@ fn alarms_stand_at_the_end_of_a_status_and_the_rest_is_counted() {
     let shown: Vec<&str> = text.lines().skip_while(|l| !l.starts_with("ALARM")).collect();
     assert_eq!(shown.len(), 18, "{text}");
     assert_eq!(shown[0], "ALARM  KIND           LAST                  TIMES  WHAT");
-    let what =
-        "shard 0 lost its majority: what generation 1 held is gone, generation 2 began empty";
+    let what = "shard 0 lost its majority: generation 2 began empty, and has the keys of generation 1 only after raftcache shard recover";
     assert_eq!(shown[1], format!("1      majority_lost  2023-11-14T22:13:20Z  1      {what}"));
     assert_eq!(shown[17], "and 4 more: raftcache alarm list");
     assert!(!status.healthy());

@@ -1,8 +1,10 @@
 //! Explains what a starting node waits for, and which of its settings the cluster ignores.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::text::units::size;
 use raftcache_core::types::Error;
@@ -85,18 +87,14 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
     let settings = [
         ("cluster.expected_nodes", founders.to_string(), formed.nodes_min.to_string()),
         ("cluster.shards", shard_count::print(shards), formed.shards.to_string()),
-        (
-            "cluster.on_majority_loss",
-            own.on_majority_loss.to_string(),
-            formed.on_majority_loss.to_string(),
-        ),
     ];
+    let policy = own.eviction.unwrap_or(eviction.policy);
     let changeable = [
         sized("cluster.maxmemory", own.maxmemory, maxmemory),
         sized("cluster.shard_size_max", own.shard_size_max, formed.bytes_max),
         sized("cluster.shard_memory_max", own.shard_memory_max, eviction.shard_memory),
         ("cluster.entries_max", own.entries_max.to_string(), eviction.entries_max.to_string()),
-        ("cluster.eviction", own.eviction.to_string(), eviction.policy.to_string()),
+        ("cluster.eviction", policy.to_string(), eviction.policy.to_string()),
     ];
     // After an operator's change they differ on purpose.
     let changeable = changeable.into_iter().filter(|_| eviction.epoch.0 == 0);
@@ -104,7 +102,26 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
     let text = |(key, own, formed)| {
         format!("{key} is {own} here and is ignored: the cluster was formed with {formed}")
     };
-    differ.map(text).chain(outdated_by_count(own, table)).collect()
+    let others = outdated_by_count(own, table).chain(ignored_choices(own, table));
+    differ.map(text).chain(others).collect()
+}
+
+/// Named values that differ from the cluster's, of the settings that `CONFIG SET` changes.
+fn ignored_choices(own: &Cluster, table: &RoutingTable) -> impl Iterator<Item = String> {
+    let text = |key: &str, here: &dyn Display, cluster: &dyn Display| {
+        let parameter = key.replace('_', "-");
+        format!(
+            "cluster.{key} is {here} here and is ignored: the cluster has {cluster}; correct the setting, or run \
+             CONFIG SET {parameter} {here}"
+        )
+    };
+    let on_loss = table.formed.on_majority_loss;
+    let named = own.on_majority_loss.filter(|here| *here != on_loss);
+    let on_loss = named.map(|here| text("on_majority_loss", &here, &on_loss));
+    // The node itself turns `at-least-once` on.
+    let named = own.pop_delivery.filter(|here| *here == PopDelivery::AtMostOnce);
+    let named = named.filter(|here| *here != table.pop_delivery);
+    on_loss.into_iter().chain(named.map(|here| text("pop_delivery", &here, &table.pop_delivery)))
 }
 
 /// Settings that do not fit the cluster's number of replicas.

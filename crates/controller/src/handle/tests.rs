@@ -138,6 +138,7 @@ fn settings(node: u64) -> ControllerSettings {
         lost: Vec::new(),
         last_replica: ReplicaId(0),
         shard_memory: 0,
+        is_durable: false,
         cluster: Cluster {
             seeds: vec!["1".to_owned(), "2".to_owned(), "3".to_owned()],
             shards: 4,

@@ -59,7 +59,7 @@ impl Migrations {
     ) -> Result<(), Error> {
         let quota = self.controller.table().borrow().usable_quota(shard);
         let (limit, least) = group.replica().with_machine(|machine| {
-            let least = machine.bytes_max_least().max(machine.largest_key_quota());
+            let least = machine.bytes_max_least().max(machine.claimed_quota(0));
             (machine.bytes_max(), least.max(machine.bytes()))
         });
         let bytes_max = limit.saturating_sub(bytes).max(quota).max(least);

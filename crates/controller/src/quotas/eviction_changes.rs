@@ -64,6 +64,10 @@ impl Controller {
         if !placement.level.has_eviction_settings() {
             return Ok(true);
         }
+        // The entry that raised the cluster may have set a policy of the new level.
+        if placement.level < table.level {
+            return Ok(false);
+        }
         let mut may_be_behind = table.lineage() > 0;
         loop {
             let read = |machine: &Machine| (machine.eviction(), machine.keys());

@@ -33,6 +33,8 @@
 //! - **One key or write needs several steps.** From level 3 on, the leader claims them at once
 //!   (`core/cluster/machine/claims.rs`). A shard that evicts raises its own limit for a large key before that
 //!   (`core/shard/machine/capacity/key_limits.rs`).
+//! - **Kept keys grow.** Under `volatile-cache-lru` the claim covers them too, a step ahead, and other shards evict their
+//!   cache entries for it. A write that does not fit beside them waits for that claim.
 //! - **A shard holds more than its quota,** as a donor or after a migration. It keeps the excess until the cluster is
 //!   over its capacity, or another shard needs the memory. [`Quotas`] then lowers the limit by at most 1 MiB a log
 //!   entry.
@@ -54,7 +56,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::cluster::machine::{ClusterCommand, Reconfigure};
+use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::quota_policy::{
     CacheLimit, Demand, QuotaPool, Supply, claim_due, excess, may_grow, next_offer_at, report_due,
 };
@@ -156,7 +158,7 @@ impl LeaderState {
         group: &ShardGroup,
         bytes_max: u64,
     ) -> bool {
-        let needed = group.replica().with_machine(Machine::largest_key_quota);
+        let needed = group.replica().with_machine(|machine| machine.claimed_quota(0));
         let is_open = needed > table.quota_floor(shard) || now() < self.claimed_until;
         table.level.has_large_keys() && bytes_max < needed && is_open
     }
@@ -217,7 +219,7 @@ impl Quotas {
             let leads = group.replica().is_leader();
             leading.take_if(|_| !leads);
             if table.placement_with(shard, key.replica).is_some() {
-                let supply = self.supply(&table, shard);
+                let (supply, may_claim) = self.supply(&table, shard);
                 let mut state =
                     leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));
                 let awaits = state.as_mut().is_some_and(|state| state.awaits_source(&table, shard));
@@ -225,7 +227,9 @@ impl Quotas {
                 let donors =
                     if leads && !may_grow { self.donors(&table, shard) } else { Vec::new() };
                 // Also on a follower, so that it has the plan before its first write as leader.
-                group.quota().follow(self.plan(&table, shard, may_grow, &group), donors);
+                group
+                    .quota()
+                    .follow(self.plan(&table, shard, (may_grow, may_claim), &group), donors);
                 if let Some(state) = state
                     && let Err(error) = self.lead(&table, shard, supply, &group, state).await
                 {
@@ -247,7 +251,7 @@ impl Quotas {
         &self,
         table: &RoutingTable,
         shard: ShardId,
-        may_grow: bool,
+        (may_grow, may_claim): (bool, bool),
         group: &ShardGroup,
     ) -> LimitPlan {
         let step = table.quota_step();
@@ -262,14 +266,21 @@ impl Quotas {
         if self.overflow.affects(table, shard) {
             // The batcher lowers the limit only as far as the shard's size, so this evicts nothing by itself.
             let bytes_max = table.quota_floor(shard).min(usable).max(least);
-            return LimitPlan { bytes_max, step, may_grow: false, keeps_limit: false, epoch };
+            return LimitPlan {
+                bytes_max,
+                step,
+                may_grow: false,
+                may_claim,
+                keeps_limit: false,
+                epoch,
+            };
         }
         let is_pressed = usable < table.shards[&shard].quota.bytes_max;
         let keeps_limit = table.splits_with_early_quotas() && !is_pressed;
         let reservation = table.backups.reservation(self.controller.inner.settings.clock.wall_ms());
         let reserved = reservation.filter(|_| !is_pressed).and_then(|limits| limits.get(&shard));
         let least = least.max(reserved.copied().unwrap_or(0));
-        LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit, epoch }
+        LimitPlan { bytes_max: usable.max(least), step, may_grow, may_claim, keeps_limit, epoch }
     }
 
     /// The other shards on this node whose next offer `shard` could take.
@@ -284,12 +295,13 @@ impl Quotas {
         self.service.registry().all().into_iter().filter_map(donor).collect()
     }
 
-    fn supply(&self, table: &Arc<RoutingTable>, shard: ShardId) -> Supply {
+    /// The shard's supply, and `QuotaPool::may_claim`.
+    fn supply(&self, table: &Arc<RoutingTable>, shard: ShardId) -> (Supply, bool) {
         let mut pool = self.pool.lock();
         if !Arc::ptr_eq(&pool.0, table) {
             *pool = (Arc::clone(table), QuotaPool::of(table));
         }
-        pool.1.supply(table, shard)
+        (pool.1.supply(table, shard), pool.1.may_claim(table, shard))
     }
 
     async fn lead(
@@ -351,7 +363,7 @@ impl Quotas {
         Ok(())
     }
 
-    /// Claims the quota for the shard's largest key, and for a large write that waits.
+    /// Claims the quota for the shard's largest key and its kept keys, and for a large write that waits.
     async fn claim(
         &self,
         table: &RoutingTable,
@@ -364,12 +376,15 @@ impl Quotas {
             // The largest key may have left with its quota.
             return Ok(());
         }
-        let key_bytes = group.replica().with_machine(Machine::largest_key_quota);
+        let room = group.quota().room();
+        let read = |machine: &Machine| (machine.claimed_quota(room), machine.kept_bytes());
+        let (key_bytes, kept_bytes) = group.replica().with_machine(read);
         let write_bytes = table.quota_to_hold(shard, group.quota().demand());
-        let Some(claim) = claim_due(table, shard, key_bytes, write_bytes) else { return Ok(()) };
-        let generation = table.shards[&shard].generation;
-        let command = ClusterCommand::Reconfigure(Reconfigure::Claim { shard, generation, claim });
-        if claim.key_bytes > table.claim_of(shard).key_bytes {
+        let Some(claim) = claim_due(table, shard, key_bytes, write_bytes, kept_bytes) else {
+            return Ok(());
+        };
+        let command = ClusterCommand::Reconfigure(claim);
+        if key_bytes > table.quota_floor(shard) {
             state.claimed_until = now() + SETTLE;
         }
         self.controller.propose_for_table(command, now() + REPORT_TIMEOUT).await.map(drop)

@@ -17,8 +17,8 @@ use crate::handle::Controller;
 use crate::propose::epoch_of;
 use crate::timing::{REPORT_TIMEOUT, RETRY_PAUSE, WARN_EVERY};
 
-/// How long a registered node with `auth.required` waits for another node to import its settings.
-const REQUIRED_WAIT: Duration = Duration::from_secs(30);
+/// How long a registered node waits for the founders to import their settings.
+const IMPORT_WAIT: Duration = Duration::from_secs(30);
 /// Why a node with `auth.required` does not run.
 pub const NO_USERS: &str = "auth.required is set, but there are no users: set auth.password, auth.password_file or auth.acl_file";
 
@@ -69,8 +69,14 @@ impl Controller {
         table.level.allows(Level::STORED_USERS)?;
         let newest = known.newest();
         known.drop_imported(&newest.imported).await?;
-        let mut next = StoredUsers { epoch: table.users.epoch, ..StoredUsers::clone(&newest) };
-        known.pending().iter().for_each(|source| source.apply(&mut next));
+        // Stored users end those with which this node joined, so a change must take them along.
+        let is_change = change.is_some() || !known.pending().is_empty();
+        let users = if is_change {
+            known.before_change(&newest, change)
+        } else {
+            StoredUsers::clone(&newest)
+        };
+        let mut next = StoredUsers { epoch: table.users.epoch, ..users };
         let count = match change {
             Some(change) => known.apply(change, &mut next).await?,
             None => 0,
@@ -132,13 +138,32 @@ impl Controller {
 
     /// For `auth.required`: refuses a cluster that turns out to have no users.
     pub async fn require_users(&self) {
-        let known = &self.inner.settings.users;
-        self.wait_registered().await;
-        let mut users = known.subscribe();
-        let any = users.wait_for(|saved| !saved.users.records.is_empty());
-        if !known.has_any() && timeout(REQUIRED_WAIT, any).await.is_err() {
+        self.wait_for_first_users().await;
+        if !self.inner.settings.users.has_any() {
             self.refuse(NO_USERS.to_owned());
         }
+    }
+
+    /// Tells the operator of a joining node which of its settings the cluster does not have.
+    pub(crate) async fn warn_of_differing_settings(&self) {
+        self.wait_for_first_users().await;
+        // It fails only on a node that stops.
+        let Ok(settings) = self.inner.settings.users.differing_settings().await else { return };
+        for setting in settings {
+            tracing::warn!(
+                setting,
+                "the setting differs from the cluster's, and a joining node imports no users"
+            );
+        }
+    }
+
+    /// Waits until this node is registered, and the cluster has users or has had the time to import some.
+    async fn wait_for_first_users(&self) {
+        self.wait_registered().await;
+        let mut users = self.inner.settings.users.subscribe();
+        let any = users.wait_for(|saved| !saved.users.records.is_empty());
+        // A cluster may have none.
+        let _ = timeout(IMPORT_WAIT, any).await;
     }
 
     /// Why a registered node is not ready as far as users go.

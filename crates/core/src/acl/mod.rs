@@ -4,11 +4,13 @@
 
 mod command_names;
 mod denial;
+mod order_right;
 mod rights;
 mod selector;
 mod typed_operations;
 
 pub use denial::{Access, CopyRight, Denial};
+pub use order_right::OrderRight;
 pub use rights::{Rights, join_selectors};
 pub use selector::{CATEGORIES, RuleError, Selector, category};
 

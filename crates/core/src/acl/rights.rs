@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::denial::{Access, CopyRight, Denial};
+use super::order_right::OrderRight;
 use super::selector::{RuleError, Selector};
 use crate::redis::command_table;
 use crate::redis::parse::printable;
@@ -174,17 +175,20 @@ impl Rights {
         self.is_unrestricted() && self.root.has_all_channels()
     }
 
-    /// Checks an order to the cluster, and its access to all keys if it has any.
+    /// Checks an admin call. One selector must allow all of it.
     ///
     /// # Errors
     /// The missing right.
-    pub fn check_order(&self, all_keys: Option<Access>) -> Result<(), Denial> {
+    pub fn check_order(&self, right: OrderRight) -> Result<(), Denial> {
         let mut denial = Denial::Admin;
         for selector in self.selectors().filter(|selector| selector.has_orders()) {
-            match all_keys.filter(|access| !selector.has_all_keys(*access)) {
-                Some(access) => denial = Denial::AllKeys(access),
-                None => return Ok(()),
-            }
+            let denied_twin = right.twins().find(|(name, row)| selector.denies(name, *row));
+            let lacking = right.all_keys.filter(|access| !selector.has_all_keys(*access));
+            denial = match (denied_twin, lacking) {
+                (Some((name, _)), _) => Denial::Command(name),
+                (None, Some(access)) => Denial::AllKeys(access),
+                (None, None) => return Ok(()),
+            };
         }
         Err(denial)
     }

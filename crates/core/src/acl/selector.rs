@@ -188,6 +188,17 @@ impl Selector {
         })
     }
 
+    /// Whether the last rule that names this command denies it. A command without a row is in `@admin` alone.
+    pub(super) fn denies(&self, name: &str, row: Option<&Row>) -> bool {
+        let last = self.commands.iter().rfind(|(_, commands)| match (commands, row) {
+            (_, Some(row)) => commands.include(row, None),
+            (Commands::Category(category), None) => *category == "@admin",
+            (Commands::Named(named), None) => is_within(name, named),
+            (Commands::WithArgument(..), None) => false,
+        });
+        last.is_some_and(|(allows, _)| !allows)
+    }
+
     /// Only a rule with its exact name grants the right.
     pub(super) fn names(&self, right: CopyRight) -> bool {
         let last = self.commands.iter().rfind(|rule| match rule {

@@ -102,11 +102,11 @@ fn a_mistake_in_a_rule_is_refused() {
 #[test]
 fn orders_need_the_admin_category() {
     for rules in ["+@all -@dangerous", "+@all -@admin +acl", "+@slow", "+@read +@write"] {
-        assert_eq!(rights(rules).check_order(None), Err(Denial::Admin), "{rules}");
+        assert_eq!(rights(rules).check_order(OrderRight::OPERATE), Err(Denial::Admin), "{rules}");
     }
     let reader = rights("+@admin %R~*");
-    assert_eq!(reader.check_order(Some(Access::READ)), Ok(()));
-    assert_eq!(reader.check_order(Some(Access::WRITE)), Err(Denial::AllKeys(Access::WRITE)));
+    assert_eq!(reader.check_order(OrderRight::OPERATE.on_all_keys(Access::READ)), Ok(()));
+    assert_eq!(reader.check_order(OrderRight::RESTORE), Err(Denial::AllKeys(Access::WRITE)));
 }
 
 #[test]

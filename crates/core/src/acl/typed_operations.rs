@@ -35,6 +35,7 @@ impl Rights {
                 })
             }
             Operation::Scan(_) => self.check_as("scan", None),
+            Operation::Keys(_) => self.check_as("keys", None),
             Operation::Size { .. } => self.check_as("dbsize", None),
             Operation::Flush { database: Some(_), .. } => self.check_as("flushdb", None),
             Operation::Flush { database: None, .. } => self.check_as("flushall", None),

@@ -80,9 +80,9 @@ impl ShardPlacement {
 }
 
 impl EvictionConfig {
-    /// Level 1 always evicts, so a cluster that shall protect keys must not form at it.
+    /// A level without the policy evicts any key, so a cluster that shall protect keys must not form at it.
     pub fn may_form_at(self, level: Level) -> bool {
-        level.has_eviction_settings() || !self.policy.protects_keys()
+        level >= self.policy.level() || !self.policy.protects_keys()
     }
 
     /// Without the fields that `level` does not have.

@@ -48,6 +48,7 @@ pub use self::stored_scripts::{LoadScript, ScriptWalk, StoredScripts};
 use super::eviction_config::EvictionConfig;
 use super::follow_config::FollowSecret;
 use super::placement::plan;
+use super::pop_delivery::PopDelivery;
 use super::ring;
 use super::slot_quotas::SourceBytes;
 use super::stored_users::StoredUsers;
@@ -180,6 +181,8 @@ pub struct Form {
     pub reads: LinearizableReads,
     /// What happens to a shard that has permanently lost its majority.
     pub on_majority_loss: OnMajorityLoss,
+    /// Ignored below level 6.
+    pub pop_delivery: PopDelivery,
     /// Shards' hash seeds are drawn from it.
     pub seed: u64,
     /// The cluster's first level. The data directories of all founders have reached it.
@@ -383,6 +386,9 @@ impl ClusterMachine {
         if form.level.has_eviction_settings() {
             table.eviction =
                 EvictionConfig { epoch: RoutingEpoch(0), ..form.eviction.at(form.level) };
+        }
+        if form.level.has_pop_notices() {
+            table.pop_delivery = form.pop_delivery;
         }
         table.controller = form.founders.iter().map(Founder::placement).collect();
         let founders_max = form.founders.iter().map(|founder| founder.node.0).max();

@@ -3,6 +3,7 @@
 
 pub mod backup_state;
 pub mod capacity;
+pub mod defaults;
 pub mod eviction_config;
 pub mod follow_config;
 pub mod hot_key_config;
@@ -17,6 +18,7 @@ pub mod resize;
 pub mod ring;
 pub mod sizing;
 pub mod slot_layout;
+pub mod slot_owners;
 pub mod slot_quotas;
 pub mod stored_users;
 pub mod table;

@@ -1,7 +1,6 @@
 //! The setting `pop-delivery`, which holds for the whole cluster (docs/adr/0068-unconfirmed-pops.md).
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PopDelivery {
-    /// They stay popped, although the reply may not have left.
+    /// They stay popped, although the reply may not have left. A table that names no value has this one.
     #[default]
     AtMostOnce,
     /// They return, unless the node has confirmed that the reply left.
@@ -22,16 +21,5 @@ impl fmt::Display for PopDelivery {
             PopDelivery::AtMostOnce => "at-most-once",
             PopDelivery::AtLeastOnce => "at-least-once",
         })
-    }
-}
-
-impl FromStr for PopDelivery {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [PopDelivery::AtMostOnce, PopDelivery::AtLeastOnce]
-            .into_iter()
-            .find(|delivery| delivery.to_string().eq_ignore_ascii_case(text))
-            .ok_or("argument(s) must be one of the following: at-most-once, at-least-once")
     }
 }

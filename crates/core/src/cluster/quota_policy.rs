@@ -6,13 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::machine::ReportQuota;
+use super::machine::{Reconfigure, ReportQuota};
 use super::sizing::QuotaClaim;
 use super::table::{RoutingTable, ShardPlacement};
 use crate::types::{NodeId, ShardId};
 
 /// Added to every reported `spare`, so that 0 in the table means "not reported yet". The controller counts whole steps.
 const REPORTED: u64 = 1;
+/// Beside its kept keys, a shard has one part in this many of a step that no other shard takes.
+const KEPT_MARGIN_SHARE: u64 = 4;
 
 /// How much quota a shard can get without making another shard evict.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,6 +38,8 @@ struct NodePool {
     free: i128,
     /// The shards with the best offers, best first. Two, as a shard cannot take its own.
     offers: Vec<(Supply, ShardId)>,
+    /// Shards with a step of quota that their kept keys do not need. Two at most, likewise.
+    evicting: Vec<ShardId>,
 }
 
 /// What a shard offers. One that has not reported may be empty: it reports as soon as another one asks.
@@ -44,7 +48,7 @@ fn offer(table: &RoutingTable, shard: ShardId, placement: &ShardPlacement) -> Su
     let above_min = quota.bytes_max.saturating_sub(table.quota_floor(shard));
     let spare = if quota.spare == 0 && !quota.wants { above_min } else { quota.spare };
     match spare.min(above_min) / table.quota_step() {
-        _ if placement.waits => Supply::None,
+        _ if table.keeps_quota(shard) => Supply::None,
         0 => Supply::None,
         1 => Supply::Scarce,
         _ => Supply::Plenty,
@@ -58,8 +62,14 @@ impl QuotaPool {
             let claimed = placement.quota.bytes_max + asked_for(table, placement);
             let free = i128::from(table.formed.bytes_max) - i128::from(claimed);
             let offer = offer(table, *shard, placement);
+            let least = table.quota_min().max(table.kept_quota(*shard));
+            let evicts =
+                !placement.waits && placement.quota.bytes_max >= least + table.quota_step();
             for node in placement.nodes() {
                 let pool = nodes.entry(node).or_default();
+                if evicts && pool.evicting.len() < 2 {
+                    pool.evicting.push(*shard);
+                }
                 pool.free += free;
                 pool.offers.push((offer, *shard));
                 pool.offers.sort_unstable_by(|a, b| b.cmp(a));
@@ -84,6 +94,23 @@ impl QuotaPool {
             None => Supply::None,
         };
         placement.nodes().into_iter().map(on).min().unwrap_or(Supply::None)
+    }
+
+    /// Whether a claim for kept keys can raise the limit of `shard`, even if other shards must evict for it.
+    pub fn may_claim(&self, table: &RoutingTable, shard: ShardId) -> bool {
+        let Some(placement) = table.shards.get(&shard).filter(|_| table.spares_kept_keys()) else {
+            return false;
+        };
+        let has_step = |node: &NodeId| {
+            self.nodes.get(node).is_some_and(|pool| {
+                pool.free >= i128::from(table.quota_step() - asked_for(table, placement))
+                    || pool.evicting.iter().any(|other| *other != shard)
+            })
+        };
+        let is_pressed = table.usable_quota(shard) < placement.quota.bytes_max;
+        let is_alone = table.quotas_follow_slots() && table.sole_owner().is_some();
+        is_pressed
+            || (!is_alone && may_grow(table, placement) && placement.nodes().iter().all(has_step))
     }
 }
 
@@ -155,7 +182,7 @@ fn unused_to_offer(steps: u64, step_bytes: u64) -> u64 {
 
 /// The logical bytes at or below which `report_due` makes a shard offer a further step; `None` if it has none to give.
 pub fn next_offer_at(table: &RoutingTable, shard: ShardId) -> Option<u64> {
-    let quota = table.shards.get(&shard).filter(|of| !of.waits)?.quota;
+    let quota = table.shards.get(&shard).filter(|_| !table.keeps_quota(shard))?.quota;
     let step = table.quota_step();
     let keeps = table.quota_floor(shard).max(table.claim_of(shard).write_bytes);
     // With a step on offer already, the quota is missing on another node.
@@ -164,24 +191,35 @@ pub fn next_offer_at(table: &RoutingTable, shard: ShardId) -> Option<u64> {
     (may_offer && bytes >= keeps).then_some(bytes)
 }
 
-/// What the leader of `shard` has to claim; `None` if the table shows it. Its largest key needs a quota of `key_bytes`, and
-/// its waiting write one of `write_bytes`.
+/// What the leader of `shard` has to claim; `None` if the table shows it. Its keys need a quota of `key_bytes`, and its
+/// waiting write one of `write_bytes`. The policy protects `kept_bytes` of these keys.
 pub fn claim_due(
     table: &RoutingTable,
     shard: ShardId,
     key_bytes: u64,
     write_bytes: u64,
-) -> Option<QuotaClaim> {
-    let quota = table.shards.get(&shard).filter(|of| of.level.has_large_keys())?.quota.bytes_max;
-    let step = table.quota_step();
+    kept_bytes: u64,
+) -> Option<Reconfigure> {
+    let placement = table.shards.get(&shard).filter(|of| of.level.has_large_keys())?;
+    let (generation, step) = (placement.generation, table.quota_step());
     let above =
         |bytes: u64, least: u64| if bytes > least { bytes.next_multiple_of(step) } else { 0 };
     let claim = QuotaClaim {
         key_bytes: above(key_bytes, table.quota_min()),
         // A single step needs no claim.
-        write_bytes: above(write_bytes, quota + step),
+        write_bytes: above(write_bytes, placement.quota.bytes_max + step),
     };
-    (claim != table.claim_of(shard)).then_some(claim)
+    let kept_bytes = match table.spares_kept_keys() {
+        true => {
+            above(kept_bytes + step / KEPT_MARGIN_SHARE, table.quota_min()).min(claim.key_bytes)
+        }
+        false => 0,
+    };
+    match kept_bytes {
+        _ if (claim, kept_bytes) == (table.claim_of(shard), table.kept_quota(shard)) => None,
+        0 => Some(Reconfigure::Claim { shard, generation, claim }),
+        _ => Some(Reconfigure::KeptClaim { shard, generation, claim, kept_bytes }),
+    }
 }
 
 /// A limit of the cache, of which each shard has a part.

@@ -30,7 +30,7 @@ pub struct NodeMemory {
 /// The quota that a shard needs at once, logical bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct QuotaClaim {
-    /// To keep its largest key. Other shards evict for it.
+    /// To keep its largest key, and its kept keys. Other shards evict for it.
     pub key_bytes: u64,
     /// To take a large write without eviction. It comes only from unused quota.
     pub write_bytes: u64,
@@ -41,6 +41,9 @@ pub struct MemoryReports {
     pub nodes: BTreeMap<NodeId, NodeMemory>,
     /// Each with the epoch at which its key last grew.
     pub claims: BTreeMap<ShardId, (QuotaClaim, RoutingEpoch)>,
+    /// The part of each claim that kept keys need, logical bytes. No shard takes it. Level 6.
+    #[serde(skip)]
+    pub kept: BTreeMap<ShardId, u64>,
     /// The largest value and request that every node takes now; 0 if none has reported.
     pub value_bytes: u32,
     pub request_bytes: u32,
@@ -81,9 +84,20 @@ impl RoutingTable {
         }
     }
 
-    /// Whether a full shard evicts any key, and so can give up memory.
+    /// Whether a full shard evicts any key beside its `kept_quota`, and so can give up memory.
     pub fn evicts_any_key(&self) -> bool {
-        !self.eviction.policy.protects_keys() && self.follow.role.source.is_none()
+        let policy = self.eviction.policy;
+        (!policy.protects_keys() || policy.spares_kept_keys()) && self.follow.role.source.is_none()
+    }
+
+    /// Whether shards claim quota for their kept keys.
+    pub fn spares_kept_keys(&self) -> bool {
+        self.eviction.policy.spares_kept_keys() && self.follow.role.source.is_none()
+    }
+
+    /// The quota that a shard's kept keys need; 0 if the smallest quota holds them.
+    pub fn kept_quota(&self, shard: ShardId) -> u64 {
+        self.memory.kept.get(&shard).copied().unwrap_or(0)
     }
 
     pub fn claim_of(&self, shard: ShardId) -> QuotaClaim {
@@ -104,7 +118,8 @@ impl RoutingTable {
         QUOTA_STEPS - u64::from(pressure.max().unwrap_or(0).min(PRESSURE_MAX))
     }
 
-    /// The part of its quota that a shard may fill. Pressure does not take the room of its largest key.
+    /// The part of its quota that a shard may fill. Pressure does not take the room of its largest key or of
+    /// its kept keys.
     pub fn usable_quota(&self, shard: ShardId) -> u64 {
         let quota = self.shards.get(&shard).map_or(0, |of| of.quota.bytes_max);
         let lowered = quota.saturating_mul(self.usable_steps(shard)) / QUOTA_STEPS;

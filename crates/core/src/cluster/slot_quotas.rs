@@ -128,6 +128,7 @@ impl RoutingTable {
         source.spare = source.spare.min(source.bytes_max.saturating_sub(bytes.kept).max(1));
         // Its largest key may have moved. If not, it claims again.
         self.memory.claims.remove(&from);
+        self.memory.kept.remove(&from);
         if let Some(target) = self.shards.get_mut(&to) {
             target.quota.bytes_max += moved;
             target.quota.held += moved;
@@ -150,6 +151,7 @@ impl RoutingTable {
             if !owners.contains(shard) {
                 of.quota = Quota { spare: of.quota.spare.min(1), ..Quota::new(0) };
                 self.memory.claims.remove(shard);
+                self.memory.kept.remove(shard);
             } else if of.quota.bytes_max == 0 {
                 of.quota = Quota::new(1);
             }

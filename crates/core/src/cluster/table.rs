@@ -120,6 +120,9 @@ pub struct RoutingTable {
     /// Shards that serve no client until their recovery ends (`machine::closed_shards`). Invariant: empty below level 5.
     #[serde(skip)]
     pub closed: BTreeMap<ShardId, ClosedShard>,
+    /// The replicas from which an open shard may get its lost keys; none after a recovery. Invariant: empty below level 6.
+    #[serde(skip)]
+    pub lost_generations: BTreeMap<ShardId, Vec<ReplicaPlacement>>,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).
@@ -131,7 +134,7 @@ pub struct Balancing {
     pub keeps_leaders_spread: bool,
 }
 
-/// Settings that are fixed when the cluster forms, except for `replicas` and `bytes_max`.
+/// Settings that are fixed when the cluster forms, except for `replicas`, `bytes_max` and `on_majority_loss`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Formed {
     /// Nodes that had to register before shards were placed.
@@ -144,7 +147,7 @@ pub struct Formed {
     pub bytes_max: u64,
     /// How leaders confirm the linearizable reads of a node that has no setting of its own.
     pub reads: LinearizableReads,
-    /// What happens to a shard that has permanently lost its majority.
+    /// What happens to a shard that has permanently lost its majority. An operator can change it from level 6 on.
     pub on_majority_loss: OnMajorityLoss,
 }
 
@@ -245,7 +248,7 @@ pub struct ShardPlacement {
     pub replacing: Option<Replacing>,
     /// The group's voters have changed since it started, so no replica may initialise it again.
     pub initialized: bool,
-    /// The shard has permanently lost its majority, and waits for an operator (`OnMajorityLoss::Wait`).
+    /// The shard has permanently lost its majority, and waits for an operator (`OnMajorityLoss::Wait` below level 6).
     pub waits: bool,
     /// The shard is being removed: its slots migrate to the others.
     pub leaves: bool,
@@ -516,6 +519,7 @@ impl RoutingTable {
             && whole(&self.target)
             && self.alarms.is_consistent()
             && self.layout.home.iter().chain(self.closed.keys()).all(known)
+            && self.lost_generations.keys().all(known)
             && owners_of_runs(&self.slots).chain(owners_of_runs(&self.target)).all(known)
             && self.migrations.values().all(|moving| known(&moving.from) && known(&moving.to))
     }

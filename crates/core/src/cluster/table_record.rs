@@ -8,6 +8,7 @@
 //!             | level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
 //!             | (0 | 0 | 'K' | the keyspace events, postcard), if there are any
 //!             | (0 | 0 | 'M' | the memory reports, postcard), if there are any
+//!             | (0 | 0 | 'Q' | the quotas of kept keys, postcard), if there are any
 //!             | (0 | 0 | 'B' | the balancing, postcard), unless it is the default
 //!             | (0 | 0 | 'R' | the order's epoch and the running resizes, postcard), if an operator has set the replicas
 //!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
@@ -39,6 +40,7 @@ const SETTINGS_TAG: u8 = 0;
 const KEYSPACE_EVENTS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'K'];
 /// Likewise for the memory reports.
 const MEMORY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'M'];
+const KEPT_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'Q'];
 const BALANCING_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'B'];
 const RESIZES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'R'];
 const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
@@ -46,6 +48,7 @@ const BACKUPS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'S'];
 const LAYOUT_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'L'];
 const POP_DELIVERY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'P'];
 const CLOSED_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'C'];
+const LOST_GENERATIONS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'G'];
 
 /// The cluster's settings; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -185,6 +188,7 @@ fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a
     let level = table.level;
     rest = decode_field(KEYSPACE_EVENTS_TAG, &mut table.keyspace_events, true, rest)?;
     rest = decode_field(MEMORY_TAG, &mut table.memory, level.has_node_sizes(), rest)?;
+    rest = decode_field(KEPT_TAG, &mut table.memory.kept, level.has_kept_keys(), rest)?;
     rest = decode_field(BALANCING_TAG, &mut table.balancing, level.has_leader_gathering(), rest)?;
     rest = decode_resizes(table, rest)?;
     rest = decode_libraries(table, rest)?;
@@ -197,6 +201,8 @@ fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a
         rest,
     )?;
     rest = decode_field(CLOSED_TAG, &mut table.closed, level.has_closed_shards(), rest)?;
+    let is_in_level = level.has_closing_at_loss();
+    rest = decode_field(LOST_GENERATIONS_TAG, &mut table.lost_generations, is_in_level, rest)?;
     decode_settings(table, rest)
 }
 
@@ -212,6 +218,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         put_varint(&mut out, table.script_flush_epoch.0);
         encode_field(KEYSPACE_EVENTS_TAG, &table.keyspace_events, &mut out);
         encode_field(MEMORY_TAG, &table.memory, &mut out);
+        encode_field(KEPT_TAG, &table.memory.kept, &mut out);
         encode_field(BALANCING_TAG, &table.balancing, &mut out);
         encode_resizes(table, &mut out);
         encode_libraries(table, &mut out);
@@ -219,6 +226,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_field(LAYOUT_TAG, &table.layout, &mut out);
         encode_field(POP_DELIVERY_TAG, &table.pop_delivery, &mut out);
         encode_field(CLOSED_TAG, &table.closed, &mut out);
+        encode_field(LOST_GENERATIONS_TAG, &table.lost_generations, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());

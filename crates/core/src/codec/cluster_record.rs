@@ -7,30 +7,30 @@
 //! a command's bytes unchanged, but a snapshot holds only what was applied. So a field that changes the effect of a
 //! command may do so only from a level on, which excludes the builds that do not know it.
 
+mod formation;
+
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
+use self::formation::{form, form_message};
 use self::proto::change_shards::Change as ShardsChange;
 use self::proto::command::Change;
 use self::proto::reply::Outcome;
 use crate::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use crate::cluster::machine::{
     BeginReplacement, ChangeNode, ChangeShards, ClusterCommand, ClusterReply, DecideMigration,
-    EndMigration, EndReplacement, Form, Founder, LoadScript, NODES_MAX, NodeChange, Recover,
-    RegisterNode, ReportLevel, ReportLost, ReportQuota, ReportSilent, ReportVoters,
-    SetClusterLevel, StartMigration, TransferLeader,
+    EndMigration, EndReplacement, LoadScript, NODES_MAX, NodeChange, Recover, RegisterNode,
+    ReportLevel, ReportLost, ReportQuota, ReportSilent, ReportVoters, SetClusterLevel,
+    StartMigration, TransferLeader,
 };
 use crate::cluster::stored_users::{self, StoredUsers};
-use crate::cluster::table::{
-    LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
-};
+use crate::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable};
 use crate::cluster::table_record;
 use crate::types::libraries::LIBRARIES_BYTES_MAX;
 use crate::types::limits::{
-    ALARMS_MAX, APPEND_BYTES_MAX, CONTROLLER_REPLICAS_MAX, FRAME_BYTES_MAX, LOST_REPORTED_MAX,
-    SCRIPT_BYTES_MAX,
+    ALARMS_MAX, APPEND_BYTES_MAX, FRAME_BYTES_MAX, LOST_REPORTED_MAX, SCRIPT_BYTES_MAX,
 };
 use crate::types::wire::{Error, Newer, finish, get_varint};
 use crate::types::{
@@ -266,14 +266,22 @@ fn set_level_message(set: &SetClusterLevel) -> proto::SetLevel {
         node: node.0,
         store_id: id_bytes(*store_id),
     };
-    proto::SetLevel { level: set.level.0.into(), stores: set.stores.iter().map(store).collect() }
+    proto::SetLevel {
+        level: set.level.0.into(),
+        stores: set.stores.iter().map(store).collect(),
+        defaults: if set.defaults.is_empty() { Bytes::new() } else { postcard_of(&set.defaults) },
+    }
 }
 
 fn set_level(message: &proto::SetLevel) -> Result<SetClusterLevel, Error> {
     at_most(NODES_MAX, &message.stores, "stores")?;
     let store = |store: &proto::Founder| Ok((NodeId(store.node), id(&store.store_id)?));
     let stores = message.stores.iter().map(store).collect::<Result<_, Error>>()?;
-    Ok(SetClusterLevel { level: Level::decode(message.level.into())?, stores })
+    let defaults = match message.defaults.is_empty() {
+        true => Default::default(),
+        false => settings(&message.defaults)?,
+    };
+    Ok(SetClusterLevel { level: Level::decode(message.level.into())?, stores, defaults })
 }
 
 fn report_level(report: &proto::ReportLevel) -> Result<ReportLevel, Error> {
@@ -476,58 +484,6 @@ fn info(message: proto::NodeInfo) -> Result<NodeInfo, Error> {
         resp_addr: text(message.resp_addr, "resp_addr")?,
         zone: text(message.zone, "zone")?,
         weight: message.weight,
-    })
-}
-
-fn form_message(form: &Form) -> proto::Form {
-    let founder = |founder: &Founder| proto::Founder {
-        node: founder.node.0,
-        store_id: id_bytes(founder.store_id),
-    };
-    proto::Form {
-        cluster_id: id_bytes(form.cluster_id),
-        founders: form.founders.iter().map(founder).collect(),
-        nodes_min: form.nodes_min.into(),
-        shards: form.shards.into(),
-        replicas: form.replicas.into(),
-        bytes_max: form.bytes_max,
-        lease_reads: form.reads == LinearizableReads::Lease,
-        wait_on_majority_loss: form.on_majority_loss == OnMajorityLoss::Wait,
-        seed: form.seed,
-        level: optional_level_field(form.level),
-        eviction: match form.level == Level::ONE || form.eviction == Default::default() {
-            true => Bytes::new(),
-            false => table_record::encode(&form.eviction, None),
-        },
-    }
-}
-
-fn form(message: &proto::Form) -> Result<Form, Error> {
-    at_most(CONTROLLER_REPLICAS_MAX, &message.founders, "founders")?;
-    let founder = |founder: &proto::Founder| {
-        Ok(Founder { node: NodeId(founder.node), store_id: id(&founder.store_id)? })
-    };
-    Ok(Form {
-        cluster_id: id(&message.cluster_id)?,
-        founders: message.founders.iter().map(founder).collect::<Result<_, Error>>()?,
-        nodes_min: number(message.nodes_min, "nodes_min")?,
-        shards: number(message.shards, "shards")?,
-        replicas: number(message.replicas, "replicas")?,
-        bytes_max: message.bytes_max,
-        reads: match message.lease_reads {
-            true => LinearizableReads::Lease,
-            false => LinearizableReads::Quorum,
-        },
-        on_majority_loss: match message.wait_on_majority_loss {
-            true => OnMajorityLoss::Wait,
-            false => OnMajorityLoss::Empty,
-        },
-        seed: message.seed,
-        level: optional_level(message.level)?,
-        eviction: match message.level <= 1 || message.eviction.is_empty() {
-            true => Default::default(),
-            false => settings(&message.eviction)?,
-        },
     })
 }
 

@@ -108,9 +108,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         | Reason::ScriptStopped { detail, .. }
         | Reason::PermissionDenied { detail }
         | Reason::ReadOnly { source_addrs: detail }
-        | Reason::StorageFailed { detail } => {
-            wire::put_bytes(out, detail.as_bytes());
-        }
+        | Reason::StorageFailed { detail } => wire::put_bytes(out, detail.as_bytes()),
         Reason::TooStale { age_ms, staleness_ms_max } => {
             wire::put_varint(out, *age_ms);
             wire::put_varint(out, *staleness_ms_max);
@@ -128,6 +126,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         Reason::NotReady
         | Reason::Unauthenticated
         | Reason::WrongPassword
+        | Reason::ProtectedMode
         | Reason::ScriptNotRun
         | Reason::Stopping
         | Reason::DeadlineBeforePropose
@@ -163,6 +162,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
         ReasonTag::NoLeader => Reason::NoLeader { group: get_group(input)? },
         ReasonTag::Unauthenticated => Reason::Unauthenticated,
         ReasonTag::WrongPassword => Reason::WrongPassword,
+        ReasonTag::ProtectedMode => Reason::ProtectedMode,
         ReasonTag::PermissionDenied => Reason::PermissionDenied { detail: get_text(input)? },
         ReasonTag::ReadOnly => Reason::ReadOnly { source_addrs: get_text(input)? },
         ReasonTag::NotReady => Reason::NotReady,

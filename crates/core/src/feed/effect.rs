@@ -38,6 +38,8 @@ pub struct KeyEffect {
     pub deadline: Deadline,
     /// The key was absent before this `Set`.
     pub is_new: bool,
+    /// The value after this `Set` is a kept string. Level 6.
+    pub is_kept: bool,
     pub cause: Cause,
     pub content: Content,
 }

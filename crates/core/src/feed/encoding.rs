@@ -213,20 +213,28 @@ impl FeedField for KeyEffect {
         self.version.put(out);
         self.value_type.put(out);
         self.deadline.put(out);
-        self.is_new.put(out);
+        out.put_u8(u8::from(self.is_new) | u8::from(self.is_kept) << 1);
         self.cause.put(out);
         self.content.put(out);
     }
 
     fn get(input: &mut Bytes) -> Result<Self, Error> {
+        let kind = FeedField::get(input)?;
+        let key = get_key(input)?;
+        let scan_position = FeedField::get(input)?;
+        let version = FeedField::get(input)?;
+        let value_type = FeedField::get(input)?;
+        let deadline = FeedField::get(input)?;
+        let flags @ 0..4 = get_u8(input, WHAT)? else { return Err(MALFORMED) };
         Ok(KeyEffect {
-            kind: FeedField::get(input)?,
-            key: get_key(input)?,
-            scan_position: FeedField::get(input)?,
-            version: FeedField::get(input)?,
-            value_type: FeedField::get(input)?,
-            deadline: FeedField::get(input)?,
-            is_new: FeedField::get(input)?,
+            kind,
+            key,
+            scan_position,
+            version,
+            value_type,
+            deadline,
+            is_new: flags & 1 != 0,
+            is_kept: flags & 2 != 0,
             cause: FeedField::get(input)?,
             content: FeedField::get(input)?,
         })

@@ -36,6 +36,15 @@ pub enum FeedEvent {
 }
 
 impl FeedEvent {
+    /// Removes the flag of a kept string, which an older follower cluster cannot decode.
+    pub fn drop_kept_flag(&mut self) {
+        if let FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect) =
+            self
+        {
+            effect.is_kept = false;
+        }
+    }
+
     /// Replaces a cause that an older follower cluster cannot decode by a general one.
     pub fn use_level_two_cause(&mut self) {
         if let FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect) =

@@ -48,6 +48,7 @@ fn sample_effect(content: Content) -> KeyEffect {
         value_type: ValueType::String,
         deadline: Deadline::new(7, Some(8)),
         is_new: true,
+        is_kept: false,
         cause: Cause::SET,
         content,
     }

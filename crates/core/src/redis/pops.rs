@@ -10,7 +10,7 @@ use crate::types::commands::{PopSource, PopStep, PutBack};
 use crate::types::database::client_key;
 use crate::types::request::Operation;
 use crate::types::{
-    Call, CallEffect, CallOrigin, Command, RequestId, RequestLimits, RespValue, ShardOp,
+    Call, CallEffect, CallOrigin, Command, Reply, RequestId, RequestLimits, RespValue, ShardOp,
     TransactionStep,
 };
 
@@ -164,6 +164,28 @@ fn step_of(call: &Call, index: usize) -> Option<PopStep> {
         IfAbandoned::PutBackByKey(source) => (source(&call.args), true),
     };
     Some(PopStep { index, source, names_key })
+}
+
+/// The replies of a write's steps, by the indices of `PopStep`.
+pub fn step_replies(reply: &Reply) -> &[Reply] {
+    match reply {
+        Reply::Spanning { reply, .. } => step_replies(reply),
+        Reply::Transaction(replies) => replies,
+        one => std::slice::from_ref(one),
+    }
+}
+
+/// Whether all steps have replied nil. The shard has then recorded no pop.
+pub fn is_all_nil(reply: &Reply) -> bool {
+    step_replies(reply).iter().all(|step| matches!(step, Reply::Resp(packed) if packed.is_nil()))
+}
+
+/// Whether the reply of the pop has elements of the put-back's key.
+pub fn has_elements_of(put_back: &PutBack, reply: &Reply) -> bool {
+    put_back.pops.iter().any(|pop| match step_replies(reply).get(pop.index) {
+        Some(Reply::Resp(packed)) => inverse_of(*pop, &put_back.key, packed.unpack()).is_some(),
+        _ => false,
+    })
 }
 
 /// The call that adds the elements in a pop's reply to `key` again; `None` if the pop took none from that key.

@@ -17,7 +17,7 @@ pub fn fold(values: &[u64]) -> u64 {
     values.iter().fold(0x9e37_79b9_7f4a_7c15, |hash, value| mix(hash ^ mix(*value)))
 }
 
-/// Hashes a cache entry: database, key, value, kind, shape, deadline and version.
+/// Hashes a cache entry: database, key, value, kind, kept flag, shape, deadline and version.
 pub fn of_entry(entry: &EntryRef<'_>) -> u64 {
     let of_shape = match entry.shape() {
         Shape::Plain => 0,
@@ -29,7 +29,8 @@ pub fn of_entry(entry: &EntryRef<'_>) -> u64 {
     };
     let (database, key) = split_stored_key(entry.key());
     let of_key = u64::from(database.number()) << 40 | (key.len() as u64) << 8;
-    let shape = of_shape | of_key | u64::from(entry.kind.tag());
+    let of_kind = u64::from(entry.is_kept_string) << 7 | u64::from(entry.kind.tag());
+    let shape = of_shape | of_key | of_kind;
     fold(&[entry.data_hash(), shape, entry.deadline_ms, entry.version])
 }
 

@@ -4,6 +4,7 @@
 //! All policies work on the same queues, so a change of policy rewrites no entry (docs/adr/0025).
 
 mod arc;
+mod cache_lru;
 mod ghosts;
 mod lfu;
 mod lru;
@@ -17,15 +18,17 @@ mod size_aware;
 
 use std::collections::VecDeque;
 
+pub use cache_lru::KEPT_REQUEUES_MAX;
 pub use policy::EvictionHistory;
 pub use queues::{Grade, Link, Links, tick_of};
 
 use self::ghosts::{GhostPage, Ghosts};
 use self::policy::{Eviction, Resident, Reuse, has_aged};
-use self::queues::{RANKS, RankedQueues, USES_MAX, queue_of};
+use self::queues::{KEPT_BITS, NUMBER_GRADE, RANKS, RankedQueues, USES_MAX, queue_of, queues_in};
 use super::digest::fold;
 use super::expiry::Deadlines;
 use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{EvictionPolicy, SetEviction};
 
 /// Most entries that are queued again for one eviction.
@@ -75,7 +78,9 @@ impl VictimOrder {
 
     fn policy(&self) -> &'static dyn Eviction {
         match self.settings.policy {
-            EvictionPolicy::Lru | EvictionPolicy::VolatileLru => &lru::Lru,
+            EvictionPolicy::Lru
+            | EvictionPolicy::VolatileLru
+            | EvictionPolicy::VolatileCacheLru => &lru::Lru,
             EvictionPolicy::Lfu | EvictionPolicy::VolatileLfu => &lfu::Lfu,
             EvictionPolicy::Arc => &arc::AdaptiveReplacement,
             EvictionPolicy::S3Fifo => &s3_fifo::S3Fifo,
@@ -86,9 +91,16 @@ impl VictimOrder {
         }
     }
 
+    /// Whether the policy has no grades, so that its rules are inlined here.
     #[inline]
     pub fn is_lru(&self) -> bool {
-        self.settings.policy == EvictionPolicy::Lru
+        matches!(self.settings.policy, EvictionPolicy::Lru | EvictionPolicy::VolatileCacheLru)
+    }
+
+    /// The `Grade::bits` of an entry, if the policy `is_lru`.
+    #[inline]
+    fn lru_bits(&self, is_kept: impl FnOnce() -> bool) -> u64 {
+        if self.settings.policy.spares_kept_keys() && is_kept() { KEPT_BITS } else { 0 }
     }
 
     #[inline]
@@ -142,7 +154,7 @@ impl VictimOrder {
     #[inline]
     pub fn insert(&mut self, keyspace: &mut Keyspace, id: EntryId, entry: &EntryRef<'_>) -> u64 {
         let bits = match self.is_lru() {
-            true => 0,
+            true => self.lru_bits(|| entry.is_kept()),
             false => self
                 .policy()
                 .admit(&self.queues, &mut self.history, entry)
@@ -155,7 +167,10 @@ impl VictimOrder {
     #[inline]
     pub fn touch(&mut self, keyspace: &mut Keyspace, id: EntryId) -> (u64, u64) {
         match self.is_lru() {
-            true => (self.queues.remove(keyspace, id), self.queues.push(keyspace, id, 0)),
+            true => {
+                let bits = self.lru_bits(|| keyspace.is_kept(id));
+                (self.queues.remove(keyspace, id), self.queues.push(keyspace, id, bits))
+            }
             false => self.reuse(keyspace, id),
         }
     }
@@ -177,16 +192,26 @@ impl VictimOrder {
 
     /// Makes the entry the newest of a grade. Returns its mark before and after.
     pub fn requeue(&mut self, keyspace: &mut Keyspace, id: EntryId, grade: Grade) -> (u64, u64) {
-        let bits = grade.bits(self.protects(&keyspace.get(id)));
+        let bits = match self.settings.policy.spares_kept_keys() {
+            true if keyspace.is_kept(id) => KEPT_BITS,
+            true if grade == NUMBER_GRADE => grade.bits(true),
+            true => 0,
+            false => grade.bits(self.protects(&keyspace.get(id))),
+        };
         (self.queues.remove(keyspace, id), self.queues.push(keyspace, id, bits))
     }
 
     /// Whether a read of the entry is worth a logged touch.
     #[inline]
     pub fn wants_touch(&self, keyspace: &Keyspace, id: EntryId) -> bool {
-        match self.is_lru() {
-            true => has_aged(&self.queues, self.queues.age(keyspace.link(id).mark)),
-            false => self.policy().wants_touch(&self.queues, &self.resident(keyspace, id)),
+        let age = || self.queues.age(keyspace.link(id).mark);
+        match self.settings.policy {
+            EvictionPolicy::Lru => has_aged(&self.queues, age()),
+            // As `has_aged`, among the cache entries.
+            EvictionPolicy::VolatileCacheLru => {
+                age() > cache_lru::unkept_keys(&self.queues, keyspace) / 4 && !keyspace.is_kept(id)
+            }
+            _ => self.policy().wants_touch(&self.queues, &self.resident(keyspace, id)),
         }
     }
 
@@ -228,6 +253,9 @@ impl VictimOrder {
             EvictionPolicy::Lru if self.queues.occupied <= 1 => {
                 self.queues.oldest(keyspace, 0, spared).map(EvictionStep::Evict)
             }
+            EvictionPolicy::VolatileCacheLru => {
+                cache_lru::step(&self.queues, keyspace, self.settings.entries_max, spared, requeues)
+            }
             EvictionPolicy::NoEviction => None,
             _ => self.search(keyspace, deadlines, spared, requeues < REQUEUES_MAX),
         }
@@ -248,17 +276,15 @@ impl VictimOrder {
         {
             return Some(step);
         }
-        let mut searched =
-            self.queues.occupied & if is_volatile { (1 << RANKS) - 1 } else { u64::MAX };
-        let queues = std::iter::from_fn(|| {
-            let queue = searched.checked_ilog2()?;
-            searched ^= 1 << queue;
-            Some(queue as usize)
-        });
-        let victim = queues
+        let searched = self.queues.occupied & if is_volatile { (1 << RANKS) - 1 } else { u64::MAX };
+        let victim = queues_in(searched)
             .filter_map(|queue| self.queues.oldest(keyspace, queue, spared))
             .map(|id| self.resident(keyspace, id))
-            .max_by_key(|oldest| (policy.score(&self.queues, &self.history, oldest), oldest.age))?;
+            .max_by_key(|oldest| (policy.score(&self.queues, &self.history, oldest), oldest.age));
+        // Only `volatile-cache-lru` leaves keys with a deadline outside the searched queues.
+        let Some(victim) = victim else {
+            return nearest().filter(|_| !is_disabled(Safeguard::FormerlyKeptKeysGo));
+        };
         if self.protects(&victim.entry) {
             // An earlier policy queued it, and millions may follow it.
             let fallback = nearest()?;

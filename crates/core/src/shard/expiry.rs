@@ -213,7 +213,7 @@ mod tests {
 
     fn entry(deadline_ms: u64, version: u64) -> Entry {
         let (key, value, kind) = (&b"k"[..], &b""[..], ValueKind::Bytes);
-        Keyspace::new(0).make(EntryParts { key, value, kind, deadline_ms, version })
+        Keyspace::new(0).make(EntryParts { key, value, kind, deadline_ms, version, is_kept: false })
     }
 
     #[test]

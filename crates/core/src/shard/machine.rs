@@ -40,6 +40,7 @@ pub use commands::{Garbage, decimal_sum};
 pub use cross_shard::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
     OverlayRequest, ReplyHistory, ShardEffects, TransferState, anchor, needs_all_shards,
+    only_lists_keys,
 };
 pub use expired::room::RoomDemand;
 pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
@@ -195,8 +196,6 @@ pub struct Machine {
     changes: last_changes::ChangeIndexes,
     expired_queues: expired::queues::ExpiredQueues,
     evictions: u64,
-    /// Evictions of keys without a deadline.
-    lasting_evictions: u64,
     expirations: u64,
     expired_fields: u64,
     touches: u64,
@@ -246,7 +245,6 @@ impl Machine {
             changes: Default::default(),
             expired_queues: Default::default(),
             evictions: 0,
-            lasting_evictions: 0,
             expirations: 0,
             expired_fields: 0,
             touches: 0,
@@ -397,7 +395,9 @@ impl Machine {
     fn advance_log_time(&mut self, batch: &Batch) {
         let before_ms = self.log_time_ms;
         self.log_time_ms = before_ms.max(batch.stamp_ms);
+        let age_before_ms = self.retries.age_ms();
         self.retries.advance_age(self.log_time_ms - before_ms);
+        self.hold_unconfirmed(age_before_ms);
         if let Some(counted_ms) = batch.clock.counted_ms {
             let guessed_ms = self.log_time_ms.saturating_sub(before_ms.max(counted_ms));
             self.extend_locks(before_ms, guessed_ms);
@@ -417,7 +417,8 @@ impl Machine {
         // The steps of migrations and batches are idempotent, so their replies are not remembered. The sessions that
         // they use get later versions.
         let is_step = matches!(write.command, Command::Migrate(_) | Command::CrossShard(_));
-        let may_refuse = self.charges_staged() || self.prepared().is_some();
+        let may_refuse = self.prepared().is_some()
+            || (self.charges_staged() && !self.plainly_fits(&write.command));
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
             if let Some(refusal) = self.check_budget(&write.command) {
                 return Reply::Refused(refusal);

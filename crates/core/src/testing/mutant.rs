@@ -90,6 +90,14 @@ pub enum Safeguard {
     LoggedTime,
     /// A snapshot holds the replies that are remembered.
     SnapshotReplies,
+    /// With `wait`, a shard that restarts after the loss of its majority is closed.
+    LostShardCloses,
+    /// A closed shard gives no quota away.
+    ClosedShardKeepsQuota,
+    /// A recovery drops the keys that an earlier one has left in the closed shard.
+    RecoveryBeginsEmpty,
+    /// The routing table names the replicas of an open shard's lost generation.
+    LostGenerationNamed,
     /// A group serves only the slots that it owns.
     OwnedSlots,
     /// A follower cluster serves no slot that it has copied in part, and drops old keys to fit a new copy.
@@ -118,6 +126,28 @@ pub enum Safeguard {
     NewMajority,
     /// A shard may exceed its part of the entries and its shard memory with keys that a move left there.
     MovedKeysKept,
+    /// An eviction passes over the kept keys that an earlier policy has queued.
+    KeptKeysStay,
+    /// An integer outlives the other cache entries.
+    NumbersWait,
+    /// Beside a prepared batch, the eviction by deadline takes no kept key.
+    KeptKeysStayBesideBatches,
+    /// A volatile policy finds the keys with a deadline that `volatile-cache-lru` has set apart.
+    FormerlyKeptKeysGo,
+    /// A short conditional write stores a kept string.
+    ConditionalWritesKept,
+    /// A short plain write leaves a key kept.
+    RenewalsKept,
+    /// A string that was incremented or edited is kept.
+    EditsKept,
+    /// A string has the flag that its write or its source states.
+    KeptByMark,
+    /// A write that does not fit beside the kept keys is refused.
+    KeptKeysBounded,
+    /// Only the kept keys of an incoming migration count against a write.
+    StagedCacheEntriesFree,
+    /// No claim takes the quota that another shard's kept keys need.
+    KeptQuotaStays,
     /// An append is acknowledged after its flush.
     FlushFirst,
     /// The results of scripts are applied only in the entry that follows the state which they ran on.
@@ -140,12 +170,36 @@ pub enum Safeguard {
     ConfirmationRetries,
     /// A node confirms a pop only after it has written the reply to the socket.
     ConfirmAfterWrite,
+    /// A node tells a peer of a delivered pop, ahead of the log.
+    PopNotices,
+    /// A leader asks the nodes about a pop before it puts it back.
+    PopInquiries,
+    /// A node renews the pops whose replies wait for the socket.
+    PopRenewals,
+    /// A node writes no reply whose pops a leader may have put back.
+    PopLeases,
+    /// A confirmation waits for the shard's next entry.
+    ConfirmationsRide,
+    /// A connection with many unwritten pops starts no further one.
+    UnwrittenPopsBound,
+    /// The reply of an unconfirmed pop never yields to new pops.
+    HeldPopReplies,
     /// A read of a hot key never joins one that has begun.
     RoundCloses,
     /// Reads that one frame leaves unanswered continue in their order.
     ReadsInOrder,
     /// The reads of one command start over if they take several rounds.
     CommandReadsAtOnce,
+    /// By default, a pipeline of plain commands keeps its order over shards.
+    OrderedPipelines,
+    /// The commands of a pipeline that need no unavailable shard are sent again without the others.
+    OutageFailsOwnCommands,
+    /// `KEYS` and `DBSIZE` check that no shard has changed while they read.
+    ListingsAtOnce,
+    /// `KEYS` and `DBSIZE` lock their slots if they follow a write of their batch.
+    ListingAfterWriteLocks,
+    /// A repeated check of a read over shards first expires the hash fields that have come due.
+    DueFieldsProbed,
     /// A transaction runs as a read only if it watches no key.
     ReadTransactionsUnwatched,
     /// A transaction that runs as a read shows one point in time, whatever `resp.cross_shard` says.

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::Level;
+
 /// Decides which key a full shard evicts. The numbers are tags in logs and snapshots: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "&'static str")]
@@ -25,11 +27,14 @@ pub enum EvictionPolicy {
     VolatileLfu = 9,
     VolatileRandom = 10,
     VolatileTtl = 11,
+    /// As `Lru`, among the strings that are not kept (`Keep`). Despite its name it ignores deadlines: Symfony accepts
+    /// only this prefix.
+    VolatileCacheLru = 12,
 }
 
 impl EvictionPolicy {
     /// In the order of their tags.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Lru,
         Self::Lfu,
         Self::Arc,
@@ -42,6 +47,7 @@ impl EvictionPolicy {
         Self::VolatileLfu,
         Self::VolatileRandom,
         Self::VolatileTtl,
+        Self::VolatileCacheLru,
     ];
 
     pub fn name(self) -> &'static str {
@@ -63,6 +69,7 @@ impl EvictionPolicy {
             Self::VolatileLfu => "volatile-lfu",
             Self::VolatileRandom => "volatile-random",
             Self::VolatileTtl => "volatile-ttl",
+            Self::VolatileCacheLru => "volatile-cache-lru",
         }
     }
 
@@ -78,7 +85,18 @@ impl EvictionPolicy {
     /// Whether some keys are never evicted, so that a full shard may refuse writes.
     #[inline]
     pub fn protects_keys(self) -> bool {
-        self == Self::NoEviction || self.is_volatile()
+        self == Self::NoEviction || self.is_volatile() || self.spares_kept_keys()
+    }
+
+    /// Whether it evicts all keys but the kept ones.
+    #[inline]
+    pub fn spares_kept_keys(self) -> bool {
+        self == Self::VolatileCacheLru
+    }
+
+    /// The lowest level at which a running cluster can have it.
+    pub fn level(self) -> Level {
+        if self.spares_kept_keys() { Level::KEPT_KEYS } else { Level::EVICTION_SETTINGS }
     }
 
     pub fn is_lfu(self) -> bool {

@@ -25,10 +25,12 @@ impl Level {
     pub const THREE: Level = Level(3);
     /// Released and pinned, as level 1 is.
     pub const FOUR: Level = Level(4);
-    /// The open level: new commands, rules and formats belong to it.
+    /// Released and pinned, as level 1 is.
     pub const FIVE: Level = Level(5);
+    /// The open level: new commands, rules and formats belong to it.
+    pub const SIX: Level = Level(6);
     /// The highest level of this build.
-    pub const MAX: Level = Level::FIVE;
+    pub const MAX: Level = Level::SIX;
 
     /// Reads the level of a record.
     ///
@@ -284,6 +286,26 @@ rules! {
     CLOSED_SHARDS, has_closed_shards;
 }
 
+rules! {
+    from Level::SIX:
+
+    /// A string can be kept, and the policy `volatile-cache-lru` evicts only the other strings.
+    KEPT_KEYS, has_kept_keys;
+    /// A durable cluster waits after the loss of a majority, and that choice can change while it runs.
+    WAITING_BY_DEFAULT, has_waiting_by_default;
+    /// With `wait`, a shard closes as soon as it loses its majority, whatever survives, and keeps its quota. A recovery begins with
+    /// an empty generation, and takes only a replica of the lost one.
+    CLOSING_AT_LOSS, has_closing_at_loss;
+    /// With `resp.cross_shard = "auto"`, every pipeline keeps its order. Each shard of a caller's batch remembers its reply.
+    ORDERED_PIPELINES, has_ordered_pipelines;
+    /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.
+    WHOLE_COMMANDS, has_whole_commands;
+    /// A node tells its peers of each delivered pop, and renews the pops whose replies wait for the socket.
+    POP_NOTICES, has_pop_notices;
+    /// The reply of a pop does not become overdue while the pop is unconfirmed.
+    HELD_POP_REPLIES, has_held_pop_replies;
+}
+
 /// A record or a peer that states no level has level 1.
 impl Default for Level {
     fn default() -> Self {
@@ -401,6 +423,13 @@ mod tests {
         (5, Level::has_redis_8_options),
         (5, Level::has_empty_bit_results),
         (5, Level::has_closed_shards),
+        (6, Level::has_kept_keys),
+        (6, Level::has_waiting_by_default),
+        (6, Level::has_closing_at_loss),
+        (6, Level::has_ordered_pipelines),
+        (6, Level::has_whole_commands),
+        (6, Level::has_pop_notices),
+        (6, Level::has_held_pop_replies),
     ];
 
     #[test]

@@ -30,7 +30,7 @@ pub use collection_type::CollectionType;
 pub use commands::{
     Append, Call, CallEffect, CallOrigin, Command, Condition, CopyKey, Delete, Expire,
     ExpireCondition, Expiry, FeedMode, Fill, FillAnswer, Flush, FlushTarget, FollowedSource, Get,
-    GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
+    GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Keep, Lock, Manifest, Migrate,
     MigrationStep, OperationKind, Overdraft, Part, Query, RaiseVersions, RecordFeed, Renew,
     Replicate, RestorePiece, Scan, Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit,
     SetRange, ShardRole, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,

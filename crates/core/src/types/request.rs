@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::commands::level_of;
+use super::commands::{ScriptUser, level_of, mark_transaction};
 use super::database::key_level;
 use super::limits::SHORT_KEY_BYTES_MAX;
 use super::{
@@ -19,12 +19,14 @@ pub enum Operation {
     Shard(ShardOp),
     Multi(Multi),
     Scan(ScanRequest),
-    /// Counts the live keys, each shard at its own moment.
+    /// Lists all matching keys, as one `Response::Scanned`.
+    Keys(Box<KeysRequest>),
+    /// Counts the live keys.
     Size {
         scope: KeyScope,
         consistency: Consistency,
     },
-    /// Remove keys, each shard at its own moment.
+    /// Removes keys.
     Flush {
         /// `None` for all databases.
         database: Option<Database>,
@@ -43,7 +45,7 @@ pub enum ShardSpan {
     /// If it cannot be split by shard.
     #[default]
     Needed,
-    /// Also a flush, and a pipeline, as far as it fits the limits of a transaction.
+    /// Also a flush, and a count or a list of all keys. The commands of a pipeline take effect in their order.
     Whole,
 }
 
@@ -141,6 +143,19 @@ pub struct ScanRequest {
     pub consistency: Consistency,
 }
 
+/// All keys that match a pattern.
+#[derive(Clone, Debug)]
+pub struct KeysRequest {
+    pub scope: KeyScope,
+    /// Glob pattern; `None` for all keys.
+    pub pattern: Option<Bytes>,
+    pub consistency: Consistency,
+    /// The value of `resp.keys_size_max`.
+    pub bytes_max: usize,
+    /// Only the keys that this user may read are listed, and count towards the limit. `None` for all keys.
+    pub user: Option<ScriptUser>,
+}
+
 impl From<ShardOp> for Operation {
     fn from(operation: ShardOp) -> Self {
         Operation::Shard(operation)
@@ -170,7 +185,7 @@ impl Operation {
             Operation::Multi(multi) if multi.is_sequence_of_scripts() => OperationKind::Script,
             Operation::Multi(multi) if multi.is_pipeline() => OperationKind::Multi,
             Operation::Multi(_) => OperationKind::Transaction,
-            Operation::Scan(_) => OperationKind::Scan,
+            Operation::Scan(_) | Operation::Keys(_) => OperationKind::Scan,
             Operation::Size { .. } => OperationKind::Size,
             Operation::Flush { .. } => OperationKind::Flush,
             Operation::KillScripts => OperationKind::KillScript,
@@ -190,6 +205,7 @@ impl Operation {
             Operation::Shard(ShardOp::GetOrFill(ask)) => Some(&ask.key),
             Operation::Multi(multi) => multi.steps.first().and_then(TransactionStep::key),
             Operation::Scan(_)
+            | Operation::Keys(_)
             | Operation::Size { .. }
             | Operation::Flush { .. }
             | Operation::KillScripts => None,
@@ -215,15 +231,40 @@ impl Operation {
             Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. } => {
                 scope.database.level()
             }
+            Operation::Keys(keys) => keys.scope.database.level(),
             Operation::Flush { database, .. } => database.map_or(Level::ONE, Database::level),
             Operation::KillScripts => Level::TWO,
+        }
+    }
+
+    /// Marks the strings that a client's transaction keeps.
+    #[inline]
+    pub fn mark_kept(&mut self) {
+        if let Operation::Multi(Multi { steps, kind: MultiKind::Transaction { watches }, .. }) =
+            self
+        {
+            mark_transaction(steps, !watches.is_empty());
+        }
+    }
+
+    /// Whether a write `Command::is_marked`.
+    pub fn has_marks(&self) -> bool {
+        match self {
+            Operation::Shard(ShardOp::Write(write)) => write.command.is_marked(),
+            Operation::Multi(multi) => {
+                multi.steps.iter().filter_map(TransactionStep::write).any(Command::is_marked)
+            }
+            _ => false,
         }
     }
 
     /// Removes from a stamped operation the additions that an older build at `level` could not decode.
     #[cold]
     pub fn fit_level(&mut self, level: Level) {
-        let fit_script = |command: &mut Command| {
+        let fit_write = |command: &mut Command| {
+            if !level.has_kept_keys() {
+                command.unmark();
+            }
             if !level.has_extended_keys()
                 && let Command::Script(script) = command
             {
@@ -232,12 +273,12 @@ impl Operation {
             }
         };
         match self {
-            Operation::Shard(ShardOp::Write(write)) => fit_script(&mut write.command),
+            Operation::Shard(ShardOp::Write(write)) => fit_write(&mut write.command),
             Operation::Shard(ShardOp::Read { query, .. }) => query.fit_level(level),
             Operation::Multi(multi) => {
                 for step in &mut multi.steps {
                     match step {
-                        TransactionStep::Write(command) => fit_script(command),
+                        TransactionStep::Write(command) => fit_write(command),
                         TransactionStep::Read(query) => query.fit_level(level),
                     }
                 }
@@ -253,6 +294,7 @@ impl Operation {
             Operation::Multi(multi) => multi.steps.iter().any(TransactionStep::may_increase_size),
             Operation::Shard(_)
             | Operation::Scan(_)
+            | Operation::Keys(_)
             | Operation::Size { .. }
             | Operation::Flush { .. }
             | Operation::KillScripts => false,
@@ -268,6 +310,7 @@ impl Operation {
                 watched.chain(multi.steps.iter().map(TransactionStep::payload_bytes)).sum()
             }
             Operation::Scan(scan) => scan.pattern.as_ref().map_or(0, Bytes::len),
+            Operation::Keys(keys) => keys.pattern.as_ref().map_or(0, Bytes::len),
             Operation::Size { .. } | Operation::Flush { .. } | Operation::KillScripts => 0,
         }
     }

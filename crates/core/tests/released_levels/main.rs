@@ -1,4 +1,4 @@
-//! Levels 1 to 4 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
+//! Levels 1 to 5 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
 //!
 //! A failure means that replicas of two releases would differ. Put the change behind a level; do not write the files
 //! again. `tests/fixtures/seeded_logs/` wrote them.
@@ -9,6 +9,7 @@
 //! record = kind u8 | length u32 | body                                   (little-endian)
 //! C      = bytes_max u64 | hash_seed u64 | versions_from u64 | slots     first record of a shard
 //! E      = digest u64 | hash of the replies u64 | log entry
+//! L      = level u8                                                      after C, if the shard starts below the log's level
 //! G      = SetEviction                                                   the genesis, after C
 //! F      = hash of the answer u64 | call of the change feed
 //! S      = snapshot: a K record for each chunk, or the one chunk of a controller of level 1
@@ -237,7 +238,9 @@ fn new_shard(level: Level, mut config: Bytes) -> Machine {
 fn replay_shards(level: Level) -> usize {
     let mut logs = 0;
     for (name, mut records) in stored(level, "shard-") {
-        let mut machine = new_shard(level, records.remove(0).1);
+        let config = records.remove(0).1;
+        let first_level = if records[0].0 == b'L' { Level(records.remove(0).1[0]) } else { level };
+        let mut machine = new_shard(first_level, config);
         if records[0].0 == b'G' {
             let genesis = Command::decode(&mut records.remove(0).1);
             let Ok(Command::SetEviction(eviction)) = genesis else { panic!("{genesis:?}") };
@@ -270,12 +273,18 @@ fn shards_apply_level_4_as_released() {
 }
 
 #[test]
+fn shards_apply_level_5_as_released() {
+    assert_eq!(replay_shards(Level::FIVE), 67);
+}
+
+#[test]
 fn the_controller_applies_each_level_as_released() {
     for (level, expected) in [
         (Level::ONE, &[0, 1, 0, 1][..]),
         (Level::TWO, &[0, 1, 0, 1]),
         (Level::THREE, &[0, 1, 0, 1]),
         (Level::FOUR, &[0, 1, 2, 2, 2, 2, 2, 0, 1]),
+        (Level::FIVE, &[1, 1, 1, 0, 1, 2, 2, 2, 2, 2, 0, 1]),
     ] {
         let snapshots = stored(level, "controller-")
             .map(|(name, records)| replay_log(&name, ClusterMachine::default(), &records));
@@ -309,6 +318,7 @@ fn the_stored_logs_have_every_command_of_their_level() {
         (Level::TWO, 43, &[], 27),
         (Level::THREE, 43, &[50, 51, 56, 57], 28),
         (Level::FOUR, 43, &[50, 51, 56, 57, 62, 70], 28),
+        (Level::FIVE, 43, &[50, 51, 56, 57, 62, 70, 80], 28),
     ] {
         let (mut tags, mut steps, mut calls) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
         for command in logged_commands(level) {

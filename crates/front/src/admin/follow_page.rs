@@ -14,6 +14,7 @@ use raftcache_service::follow::SourceAccess;
 use raftcache_service::{Admin, StartFollowing};
 use serde::Deserialize;
 
+use crate::access::Category;
 use crate::admin::order_event::OrderSummary;
 use crate::admin::order_wording::{DATA_LOSS, Summarize, clause, enumerate};
 use crate::admin::orders::Perform;
@@ -78,6 +79,15 @@ pub struct FollowStartOrder {
 }
 
 impl FollowStartOrder {
+    /// What it needs of its sender.
+    pub fn category(&self) -> Category {
+        if self.replace_keys || self.accept_data_loss {
+            Category::FOLLOW_WITH_LOSS
+        } else {
+            Category::FOLLOW
+        }
+    }
+
     /// The order for the audit log, without credentials.
     pub fn audited(&self) -> String {
         let FollowStartOrder { rate, replace_keys, accept_data_loss, .. } = self;

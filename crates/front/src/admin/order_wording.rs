@@ -103,6 +103,9 @@ impl Summarize for SlotsOrder {
 
 impl Summarize for RecoverOrder {
     fn summary(&self) -> OrderSummary {
+        if self.gone.is_empty() {
+            return OrderSummary::background("force a new controller");
+        }
         let (gone, loss) = (named("node", &self.gone), clause(self.accept_data_loss, DATA_LOSS));
         OrderSummary::background(format!("force a new controller with {gone} gone{loss}"))
     }
@@ -111,6 +114,9 @@ impl Summarize for RecoverOrder {
 impl Summarize for ShardOrder {
     fn summary(&self) -> OrderSummary {
         let (shard, eviction) = (self.shard, clause(self.allow_eviction, EVICTION));
+        if self.generation.is_some() {
+            return OrderSummary::new(format!("open shard {shard} after a restore"));
+        }
         if self.empty {
             return OrderSummary::background(format!("restart shard {shard} empty"));
         }

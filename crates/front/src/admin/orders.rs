@@ -13,11 +13,11 @@ use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots, table_after};
 use raftcache_core::cluster::machine::refusal;
 use raftcache_core::cluster::machine::{
-    ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
+    ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, RecoveryStep, TransferLeader,
 };
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
 use raftcache_core::types::limits::SHARDS_MAX;
-use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, ShardId};
+use raftcache_core::types::{Error, Generation, Level, NodeId, Reason, ReplicaId, ShardId};
 use raftcache_service::{Admin, RecoverShard};
 use serde::Serialize;
 
@@ -306,8 +306,24 @@ impl Perform for ShardOrder {
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let shard = shard_id(self.shard)?;
         if self.empty {
-            let table = service.order(Order::RestartShard(shard), deadline).await?;
+            let open = match self.generation {
+                Some(filled) => {
+                    service.table().level.allows(Level::CLOSED_SHARDS)?;
+                    Order::Recovery(shard, Generation(filled), RecoveryStep::End)
+                }
+                None => Order::RestartShard(shard),
+            };
+            let table = service.order(open, deadline).await?;
+            if table.awaits_recovery(shard) {
+                return Err(invalid(
+                    "generation",
+                    format!("{shard} has restarted since, and stays closed"),
+                ));
+            }
             return Ok(ShardOrderAnswer::Restarted(ShardsPage::new(&table)));
+        }
+        if self.generation.is_some() {
+            return Err(invalid("generation", "needs empty"));
         }
         let replica = self.replica.map(ReplicaId);
         let recover =
@@ -317,9 +333,16 @@ impl Perform for ShardOrder {
     }
 
     fn shortfall(answer: &Self::Answer) -> Option<(OrderOutcome, String)> {
-        let ShardOrderAnswer::Recovered(ShardRecovery { refused, .. }) = answer else {
+        let ShardOrderAnswer::Recovered(ShardRecovery { refused, missing_slots, .. }) = answer
+        else {
             return None;
         };
+        if *missing_slots > 0 {
+            return Some((
+                OrderOutcome::Incomplete,
+                format!("the replica lacks {missing_slots} slots"),
+            ));
+        }
         (*refused > 0)
             .then(|| (OrderOutcome::Incomplete, format!("{refused} of its keys did not fit")))
     }

@@ -1,18 +1,11 @@
 //! The state of an upgrade, and the order to finish it: `/admin/upgrade`.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use futures_util::future::join_all;
 use raftcache_admin_model::{FinishOrder, UpgradePage};
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::Error;
-use raftcache_service::Admin;
+use raftcache_service::{Admin, node_statuses};
 
 use crate::admin::orders::Perform;
-
-/// How long to wait for another node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Perform for FinishOrder {
     type Answer = UpgradePage;
@@ -22,19 +15,21 @@ impl Perform for FinishOrder {
     /// # Errors
     /// Fails as `Admin::finish_upgrade` does.
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
-        service.finish_upgrade(deadline).await?;
-        Ok(upgrade_page(service, deadline).await)
+        let (table, own) = (service.table(), service.status());
+        let target_level = own.levels.level_max;
+        let plan = if table.level < target_level {
+            self.plan(&table, target_level, &node_statuses(service, own, deadline).await)
+        } else {
+            None
+        };
+        service.finish_upgrade(plan.as_ref().map(|plan| plan.changes), deadline).await?;
+        let new_defaults = plan.unwrap_or_default().listed;
+        Ok(UpgradePage { new_defaults, ..upgrade_page(service, deadline).await })
     }
 }
 
-/// Asks every node that has a data directory.
 pub async fn upgrade_page(service: &dyn Admin, deadline: Instant) -> UpgradePage {
-    let (own, table) = (service.status(), service.table());
-    let until = now() + NODE_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
-    let others = table.stores().into_keys().filter(|node| *node != own.node);
-    let asked = others.map(async |node| (node, service.peer_status(node, until).await));
-    let mut statuses = BTreeMap::from_iter(join_all(asked).await);
+    let (table, own) = (service.table(), service.status());
     let target_level = own.levels.level_max;
-    statuses.insert(own.node, Ok(own));
-    UpgradePage::new(&table, target_level, statuses)
+    UpgradePage::new(&table, target_level, node_statuses(service, own, deadline).await)
 }

@@ -16,7 +16,7 @@ use raftcache_admin_model::{
 };
 use raftcache_base::runtime::clock::Instant;
 use raftcache_client::pb;
-use raftcache_core::acl::{Access, CopyRight};
+use raftcache_core::acl::CopyRight;
 use raftcache_core::redis::scripts::functions::encode_payload;
 use raftcache_core::types::{Error, Reason, Version};
 use raftcache_service::Admin;
@@ -28,6 +28,7 @@ use self::conversions::{alarm, start_order};
 use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import};
+use crate::access::Category;
 use crate::admin::diagnosis::{check_page, doctor_page, log_level_page};
 use crate::admin::follow_page::follow_page_by;
 use crate::admin::hot_keys_page::hot_keys_page;
@@ -57,22 +58,19 @@ impl AdminGrpc {
         error_status::status(error, &self.front.table())
     }
 
-    async fn audit<Q: Debug>(
-        &self,
-        request: &Request<Q>,
-        all_keys: Option<Access>,
-    ) -> Result<OrderOrigin<'_>, Status> {
-        self.audit_as(request, all_keys, format!("{:?}", request.get_ref())).await
+    async fn audit<Q: Debug>(&self, request: &Request<Q>) -> Result<OrderOrigin<'_>, Status> {
+        self.audit_as(request, format!("{:?}", request.get_ref())).await
     }
 
     async fn audit_as<Q>(
         &self,
         request: &Request<Q>,
-        all_keys: Option<Access>,
         order: String,
     ) -> Result<OrderOrigin<'_>, Status> {
         let sender = sender(request.metadata().as_ref(), request.extensions());
-        sender.audit(self.admin.auth(), all_keys, order).await.map_err(|error| self.refused(&error))
+        // The call has no category if the cluster had no users when it began.
+        let category = request.extensions().get().copied().unwrap_or(Category::UNLISTED);
+        sender.audit(self.admin.auth(), category, order).await.map_err(|error| self.refused(&error))
     }
 
     /// Returns the answer as JSON.
@@ -115,7 +113,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::AlarmAckRequest>,
     ) -> Result<Response<pb::AlarmAckResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let ack = Ack { ids: message.ids, all: message.all };
@@ -128,10 +126,13 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
 
     async fn node_change(
         &self,
-        request: Request<pb::NodeChangeRequest>,
+        mut request: Request<pb::NodeChangeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         use pb::node_change_request::Change as Wire;
-        let origin = self.audit(&request, None).await?;
+        if request.get_ref().accept_data_loss {
+            request.extensions_mut().insert(Category::RECOVER);
+        }
+        let origin = self.audit(&request).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let change = match message.change() {
@@ -156,7 +157,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::LeaderTransferRequest>,
     ) -> Result<Response<pb::LeaderTransferResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order =
@@ -169,7 +170,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::RebalanceRequest>,
     ) -> Result<Response<pb::RebalanceResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order = RebalanceOrder { dry_run: message.dry_run };
@@ -195,7 +196,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ReplicasSetRequest>,
     ) -> Result<Response<pb::ReplicasSetResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
         let pb::ReplicasSetRequest { replicas, dry_run, allow_eviction } = request.into_inner();
         let order = ReplicasOrder { replicas: replicas.into(), dry_run, allow_eviction };
@@ -207,7 +208,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::CheckRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let event = origin.begin(OrderSummary::new(CHECK));
         let json = event.end(self.json(Ok(check_page(&*self.admin).await)))?;
         Ok(self.answer(pb::CheckResponse { json }))
@@ -217,7 +218,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::DoctorRequest>,
     ) -> Result<Response<pb::DoctorResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let event = origin.begin(OrderSummary::new(DOCTOR));
         let json = event.end(self.json(Ok(doctor_page(&*self.admin).await)))?;
         Ok(self.answer(pb::DoctorResponse { json }))
@@ -230,7 +231,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let pb::LogLevelRequest { level, duration } = request.get_ref().clone();
         let order = LogLevelOrder { level, duration };
         let json = self.json(if order.level.is_some() {
-            let event = self.audit(&request, None).await?.begin(order.summary());
+            let event = self.audit(&request).await?.begin(order.summary());
             event.end(log_level_page(order, &*self.admin))
         } else {
             log_level_page(order, &*self.admin)
@@ -251,9 +252,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::UpgradeFinishRequest>,
     ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.perform(FinishOrder {}, origin, deadline).await?;
+        let keep: Result<_, String> = request.get_ref().keep.iter().map(|it| it.parse()).collect();
+        let keep = keep.map_err(|why| self.refused(&invalid("keep", why)))?;
+        let json = self.perform(FinishOrder { keep }, origin, deadline).await?;
         Ok(self.answer(pb::UpgradeFinishResponse { json }))
     }
 
@@ -266,8 +269,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             shard_memory.map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned());
         let more =
             shard_memory.as_ref().map_or(String::new(), |text| format!(", shard_memory: {text:?}"));
-        let origin =
-            self.audit_as(&request, None, format!("{:?}{more}", request.get_ref())).await?;
+        let origin = self.audit_as(&request, format!("{:?}{more}", request.get_ref())).await?;
         let deadline = deadline(&self.front, request.extensions());
         let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
         let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory };
@@ -280,7 +282,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::HotKeysRequest>,
     ) -> Result<Response<pb::HotKeysResponse>, Status> {
         // Checks the right again: the message may have come much later than the head.
-        self.audit(&request, Some(Access::READ)).await?;
+        self.audit(&request).await?;
         let json = self.json(Ok(hot_keys_page(&*self.admin)))?;
         Ok(self.answer(pb::HotKeysResponse { json }))
     }
@@ -289,7 +291,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::HotKeyConfigSetRequest>,
     ) -> Result<Response<pb::HotKeyConfigSetResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
         let given = request.into_inner();
         let order = HotKeyOrder {
@@ -307,7 +309,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ControllerRecoverRequest>,
     ) -> Result<Response<pb::ControllerRecoverResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let accept_data_loss = message.accept_data_loss;
@@ -320,12 +322,14 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ShardRecoverRequest>,
     ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
-        let (_, extensions, message) = request.into_parts();
+        let origin = self.audit(&request).await?;
+        let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
+        let generation = import::generation(&metadata).map_err(|error| self.refused(&error))?;
         let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
         let replica = Some(replica_id).filter(|replica| *replica != 0);
-        let order = ShardOrder { shard: shard_id.into(), empty, replica, next, allow_eviction };
+        let order =
+            ShardOrder { shard: shard_id.into(), empty, generation, replica, next, allow_eviction };
         let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::ShardRecoverResponse { json }))
     }
@@ -346,7 +350,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         };
         let change = change_slots(order, &*self.admin, deadline);
         let table = match message.change {
-            Some(_) => self.audit(&request, None).await?.begin(order.summary()).end(change.await),
+            Some(_) => self.audit(&request).await?.begin(order.summary()).end(change.await),
             None => change.await,
         };
         let table = table.map_err(|error| self.refused(&error))?;
@@ -440,9 +444,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowStartRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        let request = request.map(start_order);
-        let origin =
-            self.audit_as(&request, Some(Access::WRITE), request.get_ref().audited()).await?;
+        let mut request = request.map(start_order);
+        let category = request.get_ref().category();
+        request.extensions_mut().insert(category);
+        let origin = self.audit_as(&request, request.get_ref().audited()).await?;
         let deadline = deadline(&self.front, request.extensions());
         let json = self.perform(request.into_inner(), origin, deadline).await?;
         Ok(self.answer(pb::FollowResponse { json }))
@@ -461,7 +466,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowStopRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
         let json = self.perform(FollowStopOrder {}, origin, deadline).await?;
         Ok(self.answer(pb::FollowResponse { json }))
@@ -471,7 +476,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowPromoteRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        let origin = self.audit(&request, None).await?;
+        let origin = self.audit(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
         let json = self.perform(PromoteOrder {}, origin, deadline).await?;
         Ok(self.answer(pb::FollowResponse { json }))
@@ -521,7 +526,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::RestoreLibraryRequest>,
     ) -> Result<Response<pb::RestoreLibraryResponse>, Status> {
         let order = format!("RestoreLibrary of {} bytes", request.get_ref().code.len());
-        let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let origin = self.audit_as(&request, order).await?;
         let deadline = deadline(&self.front, request.extensions());
         let event = origin.begin(OrderSummary::batch("restore a function library"));
         let written =
@@ -535,7 +540,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::VersionsRaiseRequest>,
     ) -> Result<Response<pb::VersionsRaiseResponse>, Status> {
-        let origin = self.audit(&request, Some(Access::WRITE)).await?;
+        let origin = self.audit(&request).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let text = format!("raise the versions of new values above {}", message.above);
@@ -557,7 +562,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestoreResponse>, Status> {
         let order = format!("Restore of {} keys", request.get_ref().entries.len());
-        let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let origin = self.audit_as(&request, order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let import = import::check(message, &metadata, self.admin.level());
@@ -569,7 +574,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestorePiecesResponse>, Status> {
         let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
-        let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let origin = self.audit_as(&request, order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let import = import::check_pieces(message, &metadata, self.admin.level());
         let imported = self.restore_batch(import, origin, deadline(&self.front, &extensions));

@@ -1,6 +1,8 @@
 //! The messages of `AdminService.Restore`, `RestorePieces` and `RestoreCheck`.
 
-use raftcache_admin_model::{DATABASE_METADATA, REPLACE_METADATA};
+use raftcache_admin_model::{
+    CLOSED_METADATA, DATABASE_METADATA, GENERATION_METADATA, KEPT_METADATA, REPLACE_METADATA,
+};
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
@@ -11,6 +13,15 @@ use raftcache_service::{Import, Imported};
 use tonic::metadata::MetadataMap;
 
 use crate::validate::invalid;
+
+/// The generation that a restore has filled, if the metadata of `ShardRecover` names one.
+pub(super) fn generation(metadata: &MetadataMap) -> Result<Option<u32>, Error> {
+    let parse = |value: &tonic::metadata::AsciiMetadataValue| {
+        let number = value.to_str().ok().and_then(|text| text.parse().ok());
+        number.ok_or_else(|| invalid(GENERATION_METADATA, "is no number"))
+    };
+    metadata.get(GENERATION_METADATA).map(parse).transpose()
+}
 
 /// The database of a request's keys; 0 unless its metadata names one.
 ///
@@ -44,8 +55,17 @@ pub(super) fn check(
     if now_unix_ms == 0 {
         return Err(invalid("now_unix_ms", "is required"));
     }
-    let entries = entries.into_iter().map(|message| entry(message, database));
-    Ok(Import { entries: entries.collect(), now_unix_ms, replaces })
+    let kept = metadata.get(KEPT_METADATA).map(|digits| digits.as_bytes());
+    if kept.is_some_and(|digits| {
+        digits.len() != entries.len() || digits.iter().any(|digit| !b"01".contains(digit))
+    }) {
+        return Err(invalid(KEPT_METADATA, "must have the digit 0 or 1 for each entry"));
+    }
+    let is_kept = |at: usize| kept.is_some_and(|digits| digits[at] == b'1');
+    let entries =
+        entries.into_iter().enumerate().map(|(at, message)| entry(message, database, is_kept(at)));
+    let reaches_closed = metadata.contains_key(CLOSED_METADATA);
+    Ok(Import { entries: entries.collect(), now_unix_ms, replaces, reaches_closed })
 }
 
 /// # Errors
@@ -101,7 +121,7 @@ pub(super) fn pieces_response(imported: Imported) -> pb::RestorePiecesResponse {
     pb::RestorePiecesResponse { counts: Some(response(imported)), incomplete, next_pieces }
 }
 
-fn entry(message: pb::RestoreEntry, database: Database) -> ExportedEntry {
+fn entry(message: pb::RestoreEntry, database: Database, is_kept: bool) -> ExportedEntry {
     let kind = if message.text { ValueKind::Text } else { ValueKind::Bytes };
     let time = |at_ms: u64| (at_ms != 0).then_some(at_ms);
     ExportedEntry {
@@ -111,6 +131,7 @@ fn entry(message: pb::RestoreEntry, database: Database) -> ExportedEntry {
         expire_at_ms: time(message.expire_at_ms),
         stale_at_ms: time(message.stale_at_ms),
         cost_ms: message.cost_ms,
+        is_kept,
     }
 }
 

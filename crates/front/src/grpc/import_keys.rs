@@ -1,5 +1,6 @@
 //! `AdminService.ImportKeys`.
 
+use raftcache_admin_model::{SOURCE_POLICY_METADATA, SourcePolicy};
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::shard::pieces::CollectionPiece;
@@ -8,6 +9,7 @@ use raftcache_core::types::limits::{ORDINARY_ENTRY_STEPS_MAX, TTL_MS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Error, Level};
 use raftcache_service::{Admin, ImportBatch, ImportEffect, ImportForm, ImportWrite};
+use tonic::Request;
 
 use super::{error_status, fields};
 use crate::front_end::FrontEnd;
@@ -18,7 +20,7 @@ use crate::validate::invalid;
 pub(super) async fn run(
     front: &FrontEnd,
     admin: &dyn Admin,
-    request: pb::ImportKeysRequest,
+    request: Request<pb::ImportKeysRequest>,
     deadline: Instant,
 ) -> Result<pb::ImportKeysResponse, Error> {
     let table = front.table();
@@ -44,13 +46,23 @@ pub(super) async fn run(
     })
 }
 
-fn check(request: pb::ImportKeysRequest, level: Level) -> Result<ImportBatch, Error> {
-    let pb::ImportKeysRequest { entries, replace_strings, request_id, now_unix_ms } = request;
+fn check(request: Request<pb::ImportKeysRequest>, level: Level) -> Result<ImportBatch, Error> {
+    let policy = match request.metadata().get(SOURCE_POLICY_METADATA) {
+        None => SourcePolicy::default(),
+        Some(name) => name
+            .to_str()
+            .ok()
+            .and_then(SourcePolicy::of_name)
+            .ok_or_else(|| invalid(SOURCE_POLICY_METADATA, "must be a maxmemory-policy"))?,
+    };
+    let pb::ImportKeysRequest { entries, replace_strings, request_id, now_unix_ms } =
+        request.into_inner();
     if entries.len() > ORDINARY_ENTRY_STEPS_MAX {
         let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
         return Err(invalid("entries", problem));
     }
-    let writes = entries.into_iter().map(|entry| check_entry(entry, replace_strings, level));
+    let writes =
+        entries.into_iter().map(|entry| check_entry(entry, replace_strings, policy, level));
     Ok(ImportBatch {
         writes: writes.collect::<Result<_, _>>()?,
         request_id: fields::request_id(request_id)?,
@@ -61,6 +73,7 @@ fn check(request: pb::ImportKeysRequest, level: Level) -> Result<ImportBatch, Er
 fn check_entry(
     entry: pb::ImportKeyEntry,
     replaces: bool,
+    policy: SourcePolicy,
     level: Level,
 ) -> Result<ImportWrite, Error> {
     let pb::ImportKeyEntry { database, key, value, expire_at_ms, piece, staging_key } = entry;
@@ -88,5 +101,12 @@ fn check_entry(
             return Err(invalid("staging_key", "needs a piece, and another key of its slot"));
         }
     };
-    Ok(ImportWrite { key, value, form, expire_at_ms: (expire_at_ms != 0).then_some(expire_at_ms) })
+    let expire_at_ms = (expire_at_ms != 0).then_some(expire_at_ms);
+    Ok(ImportWrite {
+        key,
+        value,
+        form,
+        expire_at_ms,
+        is_kept: policy.keeps(expire_at_ms.is_some()),
+    })
 }

@@ -5,6 +5,7 @@
 
 use prost::Message as _;
 use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_client::pb;
 use raftcache_core::redis::{command_table, pops};
 use raftcache_core::types::reply::packed_resp::INLINE_BYTES_MAX;
@@ -27,6 +28,7 @@ pub(super) async fn serve_call(
     metadata: &MetadataMap,
     call: RequestContext<'_>,
     budget: &ReplyBudget,
+    unsent: &mut Option<Delivery>,
 ) -> Result<(pb::CallResponse, Option<u64>), Error> {
     let request = check(message);
     if let Some(receipt) = metadata.get(RECEIPT) {
@@ -44,7 +46,7 @@ pub(super) async fn serve_call(
         return Ok((response(RespValue::OK), None));
     }
     let slot = request.as_ref().ok().and_then(slot_of_pop);
-    let response = response(generic_call::run(front, request, call, budget).await?);
+    let response = response(generic_call::run(front, request, call, budget, unsent).await?);
     let receipt = slot.and_then(|slot| {
         // A shorter reply is remembered without a pin.
         let bytes = response.encoded_len();

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use http::{Extensions, HeaderMap, Request, Response};
 use http_body_util::Limited;
-use raftcache_core::acl::{Access, CopyRight};
+use raftcache_core::acl::{Access, CopyRight, OrderRight};
 use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
 use raftcache_service::Execute;
 use tonic::body::Body;
@@ -33,21 +33,22 @@ pub fn category(path: &str) -> Option<Category> {
             "AlarmList" | "UpgradeStatus" | "FollowStatus" | "ReplicasStatus" => Category::Monitor,
             "Status" => Category::Topology,
             "AlarmAck" | "NodeChange" | "LeaderTransfer" | "Rebalance" | "Check"
-            | "ControllerRecover" | "ShardRecover" | "SlotsChange" | "UpgradeFinish" => {
-                Category::Admin(None)
-            }
-            "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
-            "FollowStop" | "FollowPromote" | "ReplicasSet" => Category::Admin(None),
-            "ImportKeys" => Category::Admin(Some(Access::WRITE)),
+            | "SlotsChange" | "UpgradeFinish" | "Doctor" | "FollowStop" | "FollowPromote"
+            | "ReplicasSet" => Category::OPERATE,
+            "ControllerRecover" | "ShardRecover" => Category::RECOVER,
+            "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::CONFIGURE,
             "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "BackupSettings"
             | "BackupComplete" | "BackupCut" | "BackupLog" | "BackupProgress" => {
                 Category::Copy(CopyRight::Backup)
             }
             "Replicate" => Category::Copy(CopyRight::Follow),
-            "HotKeys" => Category::Admin(Some(Access::READ)),
-            "RestoreSettings" | "RestoreReserve" => Category::Admin(Some(Access::WRITE)),
-            "Restore" | "RestorePieces" | "RestoreCheck" | "RestoreLibrary" | "VersionsRaise"
-            | "FollowStart" => Category::Admin(Some(Access::WRITE)),
+            "HotKeys" => Category::OBSERVE,
+            "ImportKeys" | "RestoreSettings" | "RestoreReserve" | "Restore" | "RestorePieces"
+            | "RestoreCheck" | "VersionsRaise" => Category::RESTORE,
+            "RestoreLibrary" => Category::Admin(
+                OrderRight::like(&["restore", "set", "function|load"]).on_all_keys(Access::WRITE),
+            ),
+            "FollowStart" => Category::FOLLOW,
             _ => return None,
         },
         "grpc.health.v1.Health" => Category::Probe,
@@ -83,7 +84,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if !self.service.auth().has_users() {
+        if sender(request.headers(), request.extensions()).is_unrestricted(self.service.auth()) {
             return Either::Left(self.inner.call(request));
         }
         let category = category(request.uri().path()).unwrap_or(Category::UNLISTED);
@@ -94,7 +95,9 @@ where
         }
         // The call needs the service that was polled, and not its clone.
         let Guarded { service, mut inner } = std::mem::replace(self, self.clone());
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        // An admin call checks it again when its message has arrived.
+        head.extensions.insert(category);
         let call = async move {
             match sender(&head.headers, &head.extensions).admit(service.auth(), category).await {
                 Ok(()) => inner.call(Request::from_parts(head, body)).await,

@@ -21,7 +21,7 @@ use super::rpc_access::sender;
 use super::{error_status, routing, stream_buffers, watch_rpc};
 use crate::access::{Authorization, authorization};
 use crate::front_end::{Checked, FrontEnd, RequestContext};
-use crate::socket::tracking::ConnectionHandle;
+use crate::socket::tracking::{ConnectionHandle, ResponsePops};
 use crate::{FrontLimits, validate, watch_session};
 
 /// A call's arrival time (before its message was read), time-out and connection.
@@ -365,12 +365,21 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
         let budget = self.front.grpc_reply_budget(call.activity, 1, reply_max(&metadata));
-        let reply = super::receipts::serve_call(&self.front, message, &metadata, call, &budget);
+        let mut unsent = None;
+        let reply = super::receipts::serve_call(
+            &self.front,
+            message,
+            &metadata,
+            call,
+            &budget,
+            &mut unsent,
+        );
         let (reply, receipt) = reply.await.map_err(|error| self.refuse(&error))?;
         let mut response = self.answer(reply);
         if let Some(receipt) = receipt {
             response.metadata_mut().insert(super::receipts::RECEIPT, receipt.into());
         }
+        ResponsePops::attach(unsent, response.extensions_mut());
         response.extensions_mut().insert(budget);
         Ok(response)
     }

@@ -5,7 +5,8 @@
 //! not the cluster's. The second is DNS rebinding: a page points its own name at the node, and then counts as
 //! the same origin.
 //!
-//! Only requests of browsers are checked. Other programs may send any `Host`, as they do behind proxies.
+//! A page can disguise a `GET` as another program's. So while `default` needs no password, public host names are
+//! checked for all programs. Otherwise they may send any `Host`, as they do behind proxies.
 
 use std::net::IpAddr;
 
@@ -20,6 +21,9 @@ use super::problem::{Problem, ProblemKind};
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
+/// Nobody can register a name below these: RFC 6762, ICANN's resolution 2024.07.29.06, and the services of Kubernetes.
+const PRIVATE_DOMAINS: [&str; 3] = ["local", "internal", "svc"];
+
 /// Most bytes of a header that an error repeats.
 const QUOTED_BYTES_MAX: usize = 200;
 
@@ -32,6 +36,16 @@ pub(super) fn is_browser(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN)
         || headers.contains_key(SEC_FETCH_SITE)
         || agent().is_some_and(|agent| agent.starts_with("Mozilla/") && agent.contains("Gecko"))
+}
+
+/// The `Host` of a request, if a stranger could own that name.
+pub(super) fn public_host(headers: &HeaderMap) -> Option<&str> {
+    let host = headers.get(header::HOST)?.to_str().ok()?;
+    // Browsers take a host whose last label is a number for an address.
+    let (_, top) = host_of(host).rsplit_once('.')?;
+    let is_private = top.bytes().all(|byte| byte.is_ascii_digit())
+        || PRIVATE_DOMAINS.iter().any(|domain| top.eq_ignore_ascii_case(domain));
+    (!is_private).then_some(host)
 }
 
 /// A browser answers a `Basic` challenge with its own password prompt. A page that has a sign-in form sends
@@ -100,6 +114,24 @@ impl BrowserPolicy {
         Err(ProblemKind::Forbidden.problem(format!(
             "a web page of another origin may not use this server ({name}: {})",
             quoted(value)
+        )))
+    }
+
+    /// Checks the `public_host` of a request that needs no password.
+    ///
+    /// # Errors
+    /// `forbidden` if the host is not the cluster's.
+    pub(super) fn check_without_password(
+        &self,
+        host: &str,
+        table: &RoutingTable,
+    ) -> Result<(), Problem> {
+        if self.is_ours(host, table) {
+            return Ok(());
+        }
+        Err(ProblemKind::Forbidden.problem(format!(
+            "a node without a password does not serve the host name \"{host:.QUOTED_BYTES_MAX$}\", which a web \
+             page could use; set auth.password, use an IP address, or add the name to http.allowed_hosts"
         )))
     }
 
@@ -200,6 +232,19 @@ mod tests {
             "",
         ] {
             assert!(!get(foreign), "{foreign}");
+        }
+    }
+
+    #[test]
+    fn only_a_name_that_a_stranger_can_register_is_public() {
+        let is_public = |host: &str| {
+            public_host(&HeaderMap::from_iter([(header::HOST, host.parse().unwrap())])).is_some()
+        };
+        for private in ["10.1.2.3:8081", "[::1]", "cache", "a.b.svc:80", "a.cluster.LOCAL.", ""] {
+            assert!(!is_public(private), "{private}");
+        }
+        for public in ["other.example.:8081", "127.0.0.1.other.example", "internal.example"] {
+            assert!(is_public(public), "{public}");
         }
     }
 

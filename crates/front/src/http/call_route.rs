@@ -18,6 +18,7 @@ use super::request::path::Parameters;
 use super::value::{Base64, Text, of_base64};
 use crate::front_end::FrontEnd;
 use crate::generic_call::{self, GenericCall};
+use crate::socket::tracking::ResponsePops;
 use crate::validate::{self, invalid};
 
 /// `Limits::arguments_max` with the default settings. The limit in force is checked later.
@@ -44,10 +45,13 @@ impl Http {
         };
         drop(body);
         let reads = request.as_ref().is_ok_and(|request| generic_call::only_reads(&request.args));
-        let reply = generic_call::run(&self.front, request, call, &head.budget).await;
+        let mut unsent = None;
+        let reply = generic_call::run(&self.front, request, call, &head.budget, &mut unsent).await;
         let reply = reply.map_err(|error| self.problem(&error))?;
         // The reply budget may refuse a read, but the result of a write must be delivered.
-        self.json(&head, &CallResult { reply: JsonReply(&reply) }, !reads)
+        let mut response = self.json(&head, &CallResult { reply: JsonReply(&reply) }, !reads)?;
+        ResponsePops::attach(unsent, response.extensions_mut());
+        Ok(response)
     }
 }
 

@@ -18,6 +18,7 @@ use super::handler::{Http, Shared, respond};
 use super::problem::{Problem, ProblemKind};
 use super::request::path::Parameters;
 use super::route_access::sender;
+use crate::access::Category;
 use crate::admin::order_event::OrderSummary;
 use crate::validate::invalid;
 
@@ -50,8 +51,10 @@ pub(super) async fn profile(State(http): Shared, head: Parts) -> Response {
             return Ok((content_type, Vec::new()));
         }
         let order = format!("GET {}", head.uri);
-        let origin =
-            sender(&head).audit(http.front.service.auth(), None, order).await.map_err(refused)?;
+        let origin = sender(&head)
+            .audit(http.front.service.auth(), Category::OPERATE, order)
+            .await
+            .map_err(refused)?;
         let text = format!("profile the node's CPU for {} s", duration.as_secs_f64());
         let mut event = origin.begin(OrderSummary::new(text));
         match profiler::profile(duration, render).await {

@@ -9,7 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 #[serde(deny_unknown_fields, default)]
 pub struct HttpOptions {
     /// Additional host names that [browsers](docs/reference/http.md#use-a-browser) can use, such as the name of a
-    /// proxy. Other programs can use any name. Allowed: host names without scheme, port or wildcard.
+    /// proxy. Other programs need their public name here only while `default` needs no password.
+    /// Allowed: host names without scheme, port or wildcard.
     #[serde(deserialize_with = "host_names")]
     pub allowed_hosts: Vec<String>,
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -12,7 +13,7 @@ use raftcache_base::runtime::task::spawn;
 use raftcache_service::Admin;
 use tokio_util::sync::CancellationToken;
 
-use super::browser::{BrowserPolicy, is_browser, without_password_prompt};
+use super::browser::{BrowserPolicy, is_browser, public_host, without_password_prompt};
 use super::http_options::HttpOptions;
 use super::problem::Problem;
 use super::route_access::{category, sender};
@@ -76,19 +77,34 @@ struct Gate {
     cancel: CancellationToken,
 }
 
+impl Gate {
+    /// Refuses a request that a foreign web page has sent, or may have sent.
+    fn check_web_page(&self, head: &Parts) -> Result<(), Problem> {
+        if is_browser(&head.headers) {
+            return self.browsers.check(&head.method, &head.headers, &self.service.table());
+        }
+        let Some(host) = public_host(&head.headers) else { return Ok(()) };
+        let (auth, category) = (self.service.auth(), category(&head.method, head.uri.path()));
+        let is_open = auth.has_open_default()
+            && auth.check_without_users(sender(head).requester().address).is_ok();
+        // Neither shows a key, and load balancers and Prometheus use any name.
+        if !is_open || matches!(category, Some(Category::Probe | Category::Metrics)) {
+            return Ok(());
+        }
+        self.browsers.check_without_password(host, &self.service.table())
+    }
+}
+
 /// Refuses the requests of web pages and of senders without the route's category. Tells a client of a stopping node that
 /// its connection ends behind this answer (HTTP/2 says so by itself). One layer does it all: each layer costs
 /// allocations for every request.
 async fn pass_gate(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let tells = request.version() <= Version::HTTP_11;
-    let mut answer = if is_browser(request.headers())
-        && let Err(problem) =
-            gate.browsers.check(request.method(), request.headers(), &gate.service.table())
-    {
+    let (head, body) = request.into_parts();
+    let mut answer = if let Err(problem) = gate.check_web_page(&head) {
         gate.refused.inc();
         problem.into_response()
-    } else if gate.service.auth().has_users() {
-        let (head, body) = request.into_parts();
+    } else if !sender(&head).is_unrestricted(gate.service.auth()) {
         let category = category(&head.method, head.uri.path()).unwrap_or(Category::UNLISTED);
         match sender(&head).admit(gate.service.auth(), category).await {
             Ok(()) => next.run(Request::from_parts(head, body)).await,
@@ -98,7 +114,7 @@ async fn pass_gate(State(gate): State<Arc<Gate>>, request: Request, next: Next) 
             }
         }
     } else {
-        next.run(request).await
+        next.run(Request::from_parts(head, body)).await
     };
     if tells && gate.cancel.is_cancelled() {
         answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -110,7 +110,7 @@ impl PutOptions {
         }
         let value = Value { data: validate::value(limits, value.data)?, kind: value.kind };
         let expiry = expiry.or(self.expiry).unwrap_or(Expiry::Never);
-        Ok(Command::Set(Set { key: self.key, value, expiry, condition }).into())
+        Ok(Command::Set(Set::new(self.key, value, expiry, condition)).into())
     }
 }
 

@@ -3,7 +3,7 @@
 use axum::extract::ConnectInfo;
 use axum::http::Method;
 use axum::http::request::Parts;
-use raftcache_core::acl::Access;
+use raftcache_core::acl::OrderRight;
 
 use crate::access::{Category, Sender, authorization};
 use crate::socket::tracking::ConnectionHandle;
@@ -36,24 +36,23 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         }
         "/admin/alarms/ack"
         | "/admin/nodes"
-        | "/admin/eviction"
-        | "/admin/hot-key-config"
         | "/admin/leaders"
         | "/admin/rebalance"
         | "/admin/replicas"
         | "/admin/check"
         | "/admin/slots"
-        | "/admin/slowlog"
-        | "/admin/controller/recover"
-        | "/admin/shards/recover"
-        | "/admin/upgrade/finish" => Category::Admin(None),
-        "/admin/circuit-breakers" | "/admin/hot-keys" | "/admin/top/time" | "/admin/top/memory" => {
-            Category::Admin(Some(Access::READ))
-        }
-        "/admin/follow/start" => Category::Admin(Some(Access::WRITE)),
-        "/admin/follow/stop" | "/admin/follow/promote" => Category::Admin(None),
-        "/admin/doctor" | "/admin/log-level" => Category::Admin(None),
-        _ if path.starts_with("/debug/pprof") => Category::Admin(None),
+        | "/admin/upgrade/finish"
+        | "/admin/follow/stop"
+        | "/admin/follow/promote"
+        | "/admin/doctor" => Category::OPERATE,
+        _ if path.starts_with("/debug/pprof") => Category::OPERATE,
+        "/admin/controller/recover" | "/admin/shards/recover" => Category::RECOVER,
+        "/admin/eviction" | "/admin/hot-key-config" | "/admin/log-level" => Category::CONFIGURE,
+        "/admin/slowlog" if reads => Category::Admin(OrderRight::like(&["slowlog|get"])),
+        "/admin/slowlog" => Category::Admin(OrderRight::like(&["slowlog|reset"])),
+        "/admin/circuit-breakers" | "/admin/hot-keys" | "/admin/top/time" => Category::OBSERVE,
+        "/admin/top/memory" => Category::reading_all(&["scan", "memory|usage"]),
+        "/admin/follow/start" => Category::FOLLOW,
         _ => return None,
     })
 }

@@ -73,6 +73,7 @@ impl Scrape {
         for counted in [
             &front.shard_bytes,
             &front.shard_unspillable,
+            &front.shard_kept,
             &front.shard_plain_bytes,
             &front.shard_max_bytes,
             &front.shard_keys,
@@ -161,6 +162,7 @@ fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
         let front = metrics.of::<FrontMetrics>();
         set(&front.shard_bytes, replica.bytes);
         set(&front.shard_unspillable, replica.unspillable_bytes);
+        set(&front.shard_kept, replica.kept_bytes);
         set(&front.shard_plain_bytes, replica.bytes + replica.saved_bytes);
         set(&front.shard_keys, replica.keys);
         set(&front.shard_max_bytes, replica.bytes_max);

@@ -84,6 +84,9 @@ metric_set! {
         /// Logical bytes that [cannot spill](../operate/tier.md#size-memory) to the disk tier.
         #[metric(Section::Shards, "bytes")]
         pub shard_unspillable: IntGaugeVec = r.gauges("shard_unspillable_bytes", "Bytes that never spill", &["shard"]);
+        /// Logical bytes of the [kept keys](../guide/eviction.md#know-which-keys-are-kept), which the default policy never evicts.
+        #[metric(Section::Shards, "bytes")]
+        pub shard_kept: IntGaugeVec = r.gauges("shard_kept_bytes", "Bytes of kept keys", &["shard"]);
         /// This replica is a voter: neither a learner nor stopped.
         #[metric(Section::Shards, "0 or 1")]
         pub shard_voter: IntGaugeVec = r.gauges("shard_voter", "1 if the replica of this node votes", &["shard"]);

@@ -26,6 +26,9 @@ metric_set! {
         /// Slots that still have to migrate.
         #[metric(Section::Cluster, "slots")]
         slots_to_move: IntGauge = r.gauge("cluster_slots_to_move", "Slots that still have to migrate");
+        /// Shards that have lost their majority, and serve no client until they are [recovered](../operate/recover.md#recover-a-shard).
+        #[metric(Section::Cluster, "shards")]
+        closed_shards: IntGauge = r.gauge("cluster_closed_shards", "Shards that wait for their recovery");
         /// The slots are [gathered in one shard](../operate/auto-shards.md), or on their way there.
         #[metric(Section::Cluster, "0 or 1")]
         slots_gathered: IntGauge = r.gauge("cluster_slots_gathered", "1 if the slots are gathered in one shard");
@@ -82,6 +85,8 @@ impl TableMetrics {
             self.nodes.with_label_values(&[state]).set(nodes.sum());
         }
         self.slots_to_move.set(i64::try_from(table.slots_to_move()).unwrap_or(i64::MAX));
+        self.closed_shards
+            .set(table.shards.keys().map(|it| i64::from(table.awaits_recovery(*it))).sum());
         self.slots_gathered.set(table.layout.home.is_some().into());
         self.groups_to_resize
             .set(i64::try_from(table.groups_to_resize().count()).unwrap_or(i64::MAX));

@@ -18,6 +18,7 @@ mod parking;
 pub(super) mod push_feed;
 mod read_ahead;
 mod reset_probe;
+mod unwritten_pops;
 pub(super) mod wire;
 
 use std::collections::VecDeque;

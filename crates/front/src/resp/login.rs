@@ -118,7 +118,8 @@ impl Login {
         auth: &Authenticator,
         activity: Option<&Activity>,
     ) -> bool {
-        auth.verify(&self.credentials(activity)).await.is_ok_and(|current| {
+        let from = Some(self.client.address());
+        auth.verify(&self.credentials(activity), from).await.is_ok_and(|current| {
             current.rights().allows_everything()
                 || self.user().is_some_and(|checked| checked.rights() == current.rights())
         })
@@ -127,12 +128,16 @@ impl Login {
     async fn verify(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
         let version = auth.version();
         let credentials = self.credentials(activity);
-        match auth.verify(&credentials).await {
+        match auth.verify(&credentials, Some(self.client.address())).await {
             Ok(user) => self.accept(version, user, credentials),
             Err(error) if error.retryable() => self.set(STALE, Err(error)),
-            Err(_) => {
+            Err(error) => {
                 self.client.revoke(&credentials);
-                self.set(version, Err(Reason::Unauthenticated.into()));
+                let is_protected = error.reason == Reason::ProtectedMode;
+                self.set(
+                    version,
+                    Err(if is_protected { error } else { Reason::Unauthenticated.into() }),
+                );
             }
         }
     }
@@ -205,9 +210,7 @@ impl Login {
             }
             Err(_) if row.has_flag("no_auth") => None,
             Err(error) => {
-                if error.reason == Reason::Unauthenticated {
-                    auth.denials().count_unauthenticated();
-                }
+                auth.denials().count_stranger(&error.reason);
                 Some(error_reply(error))
             }
         }

@@ -1,10 +1,10 @@
 //! Executes the commands that arrived together as one batch.
 //!
-//! The steps of consecutive commands become one request, which the service splits by shard. The steps of one shard
+//! The steps of consecutive commands become one request. The steps of one shard
 //! run in order, and in one Raft entry if any of them writes. Scripts and transactions divide the batch into items,
 //! which travel together too (`sequence`). A command that is its own operation, or must see the earlier effects
 //! (`WATCH`), waits for the commands before it. Replies keep the order of the commands.
-//! `crate::cross_shard` decides which requests also keep their order over shards.
+//! `crate::cross_shard` decides which requests also keep their order over shards. By default all do.
 
 mod after_commit;
 mod block;

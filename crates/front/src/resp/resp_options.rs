@@ -24,10 +24,10 @@ pub enum Redirect {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CrossShardMode {
-    /// `Atomic` in a new cluster, and `PerShard` in an upgraded one.
+    /// `Ordered` from level 6 on, and `Atomic` below.
     Auto,
     PerShard,
-    /// Commands on several keys, flushes, and pipelines that write a collection.
+    /// Commands on several keys or on all, and pipelines that write a collection.
     Atomic,
     /// Also every other pipeline.
     Ordered,
@@ -42,9 +42,9 @@ section! {
         /// Allowed: `auto`, `moved`, `forward`.
         redirect: Redirect = Redirect::Auto;
         /// What is atomic over several shards, besides transactions, scripts and commands such as `RENAME`. `per-shard`
-        /// adds nothing, and is the fastest. `atomic` adds `MSET`, `MGET`, `DEL`, `EXISTS` and flushes, in all protocols,
-        /// and keeps the order of pipelines that write a collection. `ordered` keeps the order of all pipelines. `auto`
-        /// is `atomic`, but `per-shard` in a cluster with shards from level 1 or 2.
+        /// adds nothing, and is the fastest. `atomic` adds `MSET`, `MGET`, `DEL`, `EXISTS`, `KEYS`, `DBSIZE` and flushes,
+        /// and keeps the order of pipelines that write a collection. `ordered` keeps the order of all pipelines, and
+        /// of the batches of gRPC and HTTP that write. `auto` is `ordered`, but `atomic` below level 6.
         /// Allowed: `auto`, `per-shard`, `atomic`, `ordered`.
         cross_shard: CrossShardMode = CrossShardMode::Auto;
         /// Maximum age of a read after `READONLY`. The bound holds if the nodes' clock rates agree within 0.1 %. A

@@ -71,7 +71,7 @@ impl FakeService for Noting {
                 let end = is_sequence.then_some(ShardAnswer::Written(Reply::Done));
                 Response::Multi(multi.steps.iter().map(step).chain(end).map(Ok).collect())
             }
-            Operation::Scan(_) => {
+            Operation::Scan(_) | Operation::Keys(_) => {
                 let (cursor, keys) = self.scans.lock().pop_front().unwrap_or_default();
                 Response::Scanned { cursor, keys }
             }

@@ -286,7 +286,11 @@ fn atomic_request(
     if !watches.is_empty() && resp.front.table().level.has_early_aborts() {
         watches.iter_mut().for_each(|watch| watch.is_observed = true);
     }
-    Some(Operation::Multi(Multi { consistency, ..Multi::transaction(watches, steps) }))
+    let mut operation =
+        Operation::Multi(Multi { consistency, ..Multi::transaction(watches, steps) });
+    // As an item of a sequence, it looks to the service like a run of plain commands.
+    operation.mark_kept();
+    Some(operation)
 }
 
 fn is_time(row: &Row) -> bool {

@@ -16,6 +16,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::{Error, Resource};
 
 use super::client_identity::ClientIdentity;
+use super::unsent_pops::UnsentPops;
 use crate::front_limits::ClientLimits;
 
 /// Bytes of an HTTP/2 connection preface (24) and the first frame header (9), RFC 9113, section 3.4. A client that
@@ -120,6 +121,7 @@ pub struct Activity {
     protected: AtomicBool,
     /// The task that waits to read, and must learn of that.
     reader: AtomicWaker,
+    pub(super) unsent_pops: UnsentPops,
 }
 
 impl Activity {
@@ -149,6 +151,7 @@ impl Activity {
             subscribed: AtomicBool::new(false),
             protected: AtomicBool::new(false),
             reader: AtomicWaker::new(),
+            unsent_pops: UnsentPops::default(),
         }
     }
 

@@ -23,6 +23,9 @@ use super::limiter::ConnectionPermit;
 use super::tracking::ConnectionHandle;
 use super::wrong_transport::refuse_tls;
 
+/// The default limit of rustls's buffer, and one more record.
+const TLS_BUFFER_BYTES: usize = 80 * 1024;
+
 /// A client's connection. Dropping it releases its permit.
 pub struct Connection {
     socket: Corked<MaybeTls>,
@@ -34,6 +37,8 @@ pub struct Connection {
     reader: Option<Waker>,
     /// Since when the socket has taken nothing of what was to be written.
     blocked_us: Option<u64>,
+    /// No write was tried since the last flush.
+    is_flushed: bool,
     /// Until the first byte: a stopping node waits for no first request.
     silent: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Most bytes that one read returns.
@@ -67,6 +72,7 @@ impl Connection {
             check_us,
             reader: None,
             blocked_us,
+            is_flushed: true,
             silent,
             read_bytes_max: usize::MAX,
             open,
@@ -114,6 +120,11 @@ impl Connection {
     /// The client is still sending, so it has not stalled although it reads no replies.
     pub(crate) fn restart_stall_timeout(&mut self) {
         self.blocked_us = self.blocked_us.map(|_| self.activity.now_us());
+    }
+
+    /// The most bytes that writes have accepted, and that reach the kernel only with a flush.
+    pub(crate) fn buffered_bytes_max(&self) -> usize {
+        if self.socket.as_ref().is_tls() { TLS_BUFFER_BYTES } else { 0 }
     }
 
     /// The next reply leaves without waiting for others.
@@ -198,6 +209,24 @@ impl Connection {
         polled
     }
 
+    #[inline]
+    fn before_write(&mut self) -> io::Result<()> {
+        self.is_flushed = false;
+        self.activity.unsent_pops.check_leases()
+    }
+
+    #[inline]
+    fn after_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        wrote: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = wrote {
+            self.activity.unsent_pops.on_write(bytes);
+        }
+        self.written(cx, wrote)
+    }
+
     /// Notes whether the socket takes what is written.
     fn written<T>(
         &mut self,
@@ -226,6 +255,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.open.dec();
+        self.activity.unsent_pops.on_closed();
     }
 }
 
@@ -250,6 +280,10 @@ impl AsyncRead for Connection {
         }
         let before = buf.filled().len();
         if let Poll::Ready(read) = this.poll_socket(cx, buf) {
+            // A client may read its reply and end the connection before the next flush.
+            if buf.filled().len() == before && this.is_flushed {
+                this.activity.unsent_pops.on_flushed(cx.waker());
+            }
             if this.silent.is_some() {
                 this.silent = None;
                 if let MaybeTls::Plain(socket) = this.socket.as_ref()
@@ -280,8 +314,9 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.before_write()?;
         let wrote = Pin::new(&mut self.socket).poll_write(cx, data);
-        self.written(cx, wrote)
+        self.after_write(cx, wrote)
     }
 
     fn poll_write_vectored(
@@ -289,8 +324,9 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.before_write()?;
         let wrote = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
-        self.written(cx, wrote)
+        self.after_write(cx, wrote)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -298,7 +334,12 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.activity.unsent_pops.check_leases()?;
         let flushed = Pin::new(&mut self.socket).poll_flush(cx);
+        if matches!(flushed, Poll::Ready(Ok(()))) {
+            self.is_flushed = true;
+            self.activity.unsent_pops.on_flushed(cx.waker());
+        }
         // A flush of plain TCP always succeeds, so it shows no progress of the client.
         if self.socket.as_ref().is_tls() { self.written(cx, flushed) } else { flushed }
     }

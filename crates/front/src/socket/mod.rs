@@ -11,4 +11,5 @@ pub mod listen;
 pub mod timeout;
 pub mod tracking;
 pub mod unix_socket;
+pub(crate) mod unsent_pops;
 mod wrong_transport;

@@ -3,6 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use axum::extract::connect_info::ConnectInfo;
@@ -10,6 +11,7 @@ use axum::middleware::Next;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use http_body::{Body, Frame, SizeHint};
+use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::reply_budget::{HeldReplyBytes, ReplyBudget};
 use tower_layer::Layer;
 use tower_service::Service;
@@ -38,6 +40,50 @@ impl Drop for RequestGuard {
     }
 }
 
+/// The pops in a response, as its extension. They are confirmed once the socket has taken it.
+#[derive(Clone, Debug)]
+pub(crate) struct ResponsePops(Arc<Delivery>);
+
+impl ResponsePops {
+    pub(crate) fn attach(delivery: Option<Delivery>, extensions: &mut http::Extensions) {
+        if let Some(delivery) = delivery {
+            extensions.insert(ResponsePops(Arc::new(delivery)));
+        }
+    }
+
+    /// Moves the pops of a response to its connection.
+    fn take(
+        extensions: &mut http::Extensions,
+        to: Option<&RequestGuard>,
+    ) -> Option<Arc<PopsGuard>> {
+        let delivery = Arc::into_inner(extensions.remove::<ResponsePops>()?.0)?;
+        let Some(RequestGuard(activity)) = to else {
+            delivery.confirm();
+            return None;
+        };
+        let (number, activity) = (activity.unsent_pops.add(delivery), Arc::clone(activity));
+        Some(Arc::new(PopsGuard { activity, number, bytes: 0.into(), is_whole: false.into() }))
+    }
+}
+
+/// Shared by a body with pops and its pieces.
+#[derive(Debug)]
+struct PopsGuard {
+    activity: Arc<Activity>,
+    number: u64,
+    /// Of the pieces so far.
+    bytes: AtomicUsize,
+    /// The body was read to its end.
+    is_whole: AtomicBool,
+}
+
+impl Drop for PopsGuard {
+    fn drop(&mut self) {
+        let whole_bytes = self.is_whole.get_mut().then_some(*self.bytes.get_mut());
+        self.activity.unsent_pops.on_body_dropped(self.number, whole_bytes);
+    }
+}
+
 /// A response body that reports whether its client reads it. A server polls for the next frame only when the client
 /// can take one, so the time between two polls is spent waiting for the client. Each frame is charged to the
 /// connection's reply budget until its last byte is written.
@@ -50,12 +96,14 @@ pub struct TrackedBody<B> {
     request_guard: Option<RequestGuard>,
     /// The reservation for the values in the next frame, if there is one.
     budget: Option<ReplyBudget>,
+    pops: Option<Arc<PopsGuard>>,
 }
 
 /// Unsent bytes with their charge to the reply budget.
 struct CountedBytes {
     bytes: Bytes,
     _held: HeldReplyBytes,
+    _pops: Option<Arc<PopsGuard>>,
 }
 
 impl AsRef<[u8]> for CountedBytes {
@@ -64,16 +112,22 @@ impl AsRef<[u8]> for CountedBytes {
     }
 }
 
-/// Wraps `bytes` so that `held` is released when the last of them is written or dropped.
-fn counted(bytes: Bytes, held: HeldReplyBytes) -> Bytes {
-    Bytes::from_owner(CountedBytes { bytes, _held: held })
+/// Wraps `bytes` so that `held` and `pops` are released when the last of them is written or dropped.
+fn counted(bytes: Bytes, held: HeldReplyBytes, pops: Option<Arc<PopsGuard>>) -> Bytes {
+    Bytes::from_owner(CountedBytes { bytes, _held: held, _pops: pops })
 }
 
 impl<B> TrackedBody<B> {
-    fn new(body: B, request_guard: Option<RequestGuard>, budget: Option<ReplyBudget>) -> Self {
-        let mut answer = TrackedBody { body, offered: false, request_guard, budget };
-        answer.offer();
-        answer
+    fn wrap(
+        mut response: http::Response<B>,
+        request_guard: Option<RequestGuard>,
+        budget: Option<ReplyBudget>,
+    ) -> http::Response<Self> {
+        let pops = ResponsePops::take(response.extensions_mut(), request_guard.as_ref());
+        let mut response =
+            response.map(|body| TrackedBody { body, offered: false, request_guard, budget, pops });
+        response.body_mut().offer();
+        response
     }
 
     fn offer(&mut self) {
@@ -97,7 +151,10 @@ impl<B> TrackedBody<B> {
         let held = request_guard.0.replies().hold(chunk.len());
         // The frame has replaced the values that it encodes.
         drop(self.budget.take());
-        counted(chunk, held)
+        if let Some(pops) = &self.pops {
+            pops.bytes.fetch_add(chunk.len(), Ordering::Relaxed);
+        }
+        counted(chunk, held, self.pops.clone())
     }
 }
 
@@ -117,6 +174,14 @@ impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
         self.take();
         let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Some(pops) = &self.pops {
+            let has_ended = match &polled {
+                Poll::Ready(Some(Ok(frame))) => frame.is_trailers() || self.body.is_end_stream(),
+                Poll::Ready(None) => true,
+                Poll::Ready(Some(Err(_))) | Poll::Pending => false,
+            };
+            pops.is_whole.fetch_or(has_ended, Ordering::Relaxed);
+        }
         let Poll::Ready(Some(Ok(frame))) = polled else { return polled };
         self.offer();
         Poll::Ready(Some(Ok(frame.map_data(|chunk| self.count(chunk)))))
@@ -170,7 +235,7 @@ where
         async move {
             let mut answer = answer.await?;
             let budget = answer.extensions_mut().remove::<ReplyBudget>();
-            Ok(answer.map(|body| TrackedBody::new(body, request_guard, budget)))
+            Ok(TrackedBody::wrap(answer, request_guard, budget))
         }
         .boxed()
     }
@@ -186,9 +251,7 @@ pub async fn track_request(
     request.extensions_mut().insert(budget.clone());
     let request_guard = RequestGuard::begin(handle.0);
     let answer = heavy_polls::movable(Box::pin(next.run(request))).await;
-    answer.map(|body| {
-        axum::body::Body::new(TrackedBody::new(body, Some(request_guard), Some(budget)))
-    })
+    TrackedBody::wrap(answer, Some(request_guard), Some(budget)).map(axum::body::Body::new)
 }
 
 #[cfg(test)]
@@ -202,7 +265,7 @@ mod tests {
     fn what_is_on_the_way_is_counted_until_its_last_byte_is_gone() {
         let share = NodeReplyBudget::new(1 << 20, 1 << 20, &Metrics::new()).share();
         let whole = || share.budget(1 << 20).reserve((1 << 20) - 1_024);
-        let mut bytes = counted(Bytes::from_static(b"answer"), share.hold(2_048));
+        let mut bytes = counted(Bytes::from_static(b"answer"), share.hold(2_048), None);
         let first = bytes.split_to(3);
         drop(bytes);
         assert_eq!(&first[..], b"ans");

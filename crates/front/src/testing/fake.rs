@@ -212,6 +212,7 @@ impl FakeService for Fake {
             follower_lag: None,
             voters: Vec::new(),
             unspillable_bytes: 0,
+            kept_bytes: 0,
             locks: 0,
             saved_bytes: 0,
         };
@@ -234,6 +235,7 @@ impl FakeService for Fake {
             advisories: Vec::new(),
             faults: Vec::new(),
             fatal_entries: Vec::new(),
+            survivors: Vec::new(),
             peers_connected: 1,
             peers_unreachable: Vec::new(),
             snapshot_rate_max: 0,

@@ -183,7 +183,7 @@ fn a_value_to_compare_with_counts_at_the_limits() {
     let replace = |old| {
         let value = Value { data: bytes(FLAT_VALUE_BYTES_MAX), kind: ValueKind::Bytes };
         let (expiry, condition) = (Expiry::Never, Condition::IfNotValue(bytes(old)));
-        Command::Set(Set { key: key.clone(), value, expiry, condition })
+        Command::Set(Set::new(key.clone(), value, expiry, condition))
     };
     let left = TRANSACTION_BYTES_MAX - FLAT_VALUE_BYTES_MAX - 1;
     assert_eq!(checked(&replace(left)), Ok(()));

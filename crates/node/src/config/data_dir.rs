@@ -11,8 +11,7 @@ use raftcache_storage::disk::RealDisk;
 use raftcache_storage::identity::{self, Error};
 use rustix::fs::{Access, access};
 
-use super::Node;
-use super::env_text;
+use super::{Node, Problem, env_text};
 
 pub(super) const KEY: &str = "node.data_dir";
 /// What people guess from the flag `--data-dir`.
@@ -23,12 +22,15 @@ const TRACES: [&str; 3] = ["identity", "controller", "founders"];
 
 /// Sets `node.data_dir` to the directory to use. Returns true if [`VARIABLE`] named it. `is_given`: whether a source
 /// has set the key itself. Writes nothing.
+///
+/// # Errors
+/// The node would start empty in another directory than the one that [`VARIABLE`] names, which may be its only volume.
 pub(super) fn resolve(
     node: &mut Node,
     is_given: bool,
     env: &[(String, String)],
     warnings: &mut Vec<String>,
-) -> bool {
+) -> Result<bool, Problem> {
     let home = env_text::value(env, "HOME");
     let written = &node.data_dir;
     if let Some(expanded) = written.to_str().map(|text| expand(text, home))
@@ -40,23 +42,34 @@ pub(super) fn resolve(
         ));
     }
     let Some(named) = env_text::value(env, VARIABLE).map(|text| expand(text, home)) else {
-        return false;
+        return Ok(false);
     };
     let right = env_text::variable(KEY);
+    let is_empty = named.as_os_str().is_empty();
     let switched = match named {
-        _ if is_given && named == node.data_dir => return false,
+        _ if is_given && named == node.data_dir => return Ok(false),
+        _ if is_empty => Err("it is empty".to_owned()),
         _ if is_given => Err(format!("{KEY} is set")),
-        _ if named.as_os_str().is_empty() => Err("it is empty".to_owned()),
         _ => switch(node, &named),
     };
     let dir = &node.data_dir;
     warnings.push(match &switched {
+        Err(why) if !is_empty && !has_traces(dir) => {
+            let problem = format!(
+                "cannot be used, and the node would start empty in {dir:?}: {why}; the setting is {right}"
+            );
+            return Err(Problem::of(VARIABLE, problem));
+        }
         Ok(()) => format!("{VARIABLE} is read as {right}, so the node uses {dir:?}: rename it"),
         Err(why) => format!(
             "{VARIABLE} is ignored, and the node uses {dir:?}: {why}; the setting is {right}"
         ),
     });
-    switched.is_ok()
+    Ok(switched.is_ok())
+}
+
+fn has_traces(dir: &Path) -> bool {
+    TRACES.iter().any(|name| dir.join(name).exists())
 }
 
 /// The path without quotes and space around it, and with `home` for a leading `~`.
@@ -77,7 +90,7 @@ fn switch(node: &mut Node, wanted: &Path) -> Result<(), String> {
     let is_same = current == wanted
         || current.canonicalize().is_ok_and(|it| wanted.canonicalize().is_ok_and(|to| to == it));
     if !is_same {
-        if TRACES.iter().any(|name| current.join(name).exists()) {
+        if has_traces(current) {
             return Err(format!("its data is there (stop the node and move it to use {wanted:?})"));
         }
         match identity::read_as(&RealDisk, wanted, NodeId(node.id)) {
@@ -113,13 +126,15 @@ mod tests {
         Identity::start(Arc::new(RealDisk), dir, NodeId(node), None, false, || 1).unwrap();
     }
 
-    /// The directory of node 1 with `node.data_dir` at `current`, and the warnings.
+    /// The directory of node 1 with `node.data_dir` at `current`, and the warnings. If it does not start: no directory, and why.
     fn resolved(current: &Path, is_given: bool, env: &[(&str, &Path)]) -> (PathBuf, String) {
         let mut node = Node { id: 1, data_dir: current.to_owned(), ..Node::default() };
         let env = env.iter().map(|(name, path)| ((*name).to_owned(), path.display().to_string()));
         let mut warnings = Vec::new();
-        resolve(&mut node, is_given, &env.collect::<Vec<_>>(), &mut warnings);
-        (node.data_dir, warnings.concat())
+        match resolve(&mut node, is_given, &env.collect::<Vec<_>>(), &mut warnings) {
+            Ok(_) => (node.data_dir, warnings.concat()),
+            Err(problem) => (PathBuf::new(), problem.to_string()),
+        }
     }
 
     #[test]
@@ -136,16 +151,18 @@ mod tests {
         assert!(!default.exists() && !volume.exists(), "reading creates nothing");
         start_in(&volume, 1);
         expect(false, &volume, &volume, "is read as");
-        expect(true, &volume, &default, "node.data_dir is set");
+        let refused = Path::new("");
+        expect(true, &volume, refused, "node.data_dir is set");
         expect(false, Path::new(""), &default, "is empty");
         start_in(&other, 2);
-        expect(false, &other, &default, "belongs to node 2");
+        expect(false, &other, refused, "belongs to node 2");
         std::fs::write(&file, "").unwrap();
-        expect(false, &file.join("below"), &default, "cannot write");
+        expect(false, &file.join("below"), refused, "cannot write");
         std::fs::write(other.join("identity"), "damaged").unwrap();
         expect(false, &other, &other, "is read as");
         start_in(&default, 1);
         expect(false, &volume, &default, "its data is there");
+        expect(true, &volume, &default, "node.data_dir is set");
         assert_eq!(resolved(&volume, true, &[(VARIABLE, &volume)]), (volume, String::new()));
     }
 

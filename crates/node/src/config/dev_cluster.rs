@@ -48,7 +48,7 @@ pub struct DevOptions {
     pub peer_port: u16,
     /// Logical bytes of each node; 0 divides the machine among them.
     pub maxmemory: u64,
-    pub eviction: EvictionPolicy,
+    pub eviction: Option<EvictionPolicy>,
     /// Logical bytes a shard may hold; 0 follows `maxmemory`.
     pub shard_size_max: u64,
     /// Whether logs that `durability` would not use are moved aside.
@@ -80,7 +80,7 @@ impl DevOptions {
             sentinel_port: None,
             peer_port: 9001,
             maxmemory: 0,
-            eviction: EvictionPolicy::Lru,
+            eviction: None,
             shard_size_max: 0,
             discard_logs: false,
             tier_memory: None,

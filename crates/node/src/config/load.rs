@@ -17,7 +17,7 @@ use super::names::{SHARD_BYTES_FLAG, closest, new_name, retired, with_unit};
 use super::security::{readings_of, secret_problem};
 use super::spelling::{self, readings};
 use super::variables::{self, VariableKind};
-use super::{Config, Error, Problem, data_dir, otel, short, toml_file};
+use super::{Config, Error, Problem, data_dir, otel, published, short, toml_file};
 
 /// The inputs of a configuration. The environment is passed in, so that tests have their own.
 #[derive(Clone, Debug, Default)]
@@ -100,9 +100,11 @@ const OLD_ELECTION_MAX: &str = "1500ms";
 /// Fails as [`load`] does.
 pub fn load_for_process(file: Option<PathBuf>, flags: Vec<Override>) -> Result<Loaded, Error> {
     let (env, not_unicode) = variables::of_process();
-    let mut loaded = load(&Sources { file, env, flags })?;
-    loaded.warnings.extend(not_unicode);
-    Ok(loaded)
+    // Without such a variable, the node could start without its password.
+    if !not_unicode.is_empty() {
+        return Err(Error(not_unicode));
+    }
+    load(&Sources { file, env, flags })
 }
 
 impl Loaded {
@@ -120,6 +122,10 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     let mut reader =
         SourceReader { defaults: Config::default().values(), ..SourceReader::default() };
     reader.otel(&sources.env);
+    if published::is_on_loopback(&sources.env) {
+        let origin = ValueSource::Variable(published::VARIABLE.to_owned());
+        reader.set("auth.protected_mode", &[false.into()], origin);
+    }
     let otel_endpoint = reader.values.get("tracing.endpoint").cloned();
     let is_file_readable = sources.file.as_ref().is_none_or(|path| reader.file(path));
     let short_names = reader.short_names(&sources.env);
@@ -171,17 +177,28 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         return Err(Error(problems));
     }
     warnings.extend(ignored.iter().map(Problem::to_string));
-    let home = env_text::value(&sources.env, "HOME");
-    config.tier.dir = data_dir::expand(&config.tier.dir.to_string_lossy(), home);
-    let is_given = value_sources.contains_key(data_dir::KEY);
-    if data_dir::resolve(&mut config.node, is_given, &sources.env, &mut warnings) {
-        value_sources
-            .insert(data_dir::KEY.to_owned(), ValueSource::Variable(data_dir::VARIABLE.to_owned()));
-    }
+    resolve_directories(&mut config, &sources.env, &mut value_sources, &mut warnings)?;
     warnings.extend(otel::choose_transport(&mut config.tracing, &sources.env));
     warnings.extend(config.warnings());
     config.limits.given = GivenLimits::of(|setting| value_sources.contains_key(setting.name()));
     Ok(Loaded { config, warnings, value_sources })
+}
+
+fn resolve_directories(
+    config: &mut Config,
+    env: &[(String, String)],
+    value_sources: &mut BTreeMap<String, ValueSource>,
+    warnings: &mut Vec<String>,
+) -> Result<(), Error> {
+    let home = env_text::value(env, "HOME");
+    config.tier.dir = data_dir::expand(&config.tier.dir.to_string_lossy(), home);
+    let is_given = value_sources.contains_key(data_dir::KEY);
+    let resolved = data_dir::resolve(&mut config.node, is_given, env, warnings);
+    if resolved.map_err(|problem| Error(vec![problem]))? {
+        value_sources
+            .insert(data_dir::KEY.to_owned(), ValueSource::Variable(data_dir::VARIABLE.to_owned()));
+    }
+    Ok(())
 }
 
 /// Collects values and problems from the sources.

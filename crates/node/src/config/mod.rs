@@ -20,6 +20,7 @@ mod log_filter;
 mod names;
 mod otel;
 mod print;
+mod published;
 mod redis_names;
 mod rules;
 mod sections;

@@ -1,7 +1,7 @@
 //! The directives of `redis.conf` that a setting replaces, for the hints of a node and for `raftcache init --from`.
 
 /// Each directive with its setting. Their values may be written differently.
-const COUNTERPARTS: [(&str, &str); 24] = [
+const COUNTERPARTS: [(&str, &str); 25] = [
     ("aclfile", "auth.acl_file"),
     ("appendfsync", "durability"),
     ("appendonly", "durability"),
@@ -14,6 +14,7 @@ const COUNTERPARTS: [(&str, &str); 24] = [
     ("maxmemory-policy", "cluster.eviction"),
     ("notify-keyspace-events", "cluster.notify_keyspace_events"),
     ("port", "listen.resp"),
+    ("protected-mode", "auth.protected_mode"),
     ("proto-max-bulk-len", "limits.value_max"),
     ("requirepass", "auth.password"),
     ("slowlog-log-slower-than", "slowlog.threshold"),

@@ -60,7 +60,7 @@ pub struct Problem {
 
 impl Problem {
     /// A problem of a variable, flag or file, whose name already identifies the source.
-    pub(super) fn of(name: &str, problem: String) -> Self {
+    pub(crate) fn of(name: &str, problem: String) -> Self {
         Problem { key: name.to_owned(), problem, from: String::new() }
     }
 }

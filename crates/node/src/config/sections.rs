@@ -34,8 +34,8 @@ use super::socket_mode::SocketMode;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Where a write is [stored](docs/guide/concepts.md#writes) before it is acknowledged. `raftcache dev` uses
-    /// `memory`. Allowed: `memory`, `wal`, `wal-async`.
+    /// Where a write is [stored](docs/guide/concepts.md#writes) before it is acknowledged. `raftcache dev` without
+    /// `--data-dir` uses `memory`. Allowed: `memory`, `wal`, `wal-async`.
     pub durability: Durability,
     pub node: Node,
     /// With port 0, the operating system chooses a port. This is meant for tests.
@@ -184,8 +184,7 @@ section! {
         unix_socket: PathBuf = PathBuf::new();
         /// Its permissions, as `unixsocketperm`. Allowed: octal 600 to 777.
         unix_socket_mode: SocketMode = SocketMode::OWNER;
-        /// Other nodes. They are authenticated only with [mutual TLS or `cluster.secret`](docs/operate/tls.md). Without
-        /// either, keep the port on a private network.
+        /// Other nodes. Beyond loopback, the port needs [mutual TLS or `cluster.secret`](docs/operate/tls.md).
         peer: SocketAddr = local(9001);
     }
 }

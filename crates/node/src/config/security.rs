@@ -37,9 +37,15 @@ pub(super) fn secret_problem(key: &str, value: &Value) -> Option<&'static str> {
 
 impl Config {
     /// Whether a peer must show a node certificate or prove the cluster secret.
-    pub fn authenticates_peers(&self) -> bool {
+    fn authenticates_peers(&self) -> bool {
         self.tls.peer_mode() == PeerTls::Require
             || (self.cluster.has_secret() && self.cluster.secret_required)
+    }
+
+    /// Whether the node forms or joins a cluster with others, which may bring users.
+    pub(crate) fn has_peers(&self) -> bool {
+        let own = self.advertised().peer;
+        self.cluster.expected() > 1 || self.cluster.seeds.iter().any(|seed| *seed != own)
     }
 
     /// Reads and checks the certificates, the cluster secret and the Sentinel's password. Blocks on the device.

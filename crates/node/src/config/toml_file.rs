@@ -15,7 +15,7 @@ use super::{Config, spelling};
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 const CONVERT: &str = "it looks like a configuration of Redis or Valkey; convert it with: \
-                       raftcache init --from FILE --cache|--store HOST...";
+                       raftcache init --from FILE HOST...";
 
 /// Characters that word processors and web pages insert, each with a hint.
 const LOOKALIKES: [(&[char], &str); 2] = [

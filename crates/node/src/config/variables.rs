@@ -5,12 +5,12 @@
 use super::env_text::{PREFIX, SEPARATOR, variable};
 use super::keys::Values;
 use super::names::{closest, near};
-use super::{Config, Problem, data_dir, short};
+use super::{Config, Problem, data_dir, published, short};
 
 /// Read by the command line client.
 const ADDR: &str = "RAFTCACHE_ADDR";
 /// Our variables that are not configuration keys.
-const OTHERS: [&str; 3] = [ADDR, "RAFTCACHE_CONFIG", short::SWITCH];
+const OTHERS: [&str; 4] = [ADDR, "RAFTCACHE_CONFIG", short::SWITCH, published::VARIABLE];
 /// Read by the command line client too; without the prefix.
 const OF_CLIENTS: [&str; 8] =
     ["TLS", "CACERT", "CERT", "KEY", "TLS_SERVER_NAME", "USER", "PASSWORD", "PASSWORD_FILE"];
@@ -19,38 +19,6 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_PASSWORD", &["auth.password", "auth.password_file", "auth.acl_file"]),
     ("RAFTCACHE_PASSWORD_FILE", &["auth.password_file", "auth.password", "auth.acl_file"]),
     ("RAFTCACHE_TLS", &["tls.cert"]),
-];
-/// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: &[&str] = &[
-    "admission.address_",
-    "admission.burst",
-    "admission.cpu_",
-    "admission.rate",
-    "admission.user_",
-    "advertise.resp_sentinel",
-    "advertise.sentinel",
-    "cache.compression",
-    "cluster.entries_max",
-    "cluster.eviction",
-    "cluster.maxmemory",
-    "cluster.notify_",
-    "cluster.pop_",
-    "cluster.shard_memory_max",
-    "cluster.split_",
-    "cluster.spread_by_load",
-    "auth.",
-    "debug.",
-    "feed.",
-    "listen.resp_sentinel",
-    "listen.sentinel",
-    "listen.unix_",
-    "raft.feed_",
-    "tls.",
-    "cluster.secret",
-    "resp.pubsub_",
-    "slowlog.",
-    "tier.",
-    "tracing.",
 ];
 
 /// The variables of `docker-compose.yml` other than its ports, without the prefix, each with the key that it sets
@@ -88,20 +56,21 @@ pub(super) enum VariableKind {
     Foreign,
 }
 
-/// The variables of this process, and a warning for each of ours that is left out because it is not UTF-8.
-pub(super) fn of_process() -> (Vec<(String, String)>, Vec<String>) {
-    let (mut env, mut warnings) = (Vec::new(), Vec::new());
+/// The variables of this process, and a problem for each of ours that is not UTF-8.
+pub(super) fn of_process() -> (Vec<(String, String)>, Vec<Problem>) {
+    let (mut env, mut problems) = (Vec::new(), Vec::new());
     for (name, value) in std::env::vars_os() {
         let shown = name.to_string_lossy();
         match name.to_str().zip(value.to_str()) {
             Some((name, value)) => env.push((name.to_owned(), value.to_owned())),
             None if shown.starts_with(PREFIX) && !OTHERS.contains(&&*shown) => {
-                warnings.push(format!("{} is ignored: it is not UTF-8", shown.escape_debug()));
+                let name = shown.escape_debug().to_string();
+                problems.push(Problem::of(&name, "is not UTF-8".to_owned()));
             }
             None => {}
         }
     }
-    (env, warnings)
+    (env, problems)
 }
 
 /// Whether Kubernetes set the variable for a service whose name starts with `raftcache`.
@@ -126,8 +95,7 @@ pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> VariableKin
     if key.contains(SEPARATOR) || defaults.contains_key(&key) {
         return VariableKind::Key(key.replace(SEPARATOR, "."));
     }
-    let keys = defaults.keys().filter(|key| !LATER_KEYS.iter().any(|later| key.starts_with(later)));
-    let mut known = keys.map(|key| variable(key)).chain(OTHERS.map(str::to_owned));
+    let mut known = defaults.keys().map(|key| variable(key)).chain(OTHERS.map(str::to_owned));
     let meant = known.find(|known| near(name, &known.replace(SEPARATOR, "_")));
     meant.map_or(VariableKind::Unknown, VariableKind::Misspelled)
 }
@@ -195,7 +163,9 @@ pub(super) fn ignored(
 
 /// A warning for each variable of this process that is meant for a node: `raftcache dev` reads none.
 pub fn ignored_by_dev() -> Vec<String> {
-    let (defaults, (env, mut warnings)) = (Config::default().values(), of_process());
+    let defaults = Config::default().values();
+    let (env, not_unicode) = of_process();
+    let mut warnings = Vec::from_iter(not_unicode.iter().map(Problem::to_string));
     for (name, value) in &env {
         let is_for_a_node = match meaning(name, value, &defaults) {
             VariableKind::Key(_) | VariableKind::Misspelled(_) => true,

@@ -74,6 +74,7 @@ fn examine(config: &Config, data_bytes: u64) -> Vec<Finding> {
     findings.push(clock());
     findings.extend(disk::examine(config, data_bytes));
     findings.extend(tier::examine(&config.tier, data_bytes));
+    findings.extend(crate::protected_mode::examine(config));
     match config.load_security().map(|security| security.certificates) {
         Ok(Some(loaded)) => findings.extend(certificates(config, &loaded)),
         Ok(None) => findings.push(Finding::ok("certificates", "TLS is off")),

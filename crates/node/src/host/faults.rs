@@ -10,7 +10,6 @@ use raftcache_core::types::{GroupId, Resource};
 use raftcache_raft::shard_group::WriteLimit;
 use raftcache_storage::health::TIER_STALL;
 
-use crate::above_quota::eviction_warning;
 use crate::guards::clock_guard::describe;
 use crate::host::Host;
 use crate::metrics::NodeMetrics;
@@ -47,7 +46,6 @@ impl Host {
                 ),
             ),
             (FaultKind::BackupLags, self.metrics.backup_readers.lag_warning()),
-            (FaultKind::CacheEvicts, eviction_warning(table, &self.registry)),
             (
                 FaultKind::CpuBusy,
                 when(

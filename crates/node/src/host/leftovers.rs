@@ -28,6 +28,8 @@ struct Leftovers {
     files: Arc<SnapshotFiles>,
     wal: Option<Arc<dyn Wal>>,
     replicas_max: usize,
+    /// The replicas that closed shards name. `replicas_max` neither counts nor deletes them.
+    spared: BTreeSet<LogKey>,
 }
 
 impl Leftovers {
@@ -108,9 +110,10 @@ impl Leftovers {
 
     /// Deletes the oldest set-aside replicas beyond `replicas_max`.
     fn prune(&self, started: &mut ReplicasStarted) -> Result<(), String> {
-        while started.set_aside().len() > self.replicas_max
-            && let Some(oldest) = started.set_aside().first().map(|aside| aside.key)
-        {
+        let keys = started.set_aside().iter().map(|aside| aside.key);
+        let mut keys = Vec::from_iter(keys.filter(|key| !self.spared.contains(key)));
+        keys.truncate(keys.len().saturating_sub(self.replicas_max));
+        for oldest in keys {
             let replicas_max = self.replicas_max;
             tracing::warn!(
                 %oldest,
@@ -176,6 +179,7 @@ impl Host {
             files: Arc::clone(&self.shard_files),
             wal: wal.map_err(|error| disk_failed(&error))?,
             replicas_max: self.storage.set_aside_replicas_max,
+            spared: self.current_table().map(|it| self.named_by_closed(&it)).unwrap_or_default(),
         };
         let done = self.shard_files.offload(move || work(&leftovers));
         done.await.map_err(|detail| HostError::Failed(disk_failed(&detail)))
@@ -221,6 +225,7 @@ impl Host {
             files: Arc::clone(&self.control_files),
             wal: Some(wal),
             replicas_max: self.storage.set_aside_replicas_max,
+            spared: BTreeSet::new(),
         };
         let (shortened_on_disk, own) =
             (Arc::clone(&self.shortened_on_disk), ReplicaId(self.node.0));
@@ -304,6 +309,7 @@ mod tests {
             files: Arc::new(SnapshotFiles::new(disk, "/d/snapshots").unwrap()),
             wal: durable.then(wal),
             replicas_max: 2,
+            spared: BTreeSet::new(),
         };
         (leftovers, files)
     }
@@ -348,6 +354,16 @@ mod tests {
         assert_eq!(leftovers.logs().unwrap(), BTreeSet::from([key(1, 1), key(1, 3)]));
         assert_eq!(leftovers.snapshots().unwrap(), BTreeSet::from([key(1, 1)]));
         assert!(!leftovers.started.lock().contains(key(1, 2)), "deleted and forgotten");
+    }
+
+    #[test]
+    fn the_replica_of_a_closed_shard_outlasts_newer_ones() {
+        let leftovers = Leftovers { spared: [key(1, 1)].into(), ..leftovers(false).0 };
+        for replica in 1..=5 {
+            snapshot(&leftovers, key(1, replica));
+            leftovers.set_aside(key(1, replica), replica).unwrap();
+        }
+        assert_eq!(leftovers.snapshots().unwrap(), [1, 4, 5].map(|it| key(1, it)).into());
     }
 
     #[test]

@@ -3,16 +3,20 @@
 //! The controller starts and stops replicas through `roles.rs`, and `status.rs` reports on them. A replica does not run
 //! if its log is shorter than it has acknowledged (`lost.rs`), or has a fatal entry (`held_replicas.rs`). The node
 //! keeps the files of some replicas that it no longer serves (`leftovers.rs`), and can load one for a recovery
-//! (`survivor.rs`). `loading.rs` reports the progress of starts and copies, and `faults.rs` what is wrong.
+//! (`survivor.rs`), after it has checked them (`survivor_checks.rs`). `loading.rs` reports the progress of starts and copies, and `faults.rs` what is wrong.
+//! `table_copy.rs` and `owner_survey.rs` serve a forced controller.
 
 mod faults;
 pub(crate) mod held_replicas;
 pub(crate) mod leftovers;
 mod loading;
 pub(crate) mod lost;
+pub(crate) mod owner_survey;
 pub(crate) mod roles;
 mod status;
 mod survivor;
+pub(crate) mod survivor_checks;
+pub(crate) mod table_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
@@ -99,6 +103,10 @@ pub struct Host {
     pub(crate) leaving: Mutex<BTreeMap<LogKey, ShardGroup>>,
     /// The set-aside replica that `shard recover` reads.
     pub(crate) recovering: raftcache_service::SurvivorCache,
+    /// The checked replicas of closed shards. Held briefly.
+    pub(crate) survivors: Mutex<BTreeMap<LogKey, raftcache_admin_model::SurvivorStatus>>,
+    /// See `table_copy`. `None` once the node has a table. Held briefly.
+    pub(crate) table_at_start: Mutex<Option<Arc<RoutingTable>>>,
     pub(crate) starts: loading::StartTracker,
     /// Replicas that must not run any more, with the reason. Held briefly.
     pub(crate) lost: Mutex<BTreeMap<LogKey, String>>,

@@ -91,6 +91,7 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         databases,
         bytes: stats.bytes,
         unspillable_bytes,
+        kept_bytes: stats.kept_bytes,
         locks: stats.keys.saturating_sub(values),
         saved_bytes: stats.saved_bytes,
         bytes_max: stats.bytes_max,
@@ -207,6 +208,12 @@ impl StatusSource for Host {
             Some(JoinState::Failed { problem } | JoinState::Refused { problem }) => {
                 reasons.push(problem);
             }
+        }
+        if self.table_of_lost_controller().is_some() {
+            let node = self.node.0;
+            reasons.push(format!(
+                "the controller has lost its log: run raftcache controller recover --from {node}"
+            ));
         }
         reasons.extend(self.stall_fault().map(|fault| fault.text));
         for (key, why) in self.lost.lock().iter() {

@@ -95,7 +95,6 @@ impl StateMachine for Machine {
             values: self.keys(),
             databases: self.database_stats(),
             unspillable_bytes: self.unspillable_bytes(),
-            lasting_evictions: self.lasting_evictions(),
             copying_slots: self.copying_slots().len(),
             halted_slots: self.halted_slots().len(),
         }

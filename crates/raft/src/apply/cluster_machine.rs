@@ -139,6 +139,7 @@ mod tests {
             bytes_max: SHARD_BYTES_MAX_FLOOR,
             reads: LinearizableReads::Quorum,
             on_majority_loss: OnMajorityLoss::default(),
+            pop_delivery: Default::default(),
             seed: 3,
             level,
             eviction: Default::default(),

@@ -18,7 +18,6 @@ pub struct Summary {
     pub values: u64,
     pub databases: Vec<DatabaseStats>,
     pub unspillable_bytes: u64,
-    pub lasting_evictions: u64,
     pub copying_slots: usize,
     pub halted_slots: usize,
 }

@@ -41,6 +41,8 @@ pub struct LimitPlan {
     pub step: u64,
     /// The quota can be expected to grow if the leader asks.
     pub may_grow: bool,
+    /// The limit can be expected to grow for a write that does not fit beside the kept keys.
+    pub may_claim: bool,
     /// A higher limit stays: during an automatic split, it falls only by the bytes that move away.
     pub keeps_limit: bool,
     /// The epoch of the routing table while quotas follow slots; otherwise 0.
@@ -59,6 +61,7 @@ struct QuotaOutlook {
 pub struct QuotaLink {
     outlook: watch::Sender<QuotaOutlook>,
     demand: AtomicU64,
+    room: AtomicU64,
     arriving: AtomicU64,
     demand_changed: Notify,
 }
@@ -74,6 +77,16 @@ impl QuotaLink {
     /// See `LimitPlan::may_grow`.
     pub fn may_grow(&self) -> bool {
         self.outlook.borrow().plan.is_some_and(|plan| plan.may_grow)
+    }
+
+    /// See `LimitPlan::may_claim`.
+    pub fn may_claim(&self) -> bool {
+        self.outlook.borrow().plan.is_some_and(|plan| plan.may_claim)
+    }
+
+    /// Logical bytes that the waiting write needs beside the kept keys; 0 if none waits for that.
+    pub fn room(&self) -> u64 {
+        self.room.load(Ordering::Relaxed)
     }
 
     /// Logical bytes that the shard will hold after the write that waits for quota; 0 if none waits.
@@ -135,6 +148,8 @@ pub(super) struct LimitGate {
     /// The limit that was proposed last, and when.
     resized: Option<(u64, Instant)>,
     hold: Option<Hold>,
+    /// Likewise, for a write that does not fit beside the kept keys.
+    claim_hold: Option<Hold>,
     /// Since when the backlog waits here.
     waits_since: Option<Instant>,
     /// When it last stopped waiting. That wait was no overload.
@@ -168,6 +183,7 @@ impl LimitGate {
             exclusive: false,
             resized: None,
             hold: None,
+            claim_hold: None,
             waits_since: None,
             released_at: now(),
             reported_level: (0, 0),
@@ -256,9 +272,16 @@ impl LimitGate {
         // A hold that outlived its reason would expire, and then keep writes from waiting for the next offer.
         self.hold.take_if(|_| !expects_quota);
         let holds = expects_quota && self.hold.is_none_or(|hold| now() < hold.until);
-        match self.units_that_fit(machine, backlog, holds) {
+        let free_room = self.awaits_claims(plan, machine).then(|| machine.unprotected_room());
+        match self.units_that_fit(machine, backlog, holds, free_room) {
             0 if self.in_flight.is_empty() => {
-                let until = self.hold_back(machine, backlog, plan.bytes_max);
+                let room = room_for(&backlog[0]);
+                let room = if free_room.is_some_and(|free| room > free) { room } else { 0 };
+                let new = Hold { until: now() + HOLD_MAX, quota: plan.bytes_max };
+                let of_quota = holds.then(|| self.hold.get_or_insert(new).until);
+                let of_claim = (room > 0).then(|| self.claim_hold.get_or_insert(new).until);
+                let until = of_claim.or(of_quota).unwrap_or(new.until);
+                let until = self.hold_back(machine, backlog, room).unwrap_or(until);
                 Decision::WaitUntil(offers_until.map_or(until, |offers| offers.min(until)))
             }
             0 => Decision::Wait,
@@ -266,21 +289,32 @@ impl LimitGate {
                 // Ticks that pass a write do not end its hold.
                 if backlog[0].growth > 0 {
                     self.hold.take_if(|_| holds);
+                    self.claim_hold.take_if(|_| free_room.is_some());
                 }
                 Decision::Propose(units)
             }
         }
     }
 
-    /// Computes each unit's growth. Stops before a unit that needs its own entry and, with `holds`, before one that
-    /// would evict.
+    /// Whether a write that does not fit beside the kept keys waits. After a wait in vain, none does for as long again.
+    fn awaits_claims(&mut self, plan: LimitPlan, machine: &Machine) -> bool {
+        self.claim_hold
+            .take_if(|hold| hold.quota < plan.bytes_max || hold.until + HOLD_MAX <= now());
+        plan.may_claim
+            && machine.spares_kept_keys()
+            && self.claim_hold.is_none_or(|hold| now() < hold.until)
+    }
+
+    /// Computes each unit's growth. Stops before a unit that needs its own entry, before one that exceeds `free_room`
+    /// and, with `holds`, before one that would evict.
     fn units_that_fit(
         &self,
         machine: &Machine,
         backlog: &mut VecDeque<QueuedUnit>,
         holds: bool,
+        free_room: Option<u64>,
     ) -> usize {
-        let mut bytes = machine.charged_bytes() + self.growth_in_flight();
+        let (held, mut added) = (machine.charged_bytes(), self.growth_in_flight());
         for (at, unit) in backlog.iter_mut().enumerate() {
             // The unit of a caller that left is not proposed.
             unit.growth = match unit.form {
@@ -289,28 +323,30 @@ impl LimitGate {
                 EntryForm::Measured { growth } => growth.max(machine.growth(&unit.writes)),
                 _ => machine.growth(&unit.writes),
             };
-            bytes += unit.growth;
-            let evicts = holds && unit.growth > 0 && bytes > machine.bytes_max();
-            if evicts || at == BATCH_WRITES_MAX || is_exclusive(&unit.writes) {
+            added += unit.growth;
+            let evicts = holds && held + added > machine.bytes_max();
+            let lacks_room = |free| added > free && added - unit.growth + room_for(unit) > free;
+            let waits = unit.growth > 0 && (evicts || free_room.is_some_and(lacks_room));
+            if waits || at == BATCH_WRITES_MAX || is_exclusive(&unit.writes) {
                 return at;
             }
         }
         backlog.len()
     }
 
-    /// The first unit would evict. Ticks and migration steps pass it: reads, or the quota itself, may wait for them.
-    /// Returns when to decide again.
+    /// The first unit would evict, or lacks `room`. Ticks and migration steps pass it: reads, or the quota itself, may wait
+    /// for them. Returns when to decide again, if one does.
     fn hold_back(
         &mut self,
         machine: &Machine,
         backlog: &mut VecDeque<QueuedUnit>,
-        quota: u64,
-    ) -> Instant {
+        room: u64,
+    ) -> Option<Instant> {
         let demand = machine.charged_bytes() + backlog[0].growth;
-        if self.link.demand.swap(demand, Ordering::Relaxed) != demand {
+        let is_new_room = self.link.room.swap(room, Ordering::Relaxed) != room;
+        if self.link.demand.swap(demand, Ordering::Relaxed) != demand || is_new_room {
             self.link.demand_changed.notify_one();
         }
-        let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
         let of_node = |unit: &QueuedUnit| {
             !matches!(unit.form, EntryForm::Quota { .. })
                 && !unit.writes.iter().any(|Write { command, .. }| {
@@ -318,14 +354,10 @@ impl LimitGate {
                         || matches!(command, Command::Replicate(_) | Command::PutBack(_))
                 })
         };
-        match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {
-            Some(unit) => {
-                backlog.push_front(unit);
-                // Checked again as the first unit: it may need another limit.
-                now()
-            }
-            None => hold.until,
-        }
+        let unit = backlog.iter().position(of_node).and_then(|at| backlog.remove(at))?;
+        backlog.push_front(unit);
+        // Checked again as the first unit: it may need another limit.
+        Some(now())
     }
 
     /// Whether the first unit waits for quota.
@@ -341,7 +373,7 @@ impl LimitGate {
     /// The replica does not lead.
     pub(super) fn stand_by(&mut self) {
         self.read_outlook();
-        self.hold = None;
+        (self.hold, self.claim_hold) = (None, None);
         self.release();
     }
 
@@ -351,6 +383,7 @@ impl LimitGate {
             self.released_at = now();
             self.waited_seconds.observe(since.elapsed().as_secs_f64());
             self.link.demand.store(0, Ordering::Relaxed);
+            self.link.room.store(0, Ordering::Relaxed);
         }
     }
 
@@ -426,6 +459,11 @@ impl LimitGate {
             () = waited => {}
         }
     }
+}
+
+/// The part of a unit's growth that must fit beside the kept keys.
+fn room_for(unit: &QueuedUnit) -> u64 {
+    Machine::room_for(&unit.writes, unit.growth)
 }
 
 /// The limit that the shard should have before `next` is proposed.

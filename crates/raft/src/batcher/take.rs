@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::limits::BATCH_WORK_BYTES_MAX;
-use raftcache_core::types::{Error, Write};
+use raftcache_core::types::{Command, Error, Write};
 
 use super::turns::record_of;
 use super::{Batcher, Callers, EntryForm, QueuedUnit, is_tick};
@@ -42,7 +42,8 @@ impl Batcher {
             (units_left, allowed) = (units_left.saturating_sub(1), allowed - 1);
             self.queued.fetch_sub(next.positions, Ordering::Relaxed);
             self.queued_bytes.fetch_sub(next.bytes, Ordering::Relaxed);
-            let is_own = is_tick(&next.writes) || record_of(&next).is_some();
+            let is_own =
+                is_tick(&next.writes) || record_of(&next).is_some() || confirms_pops(&next.writes);
             let verdict = match is_own || next.form.has_assembly() {
                 true => Ok(()),
                 false => {
@@ -118,6 +119,11 @@ impl Batcher {
         let units = shared.map(|unit| &unit.writes[..]);
         self.replica.with_machine(|machine| machine.units_within(units, BATCH_WORK_BYTES_MAX))
     }
+}
+
+/// A confirmation is not shed: it makes room for further pops.
+fn confirms_pops(writes: &[Write]) -> bool {
+    matches!(writes, [Write { command: Command::ConfirmPops(_), .. }])
 }
 
 /// Rejects a unit that was not proposed, unless its caller gave it up.

@@ -9,7 +9,7 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_storage::fatal_entries::EntryMarker;
 use raftcache_storage::snapshot::files::SnapshotFiles;
-use raftcache_storage::wal::Wal;
+use raftcache_storage::wal::{LogAccess, Wal};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Replica, StateMachine};
@@ -21,7 +21,7 @@ use crate::snapshot::meta::{encode_meta, stored_meta};
 use crate::tier::cold_streams::fill;
 use crate::tier::replica_tier::{ReplicaTier, unloaded};
 use crate::tier::residency::Residency;
-use crate::types::{Entry, Payload, SnapshotMeta, StoredMembership};
+use crate::types::{Entry, Payload, SnapshotMeta, StoredMembership, term_of};
 
 /// Entries that are read from the disk ahead of apply.
 const READ_AHEAD_ENTRIES: usize = 8;
@@ -84,6 +84,47 @@ pub async fn recover_machine<M: StateMachine>(
     };
     tokio::try_join!(biased; read, replay)?;
     Ok(Arc::into_inner(state).expect("the replay has ended").into_inner().machine)
+}
+
+/// What a stopped replica has left on the disk.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    /// The term and the index of the last entry of its log or snapshot. Of a damaged replica only the index may be known.
+    pub last: (u64, u64),
+    /// It has been a voter, so it was no longer being copied.
+    pub was_voter: bool,
+    pub damage: Option<io::Error>,
+}
+
+/// Reads all that `recover_machine` would, and applies nothing. Blocks on the device.
+pub fn inspect(key: LogKey, files: &SnapshotFiles, wal: Option<&dyn Wal>) -> Inspection {
+    let mut found = Inspection::default();
+    let mut read = || -> Result<(), io::Error> {
+        let mut from = 0;
+        if let Some(file) = files.current(key)? {
+            let meta = stored_meta(key, &file)?;
+            found.was_voter = meta.last_membership.voter_ids().any(|id| id == key.replica);
+            if let Some(id) = meta.last_log_id {
+                (found.last, from) = ((term_of(&id), id.index), id.index + 1);
+            }
+            files.verify(key)?;
+        }
+        let Some(wal) = wal else { return Ok(()) };
+        for_each_entry(key, wal, from, |entry| {
+            found.last = (term_of(&entry.log_id), entry.log_id.index);
+            if let EntryPayload::Membership(members) = entry.payload {
+                found.was_voter |= members.voter_ids().any(|id| id == key.replica);
+            }
+            Ok(())
+        })
+    };
+    let damage = read().err();
+    if let Some(wal) = wal.filter(|_| damage.is_some())
+        && let Ok(scanned) = wal.scan(key, LogAccess::Read, &mut |_| Ok(()))
+    {
+        found.last.1 = found.last.1.max(scanned.last_index.unwrap_or(0));
+    }
+    Inspection { damage, ..found }
 }
 
 /// Runs `apply` under a mark. Returns false if the entry is fatal, and was skipped.

@@ -25,7 +25,7 @@ impl ShardGroup {
         if replica.tier().residency().is_some_and(|residency| residency.is_full()) {
             return Some(WriteLimit::Tier);
         }
-        let may_grow = self.inner.quota.may_grow();
+        let may_grow = self.inner.quota.may_grow() || self.inner.quota.may_claim();
         let limit = replica.try_with_machine(|machine| machine.exhausted_limit(may_grow))?;
         limit.map(WriteLimit::Cache)
     }

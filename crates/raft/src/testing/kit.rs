@@ -546,12 +546,12 @@ impl Drop for Cluster {
 pub fn set(key: &str, value: &str, expiry: Expiry) -> Write {
     Write {
         request_id: None,
-        command: Command::Set(Set {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            value: Value { data: Bytes::copy_from_slice(value.as_bytes()), kind: ValueKind::Text },
+        command: Command::Set(Set::new(
+            Bytes::copy_from_slice(key.as_bytes()),
+            Value { data: Bytes::copy_from_slice(value.as_bytes()), kind: ValueKind::Text },
             expiry,
-            condition: Condition::Always,
-        }),
+            Condition::Always,
+        )),
     }
 }
 

@@ -13,7 +13,7 @@ use crate::shard_group::ShardGroup;
 
 pub fn set(key: impl Into<Bytes>, value: impl Into<Bytes>, expiry: Expiry) -> Write {
     let value = Value { data: value.into(), kind: ValueKind::Bytes };
-    let set = Set { key: key.into(), value, expiry, condition: Condition::Always };
+    let set = Set::new(key.into(), value, expiry, Condition::Always);
     Write { request_id: None, command: Command::Set(set) }
 }
 

@@ -27,6 +27,7 @@ const PLAN: LimitPlan = LimitPlan {
     bytes_max: LIMIT,
     step: LIMIT / 16,
     may_grow: false,
+    may_claim: false,
     keeps_limit: false,
     epoch: raftcache_core::types::RoutingEpoch(0),
 };

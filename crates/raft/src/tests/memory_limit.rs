@@ -24,7 +24,14 @@ fn value() -> String {
 }
 
 fn plan(bytes_max: u64, may_grow: bool) -> LimitPlan {
-    LimitPlan { bytes_max, step: STEP, may_grow, keeps_limit: false, epoch: Default::default() }
+    LimitPlan {
+        bytes_max,
+        step: STEP,
+        may_grow,
+        may_claim: false,
+        keeps_limit: false,
+        epoch: Default::default(),
+    }
 }
 
 fn stats(group: &ShardGroup) -> MachineStats {

@@ -12,6 +12,7 @@ use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
@@ -49,7 +50,12 @@ pub trait Admin: Execute {
     ) -> Result<Arc<RoutingTable>, Error>;
 
     /// Raises the cluster to the highest level of this build. The table shows the shards that have yet to follow.
-    async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error>;
+    /// `defaults` are the settings that change with it; `None` if a node has not said which ones it names.
+    async fn finish_upgrade(
+        &self,
+        defaults: Option<Choices>,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error>;
 
     /// Restores a shard's absent keys from a replica that was set aside on this node. A shard that waits for an
     /// operator first restarts empty.

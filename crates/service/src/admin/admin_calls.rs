@@ -12,12 +12,11 @@ use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::FollowOrder;
-use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
-use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::types::{Error, Level, NodeId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
@@ -59,9 +58,13 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.control.recover(gone, accept_data_loss, deadline).await
     }
 
-    async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+    async fn finish_upgrade(
+        &self,
+        defaults: Option<Choices>,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.control.finish_upgrade(deadline).await
+        self.inner.control.finish_upgrade(defaults, deadline).await
     }
 
     async fn recover_shard(
@@ -130,7 +133,7 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
         self.inner.confirm_users(now(), deadline).await?;
-        Ok(self.inner.import(import, false, deadline).await)
+        Ok(self.inner.import(import, deadline).await)
     }
 
     async fn import_keys(
@@ -254,13 +257,8 @@ impl<G: LocalGroup> Configure for Service<G> {
         Ok(EvictionChanged::logged(table, &usage))
     }
 
-    async fn set_pop_delivery(&self, to: PopDelivery, until: Instant) -> Result<(), Error> {
-        self.inner.wait_for_level(Level::POP_CONFIRMATIONS, until).await?;
-        self.order(Order::SetPopDelivery(to), until).await.map(drop)
-    }
-
-    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
-        self.inner.wait_for_level(Level::KEYSPACE_EVENTS, until).await?;
-        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
+    async fn set_setting(&self, order: Order, needed: Level, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_level(needed, until).await?;
+        self.order(order, until).await.map(drop)
     }
 }

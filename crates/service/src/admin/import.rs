@@ -48,6 +48,8 @@ pub struct Import {
     pub now_unix_ms: u64,
     /// Replaces each key that is no lock, at one point. A filled value then loses its soft expiry and its cost.
     pub replaces: bool,
+    /// Also writes to closed shards, which the caller is filling.
+    pub reaches_closed: bool,
 }
 
 /// The result of an import. Each entry is counted once, or is in `unfinished` or `incomplete`.
@@ -99,6 +101,7 @@ impl QueuedImport {
         let ExportedEntry { stale_at_ms, expire_at_ms, cost_ms, .. } = self.entry;
         self.entry.form == ExportedForm::String
             && !self.replaces
+            && !self.entry.is_kept
             && (stale_at_ms.is_some() || (cost_ms > 0 && expire_at_ms.is_some()))
     }
 
@@ -126,14 +129,17 @@ impl QueuedImport {
     fn set(&self, key: Bytes, now_unix_ms: u64) -> Command {
         let (value, expiry) = (self.entry.value.clone(), self.expiry(now_unix_ms));
         let condition = if self.replaces { Condition::Always } else { Condition::IfAbsent };
+        let is_kept = self.entry.is_kept;
         match self.entry.form {
-            ExportedForm::String => Command::Set(Set { key, value, expiry, condition }),
+            ExportedForm::String => {
+                Command::Set(Set { key, value, expiry, condition, keep: is_kept.into() })
+            }
             ExportedForm::Piece | ExportedForm::Tree(_) => {
                 let piece = match self.relative {
                     true => CollectionPiece::dated(value.data, now_unix_ms),
                     false => value.data,
                 };
-                Command::RestorePiece(RestorePiece { key, piece, expiry })
+                Command::RestorePiece(RestorePiece { key, piece, expiry, is_kept })
             }
         }
     }
@@ -217,14 +223,7 @@ impl Imported {
 
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::import`. Rejected entries are retried until shortly before the deadline.
-    ///
-    /// Only a recovery `reaches_closed` shards: it would keep the keys of a restore, and drop its own newer ones.
-    pub(crate) async fn import(
-        &self,
-        import: Import,
-        reaches_closed: bool,
-        deadline: Instant,
-    ) -> Imported {
+    pub(crate) async fn import(&self, import: Import, deadline: Instant) -> Imported {
         let began = now();
         // An attempt that starts later is likely to be cut off by the deadline, with an unknown outcome.
         let retry_until = began + deadline.saturating_duration_since(began) * 3 / 4;
@@ -235,7 +234,7 @@ impl<G: LocalGroup> Inner<G> {
             alone: false,
             token: None,
             replaces: import.replaces,
-            reaches_closed,
+            reaches_closed: import.reaches_closed,
         });
         let mut pending: Vec<QueuedImport> = pending.collect();
         let mut imported = Imported::default();

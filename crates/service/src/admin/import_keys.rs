@@ -1,5 +1,5 @@
 //! Writes a batch of `raftcache import`. Unlike a restore it can overwrite keys, so it is one attempt under the caller's
-//! request id, and the caller retries (INV-6). It needs no log record beyond those of level 2.
+//! request id, and the caller retries (INV-6).
 
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub struct ImportWrite {
     pub value: Bytes,
     pub form: ImportForm,
     pub expire_at_ms: Option<u64>,
+    /// If it is a string, it is kept.
+    pub is_kept: bool,
 }
 
 /// What the value of an `ImportWrite` is, and whether it replaces a key.
@@ -60,7 +62,7 @@ pub enum ImportEffect {
 impl ImportWrite {
     /// Returns the number of added steps.
     fn add_steps(self, now_unix_ms: Option<u64>, steps: &mut Vec<TransactionStep>) -> usize {
-        let (ImportWrite { key, value, form, expire_at_ms }, before) = (self, steps.len());
+        let (ImportWrite { key, value, form, expire_at_ms, is_kept }, before) = (self, steps.len());
         let expiry = match (expire_at_ms, now_unix_ms) {
             (None, _) => Expiry::Never,
             (Some(at_ms), None) => Expiry::AtMs(at_ms),
@@ -68,14 +70,14 @@ impl ImportWrite {
         };
         let restore = |key, piece| {
             let piece = now_unix_ms.into_iter().fold(piece, CollectionPiece::dated);
-            Command::RestorePiece(RestorePiece { key, piece, expiry })
+            Command::RestorePiece(RestorePiece { key, piece, expiry, is_kept })
         };
         let mut add = |command| steps.push(TransactionStep::Write(command));
         match form {
             ImportForm::String { replaces } => {
                 let condition = if replaces { Condition::Always } else { Condition::IfAbsent };
                 let value = Value { data: value, kind: ValueKind::Bytes };
-                add(Command::Set(Set { key, value, expiry, condition }));
+                add(Command::Set(Set { key, value, expiry, condition, keep: is_kept.into() }));
             }
             ImportForm::Piece => add(restore(key, value)),
             ImportForm::ReplacingPiece { staging_key } => {

@@ -16,6 +16,7 @@ mod fatal_entries;
 pub(crate) mod import;
 pub(crate) mod import_keys;
 pub(crate) mod memory_census;
+pub(crate) mod node_statuses;
 pub(crate) mod shard_recovery;
 pub(crate) mod start_following;
 pub(crate) mod top;

@@ -1,23 +1,29 @@
 //! Restores the keys of a shard that lost its majority from a replica that was set aside.
 //!
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
-//! loss are kept. A shard that has waited for the operator is closed to clients until all its keys are back.
+//! loss are kept. A closed shard opens when all its keys are back.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use raftcache_admin_model::{ImportCheck, ImportNeeds, ShardRecovery, ShardUsage, capacity_error};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{Order, RecoveryStep};
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::text::units::time::millis;
+use raftcache_core::types::limits::LOCKS_MAX;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotSet};
+use raftcache_core::types::{
+    Command, Error, Generation, Lock, Reason, ReplicaId, Reply, ShardId, SlotSet,
+};
 use raftcache_storage::tier;
 
 use crate::admin::import::{Import, Imported};
-use crate::control::recovery_progress::{interrupted, own_replica};
+use crate::control::recovery_progress::{interrupted, source_replica};
 use crate::control::survivor_cache::{Survivor, SurvivorState};
 use crate::execute::Inner;
 use crate::routing::local_group::LocalGroup;
@@ -31,7 +37,7 @@ const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 *
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoverShard {
     pub shard: ShardId,
-    /// The replica to restore from; by default the one set aside last, or the last full one of a closed shard.
+    /// The replica to restore from; by default this node's replica of the lost generation.
     pub replica: Option<ReplicaId>,
     /// The cursor of the previous answer; 0 to start.
     pub next: u32,
@@ -47,38 +53,27 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<ShardRecovery, Error> {
         let RecoverShard { shard, replica, next, .. } = recover;
-        let refused = |what: &str| {
-            let problem = format!("{what} {}", shard.0);
-            Error::from(Reason::InvalidArgument { field: "shard", problem })
-        };
-        let mut table = match replica {
-            None => Box::pin(self.give_up_stopped(shard, deadline)).await?,
-            Some(_) => self.dispatcher.router.table(),
-        };
-        let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no shard"))?;
-        if next > 0 && table.awaits_recovery(shard) {
-            self.recoveries.check_continues(shard, placement)?;
-        } else if placement.waits {
-            let restart = match table.level.has_closed_shards() {
-                true => Order::Recovery(shard, placement.generation, RecoveryStep::Begin),
-                false => Order::RestartShard(shard),
-            };
-            table = self.control.order(restart, deadline).await?;
-        } else if placement.generation <= Generation(1) {
-            // Any set-aside replica is older than the shard's current state.
-            return Err(refused("there was no loss of majority in shard"));
-        }
+        let table = Box::pin(self.prepare_recovery(recover, deadline)).await?;
         let placement =
-            table.shards.get(&shard).ok_or_else(|| refused("there is no more shard"))?;
+            table.shards.get(&shard).ok_or_else(|| refused("there is no more", shard))?;
         let closed = table.closed.get(&shard);
-        let replica = match (replica, closed) {
-            (None, Some(closed)) => Some(own_replica(closed, shard, self.dispatcher.node)?),
-            _ => replica,
-        };
+        let replica = source_replica(&table, shard, self.dispatcher.node, replica)?;
+        if next > 0 && table.awaits_recovery(shard) {
+            self.recoveries.check_continues(shard, placement, replica, next)?;
+        }
         let mut survivor = self.control.survivor(shard, replica, deadline).await?;
         // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let lost = placement.genesis.slots.clone();
         let mut recovery = self.write_back(&survivor, (recover, lost), deadline).await;
+        if let (Ok(last), Some(state), Some(_)) = (&mut recovery, &survivor.state, closed)
+            && last.next.is_none()
+        {
+            let lost = &placement.genesis.slots;
+            match Box::pin(self.take_locks(shard, state, lost, deadline)).await {
+                Ok(refused) => last.refused += refused,
+                Err(error) => recovery = Err(error),
+            }
+        }
         let is_complete = recovery.as_ref().is_ok_and(|portion| match closed {
             Some(_) => self.recoveries.add(next, placement.generation, portion),
             None => portion.next.is_none(),
@@ -94,6 +89,83 @@ impl<G: LocalGroup> Inner<G> {
         recovery.inspect_err(|error| {
             tracing::warn!(%error, shard = shard.0, next, "shard recovery did not finish");
         })
+    }
+
+    /// Before the first key, restarts a shard that has stopped, waits, or holds a part of another recovery. Returns the table after
+    /// that.
+    async fn prepare_recovery(
+        &self,
+        RecoverShard { shard, replica, next, .. }: RecoverShard,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let mut table = match replica {
+            None => Box::pin(self.give_up_stopped(shard, deadline)).await?,
+            Some(_) => self.dispatcher.router.table(),
+        };
+        let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no", shard))?;
+        let begin = Order::Recovery(shard, placement.generation, RecoveryStep::Begin);
+        if placement.waits && next == 0 {
+            let has_steps = table.level.has_closed_shards();
+            let restart = if has_steps { begin } else { Order::RestartShard(shard) };
+            table = self.control.order(restart, deadline).await?;
+        } else if placement.generation <= Generation(1) && !placement.waits {
+            // Any set-aside replica is older than the shard's current state.
+            return Err(refused("there was no loss of majority in", shard));
+        } else if next == 0
+            && table.empties_for_recovery(shard)
+            && !self.can_begin_recovery(shard, placement.generation).await
+        {
+            // A request that names no survivor of this node must not empty the shard.
+            let source = source_replica(&table, shard, self.dispatcher.node, replica)?;
+            drop(self.control.survivor(shard, source, deadline).await?);
+            // The keys that it has would take the place of the survivor's.
+            table = self.control.order(begin, deadline).await?;
+        }
+        if table.has_source() {
+            let problem = format!(
+                "{} gets its keys from the source, because the cluster is a follower. If the source is gone, run \
+                 raftcache follow promote first",
+                shard.0
+            );
+            return Err(Reason::InvalidArgument { field: "shard", problem }.into());
+        }
+        Ok(table)
+    }
+
+    async fn can_begin_recovery(&self, shard: ShardId, generation: Generation) -> bool {
+        let usage = self.usage().await;
+        self.recoveries.can_begin(shard, generation, |limit| usage.held(limit).get(&shard).copied())
+    }
+
+    /// Takes the survivor's locks again for their owners, so that nobody else gets one before it expires. No client can have taken
+    /// one in a closed shard. Returns how many did not fit.
+    async fn take_locks(
+        &self,
+        shard: ShardId,
+        SurvivorState { machine, log_time_ms }: &SurvivorState,
+        lost: &SlotSet,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
+        // Their time to live counts from the start of this request, so none ends early.
+        let held = machine.entries().filter(|entry| {
+            entry.is_lock() && entry.is_alive(*log_time_ms) && lost.contains(slot_of(entry.key()))
+        });
+        let locks = Vec::from_iter(held.map(|entry| Lock {
+            key: Bytes::copy_from_slice(entry.key()),
+            owner: Bytes::copy_from_slice(&entry.stored_bytes()),
+            ttl_ms: entry.deadline_ms - log_time_ms,
+            locks_max: LOCKS_MAX.max(self.dispatcher.options.limits.locks_max),
+        }));
+        let mut refused = 0;
+        for locks in locks.chunks(PORTION.writes_max) {
+            let take = |lock: &Lock| {
+                self.dispatcher.run_internal(shard, Command::Lock(lock.clone()), deadline)
+            };
+            for reply in join_all(Vec::from_iter(locks.iter().map(take))).await {
+                refused += u64::from(!matches!(reply?, Reply::Locked { .. }));
+            }
+        }
+        Ok(refused)
     }
 
     /// Opens the generation that has got all keys, if it is closed. Fails if the shard has lost them again.
@@ -127,6 +199,10 @@ impl<G: LocalGroup> Inner<G> {
             refused: 0,
             evicted: 0,
             undecided: survivor.state.as_ref().map_or(0, |state| undecided_writes(&state.machine)),
+            missing_slots: survivor
+                .state
+                .as_ref()
+                .map_or(0, |it| missing_slots(&it.machine, &lost)),
             skipped_entries: survivor.skipped_entries.clone(),
             next: Some(next),
         };
@@ -149,7 +225,7 @@ impl<G: LocalGroup> Inner<G> {
             let mut entries = exported.fill(stored);
             entries.retain(|entry| lost.contains(slot_of(&entry.key)));
             let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
-            let import = Import { entries, now_unix_ms, replaces: false };
+            let import = Import { entries, now_unix_ms, replaces: false, reaches_closed: true };
             let Some(imported) = self.import_portion(import, reserve, deadline).await? else {
                 break;
             };
@@ -165,7 +241,11 @@ impl<G: LocalGroup> Inner<G> {
                 break;
             }
         }
-        recovery.evicted = self.usage().await.evicted_since(&before).into_values().sum();
+        let mut evicted = self.usage().await.evicted_since(&before);
+        // The other shards evict for the applications.
+        let table = self.dispatcher.router.table();
+        evicted.retain(|of, _| lost.iter().any(|slot| table.owner(slot) == Some(*of)));
+        recovery.evicted = evicted.into_values().sum();
         Ok(recovery)
     }
 
@@ -179,14 +259,13 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Option<Imported>, Error> {
         let [entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }] = &import.entries[..]
         else {
-            return Ok(Some(self.import(import, true, deadline).await));
+            return Ok(Some(self.import(import, deadline).await));
         };
         let (mut pieces, mut number, began) = (PieceSource::new(tree.clone()), 0, now());
         loop {
             let entries = vec![entry.with_piece(pieces.piece(number)?)];
             let now_unix_ms = import.now_unix_ms + millis(now() - began);
-            let imported =
-                self.import(Import { entries, now_unix_ms, replaces: false }, true, deadline).await;
+            let imported = self.import(Import { entries, now_unix_ms, ..import }, deadline).await;
             let Some(&(_, needed)) = imported.incomplete.first() else { return Ok(Some(imported)) };
             // The first piece may only have found the place to continue.
             if number > 0 && now() + reserve > deadline {
@@ -222,6 +301,15 @@ impl<G: LocalGroup> Inner<G> {
     }
 }
 
+fn refused(what: &str, shard: ShardId) -> Error {
+    Reason::InvalidArgument { field: "shard", problem: format!("{what} {shard}") }.into()
+}
+
+/// The slots among `lost` whose migration the survivor had not applied.
+fn missing_slots(machine: &Machine, lost: &SlotSet) -> u64 {
+    (lost.len() - lost.intersection(&machine.ownership().held()).len()) as u64
+}
+
 /// The writes of the prepared batches. The other participants may have aborted them, so they are never restored (INV-9).
 fn undecided_writes(machine: &Machine) -> u64 {
     machine.all_prepared().map(|prepare| prepare.body.writes().count() as u64).sum()
@@ -229,14 +317,12 @@ fn undecided_writes(machine: &Machine) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use raftcache_core::shard::machine::MachineConfig;
     use raftcache_core::types::batch_commit::{CommitDecision, CommitId, Participant};
     use raftcache_core::types::commands::{
         CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
     };
-    use raftcache_core::types::{Batch, Command, Condition, Delete, Level, RoutingEpoch};
+    use raftcache_core::types::{Batch, Condition, Delete, Level, RoutingEpoch};
 
     use super::*;
 

@@ -78,6 +78,7 @@ impl StartFollowing {
             is_extended: level.has_extended_follow_stream(),
             libraries_after: None,
             has_record_maps: false,
+            has_kept_keys: false,
         };
         let mut probes = Vec::new();
         for addr in &self.from {

@@ -178,8 +178,7 @@ impl Shedder {
         at: Instant,
     ) -> Result<(), Error> {
         // `default` usually has all rights, and is the user of every client that names none.
-        let is_admin =
-            |user: &User| user.name() != DEFAULT_USER && user.rights().check_order(None).is_ok();
+        let is_admin = |user: &User| user.may_operate() && user.name() != DEFAULT_USER;
         if demand.user.is_some_and(is_admin) {
             return Ok(());
         }

@@ -12,8 +12,7 @@ use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::eviction_config::EvictionChange;
-use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
-use raftcache_core::cluster::pop_delivery::PopDelivery;
+use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
@@ -256,21 +255,11 @@ pub trait Configure: Send + Sync {
         deadline: Instant,
     ) -> Result<EvictionChanged, Error>;
 
-    /// Changes `pop-delivery` for the cluster, and waits until this node has the change.
+    /// Changes a setting of the cluster that exists from level `needed` on, and waits until this node has the change.
     ///
     /// # Errors
-    /// `LevelTooLow` below level 5; any error of the controller's group.
-    async fn set_pop_delivery(&self, to: PopDelivery, deadline: Instant) -> Result<(), Error>;
-
-    /// Changes `notify-keyspace-events` for the cluster, and waits until this node has the change.
-    ///
-    /// # Errors
-    /// `LevelTooLow` below level 2; any error of the controller's group.
-    async fn set_keyspace_events(
-        &self,
-        events: KeyspaceEvents,
-        deadline: Instant,
-    ) -> Result<(), Error>;
+    /// `LevelTooLow`; any error of the controller's group.
+    async fn set_setting(&self, order: Order, needed: Level, until: Instant) -> Result<(), Error>;
 }
 
 pub(crate) fn all_have_quorum(table: &RoutingTable, has_quorum: impl Fn(ShardId) -> bool) -> bool {

@@ -43,6 +43,7 @@
 //!   (`core/shard/replies/popped_keys.rs`). A pop under a caller's request id is never put back, because a retry can
 //!   fetch its reply (INV-6).
 
+mod step_results;
 mod wait_list;
 mod waiter;
 mod waiters;

@@ -138,6 +138,22 @@ async fn a_waiter_on_two_shards_pops_once_and_passes_its_other_turn_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_push_during_the_first_check_keeps_its_preference() {
+    let pair = pair();
+    write(&pair, 1, "RPUSH a x");
+    let service = pair.nodes[0].clone();
+    let waiter = spawn("client", async move {
+        run_blocking(&service, &arguments("BLPOP b a 0"), WaitOptions::default()).await
+    });
+    while barriers(&pair) == 0 {
+        tokio::task::yield_now().await;
+    }
+    // The check has found it empty.
+    write(&pair, 0, "RPUSH b y");
+    assert_eq!(reply(waiter).await, "b y");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_entry_wakes_one_consumer_and_waiting_writes_once() {
     let pair = pair();
     write(&pair, 1, "XGROUP CREATE a g $ MKSTREAM");

@@ -9,8 +9,6 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
-use raftcache_core::redis::call::call_errors;
-use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{WAITERS_MAX, WAITING_BYTES_MAX};
@@ -19,11 +17,12 @@ use raftcache_core::types::waiting::{
     Awaited, CheckBarrier, CheckMode, KeyReadiness, WaitCheck, WaitNotice, WantedKey,
 };
 use raftcache_core::types::{
-    Answer, CallerRequestId, Consistency, Error, ErrorKind, LimitSetting, Outcome, Reason, Reply,
-    Resource, RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
+    CallerRequestId, Consistency, Error, Outcome, Reason, Resource, RespValue, Sent, ShardId,
+    TransactionStep,
 };
 use tokio::time::sleep_until;
 
+use super::step_results::{is_refused, is_too_large, reply_of};
 use super::wait_list::PLACE_TTL_US;
 use super::waiters::renewals::{ShardPlaces, WantedPlaces};
 use super::waiters::{FRAME_TIMEOUT, Waiters, Wakeup};
@@ -335,17 +334,37 @@ impl Waiter {
         }
         // The check sees all that earlier notices were about.
         self.wakeup.take();
-        Some(self.check(self.check_mode(has_turn)).await)
+        let (mut only_chooses, mut is_after_push) = (has_turn && self.is_queued, has_turn);
+        loop {
+            let round = self.check(self.check_mode(only_chooses)).await;
+            if is_after_push || !self.may_miss_preferred_key(&round) {
+                return Some(round);
+            }
+            (only_chooses, is_after_push) = (true, true);
+        }
     }
 
-    fn check_mode(&self, has_turn: bool) -> CheckMode {
+    /// Shards answer at different times. So a key that seems empty may have got an element before the later key from which the
+    /// waiter is about to pop.
+    fn may_miss_preferred_key(&self, round: &CheckRound) -> bool {
+        let has_elements = |key: &KeyReadiness| key.available.is_some_and(|count| count > 0);
+        round.error.is_none()
+            && self.options.request_id.is_none()
+            && self.command.awaited.pops_one_key()
+            && round.keys.iter().flatten().position(has_elements).is_some_and(|at| at > 0)
+            && round.keys.iter().flatten().any(|key| key.has_turn && has_elements(key))
+            && !self.has_one_shard()
+    }
+
+    /// `only_chooses`: some key is known to have had elements, so the check need not prove that any is empty.
+    fn check_mode(&self, only_chooses: bool) -> CheckMode {
         let level = self.waiters.shards.routing_table().level;
         if !level.has_check_modes() || !self.command.awaited.pops_one_key() {
             return CheckMode::default();
         }
         let wakes_early = self.pops_unchecked();
         // The periodic checks keep their barrier, which detects a deposed leader.
-        let barrier = if has_turn && self.is_queued {
+        let barrier = if only_chooses {
             CheckBarrier::Never
         } else if wakes_early || self.has_one_shard() {
             CheckBarrier::IfAllAreEmpty
@@ -545,49 +564,4 @@ impl Drop for Waiter {
             self.waiters.blocked.dec();
         }
     }
-}
-
-/// Whether a pop failed, and surely had no effect (INV-5).
-fn is_refused(result: &Result<RespValue, Error>) -> bool {
-    match result {
-        Ok(reply) => matches!(reply, RespValue::Error(_)),
-        Err(error) => error.outcome() == Outcome::Rejected,
-    }
-}
-
-/// Whether a pop was refused for the size of its reply, of its work, or of what it would store.
-fn is_too_large(result: &Result<RespValue, Error>) -> bool {
-    use LimitSetting::{Maxmemory, ProcessMemory, Request, Value};
-    let is_of_size = |reply: &RespValue| {
-        let RespValue::Error(text) = reply else { return false };
-        matches!(
-            text.kind(),
-            ErrorKind::OutOfMemory | ErrorKind::Limit(Request | ProcessMemory | Value | Maxmemory)
-        )
-    };
-    match result {
-        Ok(reply) => is_of_size(reply),
-        Err(error) => error.outcome() == Outcome::Rejected && is_of_size(&error_reply(error)),
-    }
-}
-
-/// The reply of a pop, or the joined replies of the reads of streams.
-fn reply_of(response: Response) -> Result<RespValue, Error> {
-    let unpack = |answer| match answer {
-        ShardAnswer::Written(Reply::Resp(packed))
-        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => {
-            Ok(call_errors::unpack(&packed))
-        }
-        _ => Err(ShardAnswer::mismatch()),
-    };
-    let Response::Multi(reads) = response else { return unpack(response.into_shard()?) };
-    let mut streams = Vec::new();
-    for read in reads {
-        match unpack(read?)? {
-            RespValue::NestedMap(stream) => streams.extend(stream),
-            RespValue::Null | RespValue::NullArray => {}
-            error => return Ok(error),
-        }
-    }
-    Ok(if streams.is_empty() { RespValue::NullArray } else { RespValue::NestedMap(streams) })
 }

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_base::auth::{KnownUsers, UserChange};
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{LoadScript, Order};
@@ -74,6 +75,7 @@ pub trait ClusterControl: Send + Sync + 'static {
     /// `InvalidArgument` if a node has an older build; `UpgradeWaits`; any error of the controller's group.
     fn finish_upgrade(
         &self,
+        defaults: Option<Choices>,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
 
@@ -267,6 +269,7 @@ impl ClusterControl for NoController {
 
     fn finish_upgrade(
         &self,
+        _defaults: Option<Choices>,
         _deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()

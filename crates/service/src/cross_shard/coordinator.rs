@@ -13,7 +13,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::{task, watch};
 use raftcache_base::trace;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::shard::machine::CrossRequest;
+use raftcache_core::shard::machine::{CrossRequest, only_lists_keys};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
@@ -242,10 +242,13 @@ impl Coordinator {
             let texts: usize = command.scripts().map(|script| script.source.text.len()).sum();
             bytes += command.payload_bytes() - texts;
             let is_full = bytes > BATCH_BYTES_MAX || taken.len() == BATCH_REQUESTS_MAX;
-            if taken
-                .first()
-                .is_some_and(|first| is_full || first.caller.runs_alone || next.caller.runs_alone)
-            {
+            let ends_batch = |last: &QueuedRequest| {
+                // Behind a write, a listing would have to lock all slots.
+                let must_lead =
+                    only_lists_keys(command) && !only_lists_keys(&last.request.write.command);
+                is_full || must_lead || last.caller.runs_alone || next.caller.runs_alone
+            };
+            if taken.last().is_some_and(ends_batch) {
                 queue.push_front(next);
                 break;
             }

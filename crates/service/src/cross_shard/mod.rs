@@ -10,7 +10,7 @@
 //! 1. **Route.** A request comes here if it cannot be split by shard, or if `resp.cross_shard` makes it atomic
 //!    (`front/cross_shard.rs`). Its node sends it to the leader of the cluster's lowest shard that has one, and retries under
 //!    one request id (`service/dispatch/dispatcher/spanning.rs`). `MGET` and `EXISTS` rarely need a batch
-//!    (`service/dispatch/baseline_reads.rs`).
+//!    (`service/dispatch/baseline_reads.rs`). `KEYS` and `DBSIZE` need one beside writes (`service/dispatch/fan_out/listing.rs`).
 //! 2. **Queue.** The coordinator queues the request (`coordinator.rs`). The next batch takes it with others (`batch.rs`).
 //! 3. **Hold.** The batch asks each shard's leader for a hold (`holds.rs`, `leaders.rs`, `raft/cross_shard/message.rs`,
 //!    `raft/shard_group/participant.rs`). The leader stops proposing and names its log index (`raft/batcher/holds.rs`).

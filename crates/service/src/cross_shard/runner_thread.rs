@@ -220,7 +220,8 @@ impl HeldShards for BatchEnvironment {
     fn excess_bytes(&self) -> u64 {
         let bytes_max = self.table.eviction.sizes.node_bytes;
         // A migration and an unfinished batch may each show a key in two shards.
-        if self.table.evicts_any_key() || !self.table.migrations.is_empty() || bytes_max == 0 {
+        let evicts_all = self.table.evicts_any_key() && !self.table.spares_kept_keys();
+        if evicts_all || !self.table.migrations.is_empty() || bytes_max == 0 {
             return 0;
         }
         let settled =

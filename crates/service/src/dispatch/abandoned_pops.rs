@@ -4,37 +4,42 @@
 //! `PutBack` in the background. It keeps the pop's request id in use meanwhile, so the shard keeps the reply.
 //!
 //! Under `pop-delivery at-least-once` the node also confirms each delivered pop, and the shard takes back the others if
-//! the node dies (docs/adr/0068-unconfirmed-pops.md).
+//! the node dies (docs/adr/0068-unconfirmed-pops.md). From level 6 on, such a pop is also in the node's ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::reply_budget::delivery::{Recipient, UndeliveredPop};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::redis::pops::{is_revocable, needs_client, put_backs};
+use raftcache_core::redis::pops::{
+    has_elements_of, is_all_nil, is_revocable, needs_client, put_backs,
+};
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::{ConfirmPops, PutBack};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{
-    ABANDONED_POPS_MAX, ACKNOWLEDGED_IDS_MAX, PUT_BACK_MS_MAX, RECORDED_PUT_BACKS_BYTES_MAX,
+    ABANDONED_POPS_MAX, POP_REPLIES_BYTES_MAX, PUT_BACK_MS_MAX, RECORDED_PUT_BACKS_BYTES_MAX,
 };
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Sent, ShardAnswer,
-    ShardId, ShardOp, Slot,
+    CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Resource, Sent,
+    ShardAnswer, ShardId, ShardOp, Slot,
 };
 use tokio::task::JoinHandle;
 
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
+use crate::dispatch::pop_exchange::by_owner;
+use crate::dispatch::pop_ledger::LEASE;
 use crate::metrics::ServiceMetrics;
 use crate::request::Caller;
 use crate::retries::attempts::Attempts;
@@ -43,7 +48,7 @@ use crate::routing::local_group::LocalGroup;
 
 /// A frame that gets no answer must not use up the whole time of a put-back.
 const RUN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long confirmations gather for one batch. A node that dies meanwhile has their elements delivered twice.
+/// How long confirmations gather for one batch.
 const CONFIRMATION_LINGER: Duration = Duration::from_millis(1);
 /// A confirmation that gets no answer is sent again well before the shard gives up on it.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -152,6 +157,16 @@ pub(crate) struct OpenPop<G: LocalGroup> {
     answered: Option<(ShardId, usize)>,
     /// The further shards that remember the reply of a cross-shard pop.
     pub(crate) other_shards: BTreeSet<ShardId>,
+    /// The shard may have a record of it, which waits for a confirmation.
+    is_recorded: bool,
+    /// Set while the pop is in the node's ledger.
+    held: Option<HeldPop>,
+}
+
+struct HeldPop {
+    /// No attempt from before this time was applied.
+    sent: Instant,
+    reply: Option<Reply>,
 }
 
 impl<G: LocalGroup> OpenPop<G> {
@@ -174,9 +189,17 @@ impl<G: LocalGroup> OpenPop<G> {
             return Ok(None);
         }
         let issued = dispatcher.ids.take_owned()?;
+        let table = dispatcher.router.table();
+        let id = pop_id(&table, &write.command, issued.id());
+        let held = (id.needs_confirmation() && table.level.has_pop_notices()).then(|| {
+            dispatcher.pops.ledger.lock().hold(id);
+            HeldPop { sent: now(), reply: None }
+        });
         let pop = OpenPop {
             dispatcher: dispatcher.acknowledger.dispatcher(),
-            id: pop_id(&dispatcher.router.table(), &write.command, issued.id()),
+            id,
+            is_recorded: id.needs_confirmation(),
+            held,
             issued: Some(issued),
             part: request.caller.part,
             command: write.command.clone(),
@@ -187,52 +210,109 @@ impl<G: LocalGroup> OpenPop<G> {
         Ok(Some((Box::new(pop), recipient)))
     }
 
-    pub(crate) fn on_failure(&mut self, recipient: &Recipient, error: &Error, earlier: &Attempts) {
+    /// # Errors
+    /// The pop had no effect, and is over the reply budget: its connection must write the earlier replies, and send it again.
+    pub(crate) fn on_failure(
+        &mut self,
+        (recipient, budget): (&Recipient, &ReplyBudget),
+        error: &Error,
+        earlier: &Attempts,
+    ) -> Result<(), Error> {
         self.may_be_applied =
             earlier.may_have_been_proposed() || error.outcome() == Outcome::Unknown;
+        if let Some(held) = self.held.as_mut().filter(|_| !self.may_be_applied) {
+            held.sent = now();
+        }
         // The pop may be waiting for the acknowledgement of its own pipeline's earlier replies.
         if error.reason.awaits_acknowledgement()
             && !(recipient.has_left() && needs_client(&self.command))
         {
+            if recipient.awaits_write() && budget.is_waiting() && !self.may_be_applied {
+                return Err(Error::exhausted(
+                    Resource::ConnectionReplyBytes,
+                    POP_REPLIES_BYTES_MAX,
+                ));
+            }
             recipient.confirm();
         }
+        Ok(())
     }
 
     pub(crate) fn on_answer(
         mut self: Box<Self>,
         recipient: &Recipient,
         shard: ShardId,
-        bytes: usize,
+        answer: &ShardAnswer,
     ) {
-        self.answered = Some((shard, bytes));
+        self.answered = Some((shard, answer.payload_bytes()));
+        match (answer, &mut self.held) {
+            (ShardAnswer::Written(reply), _) if is_all_nil(reply) => {
+                self.is_recorded = false;
+                self.release();
+            }
+            (ShardAnswer::Written(reply), Some(held)) => held.reply = Some(reply.clone()),
+            _ => {}
+        }
         recipient.add(self);
+    }
+
+    /// Takes the pop out of the ledger, undelivered.
+    fn release(&mut self) {
+        if let Some(dispatcher) = self.held.take().and_then(|_| self.dispatcher.upgrade()) {
+            dispatcher.pops.ledger.lock().release(self.id);
+        }
     }
 }
 
 impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
     fn is_recorded(&self) -> bool {
-        self.id.needs_confirmation()
+        self.is_recorded
+    }
+
+    fn begin_lease(&self) -> Option<BoxFuture<'static, ()>> {
+        let HeldPop { sent, reply } = self.held.as_ref()?;
+        let (dispatcher, slots, at) = (self.dispatcher.upgrade()?, Slots::of(&self.command), now());
+        // The other half leaves time for the first renewal.
+        if at < *sent + LEASE / 2 {
+            dispatcher.pops.ledger.lock().begin_lease(self.id, slots, *sent, at);
+            return None;
+        }
+        let mut taken = put_backs(&self.command, self.id, self.part);
+        taken.retain(|put_back| reply.as_ref().is_some_and(|it| has_elements_of(put_back, it)));
+        let taken = taken.iter().map(|put_back| slot_of(&put_back.key)).collect();
+        Some(Box::pin(dispatcher.renew_old_pop((self.id, *sent), slots, taken)))
+    }
+
+    fn has_lapsed(&self) -> bool {
+        let Some(held) = &self.held else { return false };
+        let at = now();
+        let has_lapsed = |node: Arc<Dispatcher<G>>| node.pops.ledger.lock().has_lapsed(self.id, at);
+        at >= held.sent + LEASE
+            && self.dispatcher.upgrade().is_none_or(has_lapsed)
+            && !is_disabled(Safeguard::PopLeases)
     }
 
     fn confirm(mut self: Box<Self>) {
         self.may_be_applied = false;
-        if self.is_recorded()
-            && let Some(dispatcher) = self.dispatcher.upgrade()
-        {
+        let Some(dispatcher) = self.dispatcher.upgrade() else { return };
+        if self.is_recorded {
             dispatcher.queue_confirmation(self.id, &Slots::of(&self.command));
         }
-        if let Some((shard, bytes @ 1..)) = self.answered
-            && let Some(dispatcher) = self.dispatcher.upgrade()
-        {
+        if let Some((shard, bytes @ 1..)) = self.answered {
             for shard in self.other_shards.iter().copied().chain([shard]) {
                 dispatcher.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
             }
+        }
+        // Last, because tokio runs the task that was woken last before the others.
+        if self.held.take().is_some() {
+            dispatcher.pops.on_delivered(self.id);
         }
     }
 }
 
 impl<G: LocalGroup> Drop for OpenPop<G> {
     fn drop(&mut self) {
+        self.release();
         let Some(issued) = self.issued.take().filter(|_| self.may_be_applied) else { return };
         let Some(dispatcher) = self.dispatcher.upgrade() else { return };
         let commands = put_backs(&self.command, self.id, self.part);
@@ -270,8 +350,9 @@ async fn take_back<G: LocalGroup>(
     }
     dispatcher.abandoned.count(result);
     let table = dispatcher.router.table();
-    let by_owner = BTreeMap::from_iter(slots.into_iter().map(|slot| (table.owner(slot), slot)));
-    for slot in by_owner.into_values() {
+    let one_per_shard =
+        BTreeMap::from_iter(slots.into_iter().map(|slot| (table.owner(slot), slot)));
+    for slot in one_per_shard.into_values() {
         dispatcher.acknowledger.on_abandoned(&table, id, slot);
     }
 }
@@ -291,16 +372,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut pops = std::mem::take(&mut *self.abandoned.delivered.lock());
         let deadline = now() + Duration::from_millis(PUT_BACK_MS_MAX);
         loop {
-            let table = self.router.table();
-            let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
-            for (id, slot) in pops {
-                by_shard.entry(table.owner(slot).unwrap_or_default()).or_default().push((id, slot));
-            }
             let mut sends = Vec::new();
-            for (shard, pops) in &by_shard {
-                for chunk in pops.chunks(ACKNOWLEDGED_IDS_MAX) {
-                    sends.push(self.confirm_at(*shard, chunk.to_vec()));
-                }
+            for (shard, pops) in by_owner(&self.router.table(), &pops) {
+                sends.push(self.confirm_at(shard, pops));
             }
             pops = join_all(sends).await.concat();
             if pops.is_empty() || now() >= deadline || is_disabled(Safeguard::ConfirmationRetries) {
@@ -316,6 +390,10 @@ impl<G: LocalGroup> Dispatcher<G> {
         shard: ShardId,
         pops: Vec<(RequestId, Slot)>,
     ) -> Vec<(RequestId, Slot)> {
+        if self.confirm_in_next_entry(shard, &pops).await {
+            return Vec::new();
+        }
+        // An ordinary write finds the leader, and waits for an election.
         let command = Command::ConfirmPops(ConfirmPops { pops: pops.clone() });
         match self.run_internal(shard, command, now() + CONFIRMATION_TIMEOUT).await {
             Ok(Reply::Done) => Vec::new(),

@@ -5,13 +5,15 @@
 //! the others have prepared it, and the round waits for their locks.
 //!
 //! An expiry is a change only once the shard's log has passed the deadline, and a check does not make it do so. A round
-//! that keeps earlier results therefore *probes* the keys that may be due by now. Otherwise a key would outlive the keys
-//! of other shards that have the same deadline.
+//! that keeps earlier results therefore *probes* the keys that may be due by now. Otherwise a key or a hash field would
+//! outlive those of other shards that have the same deadline.
 
 use std::collections::BTreeMap;
+use std::iter::repeat;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use raftcache_base::reply_budget::is_over_budget;
@@ -24,33 +26,33 @@ use raftcache_core::types::commands::LastChange;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, Freshness, GetRange, Query, Reason, Reply, ShardAnswer,
-    ShardId, Transaction, TransactionStep,
+    Answer, CollectionType, Command, Consistency, Error, Freshness, GetRange, Inspect, Query,
+    Reason, Reply, ShardAnswer, ShardId, Transaction, TransactionStep,
 };
 
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::dispatch::indexed::Indexed;
-use crate::dispatch::multi::{refuse_behind_first, result_of_step};
+use crate::dispatch::multi::{is_too_much_work, queries_of, refuse_behind_first, result_of_step};
 use crate::request::{Caller, ShardSpan, StepResult};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
 
 /// Rounds before the reads join a batch.
-const ROUNDS_MAX: usize = 3;
+pub(super) const ROUNDS_MAX: usize = 3;
 /// Keys of one `LastChange`.
 const CHECKED_KEYS_MAX: usize = 4 * 1024;
 /// More than a TTL in an answer can be too high.
 const TTL_MARGIN: Duration = Duration::from_millis(2 * TTL_LAG_MS_MAX);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct ReadBaseline {
+pub(super) struct ReadBaseline {
     /// A new generation has another log, and a higher version epoch.
     epoch: u32,
     index: u64,
 }
 
 impl ReadBaseline {
-    fn of(freshness: &Freshness) -> Self {
+    pub(super) fn of(freshness: &Freshness) -> Self {
         ReadBaseline { epoch: version_epoch(freshness.version), index: freshness.index }
     }
 }
@@ -58,6 +60,28 @@ impl ReadBaseline {
 /// The latest baseline of each shard. Held for moments.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBaselines(Mutex<BTreeMap<ShardId, ReadBaseline>>);
+
+impl ReadBaselines {
+    pub(super) fn all(&self) -> BTreeMap<ShardId, ReadBaseline> {
+        self.0.lock().clone()
+    }
+
+    pub(super) fn learn(&self, baselines: impl Iterator<Item = (ShardId, ReadBaseline)>) {
+        self.0.lock().extend(baselines);
+    }
+}
+
+/// Whether the read at a place is the first of its command. A pipeline may be cut there.
+pub(super) type BeginsCommand<'a> = &'a (dyn Fn(usize) -> bool + Sync);
+
+/// The queries for the last change of some keys of a shard.
+pub(super) fn checks_of(table: &RoutingTable, shard: ShardId, keys: &[&Bytes]) -> Vec<Query> {
+    let seed = table.shards.get(&shard).map_or(0, |placement| placement.hash_seed);
+    Vec::from_iter(keys.chunks(CHECKED_KEYS_MAX).map(|keys| {
+        let hashed = keys.iter().map(|key| (hash_key(key, seed), slot_of(key)));
+        Query::LastChange(Arc::new(LastChange::new(keys[0].clone(), seed, hashed)))
+    }))
+}
 
 /// The reads of one shard.
 struct BaselinePart {
@@ -73,12 +97,8 @@ struct BaselinePart {
 
 impl BaselinePart {
     fn new(table: &RoutingTable, shard: ShardId, reads: Indexed<Query>) -> Self {
-        let seed = table.shards.get(&shard).map_or(0, |placement| placement.hash_seed);
         let keys = Vec::from_iter(reads.items.iter().flat_map(Query::keys));
-        let checks = Vec::from_iter(keys.chunks(CHECKED_KEYS_MAX).map(|keys| {
-            let hashed = keys.iter().map(|key| (hash_key(key, seed), slot_of(key)));
-            Query::LastChange(Arc::new(LastChange::new(keys[0].clone(), seed, hashed)))
-        }));
+        let checks = checks_of(table, shard, &keys);
         BaselinePart {
             shard,
             reads,
@@ -93,12 +113,20 @@ impl BaselinePart {
         discard(&mut self.results, caller);
     }
 
-    /// Short reads that expire the due keys of the results, which are at most `age` old.
+    /// Short reads that expire the due keys and fields of the results, which are at most `age` old.
     fn probes(&self, age: Duration) -> Vec<Query> {
         let empty_range = |key| Query::GetRange(GetRange { key, start: 1, end: 0 });
+        let inspect = |key| Query::Inspect(Inspect { key });
+        let shows_fields = |query: &Query| {
+            matches!(query, Query::Call(_)) && !is_disabled(Safeguard::DueFieldsProbed)
+        };
         let mut probes = Vec::new();
         for (query, result) in self.reads.items.iter().zip(&self.results) {
             match (may_be_due(result, age), query.is_use()) {
+                // A read of a string does not look at the deadlines of fields.
+                (true, true) if shows_fields(query) => {
+                    probes.extend(query.keys().cloned().map(inspect));
+                }
                 (true, true) => probes.extend(query.keys().cloned().map(empty_range)),
                 // The key must stay idle.
                 (true, false) => probes.push(query.clone()),
@@ -138,6 +166,12 @@ impl BaselinePart {
 fn may_be_due(result: &StepResult, age: Duration) -> bool {
     let ttl_ms = match result {
         Ok(ShardAnswer::Read { answer: Answer::Value(Some(found)), .. }) => found.ttl_ms,
+        // A hash ends with its last field.
+        Ok(ShardAnswer::Read { answer: Answer::Meta(Some(meta)), .. })
+            if meta.collection.is_some_and(|value| value.of == CollectionType::Hash) =>
+        {
+            return true;
+        }
         Ok(ShardAnswer::Read { answer: Answer::Meta(Some(meta)), .. }) => meta.ttl_ms,
         Ok(ShardAnswer::Read { answer, .. }) => return answer.hit() != Some(false),
         Ok(_) => None,
@@ -169,13 +203,14 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller: &Caller,
     ) -> Vec<StepResult> {
         let steps = queries.into_iter().map(TransactionStep::Read).collect();
-        self.read_steps_at_once(steps, consistency, caller).await
+        self.read_steps_at_once(steps, &|_| false, consistency, caller).await
     }
 
     /// `reads_at_once` for steps that are not split yet.
     pub(super) async fn read_steps_at_once(
         &self,
         steps: Vec<TransactionStep>,
+        begins_command: BeginsCommand<'_>,
         consistency: Consistency,
         caller: &Caller,
     ) -> Vec<StepResult> {
@@ -184,38 +219,44 @@ impl<G: LocalGroup> Dispatcher<G> {
             Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
         };
         let owners = Vec::from_iter(steps.iter().map(owner));
-        self.reads_at_once(&table, Indexed::whole(steps).split(&owners), consistency, caller).await
+        let parts = Indexed::whole(steps).split(&owners);
+        self.reads_at_once(&table, parts, begins_command, consistency, caller).await
     }
 
-    /// The results of linearizable reads, by place. `parts` were split by `table`, and have no writes.
-    pub(crate) fn reads_at_once<'a>(
+    /// The results of linearizable reads, by place. `parts` were split by `table`, and have no writes. A shard that fails
+    /// fails only its own reads.
+    pub(super) fn reads_at_once<'a>(
         &'a self,
         table: &'a Arc<RoutingTable>,
         parts: Vec<(ShardId, Indexed<TransactionStep>)>,
+        begins_command: BeginsCommand<'a>,
         consistency: Consistency,
         caller: &'a Caller,
     ) -> BoxFuture<'a, Vec<StepResult>> {
         let mut parts =
             Vec::from_iter(parts.into_iter().map(|(shard, Indexed { indices, items })| {
-                let queries = items.into_iter().map(|step| match step {
-                    TransactionStep::Read(query) => query,
-                    TransactionStep::Write(_) => unreachable!("no step writes"),
-                });
-                BaselinePart::new(table, shard, Indexed { indices, items: queries.collect() })
+                BaselinePart::new(table, shard, Indexed { indices, items: queries_of(items) })
             }));
         Box::pin(async move {
-            if self.read_by_baselines(table, &mut parts, consistency, caller).await {
-                let indexed = |part: BaselinePart| Indexed {
-                    indices: part.reads.indices,
-                    items: part.results,
-                };
-                return Indexed::merge(parts.into_iter().map(indexed).collect());
+            let stands = self.read_by_baselines(table, &mut parts, consistency, caller).await;
+            let (mut results, mut unread) = (Vec::with_capacity(parts.len()), Vec::new());
+            for mut part in parts {
+                if stands || part.has_failed {
+                    results.push(Indexed { indices: part.reads.indices, items: part.results });
+                } else {
+                    part.discard_results(caller);
+                    unread.extend(part.reads.indices.into_iter().zip(part.reads.items));
+                }
             }
-            parts.iter_mut().for_each(|part| part.discard_results(caller));
-            let queries = Indexed::merge(parts.into_iter().map(|part| part.reads).collect());
-            let count = queries.len();
-            let batched = Box::pin(self.read_in_batch(queries, caller)).await;
-            batched.unwrap_or_else(|error| vec![Err(error); count])
+            if !unread.is_empty() {
+                unread.sort_unstable_by_key(|(index, _)| *index);
+                let (indices, items) = unread.into_iter().unzip();
+                let renewed = (!results.is_empty()).then(|| caller.renewed());
+                let caller = renewed.as_deref().unwrap_or(caller);
+                let reads = Indexed { indices, items };
+                results.push(Box::pin(self.read_in_batches(reads, begins_command, caller)).await);
+            }
+            Indexed::merge(results)
         })
     }
 
@@ -233,6 +274,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         let (began, spans_shards) = (now(), parts.len() > 1);
         for _ in 0..ROUNDS_MAX {
+            let renewed = parts.iter().any(|part| part.has_failed).then(|| caller.renewed());
+            let caller = renewed.as_deref().unwrap_or(caller);
             let mut rounds = Vec::with_capacity(parts.len());
             for part in parts.iter_mut().filter(|part| !part.has_failed) {
                 let probes = if spans_shards { part.probes(now() - began) } else { Vec::new() };
@@ -247,7 +290,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 return false;
             }
             let learned = parts.iter().filter_map(|part| Some((part.shard, part.baseline?)));
-            self.baselines.0.lock().extend(learned);
+            self.baselines.learn(learned);
             if stands {
                 return true;
             }
@@ -309,6 +352,36 @@ impl<G: LocalGroup> Dispatcher<G> {
             (part.results, part.has_failed) = (vec![Err(error); count], true);
             true
         })
+    }
+
+    /// Runs the reads as one transaction. Commands that together exceed its work limit run in halves, in their order.
+    async fn read_in_batches(
+        &self,
+        reads: Indexed<Query>,
+        begins_command: BeginsCommand<'_>,
+        caller: &Caller,
+    ) -> Indexed<StepResult> {
+        let mut results = Indexed::with_capacity(reads.indices.len());
+        let mut left = vec![reads];
+        while let Some(mut reads) = left.pop() {
+            let error = match self.read_in_batch(reads.items.clone(), caller).await {
+                Ok(found) => {
+                    results.extend(&reads.indices, found.into_iter());
+                    continue;
+                }
+                Err(error) => error,
+            };
+            let count = reads.indices.len();
+            let borders = (1..count).filter(|at| begins_command(reads.indices[*at]));
+            match borders.min_by_key(|at| at.abs_diff(count / 2)) {
+                Some(middle) if is_too_much_work(&error) => {
+                    let second = reads.split_off(middle);
+                    left.extend([second, reads]);
+                }
+                _ => results.extend(&reads.indices, repeat(Err(error))),
+            }
+        }
+        results
     }
 
     async fn read_in_batch(

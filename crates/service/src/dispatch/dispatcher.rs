@@ -32,6 +32,7 @@ use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::dispatch::fan_out::OwnedSlots;
 use crate::dispatch::fan_out::scan::Scans;
 use crate::dispatch::measure::Measures;
+use crate::dispatch::pop_exchange::PopExchange;
 use crate::dispatch::spanning_scripts::SpanningScripts;
 use crate::forward::Forwarder;
 use crate::hot_keys::mitigator::Mitigator;
@@ -64,6 +65,7 @@ pub(crate) struct Dispatcher<G> {
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,
     pub(crate) abandoned: AbandonedPops,
+    pub(crate) pops: PopExchange,
     pub(crate) baselines: ReadBaselines,
     pub(crate) measures: Measures,
     pub(crate) mitigator: Mitigator,
@@ -187,12 +189,12 @@ impl<G: LocalGroup> Dispatcher<G> {
             retry.before_attempt();
             let error = match self.attempt(&mut retry, &at, target).await {
                 Ok(answer) => {
-                    retry.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
+                    retry.on_answer(&self.acknowledger, at.shard, &answer);
                     return Ok(answer);
                 }
                 Err(error) => self.excuse_reconnect(&request.caller, error),
             };
-            retry.on_failure(&error);
+            retry.on_failure(&error)?;
             if self.leaves_shard(request, &error) {
                 break;
             }
@@ -482,36 +484,32 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         }
     }
 
-    /// Notes an outage, and tells a pop the outcome of a failed attempt.
-    fn on_failure(&mut self, error: &Error) {
+    /// Notes an outage, and tells a pop the outcome of a failed attempt. Fails as `OpenPop::on_failure` does.
+    fn on_failure(&mut self, error: &Error) -> Result<(), Error> {
         self.note_outage(&error.reason);
         if let Some((pop, client)) = &mut self.pop {
-            pop.on_failure(client, error, &self.attempts);
+            pop.on_failure((*client, &self.request.caller.budget), error, &self.attempts)?;
         }
         if is_disabled(Safeguard::SequenceKeepsId)
             && matches!(&self.request.operation, ShardOp::Write(write) if write.command.as_sequence().is_some())
         {
             self.issued = None;
         }
+        Ok(())
     }
 
     /// Lets `shard` free the reply to a write under the node's own id. The reply of a pop waits for its delivery.
     #[inline]
-    fn on_answer(
-        &mut self,
-        acknowledger: &Acknowledger<G>,
-        shard: ShardId,
-        reply_bytes: impl FnOnce() -> usize,
-    ) {
+    fn on_answer(&mut self, acknowledger: &Acknowledger<G>, shard: ShardId, answer: &ShardAnswer) {
         if let Some(refused) = &self.refused {
             refused.on_answer();
         }
         if let Some((pop, client)) = self.pop.take() {
-            pop.on_answer(client, shard, reply_bytes());
+            pop.on_answer(client, shard, answer);
         } else if let (Some(issued), ShardOp::Write(write)) =
             (&self.issued, &self.request.operation)
         {
-            acknowledger.on_answer(issued.id(), shard, &write.command, reply_bytes);
+            acknowledger.on_answer(issued.id(), shard, &write.command, || answer.payload_bytes());
         }
     }
 

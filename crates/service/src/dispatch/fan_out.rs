@@ -1,5 +1,6 @@
-//! Operations that fan out to all shards: scan, size, flush.
+//! Operations that fan out to all shards: scan, list, count, flush.
 
+mod listing;
 pub(crate) mod scan;
 
 use std::collections::BTreeMap;
@@ -12,8 +13,8 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Database, Error, Flush, FlushTarget, KeyScope, Level, Outcome,
-    Query, Reason, Reply, ShardAnswer, ShardId, ShardOp, Size, Slot, SlotSet,
+    Command, Database, Error, Flush, FlushTarget, Level, Outcome, Reason, Reply, ShardAnswer,
+    ShardId, ShardOp, Slot, SlotSet,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -77,39 +78,6 @@ fn flush_target(database: Option<Database>, level: Level) -> FlushTarget {
 }
 
 impl<G: LocalGroup> Dispatcher<G> {
-    /// The sum over all shards. Each slot is counted once, by the shard that owns it then.
-    pub(crate) async fn size(
-        &self,
-        scope: KeyScope,
-        consistency: Consistency,
-        caller: Caller,
-    ) -> Result<Response, Error> {
-        let database = scope.database;
-        let (mut left, mut sum) = (scope.slots.unwrap_or_else(SlotSet::all), 0);
-        while !left.is_empty() {
-            let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
-            let parts = by_owner(&self.owned_slots.of(&table), &left);
-            let sizes = parts.iter().map(|(shard, slots)| {
-                let query = Query::Size(Size { database, slots: slots.clone() });
-                self.ask_shard(*shard, ShardOp::Read { query, consistency }, caller.clone())
-            });
-            for (answer, slots) in join_all(sizes).await.into_iter().zip(parts.values()) {
-                if has_moved(&answer) {
-                    continue;
-                }
-                match answer? {
-                    ShardAnswer::Read { answer: Answer::Size(keys), .. } => sum += keys,
-                    _ => return Err(ShardAnswer::mismatch()),
-                }
-                left.remove_all(slots);
-            }
-            if !left.is_empty() {
-                self.wait_for_migration(seen, caller.deadline).await?;
-            }
-        }
-        Ok(Response::Size(sum))
-    }
-
     /// Flushes a database, or all, or fails with the number of shards flushed: `Rejected` only if surely nothing was
     /// removed. Each slot is flushed once, by the shard that owns it then.
     pub(crate) async fn flush(

@@ -34,7 +34,7 @@ pub(crate) struct HotRead<'a> {
 
 impl<G: LocalGroup> Dispatcher<G> {
     /// Applies the limit to a shard request. Returns its read if `read_in_round` is to run it.
-    pub(crate) fn mitigate<'a>(
+    fn mitigate<'a>(
         &self,
         hot: &'a HotSet,
         request: &'a ShardRequest,
@@ -95,8 +95,28 @@ impl<G: LocalGroup> Dispatcher<G> {
         results
     }
 
+    /// Runs a request, as a shared read if its key is `hot`. `spans` says that its keys are in several shards.
+    #[inline]
+    pub(crate) async fn run_mitigated(
+        &self,
+        request: &ShardRequest,
+        spans: bool,
+        hot: Option<&HotSet>,
+    ) -> Result<ShardAnswer, Error> {
+        if let Some(hot) = hot
+            && let Some((read, query)) = self.mitigate(hot, request)?
+            && !spans
+        {
+            Box::pin(self.read_hot(request, read, query)).await
+        } else if spans {
+            Box::pin(self.run_spanning(request)).await
+        } else {
+            self.run(request).await
+        }
+    }
+
     /// Runs the single read of `request`. If its reply must wait for the budget, it leaves its round.
-    pub(crate) async fn read_hot(
+    async fn read_hot(
         &self,
         request: &ShardRequest,
         read: HotRead<'_>,

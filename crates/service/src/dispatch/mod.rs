@@ -9,7 +9,8 @@
 //! 3. **Retry.** A `RetryState` keeps the request id, the deadline and the earlier failures. The attempts end with an
 //!    answer, a final error or the deadline. `measure` counts retries and refusals.
 //! 4. **Release.** The node lets the shard free a large reply, or the delivered reply of a pop (`acknowledger`). If a
-//!    pop's reply reaches nobody, the node puts its elements back (`abandoned_pops`).
+//!    pop's reply reaches nobody, the node puts its elements back (`abandoned_pops`). If the node dies, the
+//!    shard's leader does, unless a node knows of the delivery (`pop_exchange`, `pop_ledger`).
 //!
 //! Reads can share work. A request's reads on one shard run in rounds (`shard_reads`), and so can the reads of a hot
 //! key (`hot_reads`). A read of several shards usually needs no coordinator (`baseline_reads`). A transaction
@@ -26,6 +27,8 @@ pub(crate) mod hot_reads;
 mod indexed;
 pub(crate) mod measure;
 mod multi;
+pub(crate) mod pop_exchange;
+mod pop_ledger;
 pub(crate) mod script_routing;
 mod shard_reads;
 mod spanning_scripts;

@@ -1,11 +1,12 @@
 //! Several operations as one request: split by shard, or one transaction.
 
 mod atomic;
+mod outages;
 mod read_only;
+mod refusals;
 mod runs;
+mod split_retry;
 
-use std::iter::repeat;
-use std::mem::discriminant;
 use std::ops::Range;
 
 use futures_util::future::join_all;
@@ -20,13 +21,15 @@ use raftcache_core::types::{
     ShardOp, Slot, Transaction, TransactionStep, Write,
 };
 
+use self::refusals::{RefusedPart, WriteProgress};
+use self::split_retry::{is_forgotten, may_have_been_split};
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::dispatch::hot_reads::HotRead;
 use crate::dispatch::indexed::Indexed;
+use crate::dispatch::shard_reads::ReadOrder;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::mitigator::is_shared;
 use crate::request::{Caller, Multi, MultiKind, Response, ShardSpan, StepResult};
-use crate::retries::attempts::lacks_space;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
 
@@ -56,14 +59,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         if needs_one_order(&table, &steps, &caller) && self.may_span(&caller) {
             self.limit_steps(hot, &steps)?;
             let caller = Caller { span: ShardSpan::Whole, ..caller };
-            let mut first = Indexed::whole(steps);
-            // INV-6: a caller's retry must take the same way after a migration.
-            let border = (caller.request_id.is_none() && !consistency.any_replica())
-                .then(|| runs::border(&table, &first, &command_ranges));
-            let later = Vec::from_iter(border.flatten().map(|at| first.split_off(at)));
-            let results =
-                Box::pin(self.writes(first, later, &command_ranges, consistency, &caller)).await;
-            return Ok(Response::Multi(Indexed::merge(vec![results])));
+            let ordered = self.in_one_order(&table, steps, &command_ranges, consistency, &caller);
+            return Ok(Response::Multi(Box::pin(ordered).await));
         }
         let mut refused = Indexed::with_capacity(0);
         let mut parts = self.split_by_shard(&table, Indexed::whole(steps), &mut refused);
@@ -73,9 +70,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             && self.may_span(&caller)
         {
             parts.iter().try_for_each(|(_, part)| self.limit_steps(hot, &part.items))?;
-            return Ok(Response::Multi(
-                self.reads_at_once(&table, parts, consistency, &caller).await,
-            ));
+            let begins_command = |at: usize| begins_command(&command_ranges, at);
+            let reads = self.reads_at_once(&table, parts, &begins_command, consistency, &caller);
+            return Ok(Response::Multi(reads.await));
         }
         let run =
             |(shard, part)| self.part(shard, part, &command_ranges, consistency, &caller, hot);
@@ -87,6 +84,38 @@ impl<G: LocalGroup> Dispatcher<G> {
             results.push(refused);
         }
         Ok(Response::Multi(Indexed::merge(results)))
+    }
+
+    /// Runs the steps of a pipeline in their order, whatever their shards.
+    async fn in_one_order(
+        &self,
+        table: &RoutingTable,
+        steps: Vec<TransactionStep>,
+        commands: &[Range<usize>],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let kept = (commands.is_empty() && may_have_been_split(table, &steps, caller))
+            .then(|| steps.clone());
+        let (mut progress, mut first) = (WriteProgress::new(steps.len()), Indexed::whole(steps));
+        // INV-6: a caller's retry must take the same way after a migration.
+        if caller.request_id.is_none() && !table.has_one_active_shard() {
+            if !self.has_all_quorums() && self.may_fail_in_part(&first, commands) {
+                first =
+                    Box::pin(self.drop_unavailable(first, commands, caller, &mut progress)).await;
+            }
+            let border =
+                (!consistency.any_replica()).then(|| runs::border(table, &first, commands));
+            progress.left.extend(border.flatten().map(|at| first.split_off(at)));
+        }
+        let results =
+            Indexed::merge(vec![self.writes(first, progress, commands, consistency, caller).await]);
+        match kept.filter(|_| results.iter().all(is_forgotten)) {
+            Some(steps) => {
+                Box::pin(self.retry_split(steps, consistency, caller)).await.unwrap_or(results)
+            }
+            None => results,
+        }
     }
 
     /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
@@ -104,31 +133,48 @@ impl<G: LocalGroup> Dispatcher<G> {
             return Indexed { items: vec![Err(error); part.indices.len()], indices: part.indices };
         }
         if part.items.iter().any(|step| step.write().is_some()) {
+            let progress = WriteProgress::new(part.indices.len());
             // Boxed: reads would carry its size.
-            return Box::pin(self.writes(part, Vec::new(), commands, consistency, caller)).await;
+            return Box::pin(self.writes(part, progress, commands, consistency, caller)).await;
         }
-        let mut queries = Vec::with_capacity(part.items.len());
-        queries.extend(part.items.into_iter().map(|step| match step {
-            TransactionStep::Read(query) => query,
-            TransactionStep::Write(_) => unreachable!("no step writes"),
-        }));
+        let queries = queries_of(part.items);
         // Shared reads may show several states, which the steps of one command must not (INV-9).
         let hot = hot.filter(|_| commands.is_empty());
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
-        let is_atomic = caller.span == ShardSpan::Whole || has_command(&part.indices, commands);
-        let is_long = queries.len() > ORDINARY_ENTRY_STEPS_MAX;
-        let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
-            _ if is_long && is_atomic && self.may_read_at_once(&queries, consistency) => {
-                Box::pin(self.read_commands_at_once(queries, consistency, caller)).await
+        let order = match caller.span {
+            _ if has_command(&part.indices, commands) => ReadOrder::AtOnce,
+            ShardSpan::Whole => ReadOrder::InTurn,
+            ShardSpan::Needed | ShardSpan::Never => ReadOrder::PerShard,
+        };
+        let mut items = match hot.filter(|_| queries.len() <= ORDINARY_ENTRY_STEPS_MAX) {
+            Some(hot) => {
+                Box::pin(self.hot_reads(HotRead { hot, shard, consistency, caller }, queries)).await
             }
-            _ if is_long => Box::pin(self.many_reads(shard, queries, consistency, caller)).await,
-            Some(read) => Box::pin(self.hot_reads(read, queries)).await,
-            None => self.read_part(shard, queries, consistency, is_atomic, caller).await,
+            None => self.shard_reads(shard, queries, consistency, order, caller).await,
         };
         if caller.budget.is_waiting() {
             refuse_from_command(&mut items, &part.indices, commands);
         }
         Indexed { indices: part.indices, items }
+    }
+
+    /// One result for each query, however many they are.
+    #[inline]
+    async fn shard_reads(
+        &self,
+        shard: ShardId,
+        queries: Vec<Query>,
+        consistency: Consistency,
+        order: ReadOrder,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        if queries.len() <= ORDINARY_ENTRY_STEPS_MAX {
+            self.read_part(shard, queries, consistency, order, caller).await
+        } else if order != ReadOrder::PerShard && self.may_read_at_once(&queries, consistency) {
+            Box::pin(self.read_commands_at_once(queries, consistency, caller)).await
+        } else {
+            Box::pin(self.many_reads(shard, queries, consistency, caller)).await
+        }
     }
 
     /// Reads in order, in rounds that fit a frame and hold the shard's lock briefly.
@@ -161,26 +207,27 @@ impl<G: LocalGroup> Dispatcher<G> {
         self.mitigator.admit_steps(hot, steps).map_err(|error| self.measures.refused(error))
     }
 
-    /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
-    /// order, except under a caller's request id, which allows a shard one write. After a step that is over budget,
-    /// no later step runs. The parts in `left` follow, the last one first.
+    /// Runs the steps as one transaction, and then the parts that `progress` has left. `refusals` decides what follows a
+    /// refusal. After a step that is over budget, no later step runs.
     async fn writes(
         &self,
         part: Indexed<TransactionStep>,
-        mut left: Vec<Indexed<TransactionStep>>,
+        mut progress: WriteProgress,
         commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
     ) -> Indexed<StepResult> {
-        let mut results = Indexed::with_capacity(part.indices.len());
-        let mut whole = Some(part);
-        while let Some(Indexed { indices, mut items }) = whole.take().or_else(|| left.pop()) {
-            let caller = Caller { part: ordinal(indices[0], &items[0]), ..caller.clone() };
-            let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
+        let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
+        let mut whole = Some(part).filter(|part| !part.indices.is_empty());
+        while let Some(Indexed { indices, mut items }) =
+            whole.take().or_else(|| progress.left.pop())
+        {
+            let part = ordinal(indices[0], &items[0]);
+            let own = Caller { part, ..progress.caller(caller).clone() };
             let error = if let [at] = indices[..] {
-                let result = self.alone(items.remove(0), consistency, caller).await;
+                let result = self.alone(items.remove(0), consistency, own).await;
                 let error = result.as_ref().err().cloned();
-                results.push(at, result);
+                progress.results.push(at, result);
                 error
             } else if (span == ShardSpan::Whole
                 || !has_caller_id && has_command(&indices, commands))
@@ -188,54 +235,34 @@ impl<G: LocalGroup> Dispatcher<G> {
                 && self.can_coordinate()
             {
                 let reads = Indexed { indices, items };
-                Box::pin(self.separate_reads(reads, commands, &caller, &mut results)).await
+                Box::pin(self.separate_reads(reads, commands, &own, &mut progress.results)).await
             } else {
-                let start_of = |at| command_start(&indices, commands, at);
-                let is_divisible = span == ShardSpan::Whole && start_of(indices.len() - 1) > 0;
-                match self.together(items, start_of, caller).await {
+                match self.together(items, |at| command_start(&indices, commands, at), own).await {
                     Ok((replies, items)) => {
-                        let steps = Indexed { indices, items };
-                        record_replies(steps, commands, replies, &mut results, &mut left);
+                        let WriteProgress { results, left, .. } = &mut progress;
+                        record_replies(
+                            Indexed { indices, items },
+                            commands,
+                            replies,
+                            results,
+                            left,
+                        );
                         None
                     }
-                    Err((error, items))
-                        if !has_caller_id && may_pass_in_halves(&error, is_divisible) =>
-                    {
-                        let mut first = Indexed { indices, items };
-                        let second = first.split_off(middle(&first, commands, span));
-                        left.extend([second, first]);
-                        None
-                    }
-                    Err((error, items))
-                        if !has_caller_id && items.iter().any(|step| concerns(&error, step)) =>
-                    {
-                        left.extend(refuse_steps(Indexed { indices, items }, &error, &mut results));
-                        None
-                    }
-                    // Slots have migrated: split the steps by shard again.
-                    Err((Error { reason: Reason::CrossShard { .. }, .. }, items)) => {
-                        let (table, part) = (self.router.table(), Indexed { indices, items });
-                        let parts = self.split_by_shard(&table, part, &mut results);
-                        left.extend(parts.into_iter().map(|(_, part)| part));
-                        None
-                    }
-                    Err((error, _)) => {
-                        self.count_work(&error);
-                        results.extend(&indices, repeat(Err(error.clone())));
-                        Some(error)
+                    Err((error, items)) => {
+                        let refused = RefusedPart { steps: Indexed { indices, items }, error };
+                        Box::pin(self.after_refusal(refused, commands, caller, &mut progress)).await
                     }
                 }
             };
-            if let Some(error) = error.filter(is_over_budget) {
-                for behind in left.drain(..) {
-                    results.extend(&behind.indices, repeat(Err(error.clone())));
-                }
+            if let Some(error) = error {
+                progress.on_error(&error, caller);
             }
         }
-        results
+        progress.results
     }
 
-    /// Runs reads outside the transaction of their pipeline. Returns the error of the first that is over budget.
+    /// Runs reads outside the transaction of their pipeline. Returns the error of the first that is over budget, or else any.
     async fn separate_reads(
         &self,
         reads: Indexed<TransactionStep>,
@@ -243,9 +270,12 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller: &Caller,
         results: &mut Indexed<StepResult>,
     ) -> Option<Error> {
-        let mut found =
-            self.read_steps_at_once(reads.items, Consistency::Linearizable, caller).await;
-        let error = refuse_from_command(&mut found, &reads.indices, commands);
+        let begins_command = |at: usize| begins_command(commands, reads.indices[at]);
+        let mut found = self
+            .read_steps_at_once(reads.items, &begins_command, Consistency::Linearizable, caller)
+            .await;
+        let error = refuse_from_command(&mut found, &reads.indices, commands)
+            .or_else(|| found.iter().find_map(|result| result.as_ref().err().cloned()));
         results.extend(&reads.indices, found.into_iter());
         error
     }
@@ -374,12 +404,25 @@ fn reads_one_key(step: &TransactionStep) -> bool {
     step.write().is_none() && step.other_keys().is_empty()
 }
 
-/// Whether a refused transaction runs again in halves. A command that is too large fails no other command.
-fn may_pass_in_halves(error: &Error, is_divisible: bool) -> bool {
-    is_too_much_work(error)
-        || is_over_budget(error)
-        || is_divisible
-            && matches!(error.reason, Reason::TooLarge { .. } | Reason::InvalidArgument { .. })
+/// The queries of steps that only read.
+pub(super) fn queries_of(steps: Vec<TransactionStep>) -> Vec<Query> {
+    let mut queries = Vec::with_capacity(steps.len());
+    queries.extend(steps.into_iter().map(|step| match step {
+        TransactionStep::Read(query) => query,
+        TransactionStep::Write(_) => unreachable!("no step writes"),
+    }));
+    queries
+}
+
+/// Whether the step with this index in the request is the first of its command.
+fn begins_command(commands: &[Range<usize>], index: usize) -> bool {
+    let command = commands.get(commands.partition_point(|range| range.end <= index));
+    command.is_none_or(|range| range.start >= index)
+}
+
+/// Whether `indices`, which is not empty, has steps of several commands.
+fn has_several_commands(indices: &[usize], commands: &[Range<usize>]) -> bool {
+    command_start(indices, commands, indices.len() - 1) > 0
 }
 
 /// Whether `indices` has several steps of one command.
@@ -395,28 +438,6 @@ fn command_start(indices: &[usize], commands: &[Range<usize>], at: usize) -> usi
     command.map_or(at, |range| indices[..at].partition_point(|index| *index < range.start))
 }
 
-/// Where to halve at least two steps. That is inside one of `commands` only if it has them all. `Whole` prefers a change
-/// of the steps' kind, which leaves reads outside the transaction.
-fn middle(steps: &Indexed<TransactionStep>, commands: &[Range<usize>], span: ShardSpan) -> usize {
-    let Indexed { indices, items } = steps;
-    let half = items.len() / 2;
-    let is_border = |at: &usize| command_start(indices, commands, *at) == *at;
-    let rank =
-        |at: &usize| (span == ShardSpan::Whole && repeats_kind(items, *at), at.abs_diff(half));
-    (1..items.len()).filter(is_border).min_by_key(rank).unwrap_or(half)
-}
-
-/// Whether a typed step is of the same kind as the one before it.
-fn repeats_kind(steps: &[TransactionStep], at: usize) -> bool {
-    use TransactionStep::{Read, Write};
-    steps[at].call().is_none()
-        && match (&steps[at - 1], &steps[at]) {
-            (Write(a), Write(b)) => discriminant(a) == discriminant(b),
-            (Read(a), Read(b)) => discriminant(a) == discriminant(b),
-            _ => false,
-        }
-}
-
 /// Whether these are linearizable reads that one shard does not answer in one round.
 fn needs_baselines(
     parts: &[(ShardId, Indexed<TransactionStep>)],
@@ -430,7 +451,7 @@ fn needs_baselines(
 }
 
 /// Whether a transaction exceeded the work limit; it had no effect.
-fn is_too_much_work(error: &Error) -> bool {
+pub(super) fn is_too_much_work(error: &Error) -> bool {
     matches!(&error.reason, Reason::InvalidArgument { field: FIELD_WORK, .. })
 }
 
@@ -478,31 +499,6 @@ fn first_read_to_repeat(steps: &[TransactionStep], replies: &[Reply]) -> usize {
     last_reads.filter(is_left_out).min().unwrap_or(replies.len())
 }
 
-/// Whether the step is of the kind for which a full shard, or a follower, refused its transaction.
-fn concerns(error: &Error, step: &TransactionStep) -> bool {
-    match error.reason {
-        Reason::OutOfMemory => step.may_increase_size(),
-        Reason::ReadOnly { .. } => step.write().is_some(),
-        _ => lacks_space(&error.reason) && step.may_increase_size(),
-    }
-}
-
-/// Refuses all steps that the error concerns, so that `MSET` stays atomic. Returns the others.
-fn refuse_steps(
-    steps: Indexed<TransactionStep>,
-    error: &Error,
-    results: &mut Indexed<StepResult>,
-) -> Option<Indexed<TransactionStep>> {
-    let mut others = Indexed::with_capacity(0);
-    for (at, step) in steps.indices.into_iter().zip(steps.items) {
-        match concerns(error, &step) {
-            true => results.push(at, Err(error.clone())),
-            false => others.push(at, step),
-        }
-    }
-    (!others.indices.is_empty()).then_some(others)
-}
-
 /// `refuse_behind_first`, from the start of that read's command, so that its retry sees one point in time too (INV-9).
 /// Returns the refusal.
 fn refuse_from_command(
@@ -541,31 +537,4 @@ fn id_reuse_error(answer: &ShardAnswer) -> Error {
         ShardAnswer::Read { .. } | ShardAnswer::Fill(_) => "the answer of a read".to_owned(),
     };
     Reason::Lost { detail: format!("the request id was used for another operation: {got}") }.into()
-}
-
-#[cfg(test)]
-mod tests {
-    use raftcache_core::types::{Condition, Delete, Get};
-
-    use super::*;
-
-    #[test]
-    fn a_whole_pipeline_is_halved_between_its_commands() {
-        let get = TransactionStep::Read(Query::Get(Get { key: "k".into() }));
-        let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
-        let steps = [vec![TransactionStep::Write(delete); 2], vec![get; 6]].concat();
-        let mut indexed = Indexed::whole(steps);
-        assert_eq!(middle(&indexed, &[], ShardSpan::Whole), 2);
-        assert_eq!(middle(&indexed, &[], ShardSpan::Needed), 4);
-        let (reads, commands) = (indexed.split_off(2), [0..2, 2..6, 6..8]);
-        for span in [ShardSpan::Whole, ShardSpan::Needed] {
-            assert_eq!(middle(&reads, &commands, span), 4, "adjacent commands of one kind");
-            assert_eq!(middle(&indexed, &commands, span), 1, "an oversized command is split");
-        }
-        assert_eq!(
-            [0, 3, 4, 5].map(|at| command_start(&reads.indices, &commands, at)),
-            [0, 0, 4, 4]
-        );
-        assert_eq!(command_start(&reads.indices, &commands[2..], 3), 3, "a command of one step");
-    }
 }

@@ -33,6 +33,17 @@ use crate::routing::router::{Route, Target};
 /// Queries in a further round at the local replica. Those beyond the work limit are looked up again.
 const ROUND_QUERIES_MAX: usize = 1_024;
 
+/// What the linearizable reads of one shard keep if they take several rounds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadOrder {
+    /// Their order, except between the keys that a migration parts.
+    PerShard,
+    /// Their order.
+    InTurn,
+    /// One point in time.
+    AtOnce,
+}
+
 /// Where the next round of reads goes.
 struct ReadSource {
     shard: ShardId,
@@ -108,16 +119,16 @@ impl<G: LocalGroup> Dispatcher<G> {
         consistency: Consistency,
         caller: &Caller,
     ) -> impl Future<Output = Vec<StepResult>> {
-        self.read_part(shard, queries, consistency, false, caller)
+        self.read_part(shard, queries, consistency, ReadOrder::PerShard, caller)
     }
 
-    /// One result for each query. With `is_atomic`, linearizable ones show one point in time.
-    pub(crate) async fn read_part(
+    /// One result for each query.
+    pub(super) async fn read_part(
         &self,
         shard: ShardId,
-        mut queries: Vec<Query>,
+        queries: Vec<Query>,
         consistency: Consistency,
-        is_atomic: bool,
+        order: ReadOrder,
         caller: &Caller,
     ) -> Vec<StepResult> {
         let group = GroupId::of_shard(shard);
@@ -142,19 +153,28 @@ impl<G: LocalGroup> Dispatcher<G> {
             }
             _ => Vec::new(),
         };
-        if results.len() < queries.len() {
-            if is_atomic && self.may_read_at_once(&queries, consistency) {
-                discard(&mut results, caller);
-                return Box::pin(self.read_commands_at_once(queries, consistency, caller)).await;
-            }
+        if results.len() == queries.len() {
+            return results;
+        }
+        let may_start_over = self.may_read_at_once(&queries, consistency);
+        if !(order == ReadOrder::AtOnce && may_start_over) {
             if results.is_empty() && !source.unanswered.has_sizes() {
                 source.target = Target::Nowhere;
             }
-            let rest = queries.split_off(results.len());
+            let rest = queries[results.len()..].to_vec();
             // Boxed: every read would carry its size.
             results.extend(Box::pin(self.read_rest(source, rest, consistency, caller)).await);
+            if order == ReadOrder::PerShard || !may_start_over || self.owns_all(shard, &queries) {
+                return results;
+            }
         }
-        results
+        discard(&mut results, caller);
+        Box::pin(self.read_commands_at_once(queries, consistency, caller)).await
+    }
+
+    fn owns_all(&self, shard: ShardId, queries: &[Query]) -> bool {
+        let table = self.router.table();
+        queries.iter().flat_map(Query::keys).all(|key| table.owner(slot_of(key)) == Some(shard))
     }
 
     /// Whether the deadline has passed, and no long work extends it.

@@ -31,6 +31,9 @@ impl<G: LocalGroup> Inner<G> {
         operation: &mut Operation,
         deadline: Instant,
     ) -> Result<(), Error> {
+        if operation.has_marks() {
+            self.wait_for_level(Level::KEPT_KEYS, deadline).await?;
+        }
         let level = self.dispatcher.router.table().level;
         operation.fit_level(level);
         match operation.level() {

@@ -212,6 +212,7 @@ impl Feeder {
             is_extended,
             libraries_after,
             has_record_maps: point.level.has_record_maps(),
+            has_kept_keys: point.level.has_kept_keys(),
         }
     }
 

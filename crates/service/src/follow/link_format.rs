@@ -27,6 +27,8 @@ const EXTENDED_FORMAT: u8 = 2;
 const LIBRARIES_FORMAT: u8 = 3;
 /// `LIBRARIES_FORMAT` with JSON documents and Bloom filters. A follower asks for it from level 4 on.
 const RECORD_MAPS_FORMAT: u8 = 4;
+/// `RECORD_MAPS_FORMAT` with the flags of kept strings. A follower asks for it from level 6 on.
+const KEPT_KEYS_FORMAT: u8 = 5;
 const REQUEST: &str = "replication request";
 const MESSAGE: &str = "replication message";
 
@@ -49,6 +51,8 @@ pub struct LinkRequest {
     pub libraries_after: Option<RoutingEpoch>,
     /// The follower reads `RECORD_MAPS_FORMAT`. Implies `libraries_after`.
     pub has_record_maps: bool,
+    /// The follower reads `KEPT_KEYS_FORMAT`. Implies `has_record_maps`.
+    pub has_kept_keys: bool,
 }
 
 impl LinkRequest {
@@ -60,6 +64,7 @@ impl LinkRequest {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(match self.libraries_after {
+            Some(_) if self.has_kept_keys => KEPT_KEYS_FORMAT,
             Some(_) if self.has_record_maps => RECORD_MAPS_FORMAT,
             Some(_) => LIBRARIES_FORMAT,
             None if self.is_extended => EXTENDED_FORMAT,
@@ -76,7 +81,7 @@ impl LinkRequest {
 
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let format = get_u8(&mut input, REQUEST)?;
-        wire::check_format(REQUEST, format, FORMAT..=RECORD_MAPS_FORMAT)?;
+        wire::check_format(REQUEST, format, FORMAT..=KEPT_KEYS_FORMAT)?;
         let is_extended = format >= EXTENDED_FORMAT;
         let (slots, cursor) = (SlotSet::decode(&mut input)?, Cursor::decode(&mut input)?);
         let bytes_per_second = get_varint(&mut input, REQUEST)?;
@@ -89,6 +94,7 @@ impl LinkRequest {
             is_extended,
             libraries_after,
             has_record_maps: format >= RECORD_MAPS_FORMAT,
+            has_kept_keys: format >= KEPT_KEYS_FORMAT,
         })
     }
 }

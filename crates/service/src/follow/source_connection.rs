@@ -55,7 +55,9 @@ impl SourceConnection {
                 Err(problem) if request.is_extended && LinkRequest::is_unreadable(&problem) => {}
                 opened => return opened,
             }
-            if !std::mem::take(&mut request.has_record_maps) {
+            if !std::mem::take(&mut request.has_kept_keys)
+                && !std::mem::take(&mut request.has_record_maps)
+            {
                 request.is_extended = request.libraries_after.take().is_some();
             }
         }
@@ -207,6 +209,7 @@ mod tests {
             bytes_per_second: 0,
             is_extended: true,
             has_record_maps: true,
+            has_kept_keys: true,
             libraries_after: Some(Default::default()),
         };
         let opened =

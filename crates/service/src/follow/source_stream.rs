@@ -98,6 +98,7 @@ struct SourceStream {
     libraries_after: Option<RoutingEpoch>,
     /// See `LinkRequest::has_record_maps`.
     has_record_maps: bool,
+    has_kept_keys: bool,
 }
 
 impl SourceStream {
@@ -107,7 +108,13 @@ impl SourceStream {
         greeted: Instant,
     ) -> Result<Self, Error> {
         let LinkRequest {
-            slots, cursor: sent, is_extended, libraries_after, has_record_maps, ..
+            slots,
+            cursor: sent,
+            is_extended,
+            libraries_after,
+            has_record_maps,
+            has_kept_keys,
+            ..
         } = request;
         let level = service.table().level;
         let detail = if is_extended && level.has_extended_follow_stream() {
@@ -138,6 +145,7 @@ impl SourceStream {
             gone: SlotSet::empty(),
             libraries_after,
             has_record_maps,
+            has_kept_keys,
         })
     }
 
@@ -163,6 +171,8 @@ impl SourceStream {
                 return Ok(None);
             }
             self.gather().await?;
+            // Before the pieces, which the follower would get again at each retry.
+            self.check_listings()?;
         }
     }
 
@@ -223,19 +233,30 @@ impl SourceStream {
         }
     }
 
+    /// The copy of a closed shard would replace the follower's keys with none.
+    fn check_listings(&self) -> Result<(), Error> {
+        let table = self.service.table();
+        self.events.iter().try_for_each(|event| match event {
+            FeedEvent::ListingBegan { slots } => table.check_slots_open(slots),
+            _ => Ok(()),
+        })
+    }
+
     fn take_step(&mut self) -> Result<LinkStep, Error> {
         let table = self.service.table();
         let version_epoch = identity(&table)?.version_epoch;
         self.sent = self.watch.cursor();
+        self.check_listings()?;
         for event in &self.events {
             if let FeedEvent::ListingBegan { slots } = event {
-                // The copy of a closed shard would replace the follower's keys with none.
-                table.check_slots_open(slots)?;
                 self.gone.remove_all(slots);
             }
         }
         if self.libraries_after.is_none() {
             self.events.iter_mut().for_each(FeedEvent::use_level_two_cause);
+        }
+        if !self.has_kept_keys {
+            self.events.iter_mut().for_each(FeedEvent::drop_kept_flag);
         }
         Ok(LinkStep {
             events: std::mem::take(&mut self.events),
@@ -275,6 +296,7 @@ mod tests {
             value_type: ValueType::Collection(of),
             deadline: Deadline::NEVER,
             is_new: true,
+            is_kept: false,
             cause: Cause::RESTORE,
             content: Content::None,
         })
@@ -282,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_follower_of_an_older_format_is_refused_at_the_first_document_or_filter() {
-        for format in 1..=4_u8 {
+        for format in 1..=5_u8 {
             let request = LinkRequest {
                 slots: SlotSet::all(),
                 cursor: Cursor::new(1),
@@ -290,6 +312,7 @@ mod tests {
                 is_extended: format >= 2,
                 libraries_after: (format >= 3).then_some(RoutingEpoch(0)),
                 has_record_maps: format >= 4,
+                has_kept_keys: format >= 5,
             };
             assert_eq!(request.encode()[0], format);
             let received = LinkRequest::decode(request.encode()).unwrap();

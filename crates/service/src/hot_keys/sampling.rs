@@ -195,6 +195,7 @@ fn push_samples(operation: &Operation, at: usize, samples: &mut Vec<KeySample>) 
             (operation.first_key(), others, is_write, single.payload_bytes())
         }
         Operation::Scan(_)
+        | Operation::Keys(_)
         | Operation::Size { .. }
         | Operation::Flush { .. }
         | Operation::KillScripts => return,

@@ -54,6 +54,7 @@ fn check(limits: &Limits, operation: &Operation) -> Result<(), Error> {
         Operation::Shard(ShardOp::GetOrFill(ask)) => ask.check(limits),
         Operation::Multi(multi) => check_multi(limits, multi),
         Operation::Scan(scan) => check_scan(limits, scan.count, scan.pattern.as_ref()),
+        Operation::Keys(keys) => check_scan(limits, 1, keys.pattern.as_ref()),
         Operation::Size { .. } | Operation::Flush { .. } | Operation::KillScripts => Ok(()),
     }
 }
@@ -71,6 +72,7 @@ fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Operation) {
         }
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))
         | Operation::Scan(_)
+        | Operation::Keys(_)
         | Operation::Size { .. }
         | Operation::Flush { .. }
         | Operation::KillScripts => {}
@@ -108,6 +110,7 @@ pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation
         | Operation::Multi(Multi { consistency, .. })
         | Operation::Size { consistency, .. } => consistency,
         Operation::Scan(scan) => &mut scan.consistency,
+        Operation::Keys(keys) => &mut keys.consistency,
         Operation::Shard(ShardOp::Write(_) | ShardOp::GetOrFill(_))
         | Operation::Flush { .. }
         | Operation::KillScripts => return,
@@ -214,7 +217,7 @@ mod tests {
         let value = Value { data: value.into(), kind };
         let key = Bytes::from(vec![b'k'; key]);
         let condition = Condition::Always;
-        Command::Set(Set { key, value, expiry, condition }).into()
+        Command::Set(Set::new(key, value, expiry, condition)).into()
     }
 
     fn field(operation: &Operation) -> Option<&'static str> {
@@ -249,7 +252,7 @@ mod tests {
         let key = || Bytes::from_static(b"k");
         let value = || Value { data: Bytes::new(), kind: ValueKind::Bytes };
         let condition = Condition::Always;
-        let set = |expiry| Set { key: key(), value: value(), expiry, condition: condition.clone() };
+        let set = |expiry| Set::new(key(), value(), expiry, condition.clone());
         let increment = |new_ttl_ms| Increment { key: key(), delta: 1, new_ttl_ms };
         let persist =
             Expire { key: key(), expiry: Expiry::Never, condition: ExpireCondition::IfSome };

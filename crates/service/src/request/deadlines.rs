@@ -15,6 +15,8 @@ use crate::request::{Caller, Operation, Request};
 /// A slow cluster takes a second for this many bytes, and for this many steps.
 const BYTES_PER_SECOND: usize = 2 << 20;
 const STEPS_PER_SECOND: usize = 16 << 10;
+/// The time for the rest of a request, after it has waited for a shard in vain.
+const RENEWAL: Duration = Duration::from_secs(5);
 
 /// The operation of a request of `bytes`, and its caller with time for it.
 #[inline]
@@ -69,6 +71,14 @@ impl Caller {
         let is_due = self.extension_s > 0 && now() >= self.deadline;
         let last = (is_due && has_cause()).then(|| self.with_last_deadline())?;
         (now() < last.deadline).then(|| Box::new(last))
+    }
+
+    /// The caller for the commands that did not need the shard for which their pipeline has waited.
+    #[cold]
+    pub(crate) fn renewed(&self) -> Box<Caller> {
+        let mut caller = Box::new(self.clone());
+        caller.extend_by((now() + RENEWAL).saturating_duration_since(self.deadline).as_secs());
+        caller
     }
 
     pub(crate) fn with_last_deadline(&self) -> Caller {

@@ -11,7 +11,7 @@ use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 pub use raftcache_core::types::request::{
-    Multi, MultiKind, Operation, Response, ScanRequest, ShardSpan,
+    KeysRequest, Multi, MultiKind, Operation, Response, ScanRequest, ShardSpan,
 };
 use raftcache_core::types::{CallerRequestId, Error, Reason, Resource, RetryRule, ShardAnswer};
 

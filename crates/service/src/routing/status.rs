@@ -51,6 +51,11 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See `NodeStatus::survivors`.
+    fn survivors(&self) -> Vec<raftcache_admin_model::SurvivorStatus> {
+        Vec::new()
+    }
+
     /// See `NodeStatus::refuses_writes`.
     fn refuses_writes(&self) -> Vec<Fault> {
         Vec::new()
@@ -217,6 +222,7 @@ pub(crate) fn assemble(
         slow_because: faults.iter().filter(is_slow).map(text).collect(),
         faults: [faults, refusals].concat(),
         fatal_entries,
+        survivors: source.survivors(),
         feeders,
         loading: source.loading(),
         move_stalled: source.move_stalled(),

@@ -15,12 +15,11 @@ use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::Tracer;
+use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::FollowOrder;
-use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
-use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
@@ -260,11 +259,7 @@ impl<T: FakeService> Configure for T {
         Err(Reason::NotReady.into())
     }
 
-    async fn set_pop_delivery(&self, _: PopDelivery, _: Instant) -> Result<(), Error> {
-        Err(Reason::NotReady.into())
-    }
-
-    async fn set_keyspace_events(&self, _: KeyspaceEvents, _: Instant) -> Result<(), Error> {
+    async fn set_setting(&self, _: Order, _: Level, _: Instant) -> Result<(), Error> {
         Err(Reason::NotReady.into())
     }
 }
@@ -288,7 +283,11 @@ impl<T: FakeService> Admin for T {
         Err(Reason::NotReady.into())
     }
 
-    async fn finish_upgrade(&self, _: Instant) -> Result<Arc<RoutingTable>, Error> {
+    async fn finish_upgrade(
+        &self,
+        _: Option<Choices>,
+        _: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
         Err(Reason::NotReady.into())
     }
 

@@ -373,7 +373,7 @@ impl Cluster {
 pub(crate) fn set(key: &str, ms: u64) -> Request {
     let value = Value { data: Bytes::from(key.to_owned()), kind: ValueKind::Bytes };
     let key = Bytes::from(key.to_owned());
-    let set = Set { key, value, expiry: Expiry::Never, condition: Condition::Always };
+    let set = Set::new(key, value, Expiry::Never, Condition::Always);
     Request {
         operation: Operation::from(Command::Set(set)),
         request_id: None,

@@ -44,7 +44,9 @@ async fn callers_share_a_frame_that_overflows_or_meets_a_moved_slot() {
         for key in &keys {
             let value = Value { data: key.repeat(repeats).into(), kind: ValueKind::Bytes };
             let (key, expiry, condition) = (key.clone().into(), Expiry::Never, Condition::Always);
-            pair.ask(0, Command::Set(Set { key, value, expiry, condition }).into()).await.unwrap();
+            pair.ask(0, Command::Set(Set::new(key, value, expiry, condition)).into())
+                .await
+                .unwrap();
         }
         let before = pair.nodes[0].table();
         pair.give(1, &keys.iter().step_by(7).map(|key| slot_of(key.as_bytes())).collect());

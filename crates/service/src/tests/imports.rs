@@ -26,11 +26,12 @@ fn entry(key: &str, value_bytes: usize, expire_at_ms: Option<u64>) -> ExportedEn
         expire_at_ms,
         stale_at_ms: None,
         cost_ms: 0,
+        is_kept: false,
     }
 }
 
 async fn import(pair: &Pair, entries: Vec<ExportedEntry>) -> Imported {
-    let import = Import { entries, now_unix_ms: NOW_MS, replaces: false };
+    let import = Import { entries, now_unix_ms: NOW_MS, replaces: false, reaches_closed: false };
     pair.nodes[0].import(import, now() + Duration::from_secs(10)).await.unwrap()
 }
 

@@ -37,12 +37,7 @@ fn onto_hot() -> CopyKey {
 }
 
 fn write(key: &'static str, value: &str) -> Command {
-    Command::Set(Set {
-        key: key.into(),
-        value: value_of(value),
-        expiry: Expiry::Never,
-        condition: Condition::Always,
-    })
+    Command::Set(Set::new(key.into(), value_of(value), Expiry::Never, Condition::Always))
 }
 
 async fn read(pair: &Pair, keys: &[&'static str]) -> Vec<bytes::Bytes> {
@@ -179,9 +174,18 @@ async fn a_limit_meets_every_key_of_a_command_but_no_restore() {
         expire_at_ms: None,
         stale_at_ms: None,
         cost_ms: 0,
+        is_kept: false,
     });
     let imported = node
-        .import(Import { entries: entries.into(), now_unix_ms: 0, replaces: false }, deadline)
+        .import(
+            Import {
+                entries: entries.into(),
+                now_unix_ms: 0,
+                replaces: false,
+                reaches_closed: false,
+            },
+            deadline,
+        )
         .await;
     assert_eq!(imported.unwrap(), Imported { written: 1, present: 1, ..Imported::default() });
 }

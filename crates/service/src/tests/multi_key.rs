@@ -18,7 +18,7 @@ use crate::*;
 fn set(key: &str, value: impl Into<Bytes>) -> Command {
     let value = Value { data: value.into(), kind: ValueKind::Bytes };
     let (key, expiry) = (Bytes::from(key.to_owned()), Expiry::Never);
-    Command::Set(Set { key, value, expiry, condition: Condition::Always })
+    Command::Set(Set::new(key, value, expiry, Condition::Always))
 }
 
 fn write(command: Command) -> TransactionStep {

@@ -4,7 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::reply_budget::{ConnectionReplyBudget, NodeReplyBudget, is_over_budget};
+use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::reply_budget::{
+    ConnectionReplyBudget, NodeReplyBudget, ReplyBudget, is_over_budget,
+};
+use raftcache_core::cluster::pop_delivery::PopDelivery;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::types::*;
 
 use super::machine_fake::*;
@@ -15,7 +21,7 @@ const MIB: usize = 1 << 20;
 fn set(key: &str, bytes: usize) -> Operation {
     let value = Value { data: vec![7; bytes].into(), kind: ValueKind::Bytes };
     let (key, expiry) = (Bytes::from(key.to_owned()), Expiry::Never);
-    Command::Set(Set { key, value, expiry, condition: Condition::Always }).into()
+    Command::Set(Set::new(key, value, expiry, Condition::Always)).into()
 }
 
 fn read(key: &str) -> TransactionStep {
@@ -112,4 +118,42 @@ async fn long_answers_among_writes_come_in_several_entries() {
         assert!(matches!(error.reason, Reason::ReplyTooLarge { .. }), "{error}");
         assert_eq!(pair.writes(), writes, "nothing was proposed");
     }
+}
+
+fn redis_write(line: &str) -> Command {
+    let (limits, consistency) = (&Default::default(), Consistency::Linearizable);
+    let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
+    let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+    let plan = command_table::find(&args[0]).unwrap().plan(&args, &context);
+    let Ok(Plan::Step { step: TransactionStep::Write(mut command), .. }) = plan else {
+        panic!("no write")
+    };
+    command.stamp(limits, &Default::default());
+    command
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pop_without_room_is_left_out_and_earlier_pops_stay_unconfirmed() {
+    let pair = Pair::new();
+    pair.change_table(|table| {
+        table.pop_delivery = PopDelivery::AtLeastOnce;
+        table.shards.values_mut().for_each(|shard| shard.level = Level::MAX);
+    });
+    pair.groups[0].state.lock().apply(vec![redis_write("rpush b x").into()]);
+    // Unacknowledged replies fill the shard of `a`.
+    let push = redis_write(&format!("rpush a {}", "x".repeat(800_000)));
+    for sequence in 1..=3 {
+        let request_id = Some(RequestId { session: 9, sequence }.into());
+        let pop = Write { request_id, command: redis_write("lpop a") };
+        pair.groups[1].state.lock().apply(vec![push.clone().into()]);
+        pair.groups[1].state.lock().apply(vec![pop]);
+    }
+    let (delivery, budget) = Delivery::new(&ReplyBudget::default().waiting());
+    let steps = ["lpop b", "lpop a"].map(|line| TransactionStep::Write(redis_write(line)));
+    let pipeline = Operation::Multi(Multi { steps: steps.to_vec(), ..Multi::default() });
+    let Ok(Response::Multi(done)) = pair.ask_in(0, pipeline, &budget).await else {
+        panic!("several were asked")
+    };
+    assert!(done[0].is_ok() && done[1].as_ref().is_err_and(is_over_budget), "{done:?}");
+    assert!(delivery.awaits_write());
 }

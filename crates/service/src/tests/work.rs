@@ -31,7 +31,7 @@ async fn with_large_value() -> Pair {
     let pair = Pair::with_lowest_limits();
     let value = Value { data: vec![b'v'; VALUE_BYTES].into(), kind: ValueKind::Bytes };
     let (expiry, condition) = (Expiry::Never, Condition::Always);
-    let set = Command::Set(Set { key: KEY, value, expiry, condition });
+    let set = Command::Set(Set::new(KEY, value, expiry, condition));
     pair.ask(0, Operation::from(set)).await.unwrap();
     pair
 }

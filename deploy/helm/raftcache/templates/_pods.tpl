@@ -21,11 +21,9 @@ securityContext:
 {{- end }}
 {{- end }}
 volumes:
-  {{- range $name, $section := pick .Values "tls" "auth" }}
-  {{- with $section.existingSecret }}
+  {{- range $name, $secret := include "raftcache.secrets" . | fromJson }}
   - name: {{ $name }}
-    secret: {secretName: {{ quote . }}, defaultMode: 288}  # 0440
-  {{- end }}
+    secret: {secretName: {{ quote $secret }}, defaultMode: 288}  # 0440
   {{- end }}
 {{- end }}
 
@@ -38,10 +36,8 @@ terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   {{- toYaml .Values.securityContext | nindent 2 }}
 volumeMounts:
-  {{- range $name, $section := pick .Values "tls" "auth" }}
-  {{- if $section.existingSecret }}
+  {{- range $name, $_ := include "raftcache.secrets" . | fromJson }}
   - {name: {{ $name }}, mountPath: /etc/raftcache/{{ $name }}, readOnly: true}
-  {{- end }}
   {{- end }}
 {{- end }}
 
@@ -53,8 +49,8 @@ volumeMounts:
 - {name: RAFTCACHE_CACERT, value: /etc/raftcache/tls/ca.crt}
 - {name: RAFTCACHE_TLS_SERVER_NAME, value: node.raftcache.internal}
 {{- end }}
-{{- if $values.auth.existingSecret }}
-- {name: RAFTCACHE_PASSWORD_FILE, value: {{ print "/etc/raftcache/auth/" $values.auth.passwordKey | quote }}}
+{{- with and (not (first .).hasOwnUser) (include "raftcache.passwordFile" (first .)) }}
+- {name: RAFTCACHE_PASSWORD_FILE, value: {{ quote . }}}
 {{- end }}
 {{- end }}
 

@@ -45,18 +45,28 @@
   {{- end -}}
 {{- end -}}
 {{- $auth := .Values.auth -}}
-{{- if $auth.existingSecret -}}
-  {{- $own = merge $own (dict "auth.required" "true" "auth.open_metrics" (toString $auth.openMetrics)) -}}
-  {{- range $key, $file := dict "auth.password_file" $auth.passwordKey "auth.acl_file" $auth.aclKey "cluster.secret_file" $auth.clusterSecretKey -}}
-    {{- if $file }}{{ $_ := set $own $key (print "/etc/raftcache/auth/" $file) }}{{ end -}}
-  {{- end -}}
+{{- with include "raftcache.passwordFile" . -}}
+  {{- $own = merge $own (dict "auth.password_file" . "auth.required" "true" "auth.open_metrics" (toString $auth.openMetrics)) -}}
+{{- end -}}
+{{- range $key, $file := dict "auth.acl_file" $auth.aclKey "cluster.secret_file" $auth.clusterSecretKey -}}
+  {{- if $file }}{{ $_ := set $own $key (print "/etc/raftcache/auth/" $file) }}{{ end -}}
+{{- end -}}
+{{- if has "cluster-secret" (include "raftcache.generatedKeys" . | fromJsonArray) -}}
+  {{- $_ := set $own "cluster.secret_file" "/etc/raftcache/credentials/cluster-secret" -}}
+{{- end -}}
+{{- /* Images before 0.1.6 are always open, and refuse this variable. */ -}}
+{{- if not (or (include "raftcache.isProtected" .) (regexMatch "^v?0\\.1\\.[0-5]($|[-+_])" (toString .Values.image.tag))) -}}
+  {{- $_ := set $own "auth.protected_mode" "false" -}}
 {{- end -}}
 {{- $config := dict "memory.process_max" (printf "%dMi" (div (mul 85 (include "raftcache.mib" .Values.resources.limits.memory)) 100)) -}}
 {{- /* The choice of `raftcache init`. */ -}}
 {{- if .Values.purpose }}{{ $_ := set $config "resp.standalone" "true" }}{{ end -}}
 {{- if eq (toString .Values.purpose) "store" -}}
-  {{- $own = merge $own (dict "cluster.eviction" "noeviction" "cluster.on_majority_loss" "wait") -}}
-  {{- $config = merge $config (dict "cluster.pop_delivery" "at-least-once" "resp.cross_shard" "ordered") -}}
+  {{- $_ := set $own "cluster.eviction" "noeviction" -}}
+  {{- /* The default, but only after `upgrade finish`. An upgraded store must keep its order until then. */ -}}
+  {{- $_ = set $config "resp.cross_shard" "ordered" -}}
+{{- else if .Values.purpose -}}
+  {{- $config = merge $config (dict "cluster.eviction" "allkeys-lru" "cluster.on_majority_loss" "empty") -}}
 {{- end -}}
 {{- if .Values.leaseReads }}{{ $_ := set $own "cluster.linearizable_reads" "lease" }}{{ end -}}
 {{- with ternary "" .Values.maxmemoryPolicy (hasKey $own "cluster.eviction") }}{{ $_ := set $config "cluster.eviction" . }}{{ end -}}

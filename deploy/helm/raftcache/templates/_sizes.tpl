@@ -55,7 +55,7 @@
 {{- if or (hasKey $old "maxmemory") (not (or $old $cluster.shardSize $tier (lt $held $first))) -}}
   {{- $_ := set $fixed "maxmemory" (printf "%dMi" $data) -}}
 {{- end -}}
-{{- /* A running cluster would ignore the policy and on_majority_loss of a store. */ -}}
+{{- /* A running cluster would ignore the policy of a store. */ -}}
 {{- if eq (toString .Values.purpose) "store" -}}
   {{- if and $old (not (hasKey $old "purpose")) -}}
     {{- fail "purpose was not store at the install, and cannot change to store" -}}

@@ -1,10 +1,7 @@
 {{- /* The pod template of the CronJob and of the Deployment. */ -}}
 {{- define "raftcache.backupPod" -}}
 {{- $backup := .Values.backup -}}
-{{- /* With a user of its own, the pod does not get the password of `default`. */ -}}
-{{- $values := deepCopy .Values -}}
-{{- if $backup.userSecret }}{{ $_ := set $values.auth "existingSecret" "" }}{{ end -}}
-{{- $client := dict "Values" $values "Chart" .Chart -}}
+{{- $client := dict "Values" .Values "Chart" .Chart "Release" .Release "hasOwnUser" (not (empty $backup.userSecret)) -}}
 metadata:
   labels:
     {{- include "raftcache.labels" . | nindent 4 }}

@@ -24,7 +24,7 @@
   {{- fail "backup.url needs credentials: backup.existingSecret or backup.serviceAccountName" -}}
 {{- end -}}
 {{- end -}}
-{{- if and .serviceMonitor.enabled .auth.existingSecret (not .auth.openMetrics) (not .serviceMonitor.basicAuthSecret) -}}
-  {{- fail "with auth.existingSecret, the ServiceMonitor needs serviceMonitor.basicAuthSecret or auth.openMetrics=true" -}}
+{{- if and .serviceMonitor.enabled (include "raftcache.passwordFile" $) (not .auth.openMetrics) (not .serviceMonitor.basicAuthSecret) -}}
+  {{- fail "with a password, the ServiceMonitor needs serviceMonitor.basicAuthSecret or auth.openMetrics=true" -}}
 {{- end -}}
 {{- end -}}

@@ -7,6 +7,7 @@ metadata:
   {{- include "raftcache.metadata" (list . "") | nindent 2 }}
   annotations:
     raftcache/fixed: {{ squote $fixed }}
+    raftcache/generated: {{ include "raftcache.generatedKeys" . | squote }}
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-headless

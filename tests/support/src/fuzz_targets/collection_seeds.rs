@@ -79,7 +79,8 @@ fn restores(tag: &str) -> Vec<Write> {
     all.map(|(n, piece)| {
         let (key, piece) =
             (format!("{{{tag}}}{n}").into(), CollectionPiece::dated(piece.encode(), 1));
-        Command::RestorePiece(RestorePiece { key, piece, expiry: Expiry::Never }).into()
+        Command::RestorePiece(RestorePiece { key, piece, is_kept: false, expiry: Expiry::Never })
+            .into()
     })
     .collect()
 }

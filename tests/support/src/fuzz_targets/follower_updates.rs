@@ -34,6 +34,7 @@ fn listed(key: &'static str, version: u64) -> FeedEvent {
         value_type: ValueType::String,
         deadline: Deadline::new(90, Some(7)),
         is_new: true,
+        is_kept: false,
         cause: Cause::SET,
         content: Content::String(Value { data: "value".into(), kind: ValueKind::Text }),
     })

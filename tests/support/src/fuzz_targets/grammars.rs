@@ -55,7 +55,7 @@ pub fn decimals() -> Target {
         let delta = Bytes::copy_from_slice(&delta[..delta.len().min(512)]);
         let value = Value { data, kind: ValueKind::Bytes };
         let (expiry, condition) = (Expiry::Never, Condition::Always);
-        let set = Command::Set(Set { key: key.clone(), value, expiry, condition });
+        let set = Command::Set(Set::new(key.clone(), value, expiry, condition));
         let add =
             Command::IncrementFloat(IncrementFloat { key: key.clone(), delta, new_ttl_ms: None });
         let writes = [set, add].map(|command| Write { request_id: None, command }).to_vec();

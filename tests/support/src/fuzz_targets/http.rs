@@ -72,7 +72,7 @@ impl FakeService for Yes {
             }
             Operation::Size { .. } => Response::Size(1),
             Operation::Flush { .. } => Response::from(Reply::Done),
-            Operation::Shard(ShardOp::GetOrFill(_)) => {
+            Operation::Shard(ShardOp::GetOrFill(_)) | Operation::Keys(_) => {
                 panic!("this front end has no such operation")
             }
         })

@@ -18,6 +18,7 @@ pub fn link_messages() -> Target {
         bytes_per_second: 1 << 20,
         is_extended: true,
         has_record_maps: true,
+        has_kept_keys: true,
         libraries_after: Some(RoutingEpoch(3)),
     };
     let events = vec![FeedEvent::ListingBegan { slots: SlotSet::all() }];

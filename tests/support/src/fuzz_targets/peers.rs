@@ -144,6 +144,7 @@ fn cluster_commands() -> [ClusterCommand; 6] {
         bytes_max: 1 << 26,
         reads: LinearizableReads::Lease,
         on_majority_loss: OnMajorityLoss::default(),
+        pop_delivery: Default::default(),
         seed: 7,
         level: Level::ONE,
         eviction: Default::default(),

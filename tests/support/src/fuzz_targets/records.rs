@@ -22,12 +22,12 @@ fn value(text: &'static str) -> Value {
 }
 
 fn set(key: &'static str) -> Set {
-    Set {
-        key: Bytes::from_static(key.as_bytes()),
-        value: value("a value"),
-        expiry: Expiry::AfterMs(1_500),
-        condition: Condition::IfVersion(Version(300)),
-    }
+    Set::new(
+        Bytes::from_static(key.as_bytes()),
+        value("a value"),
+        Expiry::AfterMs(1_500),
+        Condition::IfVersion(Version(300)),
+    )
 }
 
 /// One command of each kind.

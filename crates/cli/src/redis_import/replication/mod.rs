@@ -183,12 +183,14 @@ impl<'a> LiveImport<'a> {
         target: &Target,
         options: &'a ImportOptions,
     ) -> anyhow::Result<Self> {
-        let writer = BatchWriter::connect(target, true, options.allow_eviction).await?;
+        let mut writer = BatchWriter::connect(target, true, options.allow_eviction).await?;
         writer
             .level
             .allows(Level::REDIS_REPLICATION)
             .map_err(|error| Error::Usage(format!("--follow: {error}")))?;
-        let cluster = ReplayTarget::connect(target).await?;
+        let masters = source.masters().await?;
+        writer.rules.source_policy = source.policy(masters.keys()).await?;
+        let cluster = ReplayTarget::connect(target, writer.rules.source_policy).await?;
         if cluster.has_default_ttl().await? {
             bail!(Error::Usage(
                 "--follow needs cache.default_ttl = 0ms, or the source's keys would get that TTL"
@@ -196,7 +198,7 @@ impl<'a> LiveImport<'a> {
             ));
         }
         let (mut links, mut followed) = (Vec::new(), Vec::new());
-        for (address, slots) in source.masters().await? {
+        for (address, slots) in masters {
             if slots.is_empty() {
                 writer.warn_if_cluster_is_presented();
             }

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
+use raftcache_admin_model::SourcePolicy;
 use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
 use raftcache_core::redis::call::call_errors;
 use raftcache_core::types::LimitSetting;
@@ -32,6 +33,7 @@ pub(super) const UNEXPECTED_REPLY: &str = "the cluster's reply has an unexpected
 
 pub(super) struct ReplayTarget {
     client: Client,
+    source_policy: SourcePolicy,
 }
 
 type CallResult = Result<CallReply, client::Error>;
@@ -80,11 +82,12 @@ async fn repeat_if_slow(
 
 async fn replay_in_parts(
     batch: &[GuardedWrite],
+    policy: SourcePolicy,
     send: impl AsyncFn(Vec<Bytes>) -> CallResult,
 ) -> anyhow::Result<BTreeSet<usize>> {
     let (mut failed, mut parts) = (BTreeSet::new(), vec![(0, batch)]);
     while let Some((first, part)) = parts.pop().filter(|(_, part)| !part.is_empty()) {
-        let args = replay_call(part)?;
+        let args = replay_call(part, policy)?;
         let result = match part {
             [_] => repeat_if_slow(args, &send).await,
             _ => send(args).await,
@@ -110,7 +113,7 @@ async fn replay_in_parts(
 
 impl ReplayTarget {
     /// Only the client can repeat a request under its id, so it gets all our patience.
-    pub async fn connect(target: &Target) -> anyhow::Result<Self> {
+    pub async fn connect(target: &Target, source_policy: SourcePolicy) -> anyhow::Result<Self> {
         let options = Options {
             attempts_max: 10_000,
             connections: 1,
@@ -118,7 +121,7 @@ impl ReplayTarget {
             ..Options::new(target.addrs.clone())
         };
         let client = Client::connect_with(options, target.security.clone()).await?;
-        Ok(ReplayTarget { client: client.within(OUTAGE_MAX) })
+        Ok(ReplayTarget { client: client.within(OUTAGE_MAX), source_policy })
     }
 
     /// Each call has a new request id.
@@ -141,7 +144,7 @@ impl ReplayTarget {
 
     /// Returns the places of the writes that failed. A batch over a limit is split, between transactions if possible.
     pub async fn replay(&self, batch: &[GuardedWrite]) -> anyhow::Result<BTreeSet<usize>> {
-        replay_in_parts(batch, async |args| self.send(args).await).await
+        replay_in_parts(batch, self.source_policy, async |args| self.send(args).await).await
     }
 
     /// Returns the keys that the cluster refuses to delete.
@@ -218,7 +221,7 @@ impl ReplayTarget {
     }
 }
 
-fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
+fn replay_call(batch: &[GuardedWrite], policy: SourcePolicy) -> anyhow::Result<Vec<Bytes>> {
     let (mut counts, mut declared, mut words) = (String::new(), BTreeSet::new(), Vec::new());
     for GuardedWrite { write, required, .. } in batch {
         let SourceWrite { database, fields, args, .. } = write;
@@ -230,7 +233,9 @@ fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
         declared.extend(names.take(DECLARED_KEYS_MAX - declared.len()));
     }
     let mut call = command!["EVAL", REPLAY_SCRIPT, declared.len().to_string()];
-    call.extend(declared.into_iter().cloned().chain([counts.into()]).chain(words));
+    let keeps =
+        [false, true].map(|has_ttl| Bytes::from(if policy.keeps(has_ttl) { "1" } else { "0" }));
+    call.extend(declared.into_iter().cloned().chain([counts.into()]).chain(keeps).chain(words));
     Ok(call)
 }
 
@@ -265,7 +270,7 @@ mod tests {
             applied.borrow_mut().extend_from_slice(&args[3..3 + keys]);
             Ok(CallReply::Array(Vec::new()))
         };
-        assert!(replay_in_parts(&batch, send).await?.is_empty());
+        assert!(replay_in_parts(&batch, SourcePolicy::default(), send).await?.is_empty());
         Ok(applied.take())
     }
 

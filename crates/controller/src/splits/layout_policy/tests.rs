@@ -187,7 +187,7 @@ fn each_obstacle_is_named() {
     while migrate(&mut scene) {}
     assert_eq!(scene.machine.table().layout, Default::default());
     let stores = scene.machine.table().stores();
-    assert!(scene.apply(ClusterCommand::SetLevel(SetClusterLevel { level: Level::FOUR, stores })));
+    assert!(scene.apply(ClusterCommand::SetLevel(SetClusterLevel::new(Level::FOUR, stores))));
     assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Operator));
 }
 

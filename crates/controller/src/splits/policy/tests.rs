@@ -37,6 +37,7 @@ impl SplitScene {
             bytes_max: MAXMEMORY,
             reads: Default::default(),
             on_majority_loss: Default::default(),
+            pop_delivery: Default::default(),
             seed: 1,
             level,
             eviction: EvictionConfig { maxmemory: MAXMEMORY, ..Default::default() },

@@ -103,9 +103,9 @@ impl fmt::Display for Alarm {
             ),
             AlarmKind::MajorityLost => write!(
                 f,
-                "shard {shard} lost its majority: what generation {} held is gone, generation {} \
-                 began empty",
-                self.generation_before.0, self.generation.0
+                "shard {shard} lost its majority: generation {} began empty, and has the keys of generation {} only \
+                 after raftcache shard recover",
+                self.generation.0, self.generation_before.0
             ),
             AlarmKind::SourceLost => write!(
                 f,

@@ -1,10 +1,12 @@
-//! Grants the quota for large keys and writes whole, before `quotas` shares the rest step by step. From level 3 on.
+//! Grants the quota for large keys, kept keys and large writes whole,
+//! before `quotas` shares the rest step by step. From level 3 on.
 
 use std::collections::BTreeSet;
 
 use super::quotas::{FreeMemory, signed};
 use crate::cluster::sizing::QuotaClaim;
 use crate::cluster::table::{RoutingTable, ShardPlacement};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Generation, NodeId, RoutingEpoch, ShardId};
 
 /// What a donor loses with a step of its quota, the least first.
@@ -14,6 +16,8 @@ enum DonorLoss {
     SmallKeys,
     /// Its largest key, which last grew at this epoch.
     LargestKey(RoutingEpoch),
+    /// The room of its kept keys. No claim takes that.
+    KeptKeys,
 }
 
 impl RoutingTable {
@@ -23,10 +27,15 @@ impl RoutingTable {
         shard: ShardId,
         generation: Generation,
         claim: QuotaClaim,
+        kept_bytes: u64,
     ) {
         if self.shards.get(&shard).is_none_or(|of| of.generation != generation) {
             return;
         }
+        match kept_bytes.min(claim.key_bytes) {
+            0 => self.memory.kept.remove(&shard),
+            bytes => self.memory.kept.insert(shard, bytes),
+        };
         let old =
             self.memory.claims.remove(&shard).filter(|(old, _)| claim.key_bytes <= old.key_bytes);
         if claim != QuotaClaim::default() {
@@ -55,6 +64,8 @@ impl RoutingTable {
                 && planned + step <= self.quota_max()
             {
                 let too_much = match planned < claim.key_bytes && self.evicts_any_key() {
+                    // Any cache entry goes before a kept key is refused.
+                    true if planned < self.kept_quota(shard) => DonorLoss::KeptKeys,
                     true => DonorLoss::LargestKey(grown),
                     false => DonorLoss::SmallKeys,
                 };
@@ -98,7 +109,10 @@ impl RoutingTable {
                 .checked_sub(step)
                 .filter(|left| *left >= self.quota_min())?;
             let (claim, grown) = self.memory.claims.get(shard).copied().unwrap_or_default();
-            let loss = if left < claim.key_bytes {
+            let loss = if left < self.kept_quota(*shard) && !is_disabled(Safeguard::KeptQuotaStays)
+            {
+                DonorLoss::KeptKeys
+            } else if left < claim.key_bytes {
                 DonorLoss::LargestKey(grown)
             } else if placement.quota.spare >= step && left >= claim.write_bytes {
                 DonorLoss::Nothing
@@ -107,7 +121,7 @@ impl RoutingTable {
             };
             let is_here = placement.all().any(|placed| placed.node == node);
             let above_key = std::cmp::Reverse(left.saturating_sub(claim.key_bytes));
-            (loss < too_much && is_here && !placement.waits && may(*shard))
+            (loss < too_much && is_here && !self.keeps_quota(*shard) && may(*shard))
                 .then_some((loss, above_key, *shard))
         };
         self.shards.iter().filter_map(offer).min().map(|(_, _, shard)| shard)

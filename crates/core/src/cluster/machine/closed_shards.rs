@@ -14,6 +14,7 @@ use crate::cluster::follow_config::FollowPhase;
 use crate::cluster::table::{
     OnMajorityLoss, Replacing, ReplicaPlacement, RoutingTable, ShardPlacement,
 };
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Error, Generation, GroupId, NodeId, RoutingEpoch, ShardId, SlotSet};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,7 +28,7 @@ pub struct ClosedShard {
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RecoveryStep {
-    /// Restarts a waiting shard empty, and closes it.
+    /// Restarts a waiting shard empty, and closes it. From level 6 on it also empties a closed one.
     Begin,
     /// The keys are back, so the shard opens.
     End,
@@ -38,14 +39,37 @@ impl ClusterMachine {
         let table = &mut self.state.table;
         let placement = table.shards.get(&shard).filter(|placement| placement.generation == of);
         match (step, placement.map(|placement| placement.waits)) {
-            (RecoveryStep::Begin, Some(true)) => {
-                // A replica that has stopped at a fatal entry counts as lost, and still has the keys.
-                table.close(shard);
+            (RecoveryStep::Begin, Some(true)) => self.restart_closed(shard),
+            (RecoveryStep::Begin, Some(false)) if table.empties_for_recovery(shard) => {
                 self.restart_empty(shard);
             }
-            (RecoveryStep::End, Some(false)) => _ = table.closed.remove(&shard),
+            (RecoveryStep::End, Some(false)) if table.closed.contains_key(&shard) => {
+                table.closed.remove(&shard);
+                // A second recovery would bring back the keys that clients have deleted since (INV-4).
+                table.name_lost_generation(shard, Vec::new());
+            }
             // A repeat, or the shard has lost its majority again.
             _ => {}
+        }
+    }
+
+    /// Closes the shard even if all its replicas count as lost. They may still have the keys, as after a fatal entry or a
+    /// power loss in `wal-async`, or a backup has them.
+    pub(super) fn restart_closed(&mut self, shard: ShardId) {
+        self.state.table.close(shard);
+        self.restart_empty(shard);
+    }
+
+    /// Ends the first command of a forced controller, which has given up the nodes in `gone`.
+    pub(super) fn settle_closed_shards(&mut self, gone: &BTreeSet<NodeId>) {
+        let table = &mut self.state.table;
+        if !table.level.has_closing_at_loss() {
+            return table.open_without_survivors(gone);
+        }
+        // See `cluster::slot_owners`.
+        let waiting = table.shards.iter().filter(|(_, placement)| placement.waits);
+        for shard in Vec::from_iter(waiting.map(|(shard, _)| *shard)) {
+            self.restart_closed(shard);
         }
     }
 }
@@ -55,18 +79,64 @@ impl RoutingTable {
     pub fn closes_lost_shards(&self) -> bool {
         self.level.has_closed_shards()
             && self.formed.on_majority_loss == OnMajorityLoss::Wait
-            && !matches!(self.follow.phase, FollowPhase::Following | FollowPhase::Stopped)
+            && !self.has_source()
+    }
+
+    /// Whether the cluster is a follower, and no promotion has begun.
+    pub fn has_source(&self) -> bool {
+        matches!(self.follow.phase, FollowPhase::Following | FollowPhase::Stopped)
+    }
+
+    /// Whether `RecoveryStep::Begin` empties this closed shard.
+    pub fn empties_for_recovery(&self, shard: ShardId) -> bool {
+        self.level.has_closing_at_loss()
+            && self.closed.contains_key(&shard)
+            && !is_disabled(Safeguard::RecoveryBeginsEmpty)
+    }
+
+    /// Whether the shard gives no quota away, because its lost keys will need it.
+    pub fn keeps_quota(&self, shard: ShardId) -> bool {
+        match self.level.has_closing_at_loss() && !is_disabled(Safeguard::ClosedShardKeepsQuota) {
+            true => self.awaits_recovery(shard),
+            false => self.shards.get(&shard).is_some_and(|of| of.waits),
+        }
+    }
+
+    /// The replicas from which the shard may get its lost keys. `None` if the table does not know them.
+    pub fn recovery_sources(&self, shard: ShardId) -> Option<&[ReplicaPlacement]> {
+        let closed = self.closed.get(&shard).map(|closed| &closed.replicas);
+        closed.or(self.lost_generations.get(&shard)).map(Vec::as_slice)
+    }
+
+    /// Precedes every empty restart. The generation of a closed shard has served no client, so it is not named.
+    pub(super) fn before_restart(&mut self, shard: ShardId) {
+        if !self.closed.contains_key(&shard) {
+            self.name_lost_generation(shard, self.fullest_replicas(&self.shards[&shard]));
+        }
+    }
+
+    pub(super) fn name_lost_generation(&mut self, shard: ShardId, replicas: Vec<ReplicaPlacement>) {
+        if self.level.has_closing_at_loss() && !is_disabled(Safeguard::LostGenerationNamed) {
+            self.lost_generations.insert(shard, replicas);
+        }
     }
 
     /// Precedes the empty restart of a shard whose replicas an operator has given up.
     pub(super) fn close_if_recoverable(&mut self, shard: ShardId) {
-        if self.shards[&shard].all().any(|placed| !self.lost.contains(&placed.replica)) {
+        let has_survivor = self.shards[&shard].all().any(|it| !self.lost.contains(&it.replica));
+        if has_survivor || self.level.has_closing_at_loss() {
             self.close(shard);
         }
     }
 
     fn close(&mut self, shard: ShardId) {
-        if self.closes_lost_shards() && self.slots.contains(&shard) {
+        if self.closes_lost_shards() && !is_disabled(Safeguard::LostShardCloses) {
+            self.close_if_it_has_slots(shard);
+        }
+    }
+
+    pub(in crate::cluster) fn close_if_it_has_slots(&mut self, shard: ShardId) {
+        if self.slots.contains(&shard) {
             // The epoch that `apply` gives to the changed table.
             let since = RoutingEpoch(self.epoch.0 + 1);
             let replicas = self.fullest_replicas(&self.shards[&shard]);
@@ -74,7 +144,8 @@ impl RoutingTable {
         }
     }
 
-    /// Leaves out a replica that was lost earlier. A joining one may have only a part of the keys, so it is the last resort.
+    /// A joining replica may have only a part of the keys, so it is the last resort. A replica that was lost earlier is left
+    /// out below level 6, and else comes last: it may be the only one that can be read.
     fn fullest_replicas(&self, placement: &ShardPlacement) -> Vec<ReplicaPlacement> {
         let healing = placement.replacing.as_ref().filter(|replacing| !replacing.moves);
         let leaving = healing.map_or(&[][..], Replacing::leaving);
@@ -84,11 +155,15 @@ impl RoutingTable {
         if replicas.iter().all(is_lost) {
             replicas.extend(placement.replacing.iter().flat_map(Replacing::joining));
         }
+        if self.level.has_closing_at_loss() {
+            let others = Vec::from_iter(placement.all().filter(|it| !replicas.contains(it)));
+            replicas.extend(others);
+        }
         replicas
     }
 
     /// Opens the shards that a forced controller has just closed for a replica on a node that it gave up later.
-    pub(super) fn open_without_survivors(&mut self, gone: &BTreeSet<NodeId>) {
+    fn open_without_survivors(&mut self, gone: &BTreeSet<NodeId>) {
         let epoch = self.epoch;
         let survives = |placed: &ReplicaPlacement| !gone.contains(&placed.node);
         self.closed.retain(|_, of| of.since <= epoch || of.replicas.iter().any(survives));
@@ -151,9 +226,10 @@ impl RoutingTable {
 mod tests {
     use super::super::tests::moves::change;
     use super::super::tests::{Cluster, placed_on, report};
-    use super::super::{ChangeShards, ClusterCommand, NodeChange, Order, Recover};
+    use super::super::{ChangeShards, ClusterCommand, NodeChange, Order, Recover, ReportQuota};
     use super::*;
     use crate::cluster::table_record;
+    use crate::testing::mutant::disable;
     use crate::types::Level;
 
     fn formed(on_loss: OnMajorityLoss, level: Level) -> Cluster {
@@ -180,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_recovery_opens_only_the_generation_that_it_filled() {
-        let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
+        let mut cluster = formed(OnMajorityLoss::Wait, Level::FIVE);
         lose(&mut cluster, &[1, 2]);
         for _ in 0..2 {
             step(&mut cluster, 1, RecoveryStep::Begin);
@@ -202,19 +278,24 @@ mod tests {
 
     #[test]
     fn a_recovery_closes_a_shard_whose_replicas_have_all_stopped_but_not_that_of_a_follower() {
-        for (phase, expected) in [(FollowPhase::None, &[0][..]), (FollowPhase::Stopped, &[])] {
-            let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
-            cluster.machine.state.table.follow.phase = phase;
-            lose(&mut cluster, &[1, 2, 3]);
-            step(&mut cluster, 1, RecoveryStep::Begin);
-            assert_eq!(closed(&cluster), expected, "{phase:?}");
+        for (phase, expected) in [(FollowPhase::None, &[0, 1][..]), (FollowPhase::Stopped, &[])] {
+            for level in [Level::FIVE, Level::SIX] {
+                let mut cluster = formed(OnMajorityLoss::Wait, level);
+                cluster.machine.state.table.follow.phase = phase;
+                lose(&mut cluster, &[1, 2, 3]);
+                (0..2).for_each(|shard| {
+                    let begin = Order::Recovery(ShardId(shard), Generation(1), RecoveryStep::Begin);
+                    cluster.done(begin.command(&cluster.machine.table()));
+                });
+                assert_eq!(closed(&cluster), expected, "{phase:?} at {level}");
+            }
         }
     }
 
     #[test]
     fn the_successor_of_a_lost_replica_is_the_last_resort() {
         for (lost, has_successor) in [(&[2][..], false), (&[2, 3], true)] {
-            let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
+            let mut cluster = formed(OnMajorityLoss::Wait, Level::FIVE);
             lose(&mut cluster, &[1]);
             let mut table = RoutingTable::clone(&cluster.machine.table());
             let replicas = Vec::from_iter(lost.iter().flat_map(|node| placed_on(&table, *node)));
@@ -227,13 +308,78 @@ mod tests {
     }
 
     #[test]
-    fn a_forced_controller_closes_no_shard_whose_nodes_are_all_gone() {
-        let table = formed(OnMajorityLoss::Wait, Level::MAX).machine.table();
-        let gone = [1, 2, 3].map(NodeId).into();
-        let recover = Recover { table: table.recovered(NodeId(1), 0), seed: 1, gone };
-        let mut forced = Cluster::default();
-        forced.done(ClusterCommand::Recover(Box::new(recover)));
-        assert_eq!(closed(&forced), [0; 0]);
+    fn a_forced_controller_closes_a_shard_whose_nodes_are_all_gone_from_level_six() {
+        for (level, expected) in [(Level::FIVE, &[][..]), (Level::SIX, &[0, 1])] {
+            let table = formed(OnMajorityLoss::Wait, level).machine.table();
+            let table = RoutingTable { level, ..table.recovered(NodeId(1), 0) };
+            let recover = Recover { table, seed: 1, gone: [1, 2, 3].map(NodeId).into() };
+            let mut forced = Cluster::default();
+            forced.done(ClusterCommand::Recover(Box::new(recover)));
+            assert_eq!(closed(&forced), expected, "{level}");
+        }
+    }
+
+    /// `rule` holds, and fails without the safeguard.
+    fn needs(safeguard: Safeguard, rule: impl Fn(Cluster) -> bool) {
+        assert!(rule(formed(OnMajorityLoss::Wait, Level::SIX)));
+        let _mutant = disable(safeguard);
+        assert!(!rule(formed(OnMajorityLoss::Wait, Level::SIX)), "{safeguard:?}");
+    }
+
+    #[test]
+    fn a_shard_closes_at_its_loss() {
+        for nodes in [&[1, 2][..], &[1, 2, 3]] {
+            needs(Safeguard::LostShardCloses, |mut cluster| {
+                lose(&mut cluster, nodes);
+                let table = cluster.machine.table();
+                assert!(table.shards.values().all(|of| !of.waits && of.generation.0 == 2));
+                closed(&cluster) == [0, 1]
+            });
+        }
+    }
+
+    #[test]
+    fn a_recovery_empties_a_closed_shard_once_and_never_an_open_one() {
+        needs(Safeguard::RecoveryBeginsEmpty, |mut cluster| {
+            lose(&mut cluster, &[1, 2]);
+            let first = cluster.machine.table().closed.clone();
+            (0..2).for_each(|_| step(&mut cluster, 2, RecoveryStep::Begin));
+            assert_eq!(cluster.machine.table().closed, first);
+            step(&mut cluster, 3, RecoveryStep::End);
+            step(&mut cluster, 3, RecoveryStep::Begin);
+            cluster.machine.table().shards[&ShardId(0)].generation == Generation(3)
+        });
+    }
+
+    #[test]
+    fn after_two_losses_a_shard_that_opens_empty_names_the_replicas_that_served() {
+        needs(Safeguard::LostGenerationNamed, |mut cluster| {
+            let served = cluster.machine.table().shards[&ShardId(1)].replicas.clone();
+            (0..2).for_each(|_| lose(&mut cluster, &[1, 2]));
+            cluster.done(ClusterCommand::RestartShard(ShardId(1)));
+            step(&mut cluster, 3, RecoveryStep::End);
+            let table = RoutingTable::clone(&cluster.machine.table());
+            let sources = [0, 1].map(|shard| table.recovery_sources(ShardId(shard)));
+            let is_named = sources == [Some(&[][..]), Some(&served[..])];
+            let encoded = table_record::encode(&table, Some(&table));
+            assert_eq!(table_record::decode(&encoded, "table", |table| Some(table)), Ok(table));
+            is_named
+        });
+    }
+
+    #[test]
+    fn an_open_shard_gets_no_quota_of_a_closed_one() {
+        needs(Safeguard::ClosedShardKeepsQuota, |mut cluster| {
+            lose(&mut cluster, &[1, 2]);
+            step(&mut cluster, 2, RecoveryStep::End);
+            let bytes_max = cluster.machine.table().shards[&ShardId(1)].quota.bytes_max;
+            for (shard, wants, spare) in [(1, false, bytes_max / 2), (0, true, 0)] {
+                let (shard, generation) = (ShardId(shard), Generation(2));
+                let report = ReportQuota { shard, generation, bytes_max, wants, spare };
+                cluster.done(ClusterCommand::ReportQuota(report));
+            }
+            cluster.machine.table().shards[&ShardId(1)].quota.bytes_max == bytes_max
+        });
     }
 
     #[test]
@@ -241,7 +387,6 @@ mod tests {
         let mut cluster = formed(OnMajorityLoss::Wait, Level::MAX);
         cluster.done(ClusterCommand::ChangeShards(ChangeShards::Remove(ShardId(0))));
         lose(&mut cluster, &[1, 2]);
-        step(&mut cluster, 1, RecoveryStep::Begin);
         cluster.done(ClusterCommand::RestartShard(ShardId(1)));
         assert_eq!(cluster.machine.table().next_slots(ShardId(0)), None);
         cluster.done(ClusterCommand::RestartShard(ShardId(0)));
@@ -264,7 +409,7 @@ mod tests {
             assert_eq!(closed(&forced), expected, "{on_loss:?} at {level}");
         }
         for (lost, expected) in [(&[2, 3][..], &[0, 1][..]), (&[1, 2], &[])] {
-            let mut cluster = formed(Wait, Level::MAX);
+            let mut cluster = formed(Wait, Level::FIVE);
             lose(&mut cluster, lost);
             cluster.done(change(3, NodeChange::Replace { store_id: 33, accept_data_loss: true }));
             assert_eq!(closed(&cluster), expected, "without {lost:?} and 3");

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterMachine, ClusterReply};
+use crate::cluster::defaults::{self, Choices};
 use crate::cluster::table::{NO_STORE, RoutingTable};
-use crate::types::{Generation, Level, NodeId, ShardId};
+use crate::types::{Generation, Level, NodeId, RoutingEpoch, ShardId};
 
 /// Raises the cluster's level.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -12,6 +13,8 @@ pub struct SetClusterLevel {
     pub level: Level,
     /// The data directories that have durably reached the level, so that no older build starts on them.
     pub stores: BTreeMap<NodeId, u128>,
+    /// The new defaults that the cluster takes in the same entry, so that an interrupted upgrade cannot omit them.
+    pub defaults: Choices,
 }
 
 /// A shard's group has logged `SetLevel`.
@@ -23,6 +26,11 @@ pub struct ReportLevel {
 }
 
 impl SetClusterLevel {
+    /// A raise that changes no setting.
+    pub fn new(level: Level, stores: BTreeMap<NodeId, u128>) -> Self {
+        SetClusterLevel { level, stores, defaults: Choices::default() }
+    }
+
     /// Checks that the level may be raised in the cluster that `table` describes. The error says why not.
     pub fn check(&self, table: &RoutingTable) -> Result<(), String> {
         if self.level <= table.level {
@@ -60,7 +68,10 @@ impl ClusterMachine {
             let numbers = table.shards.keys().map(|shard| shard.0);
             table.layout.is_pinned = !table.shards.is_empty() && numbers.ne(0..table.formed.shards);
         }
-        table.level = table.level.max(set.level);
+        if set.level > table.level {
+            let before = std::mem::replace(&mut table.level, set.level);
+            table.take_defaults(set.defaults, before);
+        }
         None
     }
 
@@ -76,6 +87,19 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
+    /// Changes the settings that still have the default of the level `before`: an operator may just have chosen a value.
+    fn take_defaults(&mut self, new: Choices, before: Level) {
+        if let Some(policy) = new.eviction
+            && self.eviction.policy == defaults::eviction(before)
+        {
+            // The epoch that `apply` gives to the changed table.
+            (self.eviction.policy, self.eviction.epoch) = (policy, RoutingEpoch(self.epoch.0 + 1));
+        }
+        // These have only one other value.
+        self.formed.on_majority_loss = new.on_majority_loss.unwrap_or(self.formed.on_majority_loss);
+        self.pop_delivery = new.pop_delivery.unwrap_or(self.pop_delivery);
+    }
+
     /// The data directory of each node that has one.
     pub fn stores(&self) -> BTreeMap<NodeId, u128> {
         let all = self.nodes.iter().map(|(node, info)| (*node, info.store_id));

@@ -64,11 +64,14 @@ impl ClusterMachine {
     }
 
     /// Marks these replicas as lost. A shard that keeps a majority continues without them. Any other shard restarts
-    /// empty in a new generation (INV-7), or waits for an operator to restart it.
+    /// empty in a new generation (INV-7), which `wait` closes. Below level 6 it waits for an operator to restart it.
     pub(super) fn mark_lost(&mut self, replicas: &[ReplicaId]) {
         for shard in self.without_majority(replicas) {
             match self.state.table.formed.on_majority_loss {
                 OnMajorityLoss::Empty => self.restart_empty(shard),
+                OnMajorityLoss::Wait if self.state.table.level.has_closing_at_loss() => {
+                    self.restart_closed(shard);
+                }
                 OnMajorityLoss::Wait => self.wait(shard),
             }
         }
@@ -87,12 +90,15 @@ impl ClusterMachine {
         let invalid = |what: &str| {
             Some(ClusterReply::Invalid { problem: format!("shard: {what} {}", shard.0) })
         };
-        let was_closed = self.state.table.closed.remove(&shard).is_some();
+        let closed = self.state.table.closed.remove(&shard);
         match self.state.table.shards.get(&shard) {
             None => return invalid("there is no shard"),
             Some(placement) if placement.waits => self.restart_empty(shard),
-            Some(_) if was_closed => {}
+            Some(_) if closed.is_some() => {}
             Some(_) => return invalid("nobody has to decide about"),
+        }
+        if let Some(closed) = closed {
+            self.state.table.name_lost_generation(shard, closed.replicas);
         }
         None
     }
@@ -134,6 +140,7 @@ impl ClusterMachine {
     pub(super) fn restart_empty(&mut self, shard: ShardId) {
         reached(Probe::NewGeneration);
         self.abort_all_of(shard);
+        self.state.table.before_restart(shard);
         let table = &self.state.table;
         let placement = &table.shards[&shard];
         let mut nodes: Vec<NodeId> = placement.replicas.iter().map(|placed| placed.node).collect();
@@ -189,8 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_waits_until_an_operator_decides() {
+    fn below_level_six_a_shard_waits_until_an_operator_decides() {
         let mut cluster = Cluster::formed_for(3, 2, OnMajorityLoss::Wait);
+        cluster.machine.state.table.level = crate::types::Level::FIVE;
         let restart = |shard| ClusterCommand::RestartShard(ShardId(shard));
         let refused = cluster.apply(restart(0));
         assert!(matches!(refused, ClusterReply::Invalid { .. }), "it has a majority: {refused:?}");

@@ -360,6 +360,7 @@ impl ClusterMachine {
         for shard in over {
             let Some(placement) = table.shards.remove(&shard) else { continue };
             table.closed.remove(&shard);
+            table.lost_generations.remove(&shard);
             for placed in placement.all() {
                 table.lost.remove(&placed.replica);
                 // The replica's data is not needed: all of its keys have migrated.

@@ -45,6 +45,7 @@ impl RoutingTable {
         }
         self.memory.nodes.retain(|node, _| self.nodes.contains_key(node));
         self.memory.claims.retain(|shard, _| self.shards.contains_key(shard));
+        self.memory.kept.retain(|shard, _| self.memory.claims.contains_key(shard));
         let replicas = self.most_replicas();
         if self.eviction.maxmemory > 0 && ![0, self.shards.len()].contains(&shards_before) {
             // A new shard never shrinks the cache, even if the replicas then divide less evenly.

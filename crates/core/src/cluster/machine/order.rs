@@ -7,7 +7,7 @@ use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
 use crate::cluster::pop_delivery::PopDelivery;
 use crate::cluster::slot_layout::LayoutChange;
-use crate::cluster::table::RoutingTable;
+use crate::cluster::table::{OnMajorityLoss, RoutingTable};
 use crate::types::{Generation, ShardId};
 
 /// An operator's request to a formed cluster.
@@ -41,6 +41,8 @@ pub enum Order {
     SetKeyspaceEvents(KeyspaceEvents),
     /// Change `pop-delivery`. The caller has checked for level 5.
     SetPopDelivery(PopDelivery),
+    /// Change `on-majority-loss`. The caller has checked for level 6.
+    SetOnMajorityLoss(OnMajorityLoss),
     /// Give every shard and the controller this many replicas.
     SetReplicas(u16),
     /// Gather or spread the slots, whatever the load. No front end offers it. The caller has checked for level 4.
@@ -83,6 +85,9 @@ impl Order {
             }
             Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
             Order::SetPopDelivery(to) => ClusterCommand::Reconfigure(Reconfigure::PopDelivery(to)),
+            Order::SetOnMajorityLoss(to) => {
+                ClusterCommand::Reconfigure(Reconfigure::OnMajorityLoss(to))
+            }
             Order::SetKeyspaceEvents(events) => {
                 ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))
             }

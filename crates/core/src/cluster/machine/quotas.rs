@@ -215,7 +215,7 @@ impl RoutingTable {
             // A shard that cannot evict would keep the memory, and the node would exceed its budget.
             let frees = (evicts && self.quota_beside_key(shard) >= keeps + step)
                 || placement.quota.spare >= step;
-            is_other && frees && !placement.waits && placement.quota.is_in_force()
+            is_other && frees && !self.keeps_quota(shard) && placement.quota.is_in_force()
         })
     }
 

@@ -14,7 +14,7 @@ use crate::cluster::pop_delivery::PopDelivery;
 use crate::cluster::sizing::{NodeMemory, QuotaClaim};
 use crate::cluster::slot_layout::LayoutChange;
 use crate::cluster::slot_quotas::SourceBytes;
-use crate::cluster::table::RoutingTable;
+use crate::cluster::table::{OnMajorityLoss, RoutingTable};
 use crate::text::units::size::print_rounded;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
 use crate::types::{Generation, Level, MigrationId, NodeId, RoutingEpoch, ShardId, Slot};
@@ -82,6 +82,15 @@ pub enum Reconfigure {
         generation: Generation,
         step: RecoveryStep,
     },
+    /// Concerns later losses only: a shard that waits or is closed stays so.
+    OnMajorityLoss(OnMajorityLoss),
+    /// A `Claim` with the part of its `key_bytes` that kept keys need.
+    KeptClaim {
+        shard: ShardId,
+        generation: Generation,
+        claim: QuotaClaim,
+        kept_bytes: u64,
+    },
 }
 
 impl Reconfigure {
@@ -94,11 +103,18 @@ impl Reconfigure {
             | Reconfigure::KeepSlot(_)
             | Reconfigure::Replicas { .. }
             | Reconfigure::GatherLeader { .. } => Level::THREE,
+            Reconfigure::KeptClaim { .. } => Level::KEPT_KEYS,
+            Reconfigure::Eviction { change, .. }
+                if change.policy.is_some_and(|of| of.spares_kept_keys()) =>
+            {
+                Level::KEPT_KEYS
+            }
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
             Reconfigure::Layout { .. } => Level::SLOT_GATHERING,
             Reconfigure::CommitSlots { .. } => Level::BUDGET_SHARES,
             Reconfigure::PopDelivery(_) => Level::POP_CONFIRMATIONS,
             Reconfigure::Recovery { .. } => Level::CLOSED_SHARDS,
+            Reconfigure::OnMajorityLoss(_) => Level::WAITING_BY_DEFAULT,
             _ => Level::TWO,
         }
     }
@@ -128,7 +144,11 @@ impl ClusterMachine {
                 return self.report_memory(node, incarnation, memory);
             }
             Reconfigure::Claim { shard, generation, claim } => {
-                table.record_claim(shard, generation, claim);
+                table.record_claim(shard, generation, claim, 0);
+                Ok(())
+            }
+            Reconfigure::KeptClaim { shard, generation, claim, kept_bytes } => {
+                table.record_claim(shard, generation, claim, kept_bytes);
                 Ok(())
             }
             Reconfigure::Backup(command) => {
@@ -153,6 +173,10 @@ impl ClusterMachine {
             }
             Reconfigure::PopDelivery(delivery) => {
                 table.pop_delivery = delivery;
+                Ok(())
+            }
+            Reconfigure::OnMajorityLoss(action) => {
+                table.formed.on_majority_loss = action;
                 Ok(())
             }
             Reconfigure::KeyspaceEvents(events) => {
@@ -274,7 +298,7 @@ mod tests {
         let mut cluster = Cluster::formed(3, 2);
         assert!(!change(&mut cluster, PROTECT), "level 1");
         let stores = cluster.machine.table().stores();
-        cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+        cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(Level::TWO, stores)));
         cluster
     }
 

@@ -78,7 +78,7 @@ impl ClusterMachine {
         for (node, store_id) in stores {
             self.retire_store(node, store_id);
         }
-        self.state.table.open_without_survivors(&gone);
+        self.settle_closed_shards(&gone);
         None
     }
 }

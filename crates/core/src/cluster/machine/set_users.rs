@@ -61,7 +61,7 @@ mod tests {
         let mut cluster = Cluster::formed(3, 2);
         assert!(matches!(cluster.apply(set(0, 1, "on")), ClusterReply::Invalid { .. }));
         let stores = cluster.machine.table().stores();
-        cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+        cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(Level::TWO, stores)));
         cluster
     }
 

@@ -86,6 +86,7 @@ pub(super) fn form(founders: u64, shards: u16, replicas: u16) -> Form {
         bytes_max: SHARD_BYTES_MAX_FLOOR,
         reads: LinearizableReads::Quorum,
         on_majority_loss: OnMajorityLoss::default(),
+        pop_delivery: Default::default(),
         seed: 5,
         level: Level::ONE,
         eviction: Default::default(),

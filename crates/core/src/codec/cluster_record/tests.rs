@@ -4,7 +4,10 @@ use bytes::{BufMut, BytesMut};
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::machine::{Form, Founder};
+use crate::cluster::table::{LinearizableReads, OnMajorityLoss};
 use crate::types::Slot;
+use crate::types::limits::CONTROLLER_REPLICAS_MAX;
 use crate::types::wire::{hex, put_bytes};
 
 fn register(info: NodeInfo, lost: Vec<ReplicaId>) -> ClusterCommand {
@@ -37,6 +40,7 @@ fn commands() -> Vec<ClusterCommand> {
             bytes_max: 1 << 20,
             reads: LinearizableReads::Lease,
             on_majority_loss: OnMajorityLoss::Wait,
+            pop_delivery: Default::default(),
             seed: 0x1122_3344_5566_7788,
             level: Level::ONE,
             eviction: Default::default(),

@@ -15,12 +15,12 @@ use crate::types::{
 fn set(session: u128) -> Write {
     Write {
         request_id: Some(RequestId { session, sequence: 3 }.into()),
-        command: Command::Set(Set {
-            key: Bytes::from_static(b"k"),
-            value: Value { data: Bytes::from_static(b"v"), kind: ValueKind::Text },
-            expiry: Expiry::AfterMs(5),
-            condition: Condition::IfVersion(Version(9)),
-        }),
+        command: Command::Set(Set::new(
+            Bytes::from_static(b"k"),
+            Value { data: Bytes::from_static(b"v"), kind: ValueKind::Text },
+            Expiry::AfterMs(5),
+            Condition::IfVersion(Version(9)),
+        )),
     }
 }
 

@@ -7,10 +7,10 @@ use crate::types::limits::*;
 use crate::types::wire::hex;
 use crate::types::{
     Append, ClockUpdate, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry,
-    Fill, Flush, Get, GetRange, Increment, IncrementFloat, Inspect, Level, Lock, Manifest, Migrate,
-    MigrationId, MigrationStep, Part, Query, RaiseVersions, Renew, RoutingEpoch, Set, SetLevel,
-    SetLimit, SetRange, Slot, Transaction, TransactionStep, Unlock, Value, ValueKind, Version,
-    Watch,
+    Fill, Flush, Get, GetRange, Increment, IncrementFloat, Inspect, Keep, Level, Lock, Manifest,
+    Migrate, MigrationId, MigrationStep, Part, Query, RaiseVersions, Renew, RoutingEpoch, Set,
+    SetLevel, SetLimit, SetRange, Slot, Transaction, TransactionStep, Unlock, Value, ValueKind,
+    Version, Watch,
 };
 
 fn any_bytes() -> impl Strategy<Value = Bytes> {
@@ -86,8 +86,10 @@ fn any_of_locks() -> impl Strategy<Value = Command> {
 /// A command of one key.
 fn any_keyed() -> impl Strategy<Value = Command> {
     let set = || {
-        (any_bytes(), any_value(), any_expiry(), any_condition())
-            .prop_map(|(key, value, expiry, condition)| Set { key, value, expiry, condition })
+        let keep = proptest::sample::select(vec![Keep::ByWrite, Keep::Always, Keep::Never]);
+        (any_bytes(), any_value(), any_expiry(), any_condition(), keep).prop_map(
+            |(key, value, expiry, condition, keep)| Set { key, value, expiry, condition, keep },
+        )
     };
     let delete =
         || (any_bytes(), any_condition()).prop_map(|(key, condition)| Delete { key, condition });
@@ -214,7 +216,7 @@ proptest! {
 fn golden_bytes() {
     let set = |key: &'static str, kind, expiry, condition| {
         let value = Value { data: Bytes::from_static(b"v"), kind };
-        Command::Set(Set { key: Bytes::from_static(key.as_bytes()), value, expiry, condition })
+        Command::Set(Set::new(Bytes::from_static(key.as_bytes()), value, expiry, condition))
     };
     let delete = Command::Delete(Delete {
         key: Bytes::from_static(b"d"),
@@ -260,12 +262,7 @@ fn golden_bytes_of_later_commands() {
         data: Bytes::from_static(b"v"),
         kind: ValueKind::Text,
     });
-    let set = Set {
-        key: key.clone(),
-        value: value(),
-        expiry: Expiry::Keep,
-        condition: Condition::IfPresent,
-    };
+    let set = Set::new(key.clone(), value(), Expiry::Keep, Condition::IfPresent);
     let delete = Delete { key: key.clone(), condition: Condition::Always };
     let expire = |expiry, condition| Expire { key: key.clone(), expiry, condition };
     let increment =
@@ -333,10 +330,7 @@ fn golden_bytes_of_keys_that_are_made_to_end() {
     let (expiry, condition) = (Expiry::KeepOrAfterMs(300), Condition::Always);
     let delta = Bytes::from_static(b".5");
     check_golden(&[
-        (
-            Command::Set(Set { key: key(), value: value(), expiry, condition }),
-            "01016b01017604ac0200",
-        ),
+        (Command::Set(Set::new(key(), value(), expiry, condition)), "01016b01017604ac0200"),
         (
             Command::Increment(Increment { key: key(), delta: 1, new_ttl_ms }),
             "1aac02016b0100000000000000",
@@ -468,12 +462,12 @@ fn golden_bytes_of_locks_and_fills() {
 }
 
 fn put(key: usize, value: usize) -> Command {
-    Command::Set(Set {
-        key: vec![b'k'; key].into(),
-        value: Value { data: vec![b'v'; value].into(), kind: ValueKind::Bytes },
-        expiry: Expiry::Never,
-        condition: Condition::Always,
-    })
+    Command::Set(Set::new(
+        vec![b'k'; key].into(),
+        Value { data: vec![b'v'; value].into(), kind: ValueKind::Bytes },
+        Expiry::Never,
+        Condition::Always,
+    ))
 }
 
 /// Both ends know the same bounds: what could not be read is not written.
@@ -548,7 +542,7 @@ fn steps_count_towards_the_bound_of_a_batch() {
 fn decoding_copies_nothing() {
     let value = Value { data: Bytes::from(vec![7; 1000]), kind: ValueKind::Bytes };
     let (key, expiry) = (Bytes::from_static(b"k"), Expiry::Never);
-    let command = Command::Set(Set { key, value, expiry, condition: Condition::Always });
+    let command = Command::Set(Set::new(key, value, expiry, Condition::Always));
     let encoded = encode_writes(&[Write { request_id: None, command }]);
     let range = encoded.as_ptr_range();
     let writes = decode_writes(encoded).unwrap();

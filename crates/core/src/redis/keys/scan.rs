@@ -18,7 +18,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("dbsize", 1, size).flags(&["readonly", "fast"])
         .about("server", "Return the number of keys in the selected database")
         .categories(&["@keyspace"])
-        .note("Alone, it counts each shard at a different moment. Never counts expired keys; Redis does \
+        .note("Atomic by setting. Never counts expired keys; Redis does \
             until it removes them."),
     Row::typed("flushall", -1, flush).flags(&["write"])
         .about("server", "Remove all keys from all databases")
@@ -33,7 +33,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("keys", 2, keys).flags(&["readonly"])
         .about("generic", "Find all keys matching the given pattern")
         .categories(&["@keyspace", "@dangerous"])
-        .note("Alone, it is no snapshot: it returns every key that exists during the whole call. The keys are sorted by bytes. \
+        .note("Atomic by setting, so writes may wait for it, as in Redis. The keys are sorted by bytes. \
             The reply has at most `resp.keys_size_max` (32 MiB), because the node builds it in memory."),
     Row::typed("randomkey", 1, random_key).flags(&["readonly"])
         .about("generic", "Return a random key from the keyspace")

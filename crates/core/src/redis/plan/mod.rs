@@ -53,7 +53,7 @@ pub enum Plan {
 /// Several operations one after the other. Other callers may come in between.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Procedure {
-    /// `KEYS`: all matching keys. A key that exists from the first operation to the last is included.
+    /// `KEYS`: all matching keys, sorted.
     Keys {
         scope: KeyScope,
         /// Glob pattern; `None` for all.

@@ -22,7 +22,7 @@ pub(in crate::redis) fn length(key: Bytes) -> TransactionStep {
 /// Sets a key without expiry.
 pub fn set(key: Bytes, value: Value) -> TransactionStep {
     let (expiry, condition) = (Expiry::Never, Condition::Always);
-    TransactionStep::Write(Command::Set(Set { key, value, expiry, condition }))
+    TransactionStep::Write(Command::Set(Set::new(key, value, expiry, condition)))
 }
 
 pub fn delete(key: Bytes) -> TransactionStep {

@@ -47,7 +47,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys to multiple values")
         .proof(ChangeProof::Status)
-        .note("Atomic by setting, within the limits of `EXEC`. If one of \
+        .note("Atomic by setting, and has the limits of `EXEC`. With `per-shard`, if one of \
             several shards fails, the error says how many keys changed."),
     Row::typed("msetex", -4, mset_ex).flags(&["write", "denyoom", "movablekeys"])
         .counted_keys(1, 2, &[&["OW", "update"]])
@@ -293,7 +293,7 @@ fn set(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<P
     let options = Options::parse(&args[3..], context)?;
     let expiry = options.expiry(command.name, context)?;
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
-    let set = Set { key, value, expiry, condition: options.condition };
+    let set = Set::new(key, value, expiry, options.condition);
     Ok(match options.get {
         true => Plan::one(TransactionStep::Write(Command::GetSet(set)), old),
         false => Plan::one(TransactionStep::Write(Command::Set(set)), ok_or_nothing),
@@ -304,7 +304,7 @@ fn set(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<P
 fn set_nx(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
     let (expiry, condition) = (Expiry::Never, Condition::IfAbsent);
-    let set = Command::Set(Set { key, value, expiry, condition });
+    let set = Command::Set(Set::new(key, value, expiry, condition));
     Ok(Plan::one(TransactionStep::Write(set), render::took_effect))
 }
 
@@ -313,7 +313,7 @@ fn set_ex(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
     let unit = Unit { seconds: command.name == "setex", relative: true };
     let expiry = unit.positive(&args[2], command.name, context)?;
     let (key, value) = (key(&args[1], context)?, value(&args[3], context)?);
-    let set = Set { key, value, expiry, condition: Condition::Always };
+    let set = Set::new(key, value, expiry, Condition::Always);
     Ok(Plan::one(TransactionStep::Write(Command::Set(set)), render::ok))
 }
 
@@ -340,7 +340,7 @@ fn old(result: Result<ShardAnswer, Error>) -> RespValue {
 fn get_set(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
     let (expiry, condition) = (Expiry::Never, Condition::Always);
-    let swap = Command::GetSet(Set { key, value, expiry, condition });
+    let swap = Command::GetSet(Set::new(key, value, expiry, condition));
     Ok(Plan::one(TransactionStep::Write(swap), old))
 }
 
@@ -405,7 +405,7 @@ fn mset_ex(
     let expiry = options.expiry(command.name, context)?;
     let steps = pairs.chunks_exact(2).map(|pair| {
         let (key, value) = (key(&pair[0], context)?, value(&pair[1], context)?);
-        let set = Set { key, value, expiry, condition: Condition::Always };
+        let set = Set::new(key, value, expiry, Condition::Always);
         Ok(TransactionStep::Write(Command::Set(set)))
     });
     Ok(all_or_none(steps.collect::<Result<_, RespValue>>()?, &options.condition, context))

@@ -9,6 +9,12 @@ pub const USES_MAX: u8 = 3;
 const QUEUES: usize = 2 * RANKS as usize;
 const TICK_BITS: u32 = 56;
 const QUEUE_SHIFT: u32 = TICK_BITS + 2;
+/// The queue of the kept keys under `volatile-cache-lru`, and the bits of their marks. Only `volatile-lfu` shares it.
+pub(super) const KEPT_QUEUE: usize = QUEUES - 1;
+pub(super) const KEPT_BITS: u64 = (KEPT_QUEUE as u64) << QUEUE_SHIFT;
+/// The queue of the integers that `volatile-cache-lru` has passed over, and their grade. Shared likewise.
+pub(super) const NUMBER_QUEUE: usize = QUEUES - 2;
+pub(super) const NUMBER_GRADE: Grade = Grade::ranked(RANKS - 2);
 
 /// The end of a list. No entry has this id.
 const END: EntryId = EntryId::MAX;
@@ -66,6 +72,15 @@ pub(super) fn queue_of(mark: u64) -> usize {
     (mark >> QUEUE_SHIFT) as usize
 }
 
+/// The queues whose bits are set, the highest first.
+pub(super) fn queues_in(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let queue = bits.checked_ilog2()?;
+        bits ^= 1 << queue;
+        Some(queue as usize)
+    })
+}
+
 #[derive(Clone, Copy, Debug)]
 struct QueueEnds {
     oldest: EntryId,
@@ -94,6 +109,10 @@ impl RankedQueues {
     /// Entries of rank 0.
     pub(super) fn unranked(&self) -> u64 {
         self.ends[0].len + self.ends[usize::from(RANKS)].len
+    }
+
+    pub(super) fn len_of(&self, queue: usize) -> u64 {
+        self.ends[queue].len
     }
 
     /// Ticks since the entry with this mark joined its queue.

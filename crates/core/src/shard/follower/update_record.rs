@@ -104,6 +104,7 @@ fn is_valid(effect: &KeyEffect, level: Level) -> bool {
     let is_stored = effect.kind == EffectKind::Set && effect.value_type != ValueType::Lock;
     effect.version.0 >> VERSION_EPOCH_BITS <= SOURCE_VERSION_EPOCH_MAX.into()
         && (level.has_record_maps() || !effect.needs_record_maps())
+        && (level.has_kept_keys() || !effect.is_kept)
         && has_key(level, &effect.key)
         && match &effect.content {
             Content::None => !is_stored,

@@ -72,8 +72,14 @@ mod tests {
     const SEED: u64 = 7;
 
     fn entry(key: &[u8]) -> Entry {
-        let parts =
-            EntryParts { key, value: b"v", kind: ValueKind::Bytes, deadline_ms: NEVER, version: 1 };
+        let parts = EntryParts {
+            key,
+            value: b"v",
+            kind: ValueKind::Bytes,
+            deadline_ms: NEVER,
+            version: 1,
+            is_kept: false,
+        };
         Keyspace::new(SEED).make(parts)
     }
 

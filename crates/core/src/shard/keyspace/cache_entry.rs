@@ -30,6 +30,8 @@ pub struct EntryParts<'a> {
     pub deadline_ms: u64,
     /// Version of the write.
     pub version: u64,
+    /// See `EntryRef::is_kept_string`.
+    pub is_kept: bool,
 }
 
 /// A cache entry outside a keyspace.
@@ -44,6 +46,7 @@ pub struct Entry {
     key_len: u16,
     pub kind: ValueKind,
     shape: Shape,
+    is_kept_string: bool,
 }
 
 impl Entry {
@@ -54,10 +57,10 @@ impl Entry {
         data.extend_from_slice(parts.key);
         data.extend_from_slice(parts.value);
         rest.iter().for_each(|piece| data.extend_from_slice(piece));
-        let EntryRef { deadline_ms, version, hashes, key_len, kind, shape, .. } =
+        let EntryRef { deadline_ms, version, hashes, key_len, kind, shape, is_kept_string, .. } =
             EntryRef::new(seed, hash_key(parts.key, seed), parts, &data);
         let data = EntryData::Flat(data.into());
-        Entry { data, deadline_ms, version, hashes, key_len, kind, shape }
+        Entry { data, deadline_ms, version, hashes, key_len, kind, shape, is_kept_string }
     }
 
     /// An entry that holds a large collection or a paged string.
@@ -80,6 +83,7 @@ impl Entry {
             key_len: u16::try_from(key.len()).expect("key length was checked at the front end"),
             kind: tree.value_kind(),
             shape: Shape::Tree,
+            is_kept_string: false,
             data: EntryData::Split(SplitData::Tree { key, tree }),
         }
     }
@@ -93,14 +97,30 @@ impl Entry {
 
     #[inline]
     pub fn view(&self) -> EntryRef<'_> {
-        let Entry { ref data, deadline_ms, version, hashes, key_len, kind, shape } = *self;
+        let Entry { ref data, deadline_ms, version, hashes, key_len, kind, shape, is_kept_string } =
+            *self;
         let (data, shared) = (data.bytes(), Some(data));
-        EntryRef { data, shared, deadline_ms, version, hashes, key_len, kind, shape }
+        EntryRef {
+            data,
+            shared,
+            deadline_ms,
+            version,
+            hashes,
+            key_len,
+            kind,
+            shape,
+            is_kept_string,
+        }
     }
 
     /// The data of a `Shape::Filled` entry must end with a `Refill`.
     pub fn with_shape(self, shape: Shape) -> Self {
         Entry { shape, ..self }
+    }
+
+    /// Sets the flag of a string. Other entries have none.
+    pub fn with_kept(self, is_kept: bool) -> Self {
+        Entry { is_kept_string: is_kept && self.view().is_string(), ..self }
     }
 
     pub fn with_deadline(self, deadline_ms: u64) -> Self {
@@ -147,6 +167,8 @@ pub struct EntryRef<'a> {
     pub(in crate::shard) key_len: u16,
     pub kind: ValueKind,
     pub(in crate::shard) shape: Shape,
+    /// The replicated flag of a string that is no cache entry (`types::Keep`). Invariant: false below level 6.
+    pub is_kept_string: bool,
 }
 
 impl<'a> EntryRef<'a> {
@@ -158,7 +180,7 @@ impl<'a> EntryRef<'a> {
         parts: EntryParts<'_>,
         data: &'a [u8],
     ) -> Self {
-        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
+        let EntryParts { key, kind, deadline_ms, version, is_kept, .. } = parts;
         EntryRef {
             data,
             shared: None,
@@ -168,21 +190,24 @@ impl<'a> EntryRef<'a> {
             key_len: u16::try_from(key.len()).expect("key length was checked at the front end"),
             kind,
             shape: Shape::Plain,
+            is_kept_string: is_kept,
         }
     }
 
     /// Copies a small entry, and shares the data of a large one.
     pub fn to_entry(self) -> Entry {
-        let EntryRef { deadline_ms, version, key_len, kind, shape, .. } = self;
+        let EntryRef { deadline_ms, version, key_len, kind, shape, is_kept_string, .. } = self;
         let hashes = Hashes::Known { key: self.hash(), data: self.data_hash() };
-        Entry { data: self.data_handle(), deadline_ms, version, hashes, key_len, kind, shape }
+        let data = self.data_handle();
+        Entry { data, deadline_ms, version, hashes, key_len, kind, shape, is_kept_string }
     }
 
     /// Its value and deadline under another key, without a `Refill`. Copies a flat value, and shares the pages of a tree.
     pub(in crate::shard) fn renamed(self, seed: u64, key: &[u8], version: u64) -> Entry {
-        let EntryRef { kind, deadline_ms, .. } = self;
+        let EntryRef { kind, deadline_ms, is_kept_string: is_kept, .. } = self;
         if let Some(tree) = self.tree() {
-            return Entry::of_tree(seed, key, tree.clone().with_refill(None), deadline_ms, version);
+            let tree = tree.clone().with_refill(None);
+            return Entry::of_tree(seed, key, tree, deadline_ms, version).with_kept(is_kept);
         }
         if self.is_edited() {
             return self.edited_as(seed, key, version, self.string_value());
@@ -191,8 +216,8 @@ impl<'a> EntryRef<'a> {
             self.stored_bytes(),
             if self.shape == Shape::Filled { Shape::Plain } else { self.shape },
         );
-        Entry::new(seed, EntryParts { key, value: &stored, kind, deadline_ms, version }, &[])
-            .with_shape(shape)
+        let parts = EntryParts { key, value: &stored, kind, deadline_ms, version, is_kept };
+        Entry::new(seed, parts, &[]).with_shape(shape)
     }
 
     pub(super) fn data_handle(&self) -> EntryData {
@@ -212,6 +237,12 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn is_string(&self) -> bool {
         matches!(self.shape, Shape::Plain | Shape::Filled | Shape::Edited) || self.is_paged()
+    }
+
+    /// Whether `volatile-cache-lru` never evicts it.
+    #[inline]
+    pub fn is_kept(&self) -> bool {
+        self.is_kept_string || !self.is_string()
     }
 
     /// Whether it holds a string as a tree.

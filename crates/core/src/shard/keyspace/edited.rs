@@ -27,9 +27,10 @@ impl Entry {
         parts: EntryParts<'_>,
         string: PagedString,
     ) -> Self {
-        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
+        let EntryParts { key, kind, deadline_ms, version, is_kept, .. } = parts;
         Entry::of_tree(seed, key, string.into_tree(kind), deadline_ms, version)
             .with_shape(Shape::Edited)
+            .with_kept(is_kept)
     }
 
     /// The entry of a record that has the stored bytes in `parts`, followed by `rest`.
@@ -55,8 +56,8 @@ impl EntryRef<'_> {
         version: u64,
         value: StringValue,
     ) -> Entry {
-        let EntryRef { kind, deadline_ms, .. } = *self;
-        let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
+        let EntryRef { kind, deadline_ms, is_kept_string: is_kept, .. } = *self;
+        let parts = EntryParts { key, value: &[], kind, deadline_ms, version, is_kept };
         Entry::of_edited(seed, parts, value.into_edited(seed))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Smaller entries fit the smallest quota twice, and are not tracked. Logical bytes.
-pub(super) const TRACKED_BYTES_MIN: u64 = 64 * 1024;
+pub(in crate::shard) const TRACKED_BYTES_MIN: u64 = 64 * 1024;
 
 /// The number of entries of each size.
 #[derive(Debug, Default)]

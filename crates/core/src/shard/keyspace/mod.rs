@@ -7,14 +7,15 @@
 //!
 //! A cache entry (`cache_entry.rs`, `shape.rs`, `edited.rs`) is packed (`packed.rs`) into a cell of the slab (`slab.rs`).
 //! `entry_data.rs` has the data that lies outside the cells. `key_index.rs` is the first index, and `bucket_set.rs` is
-//! a compact ordered set. `entry_sizes.rs` tracks the largest entry, and `idle_clock.rs` the last uses.
+//! a compact ordered set. `totals.rs` counts the entries, `entry_sizes.rs` tracks the largest one, and `idle_clock.rs` the
+//! last uses.
 
 pub(super) mod bucket_set;
 pub(super) mod bulk_load;
 mod cache_entry;
 pub(super) mod edited;
 mod entry_data;
-mod entry_sizes;
+pub(super) mod entry_sizes;
 mod idle_clock;
 mod key_index;
 pub(super) mod packed;
@@ -22,6 +23,7 @@ mod places;
 pub(super) mod relocate;
 pub mod shape;
 pub(super) mod slab;
+mod totals;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,7 +31,6 @@ use std::sync::atomic::Ordering::Relaxed;
 pub use self::cache_entry::{Entry, EntryParts, EntryRef, NEVER, hash_key};
 pub use self::entry_data::ValueBytes;
 use self::entry_data::{EntryData, SplitData};
-use self::entry_sizes::{EntrySizes, TRACKED_BYTES_MIN};
 use self::key_index::KeyIndex;
 use self::places::Places;
 pub(super) use self::places::position;
@@ -37,12 +38,13 @@ pub use self::places::{position_of, slot_of_position, slot_position, slot_positi
 pub use self::shape::{Refill, Shape};
 pub use self::slab::EntryId;
 use self::slab::{CellClass, Slab};
+use self::totals::KeyspaceTotals;
+pub use self::totals::{DatabaseTotals, KeptTotals};
 use super::eviction::{Link, Links};
 use super::snapshot::record::EntryRecord;
-use super::tiered::{SPILLED_BYTES_MIN, TierLink, TierUsage, WeakValue};
+use super::tiered::{TierLink, TierUsage, WeakValue};
 use crate::collection::Large;
 use crate::types::Database;
-use crate::types::database::DATABASES;
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
 use crate::types::slot::slot_of;
 
@@ -51,15 +53,6 @@ pub const LARGE_BYTES: usize = 16 * 1024;
 
 /// Most slab ids that one call of `verify` looks at.
 const VERIFIED_MAX: EntryId = 4096;
-
-/// Totals over the entries of one database, expired ones included.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct DatabaseTotals {
-    pub keys: usize,
-    pub keys_with_deadline: usize,
-    /// The sum of these deadlines, log time.
-    pub deadlines_ms: u128,
-}
 
 /// Where a check of the memory continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -72,72 +65,6 @@ pub struct VerifyCursor {
 impl From<EntryId> for VerifyCursor {
     fn from(entry: EntryId) -> Self {
         VerifyCursor { entry, within: 0 }
-    }
-}
-
-/// Totals over all entries.
-#[derive(Debug, Default)]
-struct KeyspaceTotals {
-    /// Logical bytes.
-    bytes: u64,
-    /// How many entries are locks, and their logical bytes.
-    locks: (usize, u64),
-    /// Entries with more than `LARGE_BYTES` of key and plain value.
-    large: usize,
-    sizes: EntrySizes,
-    /// The sum of `EntryRef::saved_bytes`.
-    saved_bytes: u64,
-    /// Logical bytes of the entries with a deadline, other than locks.
-    volatile_bytes: u64,
-    /// The parts of `bytes` and `volatile_bytes` that can spill to the disk tier.
-    spillable_bytes: u64,
-    volatile_spillable_bytes: u64,
-    databases: Box<[DatabaseTotals; DATABASES]>,
-}
-
-impl KeyspaceTotals {
-    /// Adds an entry if `sign` is 1, and subtracts it if it is -1.
-    #[inline(always)]
-    fn count(&mut self, entry: &EntryRef<'_>, sign: i8) {
-        let add = |count: &mut usize| *count = count.strict_add_signed(sign.into());
-        let client_bytes = entry.client_bytes();
-        let bytes =
-            logical_bytes(client_bytes + entry.tree_bytes()).cast_signed() * i64::from(sign);
-        self.bytes = self.bytes.strict_add_signed(bytes);
-        let size = (bytes * i64::from(sign)).cast_unsigned();
-        if size >= TRACKED_BYTES_MIN {
-            self.sizes.count(size, sign);
-        }
-        if entry.is_lock() {
-            add(&mut self.locks.0);
-            self.locks.1 = self.locks.1.strict_add_signed(bytes);
-        }
-        let saved_bytes = entry.saved_bytes();
-        if saved_bytes > 0 {
-            let change = (saved_bytes as u64).cast_signed() * i64::from(sign);
-            self.saved_bytes = self.saved_bytes.strict_add_signed(change);
-        }
-        if client_bytes + saved_bytes > LARGE_BYTES || entry.is_paged() {
-            add(&mut self.large);
-        }
-        if client_bytes >= SPILLED_BYTES_MIN {
-            let spillable = bytes - entry.unspillable_bytes().cast_signed() * i64::from(sign);
-            self.spillable_bytes = self.spillable_bytes.strict_add_signed(spillable);
-            if entry.deadline_ms != NEVER {
-                self.volatile_spillable_bytes =
-                    self.volatile_spillable_bytes.strict_add_signed(spillable);
-            }
-        }
-        let database = &mut self.databases[usize::from(entry.database().number())];
-        add(&mut database.keys);
-        if entry.deadline_ms != NEVER {
-            if !entry.is_lock() {
-                self.volatile_bytes = self.volatile_bytes.strict_add_signed(bytes);
-            }
-            add(&mut database.keys_with_deadline);
-            let deadline_ms = i128::from(entry.deadline_ms) * i128::from(sign);
-            database.deadlines_ms = database.deadlines_ms.strict_add_signed(deadline_ms);
-        }
     }
 }
 
@@ -251,6 +178,16 @@ impl Keyspace {
         self.totals.volatile_bytes - self.totals.volatile_spillable_bytes
     }
 
+    #[inline]
+    pub fn kept(&self) -> KeptTotals {
+        self.totals.kept
+    }
+
+    /// Logical bytes of the largest entry that is not kept; 0 if all are small.
+    pub fn largest_unkept_bytes(&self) -> u64 {
+        self.totals.unkept_sizes.largest()
+    }
+
     /// Entries of more than `LARGE_BYTES`.
     pub fn large(&self) -> usize {
         self.totals.large
@@ -338,6 +275,13 @@ impl Keyspace {
     #[inline(always)]
     pub fn get(&self, id: EntryId) -> EntryRef<'_> {
         entry_at(&self.slab, self.seed, id)
+    }
+
+    /// `EntryRef::is_kept`. For a flat string it reads one byte.
+    #[inline(always)]
+    pub fn is_kept(&self, id: EntryId) -> bool {
+        let (cell, _) = self.slab.peek(id).expect("ids of held entries only");
+        packed::is_kept(cell).unwrap_or_else(|| self.get(id).is_kept())
     }
 
     #[inline]
@@ -489,7 +433,9 @@ impl Keyspace {
     #[must_use]
     pub fn replace(&mut self, id: EntryId, entry: &EntryRef<'_>) -> EntryId {
         let old = entry_at(&self.slab, self.seed, id);
-        let counted = |entry: &EntryRef<'_>| (entry.data.len(), entry.deadline_ms, entry.shape());
+        let counted = |entry: &EntryRef<'_>| {
+            (entry.data.len(), entry.deadline_ms, entry.shape(), entry.is_kept_string)
+        };
         if counted(&old) != counted(entry) || !old.is_plain_inline() || !entry.is_plain_inline() {
             self.totals.count(&old, -1);
             self.totals.count(entry, 1);
@@ -509,10 +455,11 @@ impl Keyspace {
     }
 
     /// Passes an entry's large collection through `change`, which also returns the new version. The keyspace keeps no
-    /// clone meanwhile, so no page is copied for its sake.
+    /// clone meanwhile, so no page is copied for its sake. `is_kept` is the new flag of a paged string.
     pub fn change_tree(
         &mut self,
         id: EntryId,
+        is_kept: bool,
         change: impl FnOnce(Large) -> (Large, u64),
     ) -> Entry {
         let old = entry_at(&self.slab, self.seed, id);
@@ -524,7 +471,8 @@ impl Keyspace {
             unreachable!("the caller found a tree")
         };
         let (tree, version) = change(tree);
-        let entry = Entry::of_shared_key(self.seed, key, tree, deadline_ms, version);
+        let entry =
+            Entry::of_shared_key(self.seed, key, tree, deadline_ms, version).with_kept(is_kept);
         self.totals.count(&entry.view(), 1);
         packed::write(self.slab.cell_mut(id), &entry.view());
         entry

@@ -28,11 +28,11 @@ const NARROW_HEADER: usize = 28;
 const WIDE_HEADER: usize = 32;
 const NARROW_VERSION_BITS: u32 = 40;
 
-const USED: u8 = 1;
+const KEPT: u8 = 1;
 /// The next two bits hold the tag of the kind.
 const KIND_SHIFT: u32 = 1;
 const EXPIRES: u8 = 1 << 3;
-/// The next three bits hold the shape.
+/// The next three bits hold the shape. None is 0, because the slab takes a first byte of 0 for a free cell.
 const SHAPE_SHIFT: u32 = 4;
 const WIDE: u8 = 1 << 7;
 
@@ -84,15 +84,16 @@ fn put<const N: usize>(cell: &mut [u8], at: usize, field: [u8; N]) {
 #[inline]
 pub fn write((cell, handle): (&mut [u8], Option<&mut EntryData>), entry: &EntryRef<'_>) {
     let of_shape = match entry.shape {
-        Shape::Plain => 0,
-        Shape::Lock => 1,
-        Shape::Filled => 2,
-        Shape::Collection => 3,
-        Shape::Tree => 4,
-        Shape::Edited => 5,
+        Shape::Plain => 1,
+        Shape::Lock => 2,
+        Shape::Filled => 3,
+        Shape::Collection => 4,
+        Shape::Tree => 5,
+        Shape::Edited => 6,
     };
     let data_hash = entry.data_hash();
-    let flags = USED | entry.kind.tag() << KIND_SHIFT | of_shape << SHAPE_SHIFT;
+    let kept = if entry.is_kept_string { KEPT } else { 0 };
+    let flags = kept | entry.kind.tag() << KIND_SHIFT | of_shape << SHAPE_SHIFT;
     let [key_low, key_high] = entry.key_len.to_le_bytes();
     put(cell, 0, (entry.version << 24 | u64::from(key_low) << 16 | u64::from(flags)).to_le_bytes());
     put(cell, 8, (data_hash as u32).to_le_bytes());
@@ -152,6 +153,7 @@ pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a EntryData>), seed: u64) ->
         version,
         hashes,
         key_len,
+        is_kept_string: flags & KEPT != 0,
         kind: match flags >> KIND_SHIFT & 3 {
             0 => ValueKind::Bytes,
             1 => ValueKind::Text,
@@ -159,14 +161,20 @@ pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a EntryData>), seed: u64) ->
             _ => ValueKind::CompressedText,
         },
         shape: match flags >> SHAPE_SHIFT & 7 {
-            0 => Shape::Plain,
-            1 => Shape::Lock,
-            2 => Shape::Filled,
-            3 => Shape::Collection,
-            4 => Shape::Tree,
+            1 => Shape::Plain,
+            2 => Shape::Lock,
+            3 => Shape::Filled,
+            4 => Shape::Collection,
+            5 => Shape::Tree,
             _ => Shape::Edited,
         },
     }
+}
+
+/// `EntryRef::is_kept` of a plain string; `None` for another shape.
+#[inline(always)]
+pub fn is_kept(cell: &[u8]) -> Option<bool> {
+    (cell[0] >> SHAPE_SHIFT & 7 == 1).then_some(cell[0] & KEPT != 0)
 }
 
 /// The stored key alone.

@@ -166,6 +166,7 @@ mod tests {
             kind: ValueKind::Bytes,
             deadline_ms: NEVER,
             version: 1,
+            is_kept: false,
         };
         let entry = keyspace.make(parts);
         match (keyspace.find(keyspace.hash_of(&key), &key), len) {

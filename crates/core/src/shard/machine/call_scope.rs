@@ -269,7 +269,14 @@ impl CallScope<'_, &mut Machine> {
         let version = self.take_version();
         match value {
             CollectionRef::Small(value) => {
-                let parts = EntryParts { key, value, kind: ValueKind::Bytes, deadline_ms, version };
+                let parts = EntryParts {
+                    key,
+                    value,
+                    kind: ValueKind::Bytes,
+                    deadline_ms,
+                    version,
+                    is_kept: false,
+                };
                 let hash = self.machine.keyspace.hash_of(key);
                 self.machine.put_shaped(found, hash, parts, Shape::Collection);
             }
@@ -305,7 +312,8 @@ impl CallScope<'_, &mut Machine> {
         self.meter.charge_memory(length.saturating_sub(freed))?;
         let (kind, deadline_ms, version) =
             (ValueKind::Bytes, self.deadline_by(ttl, found), self.take_version());
-        let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
+        let is_kept = self.machine.keeps_edited();
+        let parts = EntryParts { key, value: &[], kind, deadline_ms, version, is_kept };
         let garbage = self.machine.garbage.trees.len();
         if self.machine.needs_pages(length) {
             self.machine.budget.stored_strings.push(version);
@@ -465,7 +473,8 @@ impl Db for CallScope<'_, &mut Machine> {
         let found = self.find(key)?;
         let (kind, deadline_ms, version) =
             (ValueKind::Bytes, self.deadline_ms(found), self.take_version());
-        let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
+        let is_kept = self.machine.keeps_edited();
+        let parts = EntryParts { key, value: &[], kind, deadline_ms, version, is_kept };
         self.machine.edit_paged(found, parts, length, |string| {
             string.grow(length);
             string.set_bytes(bytes);

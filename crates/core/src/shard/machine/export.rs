@@ -29,6 +29,8 @@ pub struct ExportedEntry {
     pub stale_at_ms: Option<u64>,
     /// How long a filled value took to compute, milliseconds; 0 for other values.
     pub cost_ms: u32,
+    /// It is a kept string.
+    pub is_kept: bool,
 }
 
 /// How an exported entry carries its value.
@@ -131,6 +133,7 @@ impl ExportClock {
             expire_at_ms: (entry.deadline_ms != NEVER).then(|| wall_ms(entry.deadline_ms)),
             stale_at_ms: soft_ms.filter(|soft_ms| *soft_ms < entry.deadline_ms).map(wall_ms),
             cost_ms: entry.refill().map_or(0, |refill| refill.cost_ms),
+            is_kept: entry.is_kept_string,
         }
     }
 }
@@ -165,7 +168,7 @@ impl Machine {
     }
 
     /// Exports the next batch of `places` that are alive at log time `at_ms`; `taken_ms` as for `log_time_at`.
-    /// Locks are left out: another owner may have acquired them since.
+    /// Locks are left out: in an open shard, another owner may have acquired them since.
     pub fn export(
         &self,
         places: &mut Peekable<impl Iterator<Item = EntryId>>,
@@ -217,12 +220,12 @@ mod tests {
     use crate::types::{Batch, ClockUpdate, Command, Condition, Expiry, Fill, Lock, Set, Write};
 
     fn set(key: &'static str, value: &'static str, expiry: Expiry) -> Command {
-        Command::Set(Set {
-            key: Bytes::from(key),
-            value: Value { data: Bytes::from(value), kind: crate::types::ValueKind::Text },
+        Command::Set(Set::new(
+            Bytes::from(key),
+            Value { data: Bytes::from(value), kind: crate::types::ValueKind::Text },
             expiry,
-            condition: Condition::Always,
-        })
+            Condition::Always,
+        ))
     }
 
     fn machine() -> Machine {

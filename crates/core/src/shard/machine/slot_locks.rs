@@ -170,6 +170,9 @@ impl Machine {
         }
         // A policy that goes by deadline or by rank names the same entries again.
         let mut nearest = self.deadlines.values().take(SKIPS_MAX);
-        nearest.find(|id| Some(*id) != spared && !self.is_entry_locked(*id))
+        let spares_kept =
+            self.spares_kept_keys() && !is_disabled(Safeguard::KeptKeysStayBesideBatches);
+        let stays = |id| Some(id) == spared || (spares_kept && self.keyspace.is_kept(id));
+        nearest.find(|id| !stays(*id) && !self.is_entry_locked(*id))
     }
 }

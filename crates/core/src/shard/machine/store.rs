@@ -123,7 +123,7 @@ impl Machine {
     ) -> (u64, u64) {
         let old_version = self.before_removal(id).version;
         let base = self.patch_base(id);
-        let entry = self.keyspace.change_tree(id, change);
+        let entry = self.keyspace.change_tree(id, self.keeps_edited(), change);
         if self.is_recording() && entry.version != old_version {
             self.record_tree_change(&entry.view(), old_version, base);
         }

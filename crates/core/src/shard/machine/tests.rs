@@ -11,6 +11,7 @@ mod error_kinds;
 mod feed;
 mod followed_feed;
 mod held_shards;
+mod kept_keys;
 mod large_requests;
 mod layout;
 mod level_change;
@@ -85,7 +86,7 @@ pub(crate) fn write(command: Command) -> Write {
 
 pub(crate) fn set(key: &str, value: &str, expiry: Expiry, condition: Condition) -> Write {
     let value = Value { data: Bytes::from(value.to_owned()), kind: ValueKind::Text };
-    write(Command::Set(Set { key: Bytes::from(key.to_owned()), value, expiry, condition }))
+    write(Command::Set(Set::new(Bytes::from(key.to_owned()), value, expiry, condition)))
 }
 
 pub(crate) fn put(key: &str, value: &str) -> Write {
@@ -141,6 +142,8 @@ fn check(machine: &Machine, model: &Model) -> Result<(), TestCaseError> {
             (Lookup::Found(found), Some(entry)) => {
                 prop_assert_eq!(&found.value, &entry.value);
                 prop_assert_eq!(found.version.0, entry.version);
+                let flag = machine.entry(key.as_bytes()).map(|held| held.is_kept_string);
+                prop_assert_eq!(flag, Some(entry.kept));
                 let ttl_ms = found.ttl_ms.map_or(u64::MAX, |ttl| model.log_time_ms + ttl);
                 prop_assert_eq!(ttl_ms, entry.deadline_ms);
             }
@@ -571,7 +574,7 @@ fn values_are_copied_in_and_shared_out() {
     let buffer = Bytes::from(vec![b'v'; 4096]);
     let value = Value { data: buffer.slice(..1_000), kind: ValueKind::Bytes };
     let (key, expiry) = (Bytes::from_static(b"k"), Expiry::Never);
-    let command = Command::Set(Set { key, value, expiry, condition: Condition::Always });
+    let command = Command::Set(Set::new(key, value, expiry, Condition::Always));
     apply(&mut machine, &at(0, vec![write(command)]));
     assert!(buffer.is_unique(), "nothing holds the batch's buffer");
     let read = || match machine.get(b"k", 0) {

@@ -127,6 +127,19 @@ impl Ownership {
         hidden
     }
 
+    /// Slots whose entries are all in the keyspace: those served, and those fenced.
+    pub fn held(&self) -> SlotSet {
+        let mut held = self.owned.clone();
+        let fenced = self.moves.values().filter(|moving| moving.slot_state == SlotState::Fenced);
+        fenced.for_each(|moving| held.insert_all(&moving.slots));
+        held
+    }
+
+    /// The highest migration that has touched each slot here, for the slots that any has.
+    pub fn last_migrations(&self) -> impl Iterator<Item = (Slot, MigrationId)> + '_ {
+        self.histories.iter().map(|(slot, history)| (*slot, history.migration))
+    }
+
     /// The group's version when it acquired this slot. The earlier history of the slot's keys is unknown here.
     pub fn acquired_version(&self, slot: Slot) -> u64 {
         if self.histories.is_empty() {

@@ -109,6 +109,8 @@ pub struct Staging {
     lock_bytes: u64,
     /// Invariant: the sum of their `unspillable_bytes`.
     unspillable_bytes: u64,
+    /// Invariant: the parts of `bytes` and `unspillable_bytes` that are kept.
+    kept_bytes: (u64, u64),
     /// Invariant: the wrapping sum of `of_entry` over them.
     digest: u64,
     /// Hash of all parts received, in order.
@@ -213,6 +215,11 @@ impl Staging {
         self.unspillable_bytes
     }
 
+    /// The parts of `bytes` and `unspillable_bytes` that are kept.
+    pub fn kept_bytes(&self) -> (u64, u64) {
+        self.kept_bytes
+    }
+
     /// Logical bytes of the locks among them.
     pub fn lock_bytes(&self) -> u64 {
         self.lock_bytes
@@ -265,6 +272,10 @@ impl Staging {
         self.keys += 1;
         self.bytes += entry.bytes();
         self.unspillable_bytes += entry.unspillable_bytes();
+        if entry.is_kept() {
+            self.kept_bytes.0 += entry.bytes();
+            self.kept_bytes.1 += entry.unspillable_bytes();
+        }
         self.lock_bytes += if entry.is_lock() { entry.bytes() } else { 0 };
         self.digest = self.digest.wrapping_add(of_entry(entry));
     }
@@ -273,6 +284,10 @@ impl Staging {
         self.keys -= 1;
         self.bytes -= entry.bytes();
         self.unspillable_bytes -= entry.unspillable_bytes();
+        if entry.is_kept() {
+            self.kept_bytes.0 -= entry.bytes();
+            self.kept_bytes.1 -= entry.unspillable_bytes();
+        }
         self.lock_bytes -= if entry.is_lock() { entry.bytes() } else { 0 };
         self.digest = self.digest.wrapping_sub(of_entry(entry));
     }

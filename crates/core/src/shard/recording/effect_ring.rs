@@ -39,6 +39,7 @@ pub struct EffectHeader {
     pub is_new: bool,
     value_type: ValueType,
     value_kind: ValueKind,
+    is_kept: bool,
     /// A string that only follower clusters get, in pages.
     is_paged: bool,
     /// The ring has dropped the attachment.
@@ -64,6 +65,7 @@ impl EffectHeader {
                 None => ValueType::String,
             },
             value_kind: entry.kind,
+            is_kept: entry.is_kept_string,
             is_paged: entry.is_paged() && entry.value_len() as u64 > FEED_INLINE_TREE_BYTES_MAX,
             is_stripped: false,
         }
@@ -193,6 +195,7 @@ impl EffectRef<'_> {
             value_type,
             deadline,
             is_new,
+            is_kept: self.header.is_kept && kind == EffectKind::Set,
             cause,
             content,
         }

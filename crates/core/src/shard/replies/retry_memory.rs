@@ -57,6 +57,11 @@ impl RetryMemory {
         self.callers.remove_slots(gone, kept);
     }
 
+    #[inline]
+    pub fn age_ms(&self) -> u64 {
+        self.age_ms
+    }
+
     /// Ages the group after a log entry advanced log time.
     pub fn advance_age(&mut self, log_time_grew_ms: u64) {
         if is_disabled(Safeguard::RetryBeforeExpiry) {
@@ -147,6 +152,12 @@ impl RetryMemory {
     pub fn pin(&mut self, idempotency_key: &IdempotencyKey) {
         let age_ms = self.age_ms;
         self.of_mut(idempotency_key.origin).pin(idempotency_key, age_ms);
+    }
+
+    /// Keeps a pinned reply from becoming overdue for this much further age.
+    pub fn extend_pin(&mut self, idempotency_key: &IdempotencyKey, hold_ms: u64) {
+        let until_ms = self.age_ms.saturating_add(hold_ms);
+        self.of_mut(idempotency_key.origin).extend_pin(idempotency_key, until_ms);
     }
 
     /// Frees the pinned replies of a request.

@@ -106,6 +106,13 @@ struct HeavyReply {
     is_large: bool,
 }
 
+impl HeavyReply {
+    /// Its term in the digest, which covers the end of its pin.
+    fn digest_under(&self, retention: Retention) -> u64 {
+        retention.pinned_until_ms.map_or(self.digest, |until_ms| fold(&[self.digest, until_ms]))
+    }
+}
+
 impl Totals {
     fn add(&mut self, id: u128, remembered: &RememberedReply, retention: Option<Retention>) {
         self.add_known(id, remembered, &remembered.reply.digested(), retention);
@@ -130,12 +137,9 @@ impl Totals {
         self.insert_heavy(retention, HeavyReply { session: id, name, digest, weight, is_large });
     }
 
-    fn insert_heavy(&mut self, retention: Retention, mut heavy: HeavyReply) {
-        if let Some(until_ms) = retention.pinned_until_ms {
-            heavy.digest = fold(&[heavy.digest, until_ms]);
-            self.pinned_bytes += heavy.weight;
-        }
-        self.digest = self.digest.wrapping_add(heavy.digest);
+    fn insert_heavy(&mut self, retention: Retention, heavy: HeavyReply) {
+        self.pinned_bytes += retention.pinned_until_ms.map_or(0, |_| heavy.weight);
+        self.digest = self.digest.wrapping_add(heavy.digest_under(retention));
         self.heavy_bytes += heavy.weight;
         if heavy.is_large {
             self.large.insert(retention);
@@ -146,7 +150,7 @@ impl Totals {
 
     fn remove_heavy(&mut self, retention: Retention) -> HeavyReply {
         let heavy = self.heavy.remove(&retention).expect("every heavy reply is kept here");
-        self.digest = self.digest.wrapping_sub(heavy.digest);
+        self.digest = self.digest.wrapping_sub(heavy.digest_under(retention));
         self.heavy_bytes -= heavy.weight;
         self.pinned_bytes -= retention.pinned_until_ms.map_or(0, |_| heavy.weight);
         if heavy.is_large {

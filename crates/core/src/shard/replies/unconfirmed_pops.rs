@@ -89,11 +89,19 @@ impl UnconfirmedPops {
         true
     }
 
+    fn names_of(&self, id: RequestId, slot: Slot) -> impl Iterator<Item = &PopName> {
+        let names = self.pops.range((id, slot, Bytes::new())..).map(|(name, _)| name);
+        names.take_while(move |name| (name.0, name.1) == (id, slot))
+    }
+
+    /// The number of keys in one slot from which a request has popped.
+    pub fn count(&self, id: RequestId, slot: Slot) -> usize {
+        self.names_of(id, slot).count()
+    }
+
     /// Removes the pops of a request from the keys of one slot.
     pub fn confirm(&mut self, id: RequestId, slot: Slot) {
-        let names = self.pops.range((id, slot, Bytes::new())..).map(|(name, _)| name);
-        for name in Vec::from_iter(names.take_while(|name| (name.0, name.1) == (id, slot)).cloned())
-        {
+        for name in Vec::from_iter(self.names_of(id, slot).cloned()) {
             self.remove_named(&name);
         }
     }

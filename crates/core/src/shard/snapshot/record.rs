@@ -66,6 +66,8 @@ const RECORD_FOLLOWER: u8 = 20;
 const RECORD_REPLY_PIECE: u8 = 35;
 /// From level 5 on: an entry whose string is hashed in chunks.
 const RECORD_EDITED: u8 = 50;
+/// From level 6 on: set in the tag of the kind of a kept string.
+const KEPT_FLAG: u8 = 0x80;
 
 /// The version of the layout at a level.
 pub const fn format_of(level: Level) -> u8 {
@@ -199,7 +201,7 @@ pub(in crate::shard) fn put_entry(
 }
 
 fn put_entry_head(out: &mut BytesMut, entry: &EntryRef<'_>, mark: u64) {
-    out.put_u8(entry.kind.tag());
+    out.put_u8(entry.kind.tag() | if entry.is_kept_string { KEPT_FLAG } else { 0 });
     // `NEVER` is all ones, so a varint would not be shorter on average.
     out.put_u64_le(entry.deadline_ms);
     put_varint(out, entry.version);
@@ -340,6 +342,9 @@ impl Record {
     /// The lowest level that has this record.
     pub fn level(&self) -> Level {
         match self {
+            Record::Entry(entry) | Record::Page(PageRecord { entry, .. }) if entry.is_kept => {
+                Level::KEPT_KEYS
+            }
             Record::Entry(entry) if entry.shape == Shape::Collection => small_level(&entry.value),
             Record::Entry(entry) if entry.shape == Shape::Edited => Level::EDITED_STRINGS,
             Record::Entry(entry) => entry.kind.level(),
@@ -375,10 +380,10 @@ impl PageRecord {
     /// # Errors
     /// If the page is malformed, or completes another value than the sender's.
     pub fn apply(&self, base: Option<Large>, seed: u64) -> Result<Entry, Error> {
-        let EntryParts { key, value: page, deadline_ms, version, .. } = self.entry.parts();
+        let EntryParts { key, value: page, deadline_ms, version, is_kept, .. } = self.entry.parts();
         let mut tree = base.map_or_else(|| Large::for_page(page, seed), Ok)?;
         let is_last = tree.absorb(page)?;
-        let entry = Entry::of_tree(seed, key, tree, deadline_ms, version);
+        let entry = Entry::of_tree(seed, key, tree, deadline_ms, version).with_kept(is_kept);
         match self.completed_bytes == is_last.then(|| entry.view().bytes()) {
             true => Ok(entry),
             false => Err(Error::Malformed { what: "collection size" }),
@@ -394,6 +399,7 @@ pub struct EntryRecord {
     kind: ValueKind,
     deadline_ms: u64,
     version: u64,
+    is_kept: bool,
     /// Mark in the eviction order; 0 for a lock.
     pub mark: u64,
     pub shape: Shape,
@@ -409,6 +415,7 @@ impl EntryRecord {
             kind: self.kind,
             deadline_ms: self.deadline_ms,
             version: self.version,
+            is_kept: self.is_kept,
         }
     }
 }
@@ -487,10 +494,11 @@ fn get_page(input: &mut Bytes) -> Result<PageRecord, Error> {
 
 fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
     let tag = get_u8(input, "value kind")?;
-    let kind =
-        ValueKind::from_tag(tag).ok_or(Error::Tag { what: "value kind", tag: u64::from(tag) })?;
+    let kind = ValueKind::from_tag(tag & !KEPT_FLAG)
+        .ok_or(Error::Tag { what: "value kind", tag: u64::from(tag) })?;
     let entry = EntryRecord {
         kind,
+        is_kept: tag & KEPT_FLAG != 0,
         deadline_ms: get_u64(input, "deadline")?,
         version: get_varint(input, "version")?,
         mark: get_varint(input, "eviction mark")?,
@@ -500,6 +508,9 @@ fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
         refill: None,
     };
     match shape {
+        Shape::Lock | Shape::Collection if entry.is_kept => {
+            Err(Error::Malformed { what: "kept flag" })
+        }
         _ if !kind.is_compressed() => Ok(entry),
         Shape::Plain | Shape::Filled => compression::header(&entry.value).map(|_| entry),
         _ => Err(Error::Tag { what: "value kind", tag: u64::from(tag) }),
@@ -566,7 +577,8 @@ mod tests {
     fn golden_bytes_of_records() {
         let keyspace = Keyspace::new(0);
         let (kind, deadline_ms, version) = (ValueKind::Text, 5, 300);
-        let parts = EntryParts { key: b"k", value: b"v", kind, deadline_ms, version };
+        let parts =
+            EntryParts { key: b"k", value: b"v", kind, deadline_ms, version, is_kept: false };
         let refill = Refill { soft_ms: 6, cost_ms: 7 };
         let mut removals = Removals::new();
         removals.note(3, 300);

@@ -61,7 +61,9 @@ const HAS_BUDGET: u64 = 0x200;
 
 impl SetEviction {
     pub fn level(&self) -> Level {
-        if self.budget != BudgetShare::NONE {
+        if self.policy.spares_kept_keys() {
+            Level::KEPT_KEYS
+        } else if self.budget != BudgetShare::NONE {
             Level::BUDGET_SHARES
         } else if self.overdraft == Overdraft::NONE && self.sizes == SizeLimits::NONE {
             Level::TWO

@@ -14,6 +14,7 @@ pub mod fields;
 mod fills;
 mod group;
 mod internal;
+mod keep;
 mod keys;
 mod locks;
 mod operation_kind;
@@ -49,6 +50,7 @@ pub use internal::swap_databases::SwapDatabases;
 pub use internal::value_transfer::{
     NeededTransfer, TransferRoute, TransferValue, ValueOrigin, ValuePage,
 };
+pub use keep::{Keep, SourceKeeps, TOKEN_BYTES_MAX, mark_transaction};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use operation_kind::OperationKind;
@@ -223,13 +225,13 @@ commands! {
     /// A write.
     Command, "command" {
         /// Set a key.
-        Set(Set) = 1, Outcome;
+        Set(Set) = 1 or 100, Outcome;
         /// Delete a key.
         Delete(Delete) = 2, Outcome;
         /// Change the byte limit of the group; the only way it ever changes.
         SetLimit(SetLimit) = 4, Outcome;
         /// Set a key and return its old value.
-        GetSet(Set) = 5, Value;
+        GetSet(Set) = 5 or 101, Value;
         /// Delete a key and return its old value.
         GetDelete(Delete) = 6, Value;
         /// Change when a key expires. With `Expiry::Keep`, only mark it as recently used.
@@ -277,7 +279,7 @@ commands! {
         /// Free the remembered replies of pops.
         Acknowledge(Acknowledge) = 39, Outcome;
         /// Restore a piece of a collection.
-        RestorePiece(RestorePiece) = 40, Outcome;
+        RestorePiece(RestorePiece) = 40 or 102, Outcome;
         /// Start or continue to record the change feed.
         RecordFeed(RecordFeed) = 41, Outcome;
         /// Make the group a follower of another cluster, or end that.
@@ -289,7 +291,7 @@ commands! {
         /// A step in the commit of a cross-shard batch.
         CrossShard(Box<CommitRecord>) = BATCH_TAG, Outcome;
         /// Store the result of a command whose keys span shards.
-        PutValue(Box<PutValue>) = 56, Outcome;
+        PutValue(Box<PutValue>) = 56 or 103, Outcome;
         /// Exchange the keys of two databases.
         SwapDatabases(SwapDatabases) = 57, Outcome;
         /// A step of a large value on its way to another shard.

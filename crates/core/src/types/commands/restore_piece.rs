@@ -17,6 +17,8 @@ pub struct RestorePiece {
     /// An encoded `shard::pieces::CollectionPiece`.
     pub piece: Bytes,
     pub expiry: Expiry,
+    /// If the pieces make a string, it is kept.
+    pub is_kept: bool,
 }
 
 impl CommandBody for RestorePiece {
@@ -47,6 +49,7 @@ impl CommandBody for RestorePiece {
             key: get_key(input)?,
             piece: get_bounded(input, "piece", TRANSFER_RECORD_BYTES_MAX)?,
             expiry: Expiry::decode(input)?,
+            is_kept: false,
         })
     }
 }

@@ -12,6 +12,7 @@ use super::fields::{CacheSettings, Limits, get_bool, get_bounded, get_count, put
 use super::transaction::decode_unnested;
 use crate::text::units::time;
 use crate::types::compression::Codec;
+use crate::types::database::key_in_slot;
 use crate::types::limits::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
 use crate::types::limits::{
     FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, SHORT_KEY_BYTES_MAX,
@@ -58,6 +59,25 @@ pub struct Script {
 }
 
 impl Script {
+    /// A command that only lists or counts the keys of all shards, such as `KEYS`.
+    pub fn listing(args: Vec<Bytes>, database: Database) -> Self {
+        Script {
+            source: ScriptSource { sha: ScriptSha::COMMAND, text: Bytes::new() },
+            keys: vec![key_in_slot(Slot(0))],
+            is_keyless: true,
+            args,
+            key_count: 0,
+            database,
+            read_only: true,
+            reports_reads: false,
+            may_span: true,
+            is_function: false,
+            settings: ScriptSettings::default(),
+            user: None,
+            growth: 0,
+        }
+    }
+
     /// Whether `args` are one command, which runs without an interpreter. Level 3.
     pub fn is_command(&self) -> bool {
         self.source.sha == ScriptSha::COMMAND

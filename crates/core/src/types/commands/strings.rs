@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::Keep;
 use super::body::CommandBody;
 use super::fields::{CacheSettings, Condition, Expiry, Limits, Value, get_key, put_key};
 use crate::types::Error;
@@ -32,6 +33,15 @@ pub struct Set {
     pub value: Value,
     pub expiry: Expiry,
     pub condition: Condition,
+    pub keep: Keep,
+}
+
+impl Set {
+    /// A write without a mark.
+    #[inline]
+    pub fn new(key: Bytes, value: Value, expiry: Expiry, condition: Condition) -> Self {
+        Set { key, value, expiry, condition, keep: Keep::ByWrite }
+    }
 }
 
 /// Append to a value; an absent key is created. Keeps the deadline.
@@ -120,12 +130,12 @@ impl CommandBody for Set {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        Ok(Set {
-            key: get_key(input)?,
-            value: Value::decode(input)?,
-            expiry: Expiry::decode(input)?,
-            condition: Condition::decode(input)?,
-        })
+        Ok(Set::new(
+            get_key(input)?,
+            Value::decode(input)?,
+            Expiry::decode(input)?,
+            Condition::decode(input)?,
+        ))
     }
 }
 

@@ -505,6 +505,15 @@ reasons! {
         redis: Prefix("NOPERM"),
     }
 
+    /// The client is on another machine, and the user `default` needs no password. See
+    /// [protected mode](docs/operate/security.md#protected-mode).
+    #[error("raftcache is in protected mode: while the user default needs no password, it serves only loopback and its Unix socket. Set auth.password and restart a node, or run ACL SETUSER default >PASSWORD on a node's machine. Where the network keeps strangers out, set auth.protected_mode = false instead")]
+    ProtectedMode => {
+        tag: 36, name: "protected_mode", outcome: Rejected, retryable: false,
+        grpc: PermissionDenied, http: 403, title: "Without a password, only loopback is served",
+        redis: Prefix("DENIED"),
+    }
+
     /// The [shard is full](docs/guide/eviction.md#handle-a-full-shard), and its policy protects its keys. Delete keys,
     /// raise the limit or change the policy.
     #[error("the shard is full, and its eviction policy protects its keys; delete keys or use raftcache eviction set")]

@@ -229,6 +229,14 @@ pub const UNCONFIRMED_POPS_BYTES_MAX: usize = 1024 * 1024;
 pub const RECORDED_PUT_BACKS_BYTES_MAX: usize = 256 * 1024;
 /// A leader puts a pop back once it has seen it unconfirmed for this long. Well above an election.
 pub const POP_CONFIRMATION_MS: u64 = POP_REPLY_HOLD_MS / 2;
+/// A node may write a pop's reply for this long after it has sent the pop, or a renewal that the leader acknowledged.
+pub const POP_LEASE_MS: u64 = 3_000;
+// The difference covers clocks that run at different rates, and the way from the check to the socket.
+const _: () = assert!(POP_LEASE_MS + 2_000 <= POP_CONFIRMATION_MS);
+/// How long a reply may wait for its socket while the node renews its pops.
+pub const POP_RENEWALS_MS_MAX: u64 = 30_000;
+/// The latest delivered pops that a node remembers of itself, and of each peer.
+pub const POP_NOTICES_MAX: usize = 16 * 1024;
 /// Abandoned pops that a node takes back at a time.
 pub const ABANDONED_POPS_MAX: usize = 16 * 1024;
 /// How long a node tries to take back an abandoned pop. Its retries must stay within `SESSION_IDLE_MS_MAX`.

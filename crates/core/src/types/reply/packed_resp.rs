@@ -78,6 +78,11 @@ impl PackedResp {
         self.encoded().first() == Some(&ERROR_TAG)
     }
 
+    /// Whether the value is the null of a string or of an array.
+    pub fn is_nil(&self) -> bool {
+        matches!(unpack_scalar(self.encoded()), Some(RespValue::Null | RespValue::NullArray))
+    }
+
     /// Bytes held besides the size of the struct.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {

@@ -8,7 +8,7 @@ use raftcache_base::auth::{User, UserChange};
 use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
-use raftcache_core::acl::{Access, Denial, Rights};
+use raftcache_core::acl::{Denial, OrderRight, Rights};
 use raftcache_core::cluster::backup_state::{BackupCommand, RESERVATION_MS};
 use raftcache_core::cluster::capacity::restore_limits;
 use raftcache_core::cluster::eviction_config::EvictionChange;
@@ -48,12 +48,10 @@ fn check_rights(
     settings: &SavedSettings,
     has_scripts: bool,
 ) -> Result<(), Denial> {
-    rights.check_order(Some(Access::WRITE))?;
+    rights.check_order(OrderRight::RESTORE)?;
+    let others = SavedSettings { users: None, scripts: None, ..settings.clone() };
     let lines: [(bool, &[&'static str]); 3] = [
-        (
-            settings.keyspace_events.is_some() || settings.pop_delivery.is_some(),
-            &["config", "set", "", ""],
-        ),
+        (others != SavedSettings::default(), &["config", "set", "", ""]),
         (has_scripts, &["script", "load", ""]),
         (settings.users.is_some(), &["acl", "setuser", ""]),
     ];
@@ -70,6 +68,7 @@ fn summary(settings: &SavedSettings, has_scripts: bool, dry_run: bool) -> OrderS
         settings.hot_keys.map(|_| "the hot-key settings".to_owned()),
         settings.keyspace_events.as_ref().map(|_| "the keyspace notifications".to_owned()),
         settings.pop_delivery.map(|delivery| format!("the pop delivery {delivery}")),
+        settings.on_majority_loss.map(|action| format!("on-majority-loss {action}")),
         has_scripts.then(|| "scripts".to_owned()),
         settings.users.as_ref().map(|users| named("user", &Vec::from_iter(users.keys()))),
     ];
@@ -98,12 +97,12 @@ impl AdminGrpc {
     ) -> Result<Response<pb::ImportKeysResponse>, Status> {
         let keys = request.get_ref().entries.len();
         let order = format!("ImportKeys of {keys} keys");
-        let event = self.audit_as(&request, Some(Access::WRITE), order).await?.begin(match keys {
+        let event = self.audit_as(&request, order).await?.begin(match keys {
             0 => OrderSummary::step("prepare an import"),
             _ => OrderSummary::batch("import a batch of keys"),
         });
         let deadline = deadline(&self.front, request.extensions());
-        let run = import_keys::run(&self.front, &*self.admin, request.into_inner(), deadline);
+        let run = import_keys::run(&self.front, &*self.admin, request, deadline);
         let answer = event.end_with(run.await, call_outcomes::of_import);
         Ok(self.answer(answer.map_err(|error| self.refused(&error))?))
     }
@@ -113,7 +112,7 @@ impl AdminGrpc {
         request: Request<pb::RestoreCheckRequest>,
     ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
         let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
-        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        self.audit_as(&request, order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let (service, deadline) = (&self.admin, deadline(&self.front, &extensions));
         let database = import::database(&metadata, self.admin.level());
@@ -135,8 +134,7 @@ impl AdminGrpc {
         &self,
         request: Request<pb::RestoreReserveRequest>,
     ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
-        let origin =
-            self.audit_as(&request, Some(Access::WRITE), "RestoreReserve".to_owned()).await?;
+        let origin = self.audit_as(&request, "RestoreReserve".to_owned()).await?;
         let event = origin.begin(OrderSummary::step("change the memory reserved for a restore"));
         event.end(self.change_reservation(request).await)
     }
@@ -247,6 +245,9 @@ impl AdminGrpc {
         if settings.pop_delivery.is_some() {
             table.level.allows(Level::POP_CONFIRMATIONS)?;
         }
+        if settings.on_majority_loss.is_some() {
+            table.level.allows(Level::WAITING_BY_DEFAULT)?;
+        }
         let events =
             settings.keyspace_events.as_deref().map(str::parse::<KeyspaceEvents>).transpose();
         let events = events.map_err(|why| invalid("keyspace_events", why))?;
@@ -263,6 +264,9 @@ impl AdminGrpc {
         steps.extend(settings.hot_keys.map(Order::SetHotKeys).map(SettingChange::Order));
         steps.extend(events.map(Order::SetKeyspaceEvents).map(SettingChange::Order));
         steps.extend(settings.pop_delivery.map(Order::SetPopDelivery).map(SettingChange::Order));
+        steps.extend(
+            settings.on_majority_loss.map(Order::SetOnMajorityLoss).map(SettingChange::Order),
+        );
         steps.extend(scripts.iter().cloned().map(SettingChange::Script));
         steps.extend((!users.is_empty()).then_some(SettingChange::Users(users)));
         if *dry_run {

@@ -82,7 +82,7 @@ impl KeyRequest for pb::SetRequest {
             }
             Some(Wire::ExpireAtMs(at_ms)) => Expiry::AtMs(validate::expire_at_ms(at_ms)?),
         };
-        let set = Set { key, value, expiry, condition: condition(self.condition)? };
+        let set = Set::new(key, value, expiry, condition(self.condition)?);
         let command = if self.return_old { Command::GetSet(set) } else { Command::Set(set) };
         Ok((command.into(), request_id(self.request_id)?))
     }

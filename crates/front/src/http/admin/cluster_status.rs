@@ -96,6 +96,7 @@ struct Group {
     bytes: Option<u64>,
     bytes_max: Option<u64>,
     unspillable_bytes: Option<u64>,
+    kept_bytes: Option<u64>,
     replicas: Vec<Replica>,
 }
 
@@ -254,6 +255,7 @@ impl Group {
             bytes: leader.map(|(_, replica)| replica.bytes),
             bytes_max: leader.map(|(_, replica)| replica.bytes_max),
             unspillable_bytes: leader.map(|(_, replica)| replica.unspillable_bytes),
+            kept_bytes: leader.map(|(_, replica)| replica.kept_bytes),
             replicas,
         }
     }

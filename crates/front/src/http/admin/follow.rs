@@ -2,7 +2,6 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use raftcache_core::acl::Access;
 
 use crate::admin::follow_page::{FollowStartOrder, follow_page};
 use crate::admin::orders::perform_listed;
@@ -22,7 +21,7 @@ pub(in crate::http) async fn start(State(http): Shared, request: Request) -> Res
         let (service, refused) = (&*http.admin, |error| http.problem(&error));
         let origin = head
             .sender()
-            .audit(service.auth(), Some(Access::WRITE), order.audited())
+            .audit(service.auth(), order.category(), order.audited())
             .await
             .map_err(refused)?;
         let deadline = head.call(&http.front).map_err(refused)?.deadline;

@@ -16,6 +16,7 @@ use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::access::Category;
 use crate::admin::diagnosis::check_page;
 use crate::admin::order_event::{OrderOrigin, OrderSummary};
 use crate::admin::order_wording::CHECK;
@@ -25,6 +26,7 @@ use crate::http::problem::Problem;
 use crate::http::request::body::{json_or_empty, parsed};
 use crate::http::request::head::RequestHead;
 use crate::http::request::path::Parameters;
+use crate::http::route_access::category;
 
 /// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
@@ -42,7 +44,6 @@ macro_rules! orders {
 }
 
 orders! {
-    change_node: NodeOrder;
     transfer_leader: LeaderOrder;
     rebalance: RebalanceOrder;
     set_replicas: ReplicasOrder;
@@ -54,6 +55,17 @@ orders! {
     set_hot_key_config: HotKeyOrder;
     stop_following: FollowStopOrder;
     promote: PromoteOrder;
+}
+
+pub(in crate::http) async fn change_node(State(http): Shared, request: Request) -> Response {
+    let answer = async {
+        let (order, head, body) = http.parse_order::<NodeOrder>(request).await?;
+        let category = if order.accept_data_loss { Category::RECOVER } else { Category::OPERATE };
+        let origin = http.audit_in(category, &head, &body).await?;
+        let deadline = head.call(&http.front).map_err(|error| http.problem(&error))?.deadline;
+        http.done(perform_listed(order, origin, &*http.admin, deadline).await)
+    };
+    respond(answer.await)
 }
 
 pub(in crate::http) async fn eviction(State(http): Shared) -> Response {
@@ -107,11 +119,21 @@ impl Http {
         head: &RequestHead,
         body: &[u8],
     ) -> Result<OrderOrigin<'_>, Problem> {
+        let category = category(head.method(), head.uri().path()).unwrap_or(Category::UNLISTED);
+        self.audit_in(category, head, body).await
+    }
+
+    async fn audit_in(
+        &self,
+        category: Category,
+        head: &RequestHead,
+        body: &[u8],
+    ) -> Result<OrderOrigin<'_>, Problem> {
         // Without white space, which could push the order out of the line.
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
         let order = format!("{} {} {body}", head.method(), head.uri().path());
         head.sender()
-            .audit(self.admin.auth(), None, order)
+            .audit(self.admin.auth(), category, order)
             .await
             .map_err(|error| self.problem(&error))
     }

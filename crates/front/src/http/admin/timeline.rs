@@ -5,6 +5,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, EVENTS_OF_KIND_MAX};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_core::acl::OrderRight;
 use raftcache_core::types::Error;
 use serde::Serialize;
 
@@ -35,7 +36,8 @@ async fn events_page(http: &Http, head: &RequestHead) -> Result<EventsPage, Erro
     let count = Parameters::of(head.uri(), &["count"])?.number("count")?;
     let auth = http.admin.auth();
     let user = head.sender().user(auth).await?;
-    let orders_hidden = user.is_some_and(|user| user.rights().check_order(None).is_err());
+    let orders_hidden =
+        user.is_some_and(|user| user.rights().check_order(OrderRight::OPERATE).is_err());
     let mut events = auth.events().since(0);
     events.retain(|event| !(orders_hidden && event.kind == ClusterEventKind::Order));
     events.truncate(count.unwrap_or(usize::MAX));

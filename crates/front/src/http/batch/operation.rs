@@ -145,7 +145,7 @@ impl BatchOperation<'_> {
         let Value { data, kind } = one_value(self.value, self.value_base64.as_ref())?;
         let value = Value { data: validate::value(limits, data)?, kind };
         let expiry = self.ttl.map_or(Ok(Expiry::Never), |ttl| expiry_of(limits, ttl))?;
-        Ok(Set { key, value, expiry, condition })
+        Ok(Set::new(key, value, expiry, condition))
     }
 
     /// A string as its text, whatever it reads as.

@@ -160,7 +160,7 @@ export const ofAlarm = ({ kind, shard, generation, generation_before, replicas }
     return {
       tone: "bad", title: `Shard ${shard} lost its majority`, runbook: "Recover a shard",
       detail: waits ? "It serves nothing until you recover it." : "It restarted without its keys and locks.",
-      advice: `Run \`raftcache shard recover ${shard} --from NODE\` with a surviving node, or ${waits ? "pass `--empty`" : "refill the cache"}. Then acknowledge the alarm.`,
+      advice: `Run \`raftcache shard recover ${shard}\`, unless that is done or the cache may refill. Then acknowledge the alarm.`,
       // A shard that restarted may be closed, which the nodes report as a cause.
       follows: [causeOf(["majority_lost"])],
     };

@@ -116,6 +116,7 @@ fn written(operation: &Operation) -> Option<(u8, Command)> {
         Operation::Flush { .. } => Some((0, Command::Flush(Flush::all()))),
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))
         | Operation::Scan(_)
+        | Operation::Keys(_)
         | Operation::KillScripts
         | Operation::Size { .. } => None,
     }
@@ -198,12 +199,12 @@ mod tests {
     /// A retry may meet a node of another version.
     #[test]
     fn the_id_stays_as_it_is() {
-        let set = Set {
-            key: Bytes::from_static(b"user:1"),
-            value: Value { data: Bytes::from_static(b"Ada"), kind: ValueKind::Text },
-            expiry: Expiry::AfterMs(1_500),
-            condition: Condition::Always,
-        };
+        let set = Set::new(
+            Bytes::from_static(b"user:1"),
+            Value { data: Bytes::from_static(b"Ada"), kind: ValueKind::Text },
+            Expiry::AfterMs(1_500),
+            Condition::Always,
+        );
         let id = of(&["8e03978e"], &Command::Set(set).into()).unwrap().unwrap();
         assert_eq!(id.sequence, 1);
         assert_eq!(format!("{:032x}", id.session), "68b911cd489924ecbc7d215955ae0b90");

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use raftcache_base::auth::{Authenticator, Credentials};
+use raftcache_base::auth::{Authenticator, Credentials, is_local};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_service::Execute;
 use tokio_util::sync::CancellationToken;
@@ -46,16 +46,17 @@ impl Clients {
 
     /// Returns false if some credentials could not be checked now.
     async fn revoke_invalid(&self, auth: &Authenticator) -> bool {
-        // A check may take a hash, so a pool gets only one.
-        let mut pools = HashMap::<Credentials, Vec<Arc<Client>>>::new();
+        // A check may take a hash, so a pool gets only one. Protected mode treats its addresses alike.
+        let mut pools = HashMap::<(Credentials, bool), Vec<Arc<Client>>>::new();
         for client in self.matching(|_| true) {
             if let Some(credentials) = client.inspect(|state| state.credentials.clone()) {
-                pools.entry(credentials).or_default().push(client);
+                pools.entry((credentials, is_local(client.address()))).or_default().push(client);
             }
         }
         let mut is_complete = true;
-        for (credentials, clients) in pools {
-            match auth.verify(&credentials).await {
+        for ((credentials, _), clients) in pools {
+            let from = clients.first().map(|client| client.address());
+            match auth.verify(&credentials, from).await {
                 Ok(_) => {}
                 Err(error) if error.retryable() => is_complete = false,
                 Err(_) => clients.iter().for_each(|client| client.revoke(&credentials)),

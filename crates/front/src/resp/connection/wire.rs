@@ -25,6 +25,7 @@ use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
 use super::long_read::DepartureWatch;
 use super::push_feed::PushFeed;
 use super::reset_probe::ResetProbe;
+use super::unwritten_pops::UnwrittenPops;
 use crate::resp::clients::{Client, Clients};
 use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::socket::connection::Connection;
@@ -59,8 +60,6 @@ pub(in crate::resp) struct Wire {
     /// Holds the output back while it has popped elements for a client that may be gone.
     probe: Option<Box<ResetProbe>>,
     unwritten_pops: UnwrittenPops,
-    /// How many of them have had their replies put.
-    put_pops: usize,
     /// Something was written since the last flush.
     dirty: bool,
 }
@@ -96,8 +95,7 @@ impl Wire {
             pushed_bytes: 0,
             failed: None,
             probe: None,
-            unwritten_pops: UnwrittenPops(Vec::new()),
-            put_pops: 0,
+            unwritten_pops: UnwrittenPops::default(),
             dirty: false,
         }
     }
@@ -147,7 +145,7 @@ impl Wire {
         self.input.is_released = true;
         self.input.shrink();
         self.output = Output::default();
-        self.unwritten_pops.0.shrink_to_fit();
+        self.unwritten_pops.release_memory();
     }
 
     pub(super) fn socket(&self) -> &Connection {
@@ -317,10 +315,12 @@ impl Wire {
     #[inline]
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         // The write that emptied the output has also released its charge, and confirmed its pops.
-        if self.output.is_empty() && !self.dirty && self.put_pops == 0 {
+        if self.output.is_empty() && !self.dirty {
             return Ok(Poll::Ready(()));
         }
+        self.unwritten_pops.check_leases()?;
         let written = self.poll_write_output(cx);
+        self.confirm_written_pops();
         self.charge();
         written
     }
@@ -380,9 +380,8 @@ impl Wire {
         {
             let before = self.output.len();
             let probed = probe.poll(cx, &mut self.socket, &mut self.output);
-            self.pushed_bytes = self.pushed_bytes.saturating_sub(before - self.output.len());
             if self.output.len() < before {
-                self.client.traffic.on_write(before - self.output.len());
+                self.on_write(before - self.output.len());
             }
             if probed?.is_pending() {
                 return Ok(Poll::Pending);
@@ -402,8 +401,7 @@ impl Wire {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(written)) => {
                     self.output.advance(written);
-                    self.client.traffic.on_write(written);
-                    self.pushed_bytes = self.pushed_bytes.saturating_sub(written);
+                    self.on_write(written);
                     self.dirty = true;
                 }
                 Poll::Ready(Err(error)) => return Err(error),
@@ -417,17 +415,21 @@ impl Wire {
             }
             self.dirty = false;
         }
-        self.confirm_written_pops();
         Ok(Poll::Ready(()))
     }
 
     #[inline]
+    fn on_write(&mut self, bytes: usize) {
+        self.client.traffic.on_write(bytes);
+        self.pushed_bytes = self.pushed_bytes.saturating_sub(bytes);
+        self.unwritten_pops.on_write(bytes);
+    }
+
+    #[inline]
     fn confirm_written_pops(&mut self) {
-        if self.put_pops > 0 && self.output.is_empty() && !self.dirty {
-            self.unwritten_pops
-                .0
-                .drain(..std::mem::take(&mut self.put_pops))
-                .for_each(Delivery::confirm);
+        if !self.unwritten_pops.is_empty() && self.probe.is_none() {
+            let buffered_bytes = if self.dirty { self.socket.buffered_bytes_max() } else { 0 };
+            self.unwritten_pops.confirm_written(buffered_bytes);
         }
     }
 
@@ -444,16 +446,6 @@ impl Wire {
         self.input.on_read(read, room);
         self.client.traffic.on_read(read);
         Poll::Ready(Ok(Event::Read))
-    }
-}
-
-/// Pops that are confirmed once their replies are written, the oldest first.
-struct UnwrittenPops(Vec<Delivery>);
-
-impl Drop for UnwrittenPops {
-    /// The last pop is put back first, so that a list regains its order.
-    fn drop(&mut self) {
-        self.0.reverse();
     }
 }
 
@@ -553,17 +545,28 @@ impl ReplySink for Wire {
     }
 
     fn confirm_when_written(&mut self, delivery: Delivery) {
-        self.unwritten_pops.0.push(delivery);
+        self.unwritten_pops.add(delivery);
+    }
+
+    fn has_many_unwritten_pops(&self) -> bool {
+        self.unwritten_pops.are_many()
     }
 
     #[inline]
     fn on_replies_put(&mut self) {
-        self.put_pops = self.unwritten_pops.0.len();
-        self.confirm_written_pops();
+        if !self.unwritten_pops.is_empty() {
+            self.unwritten_pops.on_replies_put(self.output.len());
+            self.confirm_written_pops();
+        }
     }
 
     fn confirm_unless_reset(&mut self, delivery: Delivery) {
-        self.probe.get_or_insert_default().add(delivery);
+        let probe = self.probe.get_or_insert_default();
+        if delivery.awaits_write() {
+            self.unwritten_pops.add(delivery)
+        } else {
+            probe.add(delivery)
+        }
     }
 
     async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {

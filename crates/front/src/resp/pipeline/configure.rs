@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use raftcache_core::cluster::eviction_config::EvictionChange;
-use raftcache_core::cluster::pop_delivery::PopDelivery;
+use raftcache_core::cluster::machine::Order;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::types::RespValue;
+use raftcache_core::types::{Level, RespValue};
 
 use super::Pipeline;
 use super::reply_sink::ReplySink;
@@ -36,12 +36,18 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 Err(error) => return error,
             }
         }
-        if let Some(delivery) = change.pop_delivery {
-            match self.set_pop_delivery(delivery).await {
-                Ok(()) => {}
-                Err(RespValue::Error(text))
-                    if changes_eviction || change.keyspace_events.is_some() =>
-                {
+        let pops = change.pop_delivery.map(|to| {
+            (Order::SetPopDelivery(to), Level::POP_CONFIRMATIONS, "pop-delivery", to.to_string())
+        });
+        let on_loss = change.on_majority_loss.map(|to| {
+            let order = Order::SetOnMajorityLoss(to);
+            (order, Level::WAITING_BY_DEFAULT, "on-majority-loss", to.to_string())
+        });
+        let mut has_changed = changes_eviction || change.keyspace_events.is_some();
+        for (order, needed, name, value) in pops.into_iter().chain(on_loss) {
+            match self.set_setting(order, needed, name, &value).await {
+                Ok(()) => has_changed = true,
+                Err(RespValue::Error(text)) if has_changed => {
                     return RespValue::error(format!(
                         "UNKNOWN other settings were changed; {text}"
                     ));
@@ -52,12 +58,18 @@ impl<O: ReplySink> Pipeline<'_, O> {
         server::configure_node(self.resp, self.session, change)
     }
 
-    async fn set_pop_delivery(&mut self, delivery: PopDelivery) -> Result<(), RespValue> {
+    async fn set_setting(
+        &mut self,
+        order: Order,
+        needed: Level,
+        name: &str,
+        value: &str,
+    ) -> Result<(), RespValue> {
         let (login, deadline) = (&self.session.login, self.call().deadline);
-        let order = format!("CONFIG SET pop-delivery {delivery}");
-        let origin = audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
-        let event = origin.begin(OrderSummary::new(format!("set the pop delivery to {delivery}")));
-        let run = self.resp.front.service.set_pop_delivery(delivery, deadline);
+        let line = format!("CONFIG SET {name} {value}");
+        let origin = audit(&self.resp.metrics.events, login.user(), login.requester(false), &line);
+        let event = origin.begin(OrderSummary::new(format!("set {name} to {value}")));
+        let run = self.resp.front.service.set_setting(order, needed, deadline);
         self.waited = Duration::ZERO;
         event.end(self.sink.write_during(run).await).map_err(|error| error_reply(&error))
     }

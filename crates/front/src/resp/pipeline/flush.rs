@@ -29,6 +29,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
             Box::pin(self.flush_items()).await;
         } else if !self.queue.is_empty() {
             self.flush_commands().await;
+            // The next command may wait for long, as `WAIT` does.
+            self.sink.on_replies_put();
         }
     }
 
@@ -58,7 +60,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
     #[inline]
     async fn flush_parts(&mut self) {
         let steps = std::mem::take(&mut self.steps);
-        let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
+        let counts = self.queue.iter().map(|queued| queued.reply.steps());
+        let mut work = StepBatch::new(steps, counts, self.resp.front.service.level());
         let limits = &self.resp.front.limits;
         let output_bytes_max = limits.resp.output_size_max;
         let (mut deadline, mut shed) = (None, None);
@@ -149,7 +152,12 @@ impl<O: ReplySink> Pipeline<'_, O> {
             self.encode_first(&mut results);
         }
         self.sink.charge();
-        match (&self.held, work.held_bytes()) {
+        let held_bytes = work.held_bytes();
+        if held_bytes == 0 {
+            // The next part may wait for long.
+            self.sink.on_replies_put();
+        }
+        match (&self.held, held_bytes) {
             (Some(held), bytes) => held.resize(bytes),
             (None, 0) => {}
             (None, bytes) => {

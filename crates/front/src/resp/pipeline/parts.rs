@@ -10,7 +10,7 @@ use std::ops::Range;
 use raftcache_base::reply_budget::{ANSWER_OVERHEAD_BYTES, is_over_budget};
 use raftcache_core::redis::plan::lowering::missing_result;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Command, Error, RequestLimits, ShardAnswer, TransactionStep};
+use raftcache_core::types::{Command, Error, Level, RequestLimits, ShardAnswer, TransactionStep};
 
 type StepResult = Result<ShardAnswer, Error>;
 
@@ -21,6 +21,8 @@ pub(in crate::resp) struct StepBatch {
     results: Vec<Option<StepResult>>,
     /// The steps of each command that has any, from the first whose results were not taken.
     commands: VecDeque<Range<usize>>,
+    /// A command that fits no request is cut. Otherwise it travels whole, and the service refuses it (INV-9).
+    cuts_commands: bool,
 }
 
 /// The steps of one request.
@@ -50,6 +52,7 @@ impl StepBatch {
     pub(in crate::resp) fn new(
         steps: Vec<TransactionStep>,
         counts: impl Iterator<Item = usize>,
+        level: Level,
     ) -> Self {
         let mut end = 0_usize;
         let mut range = |count: usize| {
@@ -59,7 +62,8 @@ impl StepBatch {
         let mut commands = VecDeque::with_capacity(steps.len().min(counts.size_hint().0));
         commands.extend(counts.filter(|count| *count > 0).map(&mut range));
         assert_eq!(end, steps.len(), "each step belongs to a command");
-        StepBatch { steps, results: Vec::new(), commands }
+        let cuts_commands = !level.has_whole_commands();
+        StepBatch { steps, results: Vec::new(), commands, cuts_commands }
     }
 
     /// The steps of the next request; `None` if none are left. At most `value_replies_max` of its commands return a
@@ -133,7 +137,7 @@ impl StepBatch {
                 // Only of a command that is too long for any request.
                 let full = indices.len() == limits.transaction_operations_max
                     || bytes + step_bytes > limits.transaction_size_max;
-                if full && !indices.is_empty() {
+                if full && self.cuts_commands && !indices.is_empty() {
                     break;
                 }
                 bytes += step_bytes;
@@ -262,7 +266,7 @@ mod tests {
     fn work(commands: &[usize]) -> StepBatch {
         let get = Query::Get(Get { key: Bytes::from_static(b"k") });
         let steps = vec![TransactionStep::Read(get); commands.iter().sum()];
-        StepBatch::new(steps, commands.iter().copied())
+        StepBatch::new(steps, commands.iter().copied(), Level::FIVE)
     }
 
     fn first(work: &mut StepBatch) -> Option<Vec<StepResult>> {
@@ -301,6 +305,13 @@ mod tests {
             parts(&[2, 9, 1], 4),
             [(2, false), (4, false), (4, true), (1, true), (1, false)]
         );
+    }
+
+    #[test]
+    fn from_level_6_on_no_command_is_parted() {
+        let mut work = StepBatch::new(vec![delete("k"); 10], [9, 1].into_iter(), Level::SIX);
+        let limits = Limits { transaction_operations_max: 4, ..Limits::default() };
+        assert_eq!(work.next_part(&limits, usize::MAX).unwrap().steps.len(), 9);
     }
 
     #[test]
@@ -388,7 +399,7 @@ mod tests {
 
     #[test]
     fn a_step_that_was_not_kept_is_not_retried() {
-        let mut work = StepBatch::new(vec![delete("k")], [1].into_iter());
+        let mut work = StepBatch::new(vec![delete("k")], [1].into_iter(), Level::MAX);
         let part = work.next_part(&Limits::default(), 1).unwrap();
         assert_eq!(work.record(&part, vec![left_out()]), None);
         assert_eq!(first(&mut work), Some(vec![left_out()]));

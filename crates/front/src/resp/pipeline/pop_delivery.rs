@@ -1,6 +1,6 @@
 //! Watches the socket while a request with pops runs (docs/adr/0029-blocking.md).
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use raftcache_base::reply_budget::delivery::Delivery;
@@ -25,11 +25,11 @@ pub(super) fn is_blocking(operation: &Operation) -> bool {
     row_of(call.id).is_some_and(|row| may_wait(row, &call.args))
 }
 
-/// Awaits `request`. `None` if the client of a blocking command has left: as in Redis, a half-close counts as that.
-/// Sets `has_left` if another client has given up.
+/// Awaits `request`. `None` if its pops have lapsed, or the client of a blocking command has left: as in Redis, a
+/// half-close counts as that. Sets `has_left` if another client has given up.
 pub(super) async fn deliver<F: Future<Output: Send> + Send>(
     sink: &mut impl ReplySink,
-    mut request: Pin<&mut F>,
+    request: Pin<&mut F>,
     delivery: Delivery,
     is_blocking: bool,
     has_left: &mut bool,
@@ -37,28 +37,38 @@ pub(super) async fn deliver<F: Future<Output: Send> + Send>(
     // These pops may have to wait for the room that the earlier ones take in their shard.
     sink.on_replies_put();
     let grace_ends = now() + HALF_CLOSE_GRACE;
-    tokio::select! {
+    let leases = delivery.begin_leases();
+    let mut request = pin!(async move {
+        let result = request.await;
+        leases.await;
+        result
+    });
+    let result = tokio::select! {
         biased;
-        () = sink.closed() => {}
-        result = request.as_mut() => {
-            if delivery.awaits_write() && !is_disabled(Safeguard::ConfirmAfterWrite) {
-                sink.confirm_when_written(delivery);
-            } else {
-                delivery.confirm();
+        () = sink.closed() => None,
+        result = request.as_mut() => Some(result),
+    };
+    let has_input_ended = result.is_none();
+    let result = match result {
+        Some(result) => result,
+        None if is_blocking => return None,
+        None => {
+            if now() >= grace_ends {
+                delivery.stop_attempts();
+                *has_left = true;
             }
-            return Some(result);
+            sink.write_during(request).await
         }
-    }
-    if is_blocking {
+    };
+    if delivery.has_lapsed() {
         return None;
     }
-    if now() >= grace_ends {
-        delivery.stop_attempts();
-        *has_left = true;
-    }
-    let result = sink.write_during(request).await;
-    if delivery.has_pops() {
+    if has_input_ended && delivery.has_pops() {
         sink.confirm_unless_reset(delivery);
+    } else if delivery.awaits_write() && !is_disabled(Safeguard::ConfirmAfterWrite) {
+        sink.confirm_when_written(delivery);
+    } else {
+        delivery.confirm();
     }
     Some(result)
 }

@@ -1,6 +1,7 @@
-//! Commands that take several operations one after the other.
+//! `KEYS` and `RANDOMKEY`, which do more with the keys that the service finds than to render them.
 
 use bytes::Bytes;
+use raftcache_base::auth::User;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::heavy;
@@ -12,14 +13,12 @@ use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{
     Consistency, Error, KeyScope, LimitSetting, OperationKind, SLOTS, ShardAnswer, Slot,
 };
-use raftcache_service::{Operation, Response, ScanRequest};
+use raftcache_service::{KeysRequest, Operation, Response, ScanRequest, ShardSpan};
 
+use crate::access::Authorization;
 use crate::front_end::{FrontEnd, RequestContext};
 use crate::resp::shared::Resp;
-use crate::validate;
 
-/// What a key counts for in an answer of `KEYS` besides its bytes.
-const KEY_OVERHEAD_BYTES: usize = 32;
 /// More keys take milliseconds to sort, so `KEYS` sorts them outside the runtime.
 const SORTED_IN_PLACE_MAX: usize = 8 * 1024;
 
@@ -36,7 +35,8 @@ pub(in crate::resp) async fn run(
 ) -> RespValue {
     let done = match procedure {
         Procedure::Keys { scope, pattern, consistency } => {
-            keys(resp, (call, budget), scope, pattern, consistency).await
+            let request = listing(&resp.front, &call, scope, pattern, consistency);
+            keys(resp, (call, budget), request).await
         }
         Procedure::RandomKey { scope, consistency } => {
             random_key(&resp.front, (call, budget), scope, consistency).await
@@ -45,40 +45,32 @@ pub(in crate::resp) async fn run(
     done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
 }
 
-async fn keys(
-    resp: &Resp,
-    (mut call, budget): (RequestContext<'_>, &ReplyBudget),
+fn listing(
+    front: &FrontEnd,
+    call: &RequestContext<'_>,
     scope: KeyScope,
     pattern: Option<Bytes>,
     consistency: Consistency,
+) -> Box<KeysRequest> {
+    let user = match call.authorization {
+        Authorization::Checked(user) => user.and_then(User::for_scripts),
+        Authorization::Header(_) => None,
+    };
+    let bytes_max = front.limits.resp.keys_size_max;
+    Box::new(KeysRequest { scope, pattern, consistency, bytes_max, user })
+}
+
+async fn keys(
+    resp: &Resp,
+    (mut call, budget): (RequestContext<'_>, &ReplyBudget),
+    request: Box<KeysRequest>,
 ) -> Result<RespValue, Error> {
-    let (mut found, mut bytes, mut cursor) = (Vec::new(), 0, 0);
-    loop {
-        let pattern = pattern.clone();
-        let scan = ScanRequest {
-            scope: scope.clone(),
-            cursor,
-            count: SCAN_KEYS_MAX,
-            key_type: None,
-            pattern,
-            consistency,
-        };
-        let (next, keys) = scanned(&resp.front, (&mut call, budget), scan).await?;
-        bytes += keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
-        let bytes_max = resp.front.limits.resp.keys_size_max;
-        if bytes > bytes_max {
+    let listed = scanned(&resp.front, (&mut call, budget), Operation::Keys(request)).await;
+    let (_, mut found) = listed.inspect_err(|error| {
+        if error.exceeded == Some(LimitSetting::RespKeys) {
             resp.metrics.refused.with_label_values(&["resp_keys"]).inc();
-            let most = format!(
-                "matches more than {bytes_max} bytes of keys (resp.keys_size_max); use SCAN"
-            );
-            return Err(validate::invalid("pattern", most).exceeding(LimitSetting::RespKeys));
         }
-        found.extend(keys);
-        if next == 0 {
-            break;
-        }
-        cursor = next;
-    }
+    })?;
     let is_heavy = found.len() > SORTED_IN_PLACE_MAX;
     let sort = move || {
         // A key may be found twice when slots move meanwhile, and KEYS answers each once.
@@ -89,7 +81,8 @@ async fn keys(
     Ok(heavy::run_if(is_heavy, sort).await)
 }
 
-/// Begins at a random position and goes round once, so that it finds a key if there is one.
+/// Begins at a random position and goes round once. That can miss a key which is renamed meanwhile, so a listing confirms
+/// that there is none.
 async fn random_key(
     front: &FrontEnd,
     (mut call, budget): (RequestContext<'_>, &ReplyBudget),
@@ -105,32 +98,44 @@ async fn random_key(
         let scan = ScanRequest {
             scope: scope.clone(),
             cursor,
-            count,
+            count: count.min(front.limits.commands.scan_keys_max),
             key_type: None,
             pattern: None,
             consistency,
         };
-        let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
+        let (next, keys) = scanned(front, (&mut call, budget), Operation::Scan(scan)).await?;
         if !keys.is_empty() {
-            let key = keys.swap_remove(rand::random_range(0..keys.len()));
-            return Ok(RespValue::Bulk(key));
+            return Ok(any_of(keys));
         }
         cursor = next;
         // Most keys may be those of other users or databases.
         count = SCAN_KEYS_MAX.min(2 * count);
         rounds += usize::from(next == 0);
     }
-    Ok(RespValue::Null)
+    if call.span == ShardSpan::Never || front.command_span() != ShardSpan::Whole {
+        return Ok(RespValue::Null);
+    }
+    let mut all = listing(front, &call, scope, None, consistency);
+    if let Some(user) = &mut all.user {
+        // The user needs only the right to `RANDOMKEY`.
+        user.rules = [&user.rules[..], b" +keys"].concat().into();
+    }
+    Ok(any_of(scanned(front, (&mut call, budget), Operation::Keys(all)).await?.1))
+}
+
+fn any_of(mut keys: Vec<Bytes>) -> RespValue {
+    match keys.len() {
+        0 => RespValue::Null,
+        count => RespValue::Bulk(keys.swap_remove(rand::random_range(0..count))),
+    }
 }
 
 async fn scanned(
     front: &FrontEnd,
     (call, budget): (&mut RequestContext<'_>, &ReplyBudget),
-    mut scan: ScanRequest,
+    operation: Operation,
 ) -> Result<(u64, Vec<Bytes>), Error> {
-    scan.count = scan.count.min(front.limits.commands.scan_keys_max);
-    let checked = Ok((Operation::Scan(scan), None));
-    let scanned = front.run(OperationKind::Scan, checked, *call, budget).await;
+    let scanned = front.run(OperationKind::Scan, Ok((operation, None)), *call, budget).await;
     // The next scan has waited for this one, not for the node. The deadline stays.
     call.arrived = now();
     call.continues = true;

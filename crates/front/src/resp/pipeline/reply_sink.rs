@@ -53,6 +53,11 @@ pub(in crate::resp) trait ReplySink: Send {
         delivery.confirm();
     }
 
+    /// Whether the client must read before it pops more. Unwritten pops take room in their shards, which all clients need.
+    fn has_many_unwritten_pops(&self) -> bool {
+        false
+    }
+
     /// The replies of all finished requests have been put.
     fn on_replies_put(&mut self) {}
 

@@ -114,6 +114,12 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         let continues = std::mem::take(&mut self.continues);
+        // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
+        let pops = delivers_elements(&operation) && !self.has_silent_reply();
+        if pops && self.sink.has_many_unwritten_pops() {
+            // Even if draining fails, a dispatched command is answered.
+            Box::pin(self.drain(0)).await;
+        }
         self.check_may_start()?;
         let (kind, length) = (operation.kind(), RequestLength::of(&operation));
         let authorization = Authorization::Checked(self.session.login.user());
@@ -125,8 +131,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         if let Some(tracking) = &mut self.session.tracking {
             tracking.on_request(&operation, self.resp.front.table());
         }
-        // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
-        let pops = delivers_elements(&operation) && !self.has_silent_reply();
         let is_blocking = pops && self.queue.is_empty() && is_blocking(&operation);
         let (delivery, own) = pops.then(|| Delivery::new(budget)).unzip();
         let result = {
@@ -167,7 +171,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         self.waited = Duration::ZERO;
         result.unwrap_or_else(|| {
             self.drop_client();
-            Err(Reason::Lost { detail: "the client has left".to_owned() }.into())
+            let detail = "the client has left, or the lease of its pop has lapsed".to_owned();
+            Err(Reason::Lost { detail }.into())
         })
     }
 

@@ -24,7 +24,7 @@ impl RequestLength {
             Operation::Multi(multi) if matches!(multi.kind, MultiKind::Pipeline { .. }) => {
                 Self::of_steps(&multi.steps)
             }
-            Operation::Scan(_) => RequestLength::LongRead,
+            Operation::Scan(_) | Operation::Keys(_) => RequestLength::LongRead,
             Operation::Size { .. } => RequestLength::ShortRead,
             _ => RequestLength::Write,
         }

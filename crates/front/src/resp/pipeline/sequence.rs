@@ -79,6 +79,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 count => self.run_sequence(&mut backlog, count).await,
             }
             self.sink.charge();
+            self.sink.on_replies_put();
             self.publish_messages(&mut backlog.messages).await;
             if !backlog.is_empty() {
                 self.before_next_request(&mut backlog).await;

@@ -93,17 +93,25 @@ async fn past_its_deadline_nothing_more_of_a_command_is_done() {
 
 /// What a long walk waits for is itself, which must not look like a node that keeps it waiting.
 #[tokio::test(start_paused = true)]
-async fn each_scan_of_keys_has_come_in_when_the_last_one_ended() {
+async fn each_scan_of_randomkey_has_come_in_when_the_last_one_ended() {
     let (resp, service) = front(FrontLimits::default());
     let mut session = session(&resp);
     service.takes_ms.store(1_000, Ordering::Relaxed);
-    service.scans.lock().extend([(7, vec!["a".into()]), (8, vec!["b".into()])]);
+    service.scans.lock().extend([(7, Vec::new()), (8, Vec::new()), (9, vec!["a".into()])]);
     let began = now();
-    assert_eq!(ask(&resp, &mut session, &["KEYS *"]).await, "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
+    assert_eq!(ask(&resp, &mut session, &["RANDOMKEY"]).await, "$1\r\na\r\n");
     let seen = service.seen.lock();
     let waited: Vec<u64> = seen.iter().map(|scan| (scan.arrived - began).as_secs()).collect();
     assert_eq!(waited, [0, 1, 2]);
     assert!(seen.iter().all(|scan| scan.deadline == seen[0].deadline));
+}
+
+#[tokio::test]
+async fn randomkey_lists_the_keys_before_it_finds_none() {
+    let (resp, service) = front(FrontLimits::default());
+    service.scans.lock().extend([(0, Vec::new()), (0, Vec::new()), (0, vec!["renamed".into()])]);
+    assert_eq!(ask(&resp, &mut session(&resp), &["RANDOMKEY"]).await, "$7\r\nrenamed\r\n");
+    assert!(matches!(service.seen.lock().pop().unwrap().operation, Operation::Keys(_)));
 }
 
 /// Nobody knows how long values are: more are asked for at once as long as they find room.
@@ -139,12 +147,11 @@ async fn exec_aborts_while_a_key_whose_watch_failed_is_unwatched() {
     }
 }
 
-/// Two shards at level 3. The keys `a` and `b` are apart.
-fn form_at(service: &Noting, first_level: Level) {
-    let mut placement = ShardPlacement::new(Generation(1), 1 << 20, 7, Vec::new());
-    placement.genesis.level = first_level;
+/// Two shards at a level. The keys `a` and `b` are apart.
+fn form_at(service: &Noting, level: Level) {
+    let placement = ShardPlacement::new(Generation(1), 1 << 20, 7, Vec::new());
     let mut table = service.table.lock();
-    table.level = Level::THREE;
+    table.level = level;
     table.slots = (0..SLOTS).map(|slot| ShardId(slot % 2)).collect();
     table.shards = [(ShardId(0), placement.clone()), (ShardId(1), placement)].into();
 }
@@ -152,33 +159,35 @@ fn form_at(service: &Noting, first_level: Level) {
 #[tokio::test]
 async fn the_setting_decides_what_is_not_split_by_shard() {
     use CrossShardMode::{Atomic, Auto, Ordered, PerShard};
-    let pipelines: [&[&str]; 8] = [
+    let pipelines: [&[&str]; 10] = [
         &["MSET a 1 b 2"],
         &["GET c", "MGET a b"],
         &["DEL a b"],
         &["FLUSHALL"],
+        &["DBSIZE"],
+        &["KEYS *"],
         &["SET a 1", "LPUSH b x"],
         &["SET a 1", "SET b 2"],
         &["LLEN a", "GET b"],
         &["LPUSH b x"],
     ];
-    for (mode, first_level, whole) in [
-        (PerShard, Level::THREE, 0),
-        (Auto, Level::TWO, 0),
-        (Auto, Level::THREE, 5),
-        (Atomic, Level::TWO, 5),
-        (Ordered, Level::TWO, 7),
+    for (mode, level, whole) in [
+        (PerShard, Level::SIX, 0),
+        (Auto, Level::FIVE, 7),
+        (Auto, Level::SIX, 9),
+        (Atomic, Level::SIX, 7),
+        (Ordered, Level::FIVE, 9),
     ] {
         let mut limits = FrontLimits::default();
         limits.resp.cross_shard = mode;
         let (resp, service) = front(limits);
-        form_at(&service, first_level);
+        form_at(&service, level);
         let mut session = session(&resp);
         for (at, lines) in pipelines.into_iter().enumerate() {
             ask(&resp, &mut session, lines).await;
             let span = service.seen.lock().pop().expect("a request").span;
             let expected = if at < whole { ShardSpan::Whole } else { ShardSpan::Needed };
-            assert_eq!(span, expected, "{mode:?}, formed at {first_level:?}: {lines:?}");
+            assert_eq!(span, expected, "{mode:?}, at {level}: {lines:?}");
         }
     }
 }
@@ -206,8 +215,7 @@ async fn items_share_a_request_where_that_saves_rounds() {
         let mut limits = FrontLimits::default();
         limits.resp.cross_shard = mode;
         let (resp, service) = front(limits);
-        form_at(&service, Level::THREE);
-        service.table.lock().level = level;
+        form_at(&service, level);
         ask(&resp, &mut session(&resp), lines).await;
         assert_eq!(Vec::from_iter(service.seen.lock().iter().map(keys)), steps, "{lines:?}");
     }

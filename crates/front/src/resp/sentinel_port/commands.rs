@@ -62,6 +62,9 @@ impl SentinelSession {
             self.session.close_after_reply = true;
             return Ok(Vec::new());
         }
+        if !matches!(row.run, Run::Server(ServerCommand::Quit)) {
+            self.check_address()?;
+        }
         if !row.has_flag("no_auth") {
             self.check_authenticated()?;
         }
@@ -128,7 +131,9 @@ impl SentinelSession {
                 RespValue::text(self.session.registration.client.state().user_name())
             }
             ServerCommand::Client if row.name == "client|list" && self.hides_other_clients() => {
-                RespValue::error("NOPERM with auth.required, CLIENT LIST needs a sentinel.password")
+                RespValue::error(
+                    "NOPERM in a cluster with a password, CLIENT LIST needs a sentinel.password",
+                )
             }
             ServerCommand::Client if is_harmless(row, args) => {
                 match server::run(&self.resp, &mut self.session, (row, kind), args.to_vec()) {
@@ -140,9 +145,19 @@ impl SentinelSession {
         })
     }
 
-    /// With `auth.required`, a port without a password serves only what a client needs to find its nodes.
+    /// If the cluster has a password, a port without one serves only what a client needs to find its nodes.
     fn hides_other_clients(&self) -> bool {
-        self.resp.sentinel.port.auth.get().is_none() && self.resp.front.service.auth().is_required()
+        self.resp.sentinel.port.auth.get().is_none()
+            && !self.resp.front.service.auth().has_open_default()
+    }
+
+    /// Protected mode follows the cluster's user `default`, whether or not the port has a password.
+    pub(super) fn check_address(&self) -> Result<(), RespValue> {
+        let auth = self.resp.front.service.auth();
+        auth.check_address(self.session.registration.client.address()).map_err(|error| {
+            auth.denials().count_stranger(&error.reason);
+            error_reply(&error)
+        })
     }
 
     fn check_authenticated(&self) -> Result<(), RespValue> {

@@ -104,6 +104,10 @@ impl SentinelConnection {
                 return Ok(());
             }
         };
+        if self.client.check_address().is_err() {
+            self.client.session.close_after_reply = true;
+            return Ok(());
+        }
         self.push(&change.events).await?;
         for name in self.client.master_names.all() {
             self.push(&change.further_events(&name)).await?;

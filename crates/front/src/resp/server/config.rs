@@ -28,6 +28,7 @@ use crate::validate;
 
 const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 const LINEARIZABLE_READS: &str = "linearizable-reads";
+const ON_MAJORITY_LOSS: &str = "on-majority-loss";
 const POP_DELIVERY: &str = "pop-delivery";
 
 pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> Action {
@@ -105,9 +106,13 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("maxmemory", table.budget_of(resp.node).to_string()),
         ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
         (KEYSPACE_EVENTS, table.keyspace_events.to_string()),
+        (ON_MAJORITY_LOSS, table.formed.on_majority_loss.to_string()),
         (POP_DELIVERY, table.pop_delivery.to_string()),
         ("port", resp.port.to_string()),
-        ("protected-mode", "no".to_owned()),
+        (
+            "protected-mode",
+            if resp.front.service.auth().is_protected() { "yes" } else { "no" }.to_owned(),
+        ),
         (
             "proto-max-bulk-len",
             limits.resp.command.following(&resp.front.limits_in_force()).bulk_max.to_string(),

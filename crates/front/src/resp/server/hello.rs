@@ -34,7 +34,10 @@ pub(in crate::resp) fn ping(is_in_subscribed_mode: bool, args: &[Bytes]) -> Resp
 }
 
 /// `AUTH [user] password`.
-pub(super) fn auth(auth: &Authenticator, args: &[Bytes]) -> Action {
+pub(super) fn auth(auth: &Authenticator, session: &Session, args: &[Bytes]) -> Action {
+    if let Err(error) = auth.check_address(session.registration.client.address()) {
+        return Action::Reply(error_reply(&error));
+    }
     let default = DEFAULT_USER.as_bytes();
     let credentials = match credentials(args) {
         _ if args.len() == 2 && auth.user(default).is_some_and(|user| user.is_open()) => {

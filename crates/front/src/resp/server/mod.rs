@@ -47,7 +47,7 @@ pub(super) fn run(
             hello::hello(session, &args, resp.mode(), role, resp.front.service.level())
         }
         ServerCommand::Role => Action::Reply(replication_role::role(resp)),
-        ServerCommand::Auth => hello::auth(resp.front.service.auth(), &args),
+        ServerCommand::Auth => hello::auth(resp.front.service.auth(), session, &args),
         ServerCommand::Acl => Action::Acl(command, args),
         ServerCommand::Select => hello::select(&args, resp.front.service.level()),
         ServerCommand::Asking => Action::Reply(RespValue::OK),

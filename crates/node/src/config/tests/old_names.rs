@@ -83,6 +83,7 @@ const KEYS_ADDED_SINCE: &[&str] = &[
     "auth.open_metrics",
     "auth.password",
     "auth.password_file",
+    "auth.protected_mode",
     "auth.required",
     "cache.compression",
     "cache.compression_size_min",

@@ -57,13 +57,20 @@ fn settings_that_protect_nothing_are_reported() {
     }
     for (name, value, warning) in [
         ("RAFTCACHE_TLS__CERT", "c", "the peer port accepts nodes without proof"),
-        ("RAFTCACHE_TLS_CERT", "c", "did you mean RAFTCACHE_TLS__CERT?"),
-        ("RAFTCACHE_AUTH_PASSWORD", "p", "did you mean RAFTCACHE_AUTH__PASSWORD?"),
-        ("RAFTCACHE_DEBUG_PROFILING", "true", "did you mean RAFTCACHE_DEBUG__PROFILING?"),
         ("RAFTCACHE_AUTH__PASSWORD", "", "is empty, which means not set"),
     ] {
         let env = [lone_node(), env(&[(name, value), ("RAFTCACHE_CACERT", "ca.crt")])].concat();
         let warnings = load(&Sources { env, ..Sources::default() }).unwrap().warnings;
         assert!(warnings.len() == 1 && warnings[0].contains(warning), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_node_does_not_start_open_because_a_variable_is_misspelled() {
+    for meant in ["TLS__CERT", "AUTH__PASSWORD", "CLUSTER__SECRET", "CLUSTER__EVICTION"] {
+        let name = format!("RAFTCACHE_{}", meant.replace("__", "_"));
+        let env = [lone_node(), env(&[(&name, "x")])].concat();
+        let error = load(&Sources { env, ..Sources::default() }).unwrap_err().to_string();
+        assert!(error.contains(&format!("did you mean RAFTCACHE_{meant}?")), "{error}");
     }
 }

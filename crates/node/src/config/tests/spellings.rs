@@ -150,7 +150,7 @@ fn short_variables_count_seconds_and_bytes() {
     assert!(told("", &[on, ("CAPACITY", "2M")], vec![])[0].contains("give entries"));
     let policy = ("RAFTCACHE_CLUSTER__EVICTION", "allkeys-lfu");
     let cluster = with_variables(&[on, ("CAPACITY", "1000"), policy]).config.cluster;
-    assert_eq!((cluster.entries_max, cluster.eviction.name()), (1_000, "lfu"));
+    assert_eq!((cluster.entries_max, cluster.eviction.unwrap().name()), (1_000, "lfu"));
 
     // None of these keeps a node from starting.
     for (toml, value, limit, says) in [

@@ -15,12 +15,15 @@ use crate::routing::router::Route;
 impl<G: LocalGroup> Dispatcher<G> {
     /// How many shards own the keys of an operation now.
     pub(super) fn shards_of(&self, operation: &ShardOp) -> u64 {
+        let table = self.router.table();
+        if table.has_one_active_shard() {
+            return 1;
+        }
         let slots = match operation {
             ShardOp::Write(write) => Slots::of(&write.command).as_slice().to_vec(),
             ShardOp::Read { query, .. } => query.keys().map(|key| slot_of(key)).collect(),
             ShardOp::GetOrFill(_) => return 1,
         };
-        let table = self.router.table();
         let owners = slots.iter().map(|slot| table.owner(*slot));
         owners.collect::<BTreeSet<_>>().len() as u64
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::trace::{self, Stage};
-use raftcache_core::shard::machine::{anchor, needs_all_shards};
+use raftcache_core::shard::machine::{anchor, needs_all_shards, only_lists_keys};
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::{
@@ -21,7 +21,7 @@ use crate::dispatch::abandoned_pops::OpenPop;
 use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
-use crate::retries::attempts::RetryDecision;
+use crate::retries::attempts::{Attempts, RetryDecision};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, Target};
 
@@ -77,6 +77,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             Err(error) => self.reopen_pop(request, error).await?,
         };
         let mut retry = RetryState::new(request, pop);
+        if request.only_lists_keys() {
+            retry.attempts = Attempts::of_read();
+        }
         self.coordinate(&mut retry).await
     }
 
@@ -96,8 +99,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
     pub(super) async fn coordinate<'a>(&'a self, retry: &mut RetryState<'a, G>) -> StepResult {
-        let shards = self.shards_of(&retry.request.operation);
-        self.measures.on_coordinated(retry.request.operations(), shards);
+        self.count_coordinated(retry.request);
         let is_first = retry.request.caller.request_id.is_none_or(|id| id.sent == Sent::First);
         let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
         let began = now();
@@ -117,7 +119,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 Ok(answer) => break Ok(answer),
                 Err(error) => self.excuse_reconnect(&retry.request.caller, error),
             };
-            retry.on_failure(&error);
+            retry.on_failure(&error)?;
             if let Some(what) = retry.request.caller.awaited_resource(&error)
                 && Box::pin(self.wait_for_room(retry, what, &error, time)).await
             {
@@ -154,8 +156,15 @@ impl<G: LocalGroup> Dispatcher<G> {
         trace::report_stage(began, Stage::CrossShard);
         let answer = result.map_err(|error| self.measures.refused(error))?;
         self.measures.answered(&answer);
-        self.acknowledge(retry, answer.payload_bytes());
+        self.acknowledge(retry, &answer);
         Ok(answer)
+    }
+
+    /// Counts a request towards gathering the slots. A listing has no keys that could keep them gathered.
+    fn count_coordinated(&self, request: &ShardRequest) {
+        if !request.only_lists_keys() {
+            self.measures.on_coordinated(request.operations(), self.shards_of(&request.operation));
+        }
     }
 
     /// The lowest active shard with a leader, or a later one after `misses`.
@@ -191,7 +200,11 @@ impl<G: LocalGroup> Dispatcher<G> {
             Some(hint) => self.router.to_hint(&at, hint),
             None => self.router.to_leader(&at, None, misses, true),
         };
-        let write = as_write(retry.operation(&self.ids)?)?;
+        // Under a request id, a shard would log the listed keys.
+        let write = as_write(match retry.request.only_lists_keys() {
+            true => retry.request.operation.clone(),
+            false => retry.operation(&self.ids)?,
+        })?;
         let (caller, group) = (retry.caller(), at.group);
         let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
         let reservation = Reservation::new(&caller.budget, bytes)?;
@@ -250,7 +263,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// The anchor's shard remembers a reply. Each shard of a pop does, for its put-back.
-    fn acknowledge(&self, retry: &mut RetryState<'_, G>, bytes: usize) {
+    fn acknowledge(&self, retry: &mut RetryState<'_, G>, answer: &ShardAnswer) {
         let (Some(command), table) = (retry.request.command(), self.router.table()) else { return };
         let shard = table.owner(anchor(command)).unwrap_or_default();
         if let Some((pop, _)) = &mut retry.pop {
@@ -258,7 +271,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
             pop.other_shards = BTreeSet::from_iter(owners.filter(|owner| *owner != shard));
         }
-        retry.on_answer(&self.acknowledger, shard, || bytes);
+        retry.on_answer(&self.acknowledger, shard, answer);
     }
 }
 
@@ -269,6 +282,10 @@ impl ShardRequest {
             Some(Command::Transaction(transaction)) => transaction.steps.len() as u64,
             _ => 1,
         }
+    }
+
+    fn only_lists_keys(&self) -> bool {
+        self.command().is_some_and(only_lists_keys)
     }
 
     fn command(&self) -> Option<&Command> {

@@ -170,7 +170,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// All shards count, because a dead one can keep the slots of others locked.
-    fn has_all_quorums(&self) -> bool {
+    pub(crate) fn has_all_quorums(&self) -> bool {
         all_have_quorum(&self.router.table(), |shard| self.has_quorum(shard))
             || self.measures.interruptions.is_reconnecting()
     }

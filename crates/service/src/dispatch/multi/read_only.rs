@@ -8,12 +8,13 @@ use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::call::call_errors::is_over_limit;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::{Answer, Error, Reason, Reply, ShardAnswer};
+use raftcache_core::types::{Answer, Error, Reason, Reply, ShardAnswer, ShardId, TransactionStep};
 
-use super::reads_one_key;
+use super::{queries_of, reads_one_key};
 use crate::dispatch::baseline_reads::discard;
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::indexed::Indexed;
+use crate::dispatch::shard_reads::ReadOrder;
 use crate::request::{Caller, Multi, MultiKind, ShardSpan, StepResult};
 use crate::routing::local_group::LocalGroup;
 
@@ -78,10 +79,16 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         let reader = Caller { span: ShardSpan::Whole, budget, ..caller.clone() };
         if parts.len() > 1 && !is_disabled(Safeguard::ReadTransactionsAtOnce) {
-            return Some(self.reads_at_once(table, parts, multi.consistency, &reader).await);
+            let reads = self.reads_at_once(table, parts, &|_| false, multi.consistency, &reader);
+            return Some(reads.await);
         }
         // Without the hot keys: a read that is shared with other requests could show another state.
-        let read = |(shard, part)| self.part(shard, part, &[], multi.consistency, &reader, None);
+        let (reader, consistency) = (&reader, multi.consistency);
+        let read = |(shard, Indexed { indices, items }): (ShardId, Indexed<TransactionStep>)| async move {
+            let queries = queries_of(items);
+            let reads = self.shard_reads(shard, queries, consistency, ReadOrder::AtOnce, reader);
+            Indexed { indices, items: reads.await }
+        };
         Some(Indexed::merge(join_all(parts.into_iter().map(read)).await))
     }
 }

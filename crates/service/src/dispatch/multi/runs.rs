@@ -16,9 +16,6 @@ pub(super) fn border(
     steps: &Indexed<TransactionStep>,
     commands: &[Range<usize>],
 ) -> Option<usize> {
-    if table.has_one_active_shard() {
-        return None;
-    }
     let Indexed { indices, items } = steps;
     let first_write = items.iter().position(|step| step.write().is_some())?;
     let shard = table.owner(slot_of(items[first_write].key()?));

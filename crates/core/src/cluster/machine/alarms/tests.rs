@@ -47,8 +47,7 @@ fn a_lost_majority_raises_one_alarm_a_shard() {
     });
     assert_eq!(active(&cluster), expected.collect::<Vec<_>>());
     let text = active(&cluster)[3].to_string();
-    let expected =
-        "shard 3 lost its majority: what generation 1 held is gone, generation 2 began empty";
+    let expected = "shard 3 lost its majority: generation 2 began empty, and has the keys of generation 1 only after raftcache shard recover";
     assert_eq!(text, expected);
 }
 

@@ -48,7 +48,7 @@ fn follower() -> Cluster {
     let mut cluster = Cluster::formed(3, 2);
     assert!(!order(&mut cluster, start(900, true)), "level 1");
     let (stores, own) = (cluster.machine.table().stores(), cluster.machine.table().cluster_id);
-    cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+    cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(Level::TWO, stores)));
     for refused in [FollowOrder::Stop, FollowOrder::Promote, start(own, true), start(900, false)] {
         assert!(!order(&mut cluster, refused));
     }
@@ -144,7 +144,7 @@ fn a_forced_controller_learns_a_forgotten_promotion_from_a_shard() {
 fn half_started() -> (Cluster, ClusterCommand) {
     let mut cluster = Cluster::formed(3, 2);
     let stores = cluster.machine.table().stores();
-    cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+    cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(Level::TWO, stores)));
     let FollowOrder::Start(first) = start(900, false) else { unreachable!() };
     assert!(order(&mut cluster, FollowOrder::Start(StartFollow { was_empty: true, ..first })));
     assert!(order(&mut cluster, start(900, false)), "a retry");

@@ -4,7 +4,7 @@ use super::*;
 use crate::codec::cluster_record::{decode_command, decode_reply, encode_command, encode_reply};
 
 fn set_level(stores: BTreeMap<NodeId, u128>) -> ClusterCommand {
-    ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores })
+    ClusterCommand::SetLevel(SetClusterLevel::new(Level::TWO, stores))
 }
 
 fn report(shard: u16, generation: u32) -> ClusterCommand {

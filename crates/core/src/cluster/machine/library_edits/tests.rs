@@ -37,7 +37,7 @@ fn fence(cluster: &mut Cluster, shard: u16) {
 fn loaded() -> Cluster {
     let mut cluster = Cluster::formed(3, 2);
     let stores = cluster.machine.table().stores();
-    cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::THREE, stores }));
+    cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(Level::THREE, stores)));
     keep_only(&mut cluster, ["a", "b", "c"].map(|name| library(name, "old")).into());
     (0..2).for_each(|shard| fence(&mut cluster, shard));
     cluster

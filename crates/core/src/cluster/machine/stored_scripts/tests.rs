@@ -8,7 +8,7 @@ use crate::types::wire::hex;
 fn at_level_2() -> Cluster {
     let mut cluster = Cluster::formed(3, 2);
     let stores = cluster.machine.table().stores();
-    cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+    cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(Level::TWO, stores)));
     cluster
 }
 

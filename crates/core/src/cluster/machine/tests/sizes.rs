@@ -4,8 +4,12 @@ use super::*;
 use crate::cluster::capacity::removal_shortage;
 use crate::cluster::eviction_config::EvictionChange;
 use crate::cluster::machine::tests::moves::settle;
+use crate::cluster::quota_policy::{QuotaPool, claim_due};
 use crate::cluster::sizing::{NodeMemory, QuotaClaim};
+use crate::cluster::table::RoutingTable;
+use crate::cluster::table_record;
 use crate::codec::cluster_record::{decode_command, encode_command};
+use crate::testing::mutant::{Safeguard, disable};
 use crate::types::{EvictionPolicy, RequestLimits, SizeLimits};
 
 const MIB: u64 = 1 << 20;
@@ -25,15 +29,16 @@ pub(super) fn offer(node: u64, maxmemory_mib: u64, pressure: u8) -> ClusterComma
 
 fn join(cluster: &mut Cluster, node: u64, maxmemory_mib: u64) {
     let ClusterCommand::RegisterNode(old) = register(node, 1) else { panic!("no registration") };
-    cluster.done(ClusterCommand::RegisterNode(RegisterNode { level: Level::THREE, ..old }));
+    let level = cluster.machine.table().level.max(Level::THREE);
+    cluster.done(ClusterCommand::RegisterNode(RegisterNode { level, ..old }));
     cluster.done(offer(node, maxmemory_mib, 0));
 }
 
 /// Six shards of 16 MiB, so that a step is 1 MiB.
 fn founded(policy: EvictionPolicy) -> Cluster {
-    let mut cluster = Cluster::default();
+    let (mut cluster, level) = (Cluster::default(), policy.level().max(Level::THREE));
     let eviction = EvictionConfig { policy, maxmemory: 600 * MIB, ..EvictionConfig::default() };
-    cluster.done(ClusterCommand::Form(Form { level: Level::THREE, eviction, ..form(3, 6, 3) }));
+    cluster.done(ClusterCommand::Form(Form { level, eviction, ..form(3, 6, 3) }));
     for (node, maxmemory_mib) in [(1, 600), (2, 300), (3, 96)] {
         join(&mut cluster, node, maxmemory_mib);
     }
@@ -115,7 +120,7 @@ fn an_upgraded_cluster_keeps_its_size_and_its_shards_get_the_limits_at_level_3()
         assert!(matches!(cluster.apply(offer(1, 96, 0)), ClusterReply::Invalid { .. }));
         assert_eq!(cluster.machine.table().eviction, EvictionConfig::default());
         let stores = cluster.machine.table().stores();
-        cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level, stores }));
+        cluster.done(ClusterCommand::SetLevel(SetClusterLevel::new(level, stores)));
     }
     (1..=3).for_each(|node| cluster.done(offer(node, 96, 0)));
     let (shard, generation) = (ShardId(0), Generation(1));
@@ -184,5 +189,33 @@ fn pressure_lowers_quotas_by_half_at_most_and_spares_the_largest_key() {
         let prevents =
             |mib: u64| cluster.machine.table().pressure_prevents(&[(ShardId(0), mib << 20)].into());
         assert_eq!([8, 17].map(prevents), [false, pressure > 0], "a restore's reservation");
+    }
+}
+
+/// A shard's leader reports so many MiB of kept keys and of its largest cache entry. The donors confirm.
+fn keep(cluster: &mut Cluster, shard: u16, kept_mib: u64, entry_mib: u64) {
+    let (table, kept) = (cluster.machine.table(), kept_mib * MIB);
+    let claim = claim_due(&table, ShardId(shard), kept + (entry_mib + 1) * MIB, 0, kept).unwrap();
+    cluster.done(decode_command(encode_command(&ClusterCommand::Reconfigure(claim))).unwrap());
+    (0..4).for_each(|_| confirm(cluster, 0));
+}
+
+#[test]
+fn kept_keys_take_the_quota_of_cache_entries_and_lose_none() {
+    for is_guarded in [true, false] {
+        let _off = (!is_guarded).then(|| disable(Safeguard::KeptQuotaStays));
+        let mut cluster = founded(EvictionPolicy::VolatileCacheLru);
+        keep(&mut cluster, 0, 0, 40);
+        keep(&mut cluster, 1, 60, 0);
+        assert!(usable_mib(&cluster, 1) >= 61, "the large cache entry gives way");
+        keep(&mut cluster, 2, 50, 0);
+        cluster.done(offer(1, 600, 8));
+        assert_eq!(usable_mib(&cluster, 1) >= 61, is_guarded);
+        let table = cluster.machine.table();
+        let may_claim = QuotaPool::of(&table).may_claim(&table, ShardId(2));
+        assert!(!is_guarded || (usable_mib(&cluster, 2) == 27 && !may_claim));
+        let encoded = table_record::encode(&*table, Some(&table));
+        let decoded: RoutingTable = table_record::decode(&encoded, "table", |of| Some(of)).unwrap();
+        assert_eq!(decoded.memory, table.memory);
     }
 }

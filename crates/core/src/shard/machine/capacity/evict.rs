@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::redis::cause::Cause;
 use crate::shard::eviction::EvictionStep;
-use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
+use crate::shard::keyspace::{EntryId, EntryRef};
 use crate::shard::machine::Machine;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::RoomCredit;
@@ -91,7 +91,7 @@ impl From<Footprint> for RoomCredit {
 impl Machine {
     /// Sets the policy and the limit in entries that a new group begins with. Level 1 has only the default.
     pub fn with_eviction(mut self, settings: SetEviction) -> Self {
-        if self.level.has_eviction_settings() {
+        if self.level >= settings.policy.level() {
             let sizes =
                 if self.level.has_large_requests() { settings.sizes } else { SizeLimits::NONE };
             let budget =
@@ -109,23 +109,29 @@ impl Machine {
 
     /// The part of `staged_bytes` that needs room within the limit. Gathered slots bring their own.
     pub(super) fn reserved_bytes(&self) -> u64 {
-        match self.eviction().budget.quotas_follow_slots() {
-            true => {
-                self.staged_bytes()
-                    - self.stagings.values().map(|staging| staging.bytes()).sum::<u64>()
-            }
-            false => self.staged_bytes(),
-        }
+        let migrating = match self.eviction().budget.quotas_follow_slots() {
+            true => 0,
+            false => self.migrating_footprint().bytes,
+        };
+        migrating + self.uploads.bytes() + self.prepared_growth().bytes
+    }
+
+    /// The staged entries of incoming migrations, without those that the policy can evict on arrival. Keys do not count yet.
+    fn migrating_footprint(&self) -> Footprint {
+        let only_kept = self.spares_kept_keys() && !is_disabled(Safeguard::StagedCacheEntriesFree);
+        let staged = self.stagings.values().map(|staging| {
+            let (bytes, unspillable) = match only_kept {
+                true => staging.kept_bytes(),
+                false => (staging.bytes(), staging.unspillable_bytes()),
+            };
+            Footprint { bytes, keys: 0, unspillable }
+        });
+        staged.fold(Footprint::default(), Footprint::plus)
     }
 
     #[inline]
     pub fn eviction(&self) -> SetEviction {
         self.order.settings()
-    }
-
-    /// Keys without a deadline that this replica has evicted since it started.
-    pub fn lasting_evictions(&self) -> u64 {
-        self.lasting_evictions
     }
 
     /// The entries that `entries_max` counts: all but the locks.
@@ -152,8 +158,7 @@ impl Machine {
 
     /// The footprint of incoming migrations and uploads, whose keys do not count yet, and of the prepared batch.
     pub(in crate::shard::machine) fn staged_footprint(&self) -> Footprint {
-        let migrating: u64 =
-            self.stagings.values().map(|staging| staging.unspillable_bytes()).sum();
+        let migrating = self.migrating_footprint().unspillable;
         Footprint {
             bytes: self.reserved_bytes(),
             keys: self.prepared_growth().keys,
@@ -228,8 +233,12 @@ impl Machine {
         {
             return;
         }
+        let first_tick = self.order.tick();
         for _ in 0..EXCESS_STEP {
-            if !(self.has_excess() && self.evict_one(None)) {
+            // Passing over a kept key is as much work as an eviction.
+            let is_spent =
+                self.spares_kept_keys() && self.order.tick() - first_tick >= EXCESS_STEP as u64;
+            if is_spent || !(self.has_excess() && self.evict_one(None)) {
                 break;
             }
         }
@@ -338,7 +347,6 @@ impl Machine {
         };
         let Some(id) = victim else { return false };
         self.evictions += 1;
-        self.lasting_evictions += u64::from(self.keyspace.get(id).deadline_ms == NEVER);
         self.remove_for(id, Some(Cause::EVICTED));
         true
     }

@@ -113,12 +113,27 @@ impl Machine {
         collection_share_of(self.shared_bytes().min(self.unspillable_max()))
     }
 
-    /// The quota under which the shard keeps its largest key, logical bytes; 0 if all keys are small.
+    /// The quota under which the shard keeps its largest key that it may evict, logical bytes; 0 if all are small.
     pub fn largest_key_quota(&self) -> u64 {
-        match self.keyspace.largest_bytes() {
+        let largest = match self.spares_kept_keys() {
+            true => self.keyspace.largest_unkept_bytes(),
+            false => self.keyspace.largest_bytes(),
+        };
+        match largest {
             0 => 0,
             bytes => self.quota_for(bytes),
         }
+    }
+
+    /// The quota that the shard claims, logical bytes; 0 for none. Where keys are kept, it holds them and the largest
+    /// cache entry, or else a write that waits for `room_bytes`. Its margin lets the quota grow ahead of them.
+    pub fn claimed_quota(&self, room_bytes: u64) -> u64 {
+        if !self.spares_kept_keys() {
+            return self.largest_key_quota();
+        }
+        let kept =
+            self.kept_bytes().saturating_sub(self.keyspace.locks().1) + self.reserved_bytes();
+        self.quota_for(kept + room_bytes.max(self.keyspace.largest_unkept_bytes()))
     }
 
     fn quota_for(&self, key_bytes: u64) -> u64 {

@@ -11,6 +11,7 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::budgets::record_growth::grows_records;
 use crate::shard::machine::budgets::trial::Fit;
 use crate::shard::tiered::SPILLED_BYTES_MIN;
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::{DRAIN_RESERVE_SHARE, SHORT_KEY_BYTES_MAX};
 use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
 
@@ -46,6 +47,7 @@ impl ProtectedBudget {
             return Ok(());
         }
         let (mut all, mut protected) = ([Footprint::default(); 2], [Footprint::default(); 2]);
+        let mut largest_unkept = Footprint::default();
         let changes = changes.inspect(|[old, new]| {
             drains |= elements(*new) < elements(*old)
                 || changes_groups(*old, *new)
@@ -54,13 +56,21 @@ impl ProtectedBudget {
         for (side, entry) in changes.flat_map(|pair| pair.into_iter().enumerate()) {
             let Some(entry) = entry else { continue };
             all[side] = all[side].plus(Footprint::of(&entry));
-            if !self.policy.is_volatile() || entry.deadline_ms == NEVER || entry.is_lock() {
+            if is_protected(self.policy, &entry) {
                 protected[side] = protected[side].plus(Footprint::of(&entry));
+            } else if side == 1 {
+                largest_unkept = largest_unkept.zip(Footprint::of(&entry), u64::max);
             }
         }
         // Saturating: the shard may change under the scripts of a deposed leader.
         let others = self.used.saturating_sub(protected[0]);
-        let ([before, after], needed) = (all, others.plus(all[1]));
+        let [before, after] = all;
+        let needed = match self.policy.spares_kept_keys() {
+            true if is_disabled(Safeguard::KeptKeysBounded) => Footprint::default(),
+            // As under `lru`, the cache entries of one request may evict each other.
+            true => others.plus(protected[1]).plus(largest_unkept),
+            false => others.plus(after),
+        };
         let (before, limit) = (before.plus(credit), self.limit.zip(credit, u64::saturating_add));
         let allowed = |limit: u64| {
             limit.saturating_add(if drains { limit.div_ceil(DRAIN_RESERVE_SHARE) } else { 0 })
@@ -75,6 +85,14 @@ impl ProtectedBudget {
         self.used = others.plus(protected[1]);
         self.limit = limit;
         Ok(())
+    }
+}
+
+/// For a policy that `protects_keys`.
+fn is_protected(policy: EvictionPolicy, entry: &EntryRef<'_>) -> bool {
+    match policy {
+        EvictionPolicy::VolatileCacheLru => entry.is_kept(),
+        _ => !policy.is_volatile() || entry.deadline_ms == NEVER || entry.is_lock(),
     }
 }
 
@@ -125,6 +143,7 @@ impl Machine {
         match self.eviction().policy {
             _ if self.is_follower() => held,
             EvictionPolicy::NoEviction => held,
+            EvictionPolicy::VolatileCacheLru => self.kept_footprint(),
             policy if policy.is_volatile() => Footprint {
                 bytes: held.bytes - self.keyspace.volatile_bytes(),
                 keys: held.keys - self.deadlines.values_len() as u64,
@@ -137,6 +156,11 @@ impl Machine {
     /// Logical bytes of the entries that are never evicted.
     pub fn protected_bytes(&self) -> u64 {
         self.protected().bytes
+    }
+
+    /// The limit in bytes, less the entries that are never evicted and those that are on their way.
+    pub fn unprotected_room(&self) -> u64 {
+        self.bytes_max.saturating_sub(self.protected_bytes() + self.reserved_bytes())
     }
 
     /// Logical bytes beside which a write must fit, to cause no eviction and no refusal. Where keys are protected,
@@ -241,17 +265,25 @@ impl Machine {
         }
         let growth = Footprint::in_memory(self.growth(std::slice::from_ref(write)), 0);
         let ProtectedBudget { used, limit, .. } = self.protected_budget();
-        // `used` has the protected entries already.
-        let is_volatile = self.eviction().policy.is_volatile();
-        let of_key = |key: &Bytes| {
-            let entry = is_volatile.then(|| self.entry(key)).flatten();
-            let evictable = entry.filter(|entry| entry.deadline_ms != NEVER);
-            Footprint::in_memory(evictable.map_or(0, |entry| entry.bytes()), 1)
-        };
-        growth.bytes == 0
-            || declared_keys(&write.command)
+        let fits = |unprotected_bytes: &dyn Fn(&Bytes) -> u64| {
+            let of_key = |key| Footprint::in_memory(unprotected_bytes(key), 1);
+            declared_keys(&write.command)
                 .map(of_key)
                 .fold(used.plus(growth), Footprint::plus)
                 .fits(limit)
+        };
+        // `used` has the protected entries already.
+        let policy = self.eviction().policy;
+        let looked_up = |key: &Bytes| {
+            let entry = (policy != EvictionPolicy::NoEviction).then(|| self.entry(key)).flatten();
+            let may_go = |entry: &EntryRef<'_>| match policy.spares_kept_keys() {
+                true => !entry.is_kept(),
+                false => entry.deadline_ms != NEVER,
+            };
+            entry.filter(may_go).map_or(0, |entry| entry.bytes())
+        };
+        growth.bytes == 0
+            || (policy.spares_kept_keys() && fits(&|_| self.unkept_bytes_max()))
+            || fits(&looked_up)
     }
 }

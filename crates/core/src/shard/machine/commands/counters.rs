@@ -29,7 +29,8 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let (key, value_text) = (&increment.key[..], text.as_bytes());
-        let parts = EntryParts { key, value: value_text, kind, deadline_ms, version };
+        let is_kept = self.keeps_edited();
+        let parts = EntryParts { key, value: value_text, kind, deadline_ms, version, is_kept };
         self.put_parts(found, parts);
         Reply::Integer { version: Version(version), value }
     }
@@ -82,7 +83,8 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let (key, value) = (&increment.key[..], text.as_bytes());
-        self.put_parts(found, EntryParts { key, value, kind, deadline_ms, version });
+        let is_kept = self.keeps_edited();
+        self.put_parts(found, EntryParts { key, value, kind, deadline_ms, version, is_kept });
         Reply::Float { version: Version(version), text }
     }
 }

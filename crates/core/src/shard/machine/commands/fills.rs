@@ -47,6 +47,7 @@ impl Machine {
             kind: fill.value.kind,
             deadline_ms,
             version,
+            is_kept: false,
         };
         if is_paged {
             self.put_paged(found, parts, Some(refill));

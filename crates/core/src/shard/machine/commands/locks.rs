@@ -43,6 +43,7 @@ impl Machine {
             kind: ValueKind::Bytes,
             deadline_ms,
             version,
+            is_kept: false,
         });
         let entry = entry.with_shape(Shape::Lock);
         if self.exceeded_lock_limit(lock, (1, entry.view().bytes())).is_some() {

@@ -225,7 +225,8 @@ impl Machine {
             refill.soft_ms = soft_ms;
             let tree = tree.clone().with_refill(Some(refill.to_bytes()));
             let seed = self.keyspace.seed();
-            return Entry::of_tree(seed, view.key(), tree, view.deadline_ms, view.version);
+            return Entry::of_tree(seed, view.key(), tree, view.deadline_ms, view.version)
+                .with_kept(view.is_kept_string);
         }
         let arriving = (view.version, view.data_hash(), soft_ms);
         let known = self.keyspace.tier().and_then(|tier| tier.arrival_hashes().remove(&arriving));

@@ -1,6 +1,6 @@
 //! `PutBack`: returns the elements in the remembered reply of a pop to their key (docs/adr/0029-blocking.md).
 
-use crate::redis::pops::{finishes_if_abandoned, inverse_of};
+use crate::redis::pops::{finishes_if_abandoned, inverse_of, step_replies};
 use crate::shard::keyspace::NEVER;
 use crate::shard::machine::Machine;
 use crate::shard::replies::session::Slots;
@@ -47,14 +47,8 @@ impl Machine {
             _ => return Reply::NotFound,
         };
         // The steps of a cross-shard request have no consecutive versions.
-        let (reply, versions_per_step) = match reply {
-            Reply::Spanning { reply, .. } => (*reply, 0),
-            reply => (reply, 1),
-        };
-        let replies = match &reply {
-            Reply::Transaction(replies) => &replies[..],
-            one => std::slice::from_ref(one),
-        };
+        let versions_per_step = u64::from(!matches!(reply, Reply::Spanning { .. }));
+        let replies = step_replies(&reply);
         let mut outcome = Reply::NotFound;
         // The last pop first, so that a list regains its order.
         for pop in put_back.pops.iter().rev() {

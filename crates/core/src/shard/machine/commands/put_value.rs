@@ -31,6 +31,7 @@ impl Machine {
             found.into_iter().for_each(|id| self.remove(id));
             return Reply::Done;
         };
+        let entry = entry.with_kept(self.keeps_marked(put.is_kept));
         self.popped.remove(&put.key);
         self.evicting_others_after(Some(&put.key[..]), |machine| machine.put(found, &entry.view()));
         Reply::Set { version: Version(version), created: found.is_none() }
@@ -52,7 +53,14 @@ impl Machine {
         version: u64,
     ) -> Option<Entry> {
         let flat = |value: &[u8], kind| {
-            self.keyspace.make(EntryParts { key, value, kind, deadline_ms, version })
+            self.keyspace.make(EntryParts {
+                key,
+                value,
+                kind,
+                deadline_ms,
+                version,
+                is_kept: false,
+            })
         };
         match value {
             WholeValue::Absent => None,

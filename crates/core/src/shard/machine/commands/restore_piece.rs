@@ -63,13 +63,21 @@ impl Machine {
                 return needs(0);
             }
             CollectionPiece::Small(value) => {
-                let parts = EntryParts { key, value, kind: ValueKind::Bytes, deadline_ms, version };
+                let parts = EntryParts {
+                    key,
+                    value,
+                    kind: ValueKind::Bytes,
+                    deadline_ms,
+                    version,
+                    is_kept: false,
+                };
                 self.keyspace.make(parts).with_shape(Shape::Collection)
             }
             CollectionPiece::Page(page) => match self.upload_page(key, page) {
                 Some(tree) => {
                     let tree = tree.with_clock(|clock| clock.moved(wall_ms, self.log_time_ms));
                     Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version)
+                        .with_kept(self.keeps_marked(restore.is_kept))
                 }
                 None => return needs(self.uploads.get(key).map_or(0, |upload| upload.next)),
             },

@@ -289,18 +289,21 @@ impl Machine {
         {
             return None;
         }
-        let parts = |value, kind| EntryParts { key, value, kind, deadline_ms, version };
-        let is_same =
-            old.is_some_and(|old| (old.version, old.deadline_ms) == (version, deadline_ms));
+        let is_kept = self.keeps_marked(effect.is_kept);
+        let parts = |value, kind| EntryParts { key, value, kind, deadline_ms, version, is_kept };
+        let is_same = old.is_some_and(|old| {
+            (old.version, old.deadline_ms, old.is_kept_string) == (version, deadline_ms, is_kept)
+        });
         match &effect.content {
             _ if is_listed && is_same => {}
             Content::String(value) => self.put_hashed(found, hash, parts(&value.data, value.kind)),
             Content::Small(packed) => {
-                self.put_shaped(found, hash, parts(packed, ValueKind::Bytes), Shape::Collection);
+                let parts = EntryParts { is_kept: false, ..parts(packed, ValueKind::Bytes) };
+                self.put_shaped(found, hash, parts, Shape::Collection);
             }
             Content::Delta(delta) => {
                 let entry = self.edited_entry(effect, delta, found, deadline_ms)?;
-                self.put(found, &entry.view());
+                self.put(found, &entry.with_kept(is_kept).view());
             }
             content => {
                 let mut tree = self.copied_tree(content, old.and_then(|old| old.tree()))?;
@@ -313,7 +316,7 @@ impl Machine {
                     }
                 }
                 let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
-                self.put(found, &entry.view());
+                self.put(found, &entry.with_kept(is_kept).view());
             }
         }
         if found.is_some() && self.copy.unswept.contains_key(&slot) {
@@ -354,8 +357,14 @@ impl Machine {
                     && !self.needs_pages(length)
                     && let Some(overwrites) = delta.overwrites()
                 {
-                    let parts =
-                        EntryParts { key: &effect.key, value: &[], kind, deadline_ms, version };
+                    let parts = EntryParts {
+                        key: &effect.key,
+                        value: &[],
+                        kind,
+                        deadline_ms,
+                        version,
+                        is_kept: false,
+                    };
                     return Some(self.edited_string(found, parts, |string| {
                         overwrites.iter().for_each(|(at, bytes)| string.write(*at, bytes));
                         string.grow(length);
@@ -371,7 +380,14 @@ impl Machine {
                     && validate_small(&value).is_ok_and(|of| of.level() <= self.level)
             }
         };
-        let parts = EntryParts { key: &effect.key, value: &value, kind, deadline_ms, version };
+        let parts = EntryParts {
+            key: &effect.key,
+            value: &value,
+            kind,
+            deadline_ms,
+            version,
+            is_kept: false,
+        };
         is_valid.then(|| self.keyspace.make(parts).with_shape(shape))
     }
 

@@ -91,6 +91,7 @@ impl Machine {
             kind: set.value.kind,
             deadline_ms,
             version,
+            is_kept: self.keeps_set(set, found),
         };
         if self.needs_pages(parts.value.len()) && !parts.kind.is_compressed() {
             self.put_paged(found, parts, None);
@@ -130,7 +131,14 @@ impl Machine {
         };
         let both_text = (old_kind, append.value.kind) == (ValueKind::Text, ValueKind::Text);
         let kind = if both_text { ValueKind::Text } else { ValueKind::Bytes };
-        let parts = EntryParts { key: &append.key, value: &old, kind, deadline_ms, version };
+        let parts = EntryParts {
+            key: &append.key,
+            value: &old,
+            kind,
+            deadline_ms,
+            version,
+            is_kept: self.keeps_edited(),
+        };
         let entry = self.keyspace.make_joined(parts, &[&append.value.data]);
         self.put(found, &entry.view());
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
@@ -181,6 +189,7 @@ impl Machine {
             kind: ValueKind::Bytes,
             deadline_ms,
             version,
+            is_kept: self.keeps_edited(),
         };
         let mut entry = self.keyspace.make_joined(parts, &[&zeros, data, behind]);
         // An end of the range may have cut a character in two.

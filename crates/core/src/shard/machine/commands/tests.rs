@@ -37,7 +37,7 @@ pub(crate) fn text(value: &str) -> Value {
 }
 
 pub(crate) fn set(key: &str, value: &str, expiry: Expiry, condition: Condition) -> Set {
-    Set { key: Bytes::from(key.to_owned()), value: text(value), expiry, condition }
+    Set::new(Bytes::from(key.to_owned()), text(value), expiry, condition)
 }
 
 pub(crate) fn put(key: &str, value: &str) -> Command {

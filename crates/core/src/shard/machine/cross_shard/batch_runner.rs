@@ -48,6 +48,11 @@ pub fn needs_all_shards(command: &Command) -> bool {
     matches!(command, Command::Flush(_)) || command.scripts().any(Script::uses_all_keys)
 }
 
+/// Whether a request is one command that lists or counts the keys of all shards, and changes none.
+pub fn only_lists_keys(command: &Command) -> bool {
+    matches!(command, Command::Script(script) if script.read_only && script.uses_all_keys())
+}
+
 /// A transaction, a script, a sequence, a command with keys, or a flush of all slots.
 #[derive(Clone, Debug)]
 pub struct CrossRequest {
@@ -244,17 +249,22 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
     }
 
     /// Uses the anchor, and looks the request id up. A pop is put back key by key, so each of its shards is an anchor.
+    /// So is each shard of a caller's batch, because another attempt may be split by shard (INV-6).
     fn open(&mut self) -> Result<(ShardRules, Option<Reply>), Refusal> {
         let Write { request_id, command } = &self.request.write;
         let first = anchor(command);
         let first_shard = self.links.use_slot(first)?;
         let mut anchors = BTreeMap::from([(first_shard, first)]);
         let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
-        if request_id.is_some_and(|id| id.origin == Origin::Node) && is_revocable(command) {
+        let is_pop =
+            request_id.is_some_and(|id| id.origin == Origin::Node) && is_revocable(command);
+        let is_batch =
+            matches!(command, Command::Transaction(all) if all.mode == TransactionMode::Batch);
+        if is_pop || is_batch {
             for slot in declared_keys(command).map(|key| slot_of(key)) {
                 anchors.entry(self.links.use_slot(slot)?).or_insert(slot);
             }
-            if let Some(id) = request_id.filter(|id| id.id.needs_confirmation()) {
+            if let Some(id) = request_id.filter(|id| is_pop && id.id.needs_confirmation()) {
                 for put_back in put_backs(command, id.id, id.part) {
                     by_shard
                         .entry(self.links.use_slot(slot_of(&put_back.key))?)
@@ -284,8 +294,9 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             first_rules = first_rules.or((shard == first_shard).then_some(rules));
             known.extend(remembered);
         }
-        // A shard that has forgotten the reply may have put its elements back.
-        let reply = known.into_iter().max_by_key(|reply| matches!(reply, Reply::Refused(_)));
+        // A shard that has forgotten the reply of a pop may have put its elements back. That of a batch stands if any has it.
+        let reply =
+            known.into_iter().max_by_key(|reply| matches!(reply, Reply::Refused(_)) != is_batch);
         let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
         let rules = first_rules.ok_or(BROKEN)?;
         self.level = rules.level;
@@ -491,10 +502,21 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             self.links.is_full |= is_full;
             admitted.push((shard, *effects));
         }
+        let needs_locks = self.needs_locks();
         for (shard, mut effects) in admitted {
-            effects.body.slots = self.links.current.slots[&shard].clone();
+            if needs_locks {
+                effects.body.slots = self.links.current.slots[&shard].clone();
+            }
             self.shards.entry(shard).or_default().append(effects);
         }
         Ok(())
+    }
+
+    /// A listing that has seen no write of its batch shows the instant at which all shards were held, and the votes alone
+    /// prove that. With locks, a shard that fails during the commit would stop all slots of the cluster.
+    fn needs_locks(&self) -> bool {
+        let follows_write = || self.shards.values().any(|of| of.body.writes().next().is_some());
+        !only_lists_keys(&self.request.write.command)
+            || follows_write() && !is_disabled(Safeguard::ListingAfterWriteLocks)
     }
 }

@@ -28,7 +28,7 @@ mod speculation;
 mod transfer_state;
 
 pub use batch_runner::{
-    CrossBatch, CrossOutcome, CrossRequest, CrossRun, anchor, needs_all_shards,
+    CrossBatch, CrossOutcome, CrossRequest, CrossRun, anchor, needs_all_shards, only_lists_keys,
 };
 pub use held_overlay::HeldOverlay;
 pub use overlay_links::HeldShards;

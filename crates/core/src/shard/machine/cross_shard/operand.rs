@@ -18,6 +18,8 @@ pub(super) struct KeyOperand {
     /// Shards differ in their log time, so no deadline travels. For the clock of `value`, log time 0 is now.
     pub(super) ttl_ms: Option<u64>,
     pub(super) is_lock: bool,
+    /// See `EntryRef::is_kept_string`.
+    pub(super) is_kept: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -60,13 +62,25 @@ impl KeyOperand {
         };
         let deadline_ms = entry.map(|entry| entry.deadline_ms).filter(|ms| *ms != NEVER);
         let ttl_ms = deadline_ms.map(|ms| ms - machine.log_time_ms);
-        KeyOperand { key, value, ttl_ms, is_lock: entry.is_some_and(|entry| entry.is_lock()) }
+        KeyOperand {
+            key,
+            value,
+            ttl_ms,
+            is_lock: entry.is_some_and(|entry| entry.is_lock()),
+            is_kept: entry.is_some_and(|entry| entry.is_kept_string),
+        }
     }
 
     /// Stands for a value that has not arrived, to learn whether a step would store it.
     pub(super) fn placeholder(key: Bytes) -> Self {
         let empty = WholeValue::String(Value { data: Bytes::new(), kind: ValueKind::Bytes });
-        KeyOperand { key, value: OperandValue::Copied(empty), ttl_ms: None, is_lock: false }
+        KeyOperand {
+            key,
+            value: OperandValue::Copied(empty),
+            ttl_ms: None,
+            is_lock: false,
+            is_kept: false,
+        }
     }
 
     /// The id of the transfer that the value needs.
@@ -148,7 +162,7 @@ impl KeyOperand {
         };
         entry.map(|entry| match entry.view().shape() {
             Shape::Plain if self.is_lock => entry.with_shape(Shape::Lock),
-            _ => entry,
+            _ => entry.with_kept(scratch.keeps_marked(self.is_kept)),
         })
     }
 
@@ -161,7 +175,8 @@ impl KeyOperand {
             _ => step.call().and_then(|call| call_row(call.id)?.cause).unwrap_or_default(),
         };
         let (value, ttl_ms) = (self.value.to_whole(), self.ttl_ms);
-        let put = PutValue { key: self.key, value, ttl_ms, cause: cause.tag() };
+        let put =
+            PutValue { key: self.key, value, ttl_ms, cause: cause.tag(), is_kept: self.is_kept };
         TransactionStep::Write(Command::PutValue(Box::new(put)))
     }
 }

@@ -423,18 +423,22 @@ fn get_balance(input: &mut Bytes) -> Result<RoomBalance, Error> {
     Ok(RoomBalance { before: amount()?, after: amount()?, limit: amount()?, part: amount()? })
 }
 
+/// From level 6 on, in place of `KeyOperand::is_lock`.
+const KEPT_OPERAND: u8 = 2;
+
 fn put_operand(operand: &KeyOperand, out: &mut BytesMut) {
     put_key(out, &operand.key);
     operand.value.to_whole().encode(out);
     put_option(out, operand.ttl_ms);
-    out.put_u8(operand.is_lock.into());
+    out.put_u8(if operand.is_kept { KEPT_OPERAND } else { operand.is_lock.into() });
 }
 
 fn get_operand(input: &mut Bytes) -> Result<KeyOperand, Error> {
-    Ok(KeyOperand {
-        key: get_key(input)?,
-        value: OperandValue::Copied(WholeValue::decode(input)?),
-        ttl_ms: get_option(input, WHAT)?,
-        is_lock: get_bool(input, WHAT)?,
-    })
+    let key = get_key(input)?;
+    let value = OperandValue::Copied(WholeValue::decode(input)?);
+    let ttl_ms = get_option(input, WHAT)?;
+    let tag @ 0..=KEPT_OPERAND = get_u8(input, WHAT)? else {
+        return Err(Error::Malformed { what: WHAT });
+    };
+    Ok(KeyOperand { key, value, ttl_ms, is_lock: tag == 1, is_kept: tag == KEPT_OPERAND })
 }

@@ -85,7 +85,8 @@ impl Machine {
         for (count, id) in self.deadlines.due(log_time_ms).enumerate() {
             if bytes <= bytes_max || count == COUNTED_KEYS_MAX {
                 // In doubt, a wait is better than a refusal, but worse than an eviction.
-                return bytes <= bytes_max || self.eviction().policy.protects_keys();
+                let refuses = self.eviction().policy.protects_keys() && !self.spares_kept_keys();
+                return bytes <= bytes_max || refuses;
             }
             bytes = bytes.saturating_sub(self.keyspace.get(id).bytes());
         }

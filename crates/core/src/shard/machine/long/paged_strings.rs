@@ -3,7 +3,7 @@
 //! They are trees, so they are neither compressed nor spilled to the disk tier. From level 5 on, an edit leaves a shorter
 //! string in chunks too (`core/shard/keyspace/edited.rs`).
 
-use crate::collection::{PagedString, STRING_CHUNK_BYTES, StringValue};
+use crate::collection::{Large, PagedString, STRING_CHUNK_BYTES, StringValue};
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Refill};
 use crate::shard::machine::Machine;
 use crate::shard::machine::capacity::evict::Footprint;
@@ -44,11 +44,11 @@ impl Machine {
         parts: EntryParts<'_>,
         refill: Option<Refill>,
     ) {
-        let EntryParts { key, value, kind, deadline_ms, version } = parts;
+        let EntryParts { value, kind, .. } = parts;
         let seed = self.keyspace.seed();
         let tree = PagedString::new(value, paging().1, seed).into_tree(kind);
         let tree = tree.with_refill(refill.map(Refill::to_bytes));
-        self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
+        self.put_tree(found, parts, tree);
     }
 
     /// Replaces the entry at `found`, or inserts a new one, with a string that `needs_pages`. `parts` has no value.
@@ -59,10 +59,15 @@ impl Machine {
         length: usize,
         fill: &dyn Fn(usize, &mut [u8]),
     ) {
-        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
         let seed = self.keyspace.seed();
-        let tree = PagedString::build(length, paging().1, seed, fill).into_tree(kind);
-        self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
+        let tree = PagedString::build(length, paging().1, seed, fill).into_tree(parts.kind);
+        self.put_tree(found, parts, tree);
+    }
+
+    fn put_tree(&mut self, found: Option<EntryId>, parts: EntryParts<'_>, tree: Large) {
+        let EntryParts { key, deadline_ms, version, is_kept, .. } = parts;
+        let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
+        self.put(found, &entry.with_kept(is_kept).view());
     }
 
     /// The entry after an edit of the string at `found`, or of an empty one. `parts` has no value.
@@ -94,7 +99,7 @@ impl Machine {
             let entry = self.edited_string(found, parts, edit);
             return self.put(found, &entry.view());
         }
-        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
+        let EntryParts { kind, version, .. } = parts;
         let edited = |mut string: PagedString| {
             edit(&mut string);
             string.into_tree(kind)
@@ -109,7 +114,7 @@ impl Machine {
         let seed = self.keyspace.seed();
         let old = found.map(|id| self.keyspace.get(id).value()).unwrap_or_default();
         let tree = edited(PagedString::new(&old, paging().1, seed));
-        self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
+        self.put_tree(found, parts, tree);
     }
 
     /// `SETRANGE` or `APPEND`, after its checks, if the resulting `value_len` `edits_chunks`.
@@ -135,6 +140,7 @@ impl Machine {
             kind: if is_text { ValueKind::Text } else { ValueKind::Bytes },
             deadline_ms: old.map_or(self.deadline_after(range.new_ttl_ms), |old| old.deadline_ms),
             version,
+            is_kept: self.keeps_edited(),
         };
         self.edit_paged(found, parts, value_len, |string| string.write(offset, data));
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }

@@ -14,6 +14,8 @@ pub struct MachineStats {
     pub ttl_average_ms: u64,
     /// Logical bytes held.
     pub bytes: u64,
+    /// The part of `bytes` in collections, locks and kept strings.
+    pub kept_bytes: u64,
     /// Bytes by which compressed values are shorter than their plain form.
     pub saved_bytes: u64,
     /// Limit of logical bytes.
@@ -66,6 +68,7 @@ impl Machine {
             keys_with_deadline: self.deadlines.len() as u64,
             ttl_average_ms: self.deadlines.average_ttl_ms(self.log_time_ms),
             bytes: self.keyspace.bytes(),
+            kept_bytes: self.kept_bytes(),
             saved_bytes: self.keyspace.saved_bytes(),
             bytes_max: self.bytes_max,
             evictions: self.evictions,

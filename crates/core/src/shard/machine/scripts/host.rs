@@ -28,7 +28,7 @@ use crate::shard::machine::overlay::request_steps::{stopped, unless_too_large, w
 use crate::shard::machine::step_runner::{AtLimit, run_steps};
 use crate::shard::script_clock::ScriptClock;
 use crate::text::units::time::millis;
-use crate::types::commands::{ScriptSettings, StopCause};
+use crate::types::commands::{ScriptSettings, SourceKeeps, StopCause};
 use crate::types::libraries::FunctionSource;
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{
@@ -152,6 +152,8 @@ pub(in crate::shard::machine) struct ScriptRun<'a> {
     calls: u32,
     /// The current script is no single command.
     is_lua: bool,
+    /// Set if the current script replays the writes of a live import.
+    source_keeps: Option<SourceKeeps>,
     /// Why the host ended the script.
     halt: Option<Refusal>,
     /// A script returned an error.
@@ -190,6 +192,7 @@ impl<'a> ScriptRun<'a> {
             began_us,
             calls: 0,
             is_lua: false,
+            source_keeps: None,
             halt: None,
             failed: false,
             messages: Vec::new(),
@@ -267,6 +270,7 @@ impl<'a> ScriptRun<'a> {
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
         self.is_lua = !script.is_command();
+        self.source_keeps = None;
         self.time_us = None;
         self.reads.begin_script(script.reports_reads);
         let user = script
@@ -347,6 +351,12 @@ impl<'a> ScriptRun<'a> {
         }
         match step {
             TransactionStep::Write(command) => {
+                if self.is_lua && self.level.has_kept_keys() {
+                    match self.source_keeps {
+                        Some(source) => command.mark_replayed(source),
+                        None => command.mark_scripted(),
+                    }
+                }
                 command.stamp(limits, cache);
                 command.check(limits)
             }
@@ -387,7 +397,7 @@ impl<'a> ScriptRun<'a> {
     fn dispatch(&mut self, args: &[Bytes], read_only: bool) -> Result<RespValue, Refusal> {
         let row = match resolve(args, read_only) {
             Ok(row) => row,
-            Err(text) => return Ok(RespValue::error(text)),
+            Err(text) => return Ok(self.unresolved_call(args, text)),
         };
         if let Some((name, rights)) = &self.user
             && let Err(denial) = rights.check(row, args)
@@ -450,6 +460,13 @@ impl<'a> ScriptRun<'a> {
             Lowered::Procedure(Procedure::RandomKey { .. }) => self.random_key(row),
             Lowered::Operation(..) | Lowered::Script(_) => Ok(not_of_one_shard(row)),
         }
+    }
+
+    /// Answers with `error`, unless a live import says what its source keeps.
+    fn unresolved_call(&mut self, args: &[Bytes], error: &'static str) -> RespValue {
+        let Some(source) = SourceKeeps::of_call(args) else { return RespValue::error(error) };
+        self.source_keeps = Some(source);
+        RespValue::OK
     }
 
     /// The message leaves after the commit.

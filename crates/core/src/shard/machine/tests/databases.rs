@@ -21,7 +21,7 @@ fn machine(level: Level) -> Machine {
 fn set_in(number: u8, key: impl Into<Bytes>, expiry: Expiry) -> Command {
     let key = database(number).stored_key(key.into());
     let value = Value { data: "v".into(), kind: ValueKind::Bytes };
-    Command::Set(Set { key, value, expiry, condition: Condition::Always })
+    Command::Set(Set::new(key, value, expiry, Condition::Always))
 }
 
 fn run(machine: &mut Machine, write: impl Into<Write>) -> Reply {

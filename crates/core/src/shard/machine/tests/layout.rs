@@ -104,7 +104,9 @@ fn long_keys_and_high_versions_widen_the_header() {
         for deadline_ms in [NEVER, 50] {
             for version in [1, (1 << 40) - 1, 1 << 40, 0xfedc_ba98_7654_3210, 2] {
                 let kind = crate::types::ValueKind::Text;
-                let parts = EntryParts { key: &key, value: &value, kind, deadline_ms, version };
+                let is_kept = version % 2 == 1;
+                let parts =
+                    EntryParts { key: &key, value: &value, kind, deadline_ms, version, is_kept };
                 let entry = keyspace.make(parts);
                 let id = match held {
                     None => keyspace.insert(&entry.view()),
@@ -114,6 +116,7 @@ fn long_keys_and_high_versions_widen_the_header() {
                 assert_eq!(keyspace.find(keyspace.hash_of(&key), &key), held);
                 let read = keyspace.get(id);
                 assert_eq!((read.version, read.deadline_ms), (version, deadline_ms));
+                assert_eq!((read.is_kept(), keyspace.kept().keys), (is_kept, version % 2));
                 assert!(read.is_string() && read.kind == kind && read.value() == value);
             }
         }
@@ -139,6 +142,7 @@ fn a_flipped_bit_stays_visible_when_the_entry_moves_or_is_copied() {
             kind,
             deadline_ms: 50,
             version: 2,
+            is_kept: false,
         };
         assert_ne!(of_entry(&machine.keyspace.make(parts).view()), of_entry(&held));
     }

@@ -103,6 +103,7 @@ fn each_policy_chooses_its_victim() {
         (VolatileLru, "big near new old"),
         (VolatileLfu, "big near new old"),
         (VolatileTtl, "big far new old"),
+        (VolatileCacheLru, "big far near new"),
         (NoEviction, "big far near old"),
     ];
     for (policy, expected) in cases {
@@ -120,7 +121,10 @@ fn each_policy_chooses_its_victim() {
 #[test]
 fn a_full_shard_refuses_only_what_grows() {
     let oom = RespValue::error("OOM command not allowed when used memory > 'maxmemory'.");
-    for policy in EvictionPolicy::ALL.into_iter().filter(|policy| policy.protects_keys()) {
+    for policy in EvictionPolicy::ALL
+        .into_iter()
+        .filter(|policy| policy.is_volatile() || *policy == NoEviction)
+    {
         let mut machine = machine_of(3 * logical_bytes(2)).with_eviction(settings(policy, 0));
         assert_eq!(redis(&mut machine, "set a 1; set b 9; set c 1"), RespValue::OK);
         for line in [
@@ -308,12 +312,16 @@ proptest! {
                 command => command.keys().any(|named| named == key),
             };
             let values = machine.keys_by_recency().filter(|key| !is_named(key));
-            let others = Vec::from_iter(values.map(|key| (key.to_vec(), machine.entry(key).unwrap().deadline_ms)));
+            let others = Vec::from_iter(values.map(|key| (key.to_vec(), machine.entry(key).unwrap().to_entry())));
             apply(&mut machine, &at(stamp_ms, vec![write]));
             let (after, limit, policy) = (machine.footprint(), machine.footprint_max(), machine.eviction().policy);
             prop_assert!(after.bytes <= limit.bytes.max(before.bytes) && after.keys <= limit.keys.max(before.keys));
-            for (key, deadline_ms) in others {
-                let stays = (policy == NoEviction && deadline_ms > stamp_ms) || (policy.is_volatile() && deadline_ms == NEVER);
+            let kept = machine.entries().filter(|entry| entry.is_kept());
+            prop_assert_eq!(machine.kept_bytes(), kept.map(|entry| entry.bytes()).sum::<u64>());
+            for (key, entry) in others {
+                let deadline_ms = entry.deadline_ms;
+                let is_protected = policy == NoEviction || (policy == VolatileCacheLru && entry.view().is_kept());
+                let stays = (is_protected && deadline_ms > stamp_ms) || (policy.is_volatile() && deadline_ms == NEVER);
                 prop_assert!(!stays || machine.entry(&key).is_some());
             }
         }

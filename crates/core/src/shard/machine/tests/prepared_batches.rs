@@ -120,7 +120,7 @@ pub(super) fn commit(machine: &mut Machine) {
 }
 
 #[track_caller]
-fn needs(safeguard: Safeguard, holds: fn() -> bool) {
+pub(super) fn needs(safeguard: Safeguard, holds: fn() -> bool) {
     assert!(holds(), "it fails with {safeguard:?}");
     let _out = disable(safeguard);
     assert!(!holds(), "it holds without {safeguard:?}");

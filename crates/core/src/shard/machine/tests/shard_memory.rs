@@ -127,6 +127,7 @@ proptest! {
             batch.writes.retain(|write| !matches!(write.command, Command::SetLimit(_)));
             batch.writes.push(set(&format!("key-{key}"), &"v".repeat(len), expiry, Condition::Always));
         }
+        let level = level.max(policy.level());
         let mut machine = Machine { level, ..limited(policy, 1500) };
         for batch in &log {
             apply(&mut machine, batch);

@@ -15,15 +15,31 @@ impl Sessions {
     }
 
     pub(super) fn pin_for(&mut self, idempotency_key: &IdempotencyKey, age_ms: u64, hold_ms: u64) {
+        if self.pin_until(idempotency_key, age_ms.saturating_add(hold_ms)) {
+            self.forget_overdue(age_ms);
+        }
+    }
+
+    /// Keeps a pinned reply from becoming overdue before this age.
+    pub fn extend_pin(&mut self, idempotency_key: &IdempotencyKey, until_ms: u64) {
         let IdempotencyKey { id, part, .. } = *idempotency_key;
-        let until_ms = age_ms.saturating_add(hold_ms);
+        let session = self.sessions.peek(&id.session);
+        let ends_ms = session.and_then(|one| one.retention((id.sequence, part))?.pinned_until_ms);
+        if ends_ms.is_some_and(|ends_ms| ends_ms < until_ms) {
+            self.pin_until(idempotency_key, until_ms);
+        }
+    }
+
+    /// False unless the reply carries values.
+    fn pin_until(&mut self, idempotency_key: &IdempotencyKey, until_ms: u64) -> bool {
+        let IdempotencyKey { id, part, .. } = *idempotency_key;
         let session = self.sessions.peek_mut(&id.session).map(Arc::make_mut);
         let Some(before) = session.and_then(|one| one.pin((id.sequence, part), until_ms)) else {
-            return;
+            return false;
         };
         let heavy = self.totals.remove_heavy(before);
         self.totals.insert_heavy(Retention { pinned_until_ms: Some(until_ms), ..before }, heavy);
-        self.forget_overdue(age_ms);
+        true
     }
 
     /// Forgets overdue replies while the pinned ones exceed their limit.

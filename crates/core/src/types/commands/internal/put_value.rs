@@ -18,6 +18,8 @@ pub struct PutValue {
     pub ttl_ms: Option<u64>,
     /// The tag of a `redis::cause::Cause`.
     pub cause: u8,
+    /// The value is a kept string. Level 6.
+    pub is_kept: bool,
 }
 
 /// A value in its stored form.
@@ -119,6 +121,7 @@ impl CommandBody for PutValue {
             value: WholeValue::decode(input)?,
             ttl_ms: get_option(input, WHAT)?,
             cause: get_u8(input, WHAT)?,
+            is_kept: false,
         })
     }
 }

@@ -5,11 +5,11 @@ use raftcache_base::trace::SLOW_ENTRIES_MAX;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
-use raftcache_core::cluster::table::LinearizableReads;
+use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::redis::parse::{is, parse_i64, printable, syntax_error};
 use raftcache_core::types::{EvictionPolicy, RespValue};
 
-use super::{KEYSPACE_EVENTS, LINEARIZABLE_READS, POP_DELIVERY, settings};
+use super::{KEYSPACE_EVENTS, LINEARIZABLE_READS, ON_MAJORITY_LOSS, POP_DELIVERY, settings};
 use crate::resp::server::maxmemory::{self, parse_memory};
 use crate::resp::shared::Resp;
 
@@ -17,12 +17,13 @@ const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing
 const NO_INTEGER: &str = "argument couldn't be parsed into an integer";
 const NO_MEMORY_VALUE: &str = "argument must be a memory value";
 
-/// The changes of one `CONFIG SET`. The first three are the whole cluster's.
+/// The changes of one `CONFIG SET`. The first four are the whole cluster's.
 #[derive(Default)]
 pub(in crate::resp) struct ConfigChange {
     pub(in crate::resp) eviction: EvictionChange,
     pub(in crate::resp) keyspace_events: Option<KeyspaceEvents>,
     pub(in crate::resp) pop_delivery: Option<PopDelivery>,
+    pub(in crate::resp) on_majority_loss: Option<OnMajorityLoss>,
     pub(super) reads: Option<LinearizableReads>,
     pub(super) log_level: Option<Bytes>,
     pub(super) slow_threshold_us: Option<i64>,
@@ -90,11 +91,20 @@ impl ConfigChange {
                 self.keyspace_events = may_differ.then_some(events);
             }
             POP_DELIVERY => {
-                let delivery: PopDelivery = text.parse()?;
+                let delivery = one_of([PopDelivery::AtMostOnce, PopDelivery::AtLeastOnce], value)?;
                 let may_differ = level.has_pop_confirmations() || delivery != table.pop_delivery;
                 self.pop_delivery = may_differ.then_some(delivery);
             }
-            LINEARIZABLE_READS => self.reads = Some(linearizable_reads(value)?),
+            ON_MAJORITY_LOSS => {
+                let action = one_of([OnMajorityLoss::Empty, OnMajorityLoss::Wait], value)?;
+                let may_differ =
+                    level.has_waiting_by_default() || action != table.formed.on_majority_loss;
+                self.on_majority_loss = may_differ.then_some(action);
+            }
+            LINEARIZABLE_READS => {
+                let choices = [LinearizableReads::Quorum, LinearizableReads::Lease];
+                self.reads = Some(one_of(choices, value)?);
+            }
             "loglevel" => self.log_level = Some(value.clone()),
             "slowlog-log-slower-than" | "commandlog-execution-slower-than" => {
                 self.slow_threshold_us = Some(integer(value, -1, i64::MAX)?);
@@ -111,11 +121,11 @@ impl ConfigChange {
     }
 }
 
-fn linearizable_reads(value: &[u8]) -> Result<LinearizableReads, &'static str> {
-    [LinearizableReads::Quorum, LinearizableReads::Lease]
-        .into_iter()
-        .find(|reads| is(value, &reads.to_string()))
-        .ok_or("argument(s) must be one of the following: quorum, lease")
+fn one_of<T: Copy + ToString>(choices: [T; 2], value: &[u8]) -> Result<T, String> {
+    choices.into_iter().find(|choice| is(value, &choice.to_string())).ok_or_else(|| {
+        let names = choices.map(|choice| choice.to_string()).join(", ");
+        format!("argument(s) must be one of the following: {names}")
+    })
 }
 
 fn integer(value: &[u8], min: i64, max: i64) -> Result<i64, String> {

@@ -80,5 +80,6 @@ pub(super) fn memory(resp: &Resp, status: &NodeStatus) -> Fields {
         active_defrag_running: u8::from(resp.metrics.defrag.totals.lock().began.is_some()),
         lazyfree_pending_objects: process::PENDING_FREES.load(Ordering::Relaxed),
         raftcache_entries_max: table.eviction.entries_max,
+        raftcache_kept_memory: status.replicas.iter().map(|of| of.kept_bytes).sum::<u64>(),
     }
 }

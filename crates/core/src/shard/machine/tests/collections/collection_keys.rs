@@ -157,8 +157,9 @@ fn a_watch_sees_changes_only() {
 }
 
 #[test]
-fn a_growing_collection_evicts_others_under_every_policy() {
-    for policy in EvictionPolicy::ALL.into_iter().filter(|of| *of != EvictionPolicy::NoEviction) {
+fn a_growing_collection_evicts_others_under_every_policy_that_may() {
+    let keep_collections = [EvictionPolicy::NoEviction, EvictionPolicy::VolatileCacheLru];
+    for policy in EvictionPolicy::ALL.into_iter().filter(|of| !keep_collections.contains(of)) {
         let mut machine = timed_machine(1 << 16);
         apply(&mut machine, &at(0, vec![change(policy, 0)]));
         for n in 0..62 {

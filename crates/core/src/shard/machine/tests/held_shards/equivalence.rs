@@ -67,7 +67,12 @@ fn state_of(machine: &Machine, key: &[u8], now_ms: u64) -> Option<(String, Optio
     let stream = entry.tree().and_then(|tree| tree.view().stream());
     // An edited string has another hash, and is flat again in another shard.
     let value = match entry.is_string() {
-        true => format!("{:?} {}", entry.kind, xxhash_rust::xxh3::xxh3_64(&entry.value())),
+        true => format!(
+            "{:?} {} {}",
+            entry.kind,
+            entry.is_kept(),
+            xxhash_rust::xxh3::xxh3_64(&entry.value())
+        ),
         false => stream.map_or_else(|| entry.data_hash().to_string(), untimed),
     };
     Some((value, (entry.deadline_ms != u64::MAX).then(|| entry.deadline_ms - now_ms)))

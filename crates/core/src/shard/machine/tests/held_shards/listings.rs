@@ -67,3 +67,20 @@ fn without_all_slots_held_a_listing_misses_keys() {
     let _off = disable(Safeguard::AllSlotsHeld);
     assert_eq!(rendered(multi("dbsize", None).1, reply_of(&size_without_a_shard())), numbers([2]));
 }
+
+#[test]
+fn a_listing_locks_its_slots_only_behind_a_write() {
+    let locked_slots = |earlier: Vec<Write>| {
+        let count = Script::listing(vec!["dbsize".into()], Database::ZERO);
+        let expected = Reply::Resp(PackedResp::new(&RespValue::Integer(earlier.len() as i64)));
+        let run = ThreeShards::new()
+            .run([earlier, vec![Command::Script(Box::new(count)).into()]].concat());
+        assert_eq!(reply_of(run.outcomes.last().unwrap()), expected);
+        assert_eq!(run.shards.len(), 3, "each shard votes");
+        run.shards.values().map(|of| of.body.slots.len()).sum::<usize>()
+    };
+    assert_eq!(locked_slots(Vec::new()), 0);
+    assert_eq!(locked_slots(vec![write_of("incr a")]), usize::from(SLOTS));
+    let _disabled = disable(Safeguard::ListingAfterWriteLocks);
+    assert_eq!(locked_slots(vec![write_of("incr a")]), 1);
+}

@@ -47,7 +47,12 @@ fn a_move_into_a_full_shard_evicts_and_refuses_nothing() {
         "copy a b db 1; del a".to_owned(),
         format!("set b {}; del {{a}}text", large()),
     ];
-    for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction, EvictionPolicy::VolatileLru] {
+    for policy in [
+        EvictionPolicy::Lru,
+        EvictionPolicy::NoEviction,
+        EvictionPolicy::VolatileLru,
+        EvictionPolicy::VolatileCacheLru,
+    ] {
         for (lines, entries_max) in moves.iter().flat_map(|lines| [(lines, 0), (lines, 20)]) {
             for write in [write_of(lines), script(1, lines)] {
                 let mut three = beside_a_full_shard(policy, entries_max);

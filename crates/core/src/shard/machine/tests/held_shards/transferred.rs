@@ -304,6 +304,7 @@ fn golden_bytes() {
                 value,
                 ttl_ms: None,
                 cause: 5,
+                is_kept: false,
             })),
             "38016b04ID0101700005",
         ),

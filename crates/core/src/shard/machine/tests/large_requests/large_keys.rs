@@ -39,7 +39,7 @@ fn a_shard_that_evicts_raises_its_limit_for_a_key_and_one_that_protects_refuses(
         (2, machine.bytes_max())
     );
     one(&mut machine, put("next", &"v".repeat(500_000)));
-    assert_eq!((machine.keys(), machine.lasting_evictions()), (1, 2));
+    assert_eq!((machine.keys(), machine.stats().evictions), (1, 2));
     let mut machine = sized(Level::MAX, EvictionPolicy::NoEviction);
     assert_eq!(one(&mut machine, large()), Reply::Refused(Refusal::OutOfMemory));
 }

@@ -6,8 +6,8 @@ use crate::shard::machine::{decimal_sum, entry_bytes_max};
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Append, Command, Condition, CopyKey, Deadline, Delete, Expire, ExpireCondition, Expiry,
-    Found, GetRange, Meta, Query, RaiseVersions, Refusal, Reply, RoutingEpoch, Set, SetLimit,
-    SetRange, Transaction, TransactionStep, Value, ValueKind, Version,
+    Found, GetRange, Keep, Level, Meta, Query, RaiseVersions, Refusal, Reply, RoutingEpoch, Set,
+    SetLimit, SetRange, Transaction, TransactionStep, Value, ValueKind, Version,
 };
 
 /// Whether the size of the value that the step stores depends on stored data.
@@ -268,7 +268,9 @@ impl Model {
             let made = new_ttl_ms.map_or(NEVER, |ttl_ms| self.log_time_ms + ttl_ms);
             let deadline_ms = self.entries.get(key).map_or(made, |e| e.deadline_ms);
             let version = version.0;
-            let plain = ModelEntry { value, deadline_ms, version, lock: false, filled: false };
+            let kept = self.level >= Level::SIX;
+            let plain =
+                ModelEntry { value, deadline_ms, version, lock: false, filled: false, kept };
             self.put(key, plain);
         }
         refusal
@@ -353,7 +355,16 @@ impl Model {
         };
         if deadline_ms > self.log_time_ms {
             let value = set.value.clone();
-            let entry = ModelEntry { value, deadline_ms, version, lock: false, filled: false };
+            let was_kept = self.entries.get(&set.key[..]).is_some_and(|e| e.kept);
+            let kept = self.level >= Level::SIX
+                && match set.keep {
+                    Keep::ByWrite => {
+                        value.data.len() <= 256 && (set.condition != Condition::Always || was_kept)
+                    }
+                    marked => marked == Keep::Always,
+                };
+            let entry =
+                ModelEntry { value, deadline_ms, version, lock: false, filled: false, kept };
             self.put(&set.key, entry);
         } else {
             self.forget(&set.key);

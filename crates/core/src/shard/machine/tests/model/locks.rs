@@ -68,7 +68,8 @@ impl Model {
             return Reply::NotHeld { current: None };
         }
         let value = Value { data: lock.owner.clone(), kind: ValueKind::Bytes };
-        let entry = ModelEntry { value, deadline_ms, version, lock: true, filled: false };
+        let entry =
+            ModelEntry { value, deadline_ms, version, lock: true, filled: false, kept: false };
         let locks = |model: &Self| model.entries.values().filter(|e| e.lock).count() as u64;
         let limit = self.bytes_max / 4;
         if locks(self) >= u64::from(lock.locks_max)
@@ -144,7 +145,8 @@ impl Model {
         let created = !self.entries.contains_key(&fill.key[..]);
         if deadline_ms > self.log_time_ms {
             let value = fill.value.clone();
-            let entry = ModelEntry { value, deadline_ms, version, lock: false, filled: true };
+            let entry =
+                ModelEntry { value, deadline_ms, version, lock: false, filled: true, kept: false };
             self.put(&fill.key, entry);
         } else {
             self.forget(&fill.key);

@@ -27,6 +27,8 @@ pub struct ModelEntry {
     pub version: u64,
     pub lock: bool,
     pub filled: bool,
+    /// The flag of a string.
+    pub kept: bool,
 }
 
 impl ModelEntry {

@@ -8,9 +8,9 @@ use crate::shard::machine::tests::SEED;
 use crate::types::slot::slot_of;
 use crate::types::{
     Append, Batch, ClockUpdate, Command, Condition, CopyKey, Delete, Expire, ExpireCondition,
-    Expiry, Fill, Flush, Get, GetRange, IdempotencyKey, Increment, IncrementFloat, Inspect, Lock,
-    Origin, Query, RaiseVersions, Renew, RequestId, Set, SetLimit, SetRange, SlotSet, Transaction,
-    TransactionStep, Unlock, Value, ValueKind, Version, Watch, Write,
+    Expiry, Fill, Flush, Get, GetRange, IdempotencyKey, Increment, IncrementFloat, Inspect, Keep,
+    Lock, Origin, Query, RaiseVersions, Renew, RequestId, Set, SetLimit, SetRange, SlotSet,
+    Transaction, TransactionStep, Unlock, Value, ValueKind, Version, Watch, Write,
 };
 
 /// Slots of all keys but one.
@@ -109,12 +109,24 @@ pub(crate) fn of_locks() -> impl Strategy<Value = Command> {
 
 /// A write of one key.
 pub(crate) fn keyed() -> impl Strategy<Value = Command> {
-    let set =
-        || {
-            (key(), value(), expiry(), condition()).prop_map(|(key, value, expiry, condition)| {
-                Set { key: key.into(), value, expiry, condition }
-            })
-        };
+    let set = || {
+        let keep = proptest::sample::select(vec![
+            Keep::ByWrite,
+            Keep::ByWrite,
+            Keep::ByWrite,
+            Keep::Always,
+            Keep::Never,
+        ]);
+        (key(), value(), expiry(), condition(), keep).prop_map(
+            |(key, value, expiry, condition, keep)| Set {
+                key: key.into(),
+                value,
+                expiry,
+                condition,
+                keep,
+            },
+        )
+    };
     let delete =
         || (key(), condition()).prop_map(|(key, condition)| Delete { key: key.into(), condition });
     let delta = prop_oneof![9 => -5..5i64, 1 => Just(i64::MAX)];

@@ -6,7 +6,9 @@ use crate::shard::machine::tests::call_rows::{redis, restored};
 use crate::shard::machine::tests::config;
 use crate::shard::machine::tests::transfers::{fill, must};
 use crate::shard::machine::{Machine, MachineConfig};
+use crate::testing::mutant::{Safeguard, disable};
 use crate::types::commands::ConfirmPops;
+use crate::types::limits::POP_REPLY_HOLD_MS;
 use crate::types::slot::slot_of;
 use crate::types::*;
 
@@ -158,6 +160,33 @@ fn unconfirmed_pops_are_bounded() {
     let refused = (1..300).find(|sequence| send(machine, pop(*sequence)) == full).unwrap();
     confirm(machine, refused - 1, &key);
     assert_ne!(send(machine, pop(refused)), full);
+}
+
+/// Three unconfirmed pops fill the budget for replies, and a fourth comes much later. Returns the replies to their put-backs.
+fn late_put_backs(level: Level) -> Vec<Reply> {
+    let machine = &mut Machine::new(MachineConfig { level, ..config(256 << 20) });
+    let push = format!("rpush a {}", "x".repeat(1_000_000));
+    (0..4).for_each(|_| drop(send(machine, request(0, &push).command)));
+    (1..=3).for_each(|sequence| drop(send(machine, unconfirmed(sequence, "lpop a"))));
+    let pops = machine.unconfirmed_pops();
+    pass(machine, 3 * POP_REPLY_HOLD_MS);
+    *machine = restored(machine);
+    send(machine, request(4, "lpop a"));
+    let commands = pops.into_iter().map(|pop| Command::PutBack(Box::new(pop.put_back)));
+    let replies = Vec::from_iter(commands.map(|command| send(machine, command)));
+    // No node acknowledges these replies, and they still yield.
+    pass(machine, POP_REPLY_HOLD_MS);
+    assert!(send(machine, request(5, "lpop a")).payload_bytes() >= 1_000_000);
+    replies
+}
+
+#[test]
+fn without_held_replies_a_late_put_back_loses_its_element() {
+    let forgotten = Reply::Refused(Refusal::SessionExpired);
+    assert_eq!(late_put_backs(Level::MAX), [Reply::Done, Reply::Done, Reply::Done]);
+    assert!(late_put_backs(Level::FIVE).contains(&forgotten));
+    let _disabled = disable(Safeguard::HeldPopReplies);
+    assert!(late_put_backs(Level::MAX).contains(&forgotten));
 }
 
 #[test]

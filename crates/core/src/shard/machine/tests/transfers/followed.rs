@@ -18,6 +18,7 @@ use crate::feed::{
     TreeReply, TreeRequest,
 };
 use crate::shard::follower::{SourceUpdate, UpdateError, UpdatePacker, key_effect};
+use crate::shard::keyspace::EntryRef;
 use crate::shard::machine::commands::tests::{get, put, version};
 use crate::shard::machine::versions_from;
 use crate::shard::pieces::PieceSource;
@@ -81,6 +82,15 @@ fn copied(machine: &Machine) -> BTreeMap<Bytes, impl PartialEq + use<>> {
     entries.collect()
 }
 
+/// A follower below level 6 has no kept strings.
+fn is_copy(follower: &Machine, source: &Machine) -> bool {
+    let has_flag = |entry: EntryRef<'_>| {
+        let is_kept = source.entry(entry.key()).is_some_and(|original| original.is_kept_string);
+        entry.is_kept_string == (is_kept && follower.level.has_kept_keys())
+    };
+    copied(follower) == copied(source) && follower.entries().all(has_flag)
+}
+
 struct SourceShard {
     machine: Machine,
     generation: Generation,
@@ -139,6 +149,9 @@ impl SourceShard {
             if point.level < Level::THREE {
                 step.events.iter_mut().for_each(FeedEvent::use_level_two_cause);
             }
+            if !point.level.has_kept_keys() {
+                step.events.iter_mut().for_each(FeedEvent::drop_kept_flag);
+            }
             let mut commands = self.pages(&step.events, &mut packer);
             commands.extend(packer.step(step.events, &reader.cursor(), 0).unwrap());
             steps.push(commands);
@@ -174,7 +187,7 @@ impl SourceShard {
 
     fn sync(&self, follower: &mut Machine) {
         self.send(follower).unwrap();
-        assert!(copied(follower) == copied(&self.machine));
+        assert!(is_copy(follower, &self.machine));
         assert!(follower.copying_slots().is_empty() && follower.staged_bytes() == 0);
     }
 

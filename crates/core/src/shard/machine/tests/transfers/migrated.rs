@@ -298,3 +298,23 @@ fn record_maps_move_once_and_are_then_patched() {
     let bytes = moving.finish();
     assert!(bytes < 20_000, "{bytes}");
 }
+
+#[test]
+fn only_the_kept_keys_of_an_incoming_move_take_room() {
+    use crate::shard::machine::tests::policies::{change, one};
+    use crate::shard::machine::tests::prepared_batches::needs;
+
+    needs(crate::testing::mutant::Safeguard::StagedCacheEntriesFree, || {
+        let mut source = started(large_config());
+        fill_long(&mut source, "{t}paged");
+        let lines = "set {t}page v,set {t}lock me nx,append {t}paged v,rpush {t}queue a";
+        lines.split(',').for_each(|line| must(&mut source, line));
+        let mut slots = SlotMove::begin(source);
+        one(&mut slots.target, change(crate::types::EvictionPolicy::VolatileCacheLru, 0));
+        slots.send();
+        slots.catch_up(&mut |_| {});
+        let is_exact = slots.target.charged_bytes() == slots.source.kept_bytes();
+        slots.finish();
+        is_exact
+    });
+}

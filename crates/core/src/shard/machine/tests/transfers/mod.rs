@@ -30,7 +30,7 @@ const COMMANDS: &str = "hset @h N N,hset @h N WIDE,hdel @h N N,hincrby @h N N,hg
     sunionstore @? @s @s,sdiffstore @s @s @s,smembers @s,sscan @s 0,zadd @z N N,zadd @z N WIDE,zincrby @z N N,\
     zrem @z N,zpopmin @z N,zremrangebyscore @z N N,zunionstore @? 2 @z @s,zrange @z 0 -1 withscores,zscan @z 0,\
     xadd @x * N N,xadd @x * N WIDE,xdel @x 1-1,xtrim @x maxlen N,xtrim @x maxlen 0,xrange @x - +,xinfo stream @x,\
-    del @?,set @? N,rename @? @?,copy @? @? replace,pexpire @? N,persist @?,type @?";
+    del @?,set @? N,set @? N nx,append @? WIDE,rename @? @?,copy @? @? replace,pexpire @? N,persist @?,type @?";
 
 pub(super) fn any_line() -> impl Strategy<Value = String> {
     let commands = select(Vec::from_iter(COMMANDS.split(',')));
@@ -98,11 +98,16 @@ pub(super) fn all_forms_at(level: Level) -> Machine {
 }
 
 /// The value of each live key: its bytes, or the digest of its large collection.
-fn contents(machine: &Machine) -> BTreeMap<Bytes, (Bytes, Option<u64>, u64)> {
+fn contents(machine: &Machine) -> BTreeMap<Bytes, (Bytes, Option<u64>, u64, bool)> {
     let alive = machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms()));
     alive
         .map(|entry| {
-            let value = (entry.value(), entry.tree().map(|tree| tree.digest()), entry.bytes());
+            let value = (
+                entry.value(),
+                entry.tree().map(|tree| tree.digest()),
+                entry.bytes(),
+                entry.is_kept(),
+            );
             (Bytes::copy_from_slice(entry.key()), value)
         })
         .collect()

@@ -10,7 +10,8 @@ use crate::types::{Command, EvictionPolicy, Expiry, Refusal, Reply, RestorePiece
 
 fn send(target: &mut Machine, key: &[u8], piece: &Bytes) -> Reply {
     let (key, piece, mut bytes) = (Bytes::copy_from_slice(key), piece.clone(), BytesMut::new());
-    Command::RestorePiece(RestorePiece { key, piece, expiry: Expiry::Never }).encode(&mut bytes);
+    Command::RestorePiece(RestorePiece { key, piece, is_kept: false, expiry: Expiry::Never })
+        .encode(&mut bytes);
     run(target, Command::decode(&mut bytes.freeze()).unwrap())
 }
 

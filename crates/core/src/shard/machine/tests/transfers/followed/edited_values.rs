@@ -13,7 +13,7 @@ fn logged_bytes(source: &mut SourceShard, follower: &mut Machine, lines: &[Strin
         feed(follower, command).unwrap();
         assert!(follower.copying_slots().is_empty(), "{}", lines[0]);
     }
-    assert!(copied(follower) == copied(&source.machine), "{}", lines[0]);
+    assert!(is_copy(follower, &source.machine), "{}", lines[0]);
     commands.iter().map(Command::encoded_bytes).sum()
 }
 
@@ -102,8 +102,10 @@ fn a_script_with_many_edits_of_one_hash_forces_no_copy() {
 #[test]
 fn a_follower_at_level_2_gets_whole_values_and_refuses_a_delta() {
     let mut source = SourceShard::with_keys(1);
-    let (mut old, new) = (follower_at(Level::TWO, SlotSet::all(), 500), source.synced());
+    let [mut old, mut new] =
+        [Level::TWO, Level::FIVE].map(|level| follower_at(level, SlotSet::all(), 500));
     source.sync(&mut old);
+    source.sync(&mut new);
     source.must("setbit {t}0 80000 1");
     assert_eq!(feed(&mut old, &source.steps(&new).concat()), Err(UpdateError::Malformed));
     assert!(logged_bytes(&mut source, &mut old, &numbered("append {t}0 N", 1)) > 20_000);

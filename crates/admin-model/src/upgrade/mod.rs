@@ -1,11 +1,14 @@
 //! The state of an upgrade: `/admin/upgrade`.
 
+mod new_defaults;
+
 use std::collections::BTreeMap;
 
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Level, NodeId};
 use serde::{Deserialize, Serialize};
 
+pub use self::new_defaults::{DefaultsPlan, LevelSetting, NewDefault};
 use crate::NodeStatus;
 
 /// The levels of a cluster and its nodes.
@@ -20,6 +23,9 @@ pub struct UpgradePage {
     /// What the upgrade waits for. Empty if it has finished, or if only `finish` is left to do.
     pub missing: Vec<String>,
     pub nodes: Vec<NodeBuild>,
+    /// The new defaults of the target level, once every node has its build. After `finish`, what it did about them.
+    #[serde(default)]
+    pub new_defaults: Vec<NewDefault>,
 }
 
 /// One node's build. The fields are `None` if the node did not answer.
@@ -38,9 +44,28 @@ pub struct NodeBuild {
 }
 
 /// Raises the cluster's level: `/admin/upgrade/finish`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FinishOrder {}
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct FinishOrder {
+    /// The settings that do not take their new default.
+    pub keep: Vec<LevelSetting>,
+}
+
+impl FinishOrder {
+    /// `None` while a node is silent or has an older build, because it may name a value.
+    pub fn plan(
+        &self,
+        table: &RoutingTable,
+        target_level: Level,
+        statuses: &BTreeMap<NodeId, Result<NodeStatus, String>>,
+    ) -> Option<DefaultsPlan> {
+        let upgraded = statuses
+            .values()
+            .map(|status| status.as_ref().ok().filter(|of| of.levels.level_max >= target_level));
+        let nodes: Vec<&NodeStatus> = upgraded.collect::<Option<_>>()?;
+        Some(DefaultsPlan::new(table, target_level, &nodes, &self.keep))
+    }
+}
 
 impl UpgradePage {
     pub fn new(
@@ -71,6 +96,13 @@ impl UpgradePage {
                 .shards_below_level()
                 .map(|shard| format!("shard {} has not reached {level}", shard.0)),
         );
+        let before_policy =
+            table.shards_before_eviction(table.eviction.epoch).filter(|_| is_raised);
+        missing.extend(
+            before_policy
+                .map(|shard| format!("shard {} has not taken the eviction policy", shard.0)),
+        );
+        let plan = FinishOrder::default().plan(table, target_level, &statuses).unwrap_or_default();
         let nodes = statuses.into_iter().map(|(node, status)| NodeBuild {
             node,
             version: status.as_ref().ok().map(|status| status.version.clone()),
@@ -85,6 +117,7 @@ impl UpgradePage {
             finished: is_raised && missing.is_empty(),
             missing,
             nodes: nodes.collect(),
+            new_defaults: plan.listed,
         }
     }
 }
