@@ -270,9 +270,8 @@ test-kubernetes: ## Install, scale and roll the chart on a real Kubernetes (SCEN
 ##@ Generate files
 .PHONY: docs site dashboards manifests
 
-docs: ## Write the generated pages of docs/reference, and add new names to the lists of what is offered
+docs: ## Write the generated pages of docs/reference
 	GENERATE=1 $(CARGO_TEST) --lib --bins reference_is_current
-	OFFERED=add $(CARGO_TEST) --test protocols offered::
 
 site: ## Build the manual as a site with search, and check its links; wants mdbook
 	@python3 -B scripts/build_site.py "$${CARGO_TARGET_DIR:-target}/site"

@@ -6,7 +6,6 @@ mod cli;
 mod fuzz;
 mod http;
 mod large_requests;
-mod offered;
 mod reference;
 mod resp;
 mod resp_differential;
