@@ -28,7 +28,7 @@ for durability in "${durabilities[@]}"; do
     for op in set get; do
       for n in "${callers[@]}"; do
         # It exits with 1 if an operation failed, which the table tells.
-        report="$("$binary" bench --mode "$mode" --op "$op" --callers "$n" --warmup 1 \
+        report="$("$binary" bench --via "$mode" --op "$op" --callers "$n" --warmup 1 \
           --duration "$duration_s" --json 2> /dev/null)" || true
         echo "| $durability | $mode | $op | $n | $(field "$report" operations_per_second)" \
           "| $(field "$report" latency_us p50) | $(field "$report" latency_us p99)" \

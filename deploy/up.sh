@@ -10,17 +10,6 @@ if ! docker image inspect "$IMAGE" > /dev/null; then
   echo "there is no image $IMAGE: make image builds it" >&2
   exit 1
 fi
-# Old names of two variables of the Compose file. Compose 1.29 cannot nest defaults.
-for names in RAFTCACHE_SHARD_BYTES_MAX:RAFTCACHE_SHARD_SIZE_MAX RAFTCACHE_LOG_FILTER:RAFTCACHE_LOG__FILTER; do
-  old="${names%:*}" new="${names#*:}"
-  [[ -n "${!old:-}" ]] || continue
-  if [[ "${!new:-${!old}}" != "${!old}" ]]; then
-    echo "$old and $new are the same setting and differ: keep only $new" >&2
-    exit 2
-  fi
-  echo "warning: $old is deprecated; use $new" >&2
-  export "$new=${!old}"
-done
 # A second cluster that moves its Redis ports moves those for Redis Cluster and Sentinel clients too.
 for id in $NODES 4; do
   plain="RAFTCACHE_RESP_PORT_$id"

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::ValueEnum;
-use raftcache_admin_model::user_input::deprecated;
 use raftcache_base::trace::{Collector, Ratio};
 use raftcache_cli::cert;
 use raftcache_cli::exit::Error;
@@ -14,9 +13,7 @@ use raftcache_core::text::units::size;
 use raftcache_core::types::EvictionPolicy;
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::{DevOptions, OptionalPort};
-use raftcache_node::config::{
-    Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, SocketMode, shard_count,
-};
+use raftcache_node::config::{Config, Durability, Log, Runtime, SocketMode, shard_count};
 
 use crate::signals;
 
@@ -63,7 +60,7 @@ pub struct Args {
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
     /// Data of each node, for example 100mb; the default follows the machine's memory
-    #[arg(long, value_name = "SIZE", value_parser = size::parse, conflicts_with_all = ["shard_size_max", "shard_bytes_max"])]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse, conflicts_with = "shard_size_max")]
     maxmemory: Option<u64>,
     /// What a full cache does, for example noeviction; by default it evicts only cache entries
     #[arg(long, value_name = "POLICY", value_parser = str::parse::<EvictionPolicy>)]
@@ -71,9 +68,6 @@ pub struct Args {
     /// Fixed size of a shard, in place of --maxmemory
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     shard_size_max: Option<u64>,
-    /// Deprecated name of --shard-size-max
-    #[arg(long, value_name = "BYTES", value_parser = size::parse, hide = true)]
-    shard_bytes_max: Option<u64>,
     /// Turn the disk tier on, and keep values of this total size in the memory of each node
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     tier_memory: Option<u64>,
@@ -122,18 +116,6 @@ fn durability(args: &Args) -> Durability {
     args.durability.map_or(default, Durability::from)
 }
 
-/// The size limit of a shard, from the flag's current and old name; 0 if there is none.
-fn shard_size_max(new: Option<u64>, old: Option<u64>) -> Result<u64, Error> {
-    if let Some((new, old)) = new.zip(old).filter(|(new, old)| new != old) {
-        let ((old_flag, new_flag), new, old) =
-            (SHARD_BYTES_FLAG, size::print(new), size::print(old));
-        return Err(Error::Usage(format!(
-            "{old_flag} is {old}, but {new_flag} is the same setting and is {new}: keep only {new_flag}"
-        )));
-    }
-    Ok(new.or(old).unwrap_or(0))
-}
-
 /// Runs the cluster until a signal.
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let temporary = match &args.data_dir {
@@ -159,7 +141,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         peer_port: args.peer_port,
         maxmemory: args.maxmemory.unwrap_or(0),
         eviction: args.maxmemory_policy,
-        shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
+        shard_size_max: args.shard_size_max.unwrap_or(0),
         discard_logs: args.discard_logs,
         tier_memory: args.tier_memory,
     };
@@ -190,9 +172,6 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut log = Log { filter: args.log_level.unwrap_or(args.log_filter), ..Log::default() };
     let mut warnings = log.normalize();
     warnings.extend(raftcache_node::config::ignored_by_dev());
-    let (old_flag, new_flag) = SHARD_BYTES_FLAG;
-    let instead = args.shard_bytes_max.map(|bytes| format!("{new_flag} {}", size::print(bytes)));
-    warnings.extend(instead.map(|instead| deprecated(old_flag, &instead)));
     raftcache_node::telemetry::init(&log).context("cannot set up logging")?;
     raftcache_node::telemetry::warn_of_settings(&warnings);
     raftcache_node::open_files::raise();
@@ -352,14 +331,6 @@ mod tests {
         assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");
         assert!(message.contains("--resp-cluster-port"), "{message}");
         assert!(!message.contains("--http-port"), "{message}");
-    }
-
-    #[test]
-    fn both_names_of_the_shard_size_must_agree() {
-        assert_eq!(shard_size_max(None, None).unwrap(), 0);
-        assert_eq!(shard_size_max(None, Some(1 << 20)).unwrap(), 1 << 20);
-        assert_eq!(shard_size_max(Some(1 << 20), Some(1 << 20)).unwrap(), 1 << 20);
-        assert!(shard_size_max(Some(2 << 20), Some(1 << 20)).is_err());
     }
 
     #[test]

@@ -76,9 +76,6 @@ pub struct Args {
     /// Fixed size of a shard, in place of --maxmemory
     #[arg(long, value_name = "SIZE")]
     shard_size_max: Option<String>,
-    /// Deprecated name of --shard-size-max
-    #[arg(long, value_name = "BYTES", hide = true)]
-    shard_bytes_max: Option<String>,
     /// memory, wal or wal-async
     #[arg(long, value_name = "MODE")]
     durability: Option<String>,
@@ -150,7 +147,6 @@ impl Args {
             ("--maxmemory", "cluster.maxmemory", &self.maxmemory),
             ("--maxmemory-policy", "cluster.eviction", &self.maxmemory_policy),
             ("--shard-size-max", "cluster.shard_size_max", &self.shard_size_max),
-            (config::SHARD_BYTES_FLAG.0, "cluster.shard_bytes_max", &self.shard_bytes_max),
             ("--durability", "durability", &self.durability),
             ("--log-format", "log.format", &self.log_format),
             ("--log-level", "log.filter", &self.log_level),

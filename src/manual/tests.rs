@@ -50,18 +50,6 @@ const SECURITY: &str = "
 An address with `https://`, `grpcs://`, `rediss://` or `tls://` turns on TLS, and so does `RAFTCACHE_TLS=true`.
 ";
 
-const OLD_SPELLINGS: &str = "
-## Old spellings
-
-These work, with a warning on standard error. The [configuration](configuration.md#old-names) lists the old names of settings.
-
-| commands | old | new |
-| --- | --- | --- |
-| `serve`, `dev` | `--shard-bytes-max 67108864` | `--shard-size-max 64MiB` |
-| `status`, `health`, `alarm list`, `alarm ack` | `--addr` with one HTTP address; the command then uses only HTTP | `--addr` with gRPC addresses |
-| `make up` (not `docker compose up`) | `RAFTCACHE_SHARD_BYTES_MAX`, `RAFTCACHE_LOG_FILTER` | `RAFTCACHE_SHARD_SIZE_MAX`, `RAFTCACHE_LOG__FILTER` |
-";
-
 /// Flags that many commands take. The page lists them once.
 struct SharedFlags {
     introduction: &'static str,
@@ -193,10 +181,7 @@ fn page() -> String {
         text += flags.introduction;
         text += &table(&flags.rows);
     }
-    format!(
-        "{text}\n## Use the exit code\n\n```text\n{}\n```\n{sections}{OLD_SPELLINGS}",
-        exit::HELP
-    )
+    format!("{text}\n## Use the exit code\n\n```text\n{}\n```\n{sections}", exit::HELP)
 }
 
 #[test]

@@ -48,7 +48,7 @@ async fn refused(flags: &[&str], said: &[&str]) {
 async fn bad_values_and_unknown_keys_are_named() {
     let _turn = half_a_turn().await;
     refused(&["--set", "raft.hartbeat=100ms"], &["did you mean raft.heartbeat?"]).await;
-    refused(&["--set", "raft.heartbeat_ms=1"], &["raft.heartbeat is 1ms"]).await;
+    refused(&["--set", "raft.heartbeat_ms=1"], &["raft.heartbeat_ms is no setting"]).await;
     refused(&["--set", "raft.heartbeat=soon"], &["raft.heartbeat", "soon"]).await;
     refused(&["--set", "raft.heartbeat=1ms"], &["raft.heartbeat"]).await;
     refused(&["--node-id", "0"], &["node.id"]).await;

@@ -1,4 +1,4 @@
-//! Text that both the settings and the commands accept: addresses, quoted values and old names.
+//! Text that both the settings and the commands accept: addresses and quoted values.
 
 use std::convert::Infallible;
 
@@ -13,11 +13,6 @@ pub fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
     inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
-}
-
-/// The warning for an old name. `new` is what to write instead.
-pub fn deprecated(old: &str, new: &str) -> String {
-    format!("{old} is deprecated; use {new}")
 }
 
 /// Whether the address is `host:port` or `[v6]:port`. The host is resolved only when connecting.

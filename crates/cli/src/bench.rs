@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_address)]
     addr: Vec<String>,
     /// Protocol and client: unary, pipeline, smart, smart-unary, resp, resp-cluster or http
-    #[arg(long, alias = "mode", value_name = "WAY")]
+    #[arg(long, value_name = "WAY")]
     via: Option<Via>,
     /// Also measure this system under the same load; can be repeated
     #[arg(long, value_name = "PROGRAM[/WAY]=HOST:PORT,...")]

@@ -161,13 +161,11 @@ fn command_line(cluster: &Secured) {
         $BINARY call DEL k --password $PASSWORD => 2 put --password before the command
         rc del app:1 --cert client-robot.crt --key client-robot.key => 2 User robot has no permissions
         SSL_CERT_FILE=ca.crt $BINARY health --addr https://$GRPC/ --timeout-ms 50s => 0 ready
-        rc health --addr https://$HTTP => 0 ready
         rc status => 1 authentication required
-        rc status --addr $HTTP => 1 401: authentication required
         as watcher status => 0 zone3
-        as watcher status --addr $HTTP => 0 zone3
+        as watcher status --addr $HTTP => 1 is a port for HTTP
         as watcher node list --addr $RESP => 2 is a port for Redis clients
-        as watcher alarm ack --all --addr $HTTP => 2 (@admin)
+        as watcher alarm ack --all => 2 (@admin)
         as watcher node drain 3 => 2 (@admin)
         as watcher check => 2 (@admin)
         as root check => 0

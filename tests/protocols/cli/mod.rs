@@ -208,7 +208,6 @@ fn health_is_0_only_once_the_node_is_ready() {
     health_says(&grpc, 0, "ready\n");
     every_command_asks_it(&ports);
     redis_commands_are_called(&grpc);
-    an_http_address_works_with_a_warning(&format!("127.0.0.1:{}", ports[1]));
 }
 
 fn redis_commands_are_called(grpc: &str) {
@@ -232,20 +231,6 @@ fn redis_commands_are_called(grpc: &str) {
     ] {
         let result = call(args);
         assert!(result.0 == code && result.1.is_empty() && result.2.contains(said), "{result:?}");
-    }
-}
-
-fn an_http_address_works_with_a_warning(http: &str) {
-    for (command, result) in [
-        (&["health"][..], "ready\n"),
-        (&["status", "--json"], "\"ready\": true"),
-        (&["alarm", "list"], "no alarm is active\n"),
-        (&["alarm", "ack", "--all"], "no alarm is active\n"),
-    ] {
-        let output = raftcache(&[command, &["--addr", http]].concat(), &[]);
-        let (shown, said) = (text(&output.stdout), text(&output.stderr));
-        assert!(output.status.success() && shown.contains(result), "{command:?}: {shown}{said}");
-        assert!(said.lines().count() == 1 && said.contains("is deprecated; use"), "{said}");
     }
 }
 
@@ -273,9 +258,6 @@ fn every_command_asks_it(ports: &[u16]) {
     let ports = [(1, "HTTP"), (2, "other nodes"), (4, "Redis clients")];
     for (port, name) in ports {
         for command in [&["get", "n"][..], &["status"]] {
-            if (name, command[0]) == ("HTTP", "status") {
-                continue;
-            }
             let (code, _, said) = run(&[command, &["--addr", &at(port)]].concat());
             let is = format!("error: {} is a port for {name}; use the one for gRPC", at(port));
             assert!(said.starts_with(&is), "{said}");

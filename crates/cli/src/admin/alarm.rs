@@ -11,9 +11,8 @@ use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::limits::ALARMS_MAX;
 use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
 
-use crate::connection::http_addr;
 use crate::connection::target::{Target, TargetArgs, page as status_page, refused};
-use crate::diagnostics::status::{cluster_status, status_by_any_port};
+use crate::diagnostics::status::cluster_status;
 use crate::{block_on, exit, render};
 
 #[derive(Debug, clap::Subcommand)]
@@ -52,7 +51,7 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers, or if no alarm is known and a node that should run is silent.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut status = status_by_any_port(target).await?;
+    let mut status = cluster_status(target).await?;
     ask_named_nodes(target, &mut status.nodes).await;
     let page = AlarmsPage::new(status.table.alarms, &status.nodes);
     let none = page.alarms.is_empty()
@@ -90,14 +89,7 @@ async fn ask_named_nodes(target: &Target, reports: &mut [NodeReport]) {
 /// # Errors
 /// If no node can be reached, or the node refuses. The error says whether alarms may have been acknowledged.
 pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut admin = match target.diagnose(target.admin()).await {
-        Ok(admin) => admin,
-        Err(error) => {
-            let addr = http_addr::instead(target, error).await?;
-            show(target, &http_addr::ack(addr, &ack, target).await?, out)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-    };
+    let mut admin = target.diagnose(target.admin()).await?;
     let request = pb::AlarmAckRequest { ids: ack.ids, all: ack.all };
     let answer = admin
         .alarm_ack(target.request(request))

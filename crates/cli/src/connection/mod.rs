@@ -4,11 +4,9 @@
 //! (`security_args.rs`). Some commands then find and ask every node (`every_node.rs`), or read HTTP pages
 //! (`http_client.rs`).
 //!
-//! If an address names the wrong port of a node, the error names the right one (`ports.rs`). `status`, `health` and
-//! `alarm` also accept the address of an HTTP port (`http_addr.rs`).
+//! If an address names the wrong port of a node, the error names the right one (`ports.rs`).
 
 pub mod every_node;
-pub(crate) mod http_addr;
 pub mod http_client;
 pub(crate) mod ports;
 pub(crate) mod security_args;

@@ -80,11 +80,6 @@ pub(crate) async fn check(
     wrong_port(addrs, &found, wanted).map_or(Ok(()), Err)
 }
 
-/// Whether an HTTP server answers at the address.
-pub(crate) async fn is_http(addr: &str, security: &Security) -> bool {
-    matches!(port_at(addr, security).await, Ok(Some(PortKind::Http)))
-}
-
 fn wrong_port(
     addrs: &[String],
     found: &[io::Result<Option<PortKind>>],

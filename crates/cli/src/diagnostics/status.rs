@@ -11,7 +11,6 @@ use raftcache_client::Security;
 use raftcache_client::pb::health_response::Status;
 use raftcache_core::text::units::time;
 
-use crate::connection::http_addr;
 use crate::connection::security_args::SecurityArgs;
 use crate::connection::target::{Target, TargetArgs, health as health_of, page};
 use crate::{block_on, exit, render};
@@ -53,22 +52,9 @@ pub fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let status = status_by_any_port(target).await?;
+    let status = cluster_status(target).await?;
     target.show(&status, render::cluster, out)?;
     Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
-}
-
-/// Fetches the cluster's status from the address of a gRPC port or an HTTP port.
-pub(crate) async fn status_by_any_port(target: &Target) -> anyhow::Result<ClusterStatus> {
-    match cluster_status(target).await {
-        Ok(status) => Ok(status),
-        Err(error) => {
-            let first = target.http().fetch(http_addr::instead(target, error).await?).await;
-            let first = first.map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?;
-            let ask = |node: NodeSummary| async move { target.http().fetch(&node.http_addr).await };
-            Ok(gather_from(first, ask).await)
-        }
-    }
 }
 
 /// Collects the status of all nodes.
@@ -89,24 +75,15 @@ pub(crate) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterSta
 pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target)));
     let answers = async { asked.await.into_iter().collect::<anyhow::Result<Vec<_>>>() };
-    let not_ready: Vec<Option<Vec<String>>> = match target.diagnose(answers).await {
-        Ok(answers) => answers
-            .into_iter()
-            .map(|answer| (answer.status() != Status::Serving).then_some(answer.not_ready_because))
-            .collect(),
-        Err(error) => {
-            let addr = http_addr::instead(target, error).await?;
-            vec![http_addr::not_ready(addr, target).await?]
-        }
-    };
-    let ready = not_ready.iter().all(Option::is_none);
-    for (addr, reasons) in target.addrs.iter().zip(not_ready) {
+    let answers = target.diagnose(answers).await?;
+    let ready = answers.iter().all(|answer| answer.status() == Status::Serving);
+    for (addr, answer) in target.addrs.iter().zip(answers) {
         let name = if target.addrs.len() > 1 { format!("{addr} ") } else { String::new() };
-        match reasons {
-            None => writeln!(out, "{name}ready")?,
+        match (answer.status(), answer.not_ready_because.as_slice()) {
+            (Status::Serving, _) => writeln!(out, "{name}ready")?,
             // Only a user is told the reasons.
-            Some(reasons) if reasons.is_empty() => writeln!(out, "{name}not ready")?,
-            Some(reasons) => writeln!(out, "{name}not ready: {}", reasons.join("; "))?,
+            (_, []) => writeln!(out, "{name}not ready")?,
+            (_, reasons) => writeln!(out, "{name}not ready: {}", reasons.join("; "))?,
         }
     }
     Ok(if ready { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })

@@ -2,18 +2,15 @@
 //! problems are reported at once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
-use raftcache_admin_model::user_input::deprecated;
-use raftcache_core::text::units::size;
 use raftcache_core::types::commands::fields::GivenLimits;
 use raftcache_core::types::section::Section as _;
 use toml::{Table, Value};
 
 use super::env_text::{self, variable};
-use super::keys::{SECRET_KEYS, Values, flat, plain, read};
-use super::names::{SHARD_BYTES_FLAG, closest, new_name, retired, with_unit};
+use super::keys::{SECRET_KEYS, Values, flat, read};
+use super::names::closest;
 use super::security::{readings_of, secret_problem};
 use super::spelling::{self, readings};
 use super::variables::{self, VariableKind};
@@ -77,22 +74,7 @@ impl ValueSource {
             ValueSource::File(_) | ValueSource::Flag(_) => key.to_owned(),
         }
     }
-
-    fn is_old_flag(&self) -> bool {
-        matches!(self, ValueSource::Flag(flag) if flag == SHARD_BYTES_FLAG.0)
-    }
 }
-
-/// A value that a source gave under a key's old or current name.
-struct Assignment {
-    /// The name that was written.
-    name: String,
-    value: Value,
-    origin: ValueSource,
-}
-
-/// The default of `raft.election_max` when the key was called `raft.election_ms_max`.
-const OLD_ELECTION_MAX: &str = "1500ms";
 
 /// Reads the file, the flags and the environment of this process.
 ///
@@ -134,7 +116,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     }
     for Override { flag, key, value } in &sources.flags {
         let key = spelling::key(key);
-        reader.assign(&key, &readings_of(&key, value), ValueSource::Flag(flag.clone()));
+        reader.set(&key, &readings_of(&key, value), ValueSource::Flag(flag.clone()));
     }
     if short_names {
         reader.reply_limit(&sources.env);
@@ -142,18 +124,9 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     if otel_endpoint.is_some() && otel_endpoint.as_ref() != reader.values.get("tracing.endpoint") {
         reader.drop_otel_headers();
     }
-    reader.fit_old_keys();
     reader.warn_of_empty_secrets();
-    let SourceReader {
-        values,
-        mut value_sources,
-        unparsed,
-        mut problems,
-        mut ignored,
-        defaults,
-        deprecations,
-        ..
-    } = reader;
+    let SourceReader { values, mut value_sources, unparsed, mut problems, mut ignored, defaults } =
+        reader;
     let is_given = |key: &str| value_sources.contains_key(key);
     ignored.extend(variables::ignored(&sources.env, &defaults, is_given));
     let mut config = read(values).expect("each of the values was read by itself");
@@ -161,7 +134,6 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     let mut warnings = config.normalize_addresses();
     warnings.extend(config.log.normalize());
     warnings.extend(config.normalize_shards(is_given("cluster.shards")));
-    warnings.extend(deprecations.into_values());
     // An env file with Windows line ends leaves one on every value.
     config.node.zone.truncate(config.node.zone.trim_end_matches(['\r', '\n']).len());
     // If the file is unreadable, the rules cannot be checked.
@@ -212,10 +184,6 @@ struct SourceReader {
     problems: Vec<Problem>,
     /// Variables that have no effect, and do not keep the node from starting.
     ignored: Vec<Problem>,
-    /// The latest assignment of each key.
-    assignments: BTreeMap<String, Assignment>,
-    /// One warning for each old name in use.
-    deprecations: BTreeMap<String, String>,
 }
 
 impl SourceReader {
@@ -237,7 +205,7 @@ impl SourceReader {
                 self.problems.push(Problem { key, problem, from: origin.to_string() });
                 continue;
             }
-            self.assign(&key, &[value], origin.clone());
+            self.set(&key, &[value], origin.clone());
         }
         true
     }
@@ -307,7 +275,7 @@ impl SourceReader {
     fn variable(&mut self, name: &str, value: &str) {
         match variables::meaning(name, value, &self.defaults) {
             VariableKind::Key(key) => {
-                self.assign(&key, &readings_of(&key, value), ValueSource::Variable(name.to_owned()))
+                self.set(&key, &readings_of(&key, value), ValueSource::Variable(name.to_owned()))
             }
             VariableKind::Misspelled(meant) => {
                 let problem = format!("is no setting; did you mean {meant}?");
@@ -318,100 +286,16 @@ impl SourceReader {
         }
     }
 
-    /// Sets a key by its current or its old name. Within the file, the environment or the flags, both names must agree.
-    fn assign(&mut self, name: &str, readings: &[Value], origin: ValueSource) {
-        if let Some(why) = retired(name) {
-            let warning = format!("{} has no effect any more: {why}", origin.spelled(name));
-            self.deprecations.insert(name.to_owned(), warning);
-            return;
-        }
-        let key = new_name(name).unwrap_or(name);
-        let readings = if key == name { readings.to_vec() } else { with_unit(name, readings) };
-        let problems_before = self.problems.len();
-        self.set(key, &readings, origin.clone());
-        if let Some(problem) = self.problems.get_mut(problems_before) {
-            if key != name {
-                problem.key = name.to_owned();
-            }
-            return;
-        }
-        // An empty section has no value.
-        let Some(value) = self.values.get(key).cloned() else { return };
-        if key != name {
-            let warning = if origin.is_old_flag() {
-                deprecated(SHARD_BYTES_FLAG.0, &format!("{} {}", SHARD_BYTES_FLAG.1, plain(&value)))
-            } else {
-                deprecated(&origin.spelled(name), &format!("{}={value}", origin.spelled(key)))
-            };
-            self.deprecations.insert(name.to_owned(), warning);
-        }
-        if let Some(other) = self.assignments.get(key)
-            && other.name != name
-            && discriminant(&other.origin) == discriminant(&origin)
-            && !spelling::same(key, &other.value, &value)
-        {
-            let problem = format!(
-                "is {}, but {} (from {}) is the same setting and is {}: keep only {}",
-                plain(&value),
-                origin.spelled(&other.name),
-                other.origin,
-                plain(&other.value),
-                origin.spelled(key)
-            );
-            self.problems.push(Problem {
-                key: origin.spelled(name),
-                problem,
-                from: origin.to_string(),
-            });
-        }
-        self.assignments
-            .insert(key.to_owned(), Assignment { name: name.to_owned(), value, origin });
-    }
-
     /// An unset shell variable gives an empty secret, which protects nothing.
     fn warn_of_empty_secrets(&mut self) {
         for key in SECRET_KEYS {
-            if let Some(Assignment { value, origin, .. }) = self.assignments.get(key)
-                && value.as_str() == Some("")
+            if let Some(origin) = self.value_sources.get(key)
+                && self.values[key].as_str() == Some("")
                 && !matches!(origin, ValueSource::File(_))
             {
                 let problem = "is empty, which means not set".to_owned();
                 self.ignored.push(Problem::of(&origin.spelled(key), problem));
             }
-        }
-    }
-
-    /// Adjusts values that were valid under their old names and would break a rule of today.
-    fn fit_old_keys(&mut self) {
-        let config = read(self.values.clone()).expect("each of the values was read by itself");
-        let is_old = |key: &str| self.assignments.get(key).is_some_and(|it| it.name != key);
-        let is_default = |key: &str| !self.value_sources.contains_key(key);
-        let (size_key, replies_key) = ("cluster.shard_size_max", "clients.replies_size_max");
-        let mut changes: Vec<(&str, &str, Value)> = Vec::new();
-        if is_old("raft.election_min")
-            && is_default("raft.election_max")
-            && config.raft.election_min >= config.raft.election_max
-        {
-            changes.push(("raft.election_min", "raft.election_max", OLD_ELECTION_MAX.into()));
-        }
-        // The old key did not cover the Redis port, so it could be below that port's limit for one connection.
-        if is_old(replies_key) && config.clients.replies_size_max < config.resp.output_size_max {
-            changes.push((replies_key, "resp.output_size_max", self.values[replies_key].clone()));
-        }
-        // The old key had no upper bound.
-        let bounds = config.cluster.bounds();
-        if let Some(bound) = bounds.iter().find(|bound| bound.key == "shard_size_max")
-            && is_old(size_key)
-            && config.cluster.shard_size_max > bound.most.shard_size_max
-        {
-            changes.push((size_key, size_key, size::print(bound.most.shard_size_max).into()));
-        }
-        for (cause, key, value) in changes {
-            let Assignment { name, origin, .. } = &self.assignments[cause];
-            let warning = self.deprecations.entry(name.clone()).or_default();
-            warning.push_str(&format!("; to fit today's limits, the node uses {key}={value}"));
-            self.value_sources.insert(key.to_owned(), origin.clone());
-            self.values.insert(key.to_owned(), value);
         }
     }
 

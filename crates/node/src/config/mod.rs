@@ -2,12 +2,9 @@
 //!
 //! A section is the struct that a layer works with; `sections.rs` puts them together. Read `load.rs` for
 //! where values come from, `spelling.rs` for how they may be written, `rules.rs` for what must hold between keys,
-//! `variables.rs` for the environment, `names.rs` for old names, `short.rs` for those of other caches, `keys.rs` and
-//! `print.rs` for `--print-config`, and `dev_cluster.rs` for the nodes of `raftcache dev`.
+//! `variables.rs` for the environment, `names.rs` for misspelled names, `short.rs` for the names of other caches,
+//! `keys.rs` and `print.rs` for `--print-config`, and `dev_cluster.rs` for the nodes of `raftcache dev`.
 //! `make docs` writes `docs/reference/configuration.md` from the declarations of the keys.
-//!
-//! A configuration that an earlier release accepted must keep starting, on the same data. So a new check of such input
-//! is a warning.
 
 mod addresses;
 mod data_dir;
@@ -35,7 +32,6 @@ mod variables;
 
 pub use literal_values::url_scheme;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
-pub use names::SHARD_BYTES_FLAG;
 pub use raftcache_controller::shard_count;
 pub use redis_names::setting_of_directive;
 pub use rules::Problem;

@@ -1,7 +1,7 @@
 //! The rules of section `tracing`, and the standard variables of OpenTelemetry that stand for its keys.
 //!
-//! A platform may set those variables for every program, and earlier releases start with any value of them. So one that
-//! the node cannot follow gives a warning, and then none of them counts.
+//! A platform may set those variables for every program. So one that the node cannot follow gives a warning, and then
+//! none of them counts.
 
 use raftcache_admin_model::user_input::unquoted;
 use raftcache_base::trace::{Collector, Exporter, TraceSettings, parse_headers};

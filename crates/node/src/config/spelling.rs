@@ -51,7 +51,7 @@ pub(super) fn joined(key: &str, given: &Value) -> Option<Value> {
 }
 
 /// `12`, `"12"`, `012`, `12.0`, and `1e+06`, which is what Helm makes of a million.
-pub(super) fn to_integer(value: &Value) -> Option<i64> {
+fn to_integer(value: &Value) -> Option<i64> {
     match value {
         Value::Integer(number) => Some(*number),
         Value::Float(number) => {

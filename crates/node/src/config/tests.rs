@@ -1,7 +1,6 @@
 //! Golden output, precedence, environment and bad input of the configuration.
 
 mod buffer_rules;
-mod old_names;
 mod reference;
 mod secrets;
 pub(crate) mod spellings;
@@ -213,6 +212,20 @@ fn unknown_names_are_refused_with_what_was_probably_meant() {
         "raft.hartbeat is no setting; did you mean raft.heartbeat? (from flag --set)",
     ];
     assert_eq!(told("", &[], flags), expected);
+}
+
+/// A key that is ignored would fall back to its default.
+#[test]
+fn an_unknown_key_stops_the_start_from_every_source() {
+    let toml = "[cluster]\nshard_bytes_max = 67108864\n";
+    let variables = [("RAFTCACHE_WAL__FLUSH_INTERVAL_MS", "10")];
+    let told = told(toml, &variables, vec![set("raft.heartbeat_ms", "50")]);
+    let expected = [
+        "cluster.shard_bytes_max is no setting; did you mean cluster.shard_size_max? (from node.toml)",
+        "RAFTCACHE_WAL__FLUSH_INTERVAL_MS is no setting; did you mean RAFTCACHE_WAL__FLUSH_INTERVAL?",
+        "raft.heartbeat_ms is no setting; did you mean raft.heartbeat? (from flag --set)",
+    ];
+    assert_eq!(told, expected);
 }
 
 #[test]

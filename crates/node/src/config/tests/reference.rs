@@ -10,7 +10,6 @@ use raftcache_tidy::pages::read;
 use raftcache_tidy::source::sources;
 use toml::{Table, Value};
 
-use crate::config::names::{RENAMED, RETIRED};
 use crate::config::{Config, short};
 
 /// The settings that the page shows first.
@@ -52,23 +51,6 @@ warning if it is out of range or its setting is also given. The gRPC service is 
 `pb.CacheService` too.
 
 | variable | setting |
-| --- | --- |
-";
-
-const OLD_NAMES: &str = "
-## Old names
-
-The old names work in the file, as variables and with `--set`. The node logs the line to write instead. An old name with
-`_ms` or `bytes` takes a plain number of that unit. A later source overrides an earlier one under either name. If one
-source gives both names with different values, the node refuses to start.
-
-| value that only the old rules allowed | adjustment, with a warning |
-| --- | --- |
-| `raft.election_ms_min` of 1200 or more, without a maximum | `raft.election_max` is 1500ms, its old default. |
-| `cluster.shard_bytes_max` above 1 TiB | The limit is 1 TiB. |
-| `limits.replies_bytes_max` below `resp.output_size_max` | `resp.output_size_max` is lowered to the same size. |
-
-| old | new |
 | --- | --- |
 ";
 
@@ -204,12 +186,9 @@ fn configuration_reference_is_current() {
     let alias = |(name, key): (&str, &str)| format!("| `{name}` | `{key}` |\n");
     let common = COMMON.map(|key| renderer.rows[key].as_str()).concat();
     let short_names = short::NAMES.map(alias).concat() + &alias(short::REPLY_LIMIT);
-    let renamed = RENAMED.map(alias).concat();
-    let retired =
-        RETIRED.map(|(key, why)| format!("| `{key}` | It has no effect: {why}. |\n")).concat();
     let page = format!(
         "{INTRODUCTION}{COLUMNS}{common}\n## Top level\n\n{sections}\
-         {SHORT_NAMES}{short_names}{OLD_NAMES}{renamed}{retired}{FIXED_LIMITS}{}",
+         {SHORT_NAMES}{short_names}{FIXED_LIMITS}{}",
         fixed_limits()
     );
     assert_current("docs/reference/configuration.md", &page);
