@@ -56,6 +56,3 @@ mod signals;
 mod store;
 
 pub use command::Cli;
-/// The old path of the crate `raftcache-client`. New programs depend on that crate.
-pub use raftcache_client as client;
-pub use raftcache_client::pb;

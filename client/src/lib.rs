@@ -41,7 +41,6 @@ mod batches;
 mod breaker;
 mod calls;
 mod commands;
-mod deprecated;
 mod done;
 mod error;
 mod hedge;
@@ -78,8 +77,6 @@ pub use commands::keys::{About, Deleted, Inspected, Taken};
 pub use commands::locks::{Locked, Unlocked};
 pub use commands::scan::Scan;
 pub use commands::strings::{Length, Read, Swapped, Written};
-#[expect(deprecated, reason = "exports the old names")]
-pub use deprecated::{Door, LeaseOptions, Leased};
 pub use done::{Done, Transacted};
 pub use error::Error;
 pub use options::{CallMode, Options};

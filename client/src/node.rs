@@ -86,7 +86,7 @@ impl Node {
         };
         Ok(Arc::new(Node {
             address: address.to_owned(),
-            call_mode: options.effective_call_mode(),
+            call_mode: options.call_mode,
             in_flight_max: options.in_flight_max,
             connections: (0..options.connections)
                 .map(|_| connection(Channel::lazy(&endpoint, security, connect_timeout)))

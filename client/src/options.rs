@@ -49,14 +49,10 @@ pub struct Options {
     pub breaker_open: Duration,
     /// Whether operations travel on streams or as unary calls.
     pub call_mode: CallMode,
-    /// The old name of `call_mode`. Calls are unary if either field says so.
-    #[deprecated(note = "use `call_mode`")]
-    pub door: CallMode,
 }
 
 impl Options {
     /// The default settings, with these seeds.
-    #[expect(deprecated, reason = "gives the old field its default")]
     pub fn new(seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Options {
             seeds: seeds.into_iter().map(Into::into).collect(),
@@ -72,16 +68,6 @@ impl Options {
             breaker_failures: 3,
             breaker_open: Duration::from_millis(250),
             call_mode: CallMode::Pipeline,
-            door: CallMode::Pipeline,
-        }
-    }
-
-    /// The call mode, under whichever name it was set.
-    #[expect(deprecated, reason = "reads the old field")]
-    pub(super) fn effective_call_mode(&self) -> CallMode {
-        match self.door {
-            CallMode::Unary => CallMode::Unary,
-            CallMode::Pipeline => self.call_mode,
         }
     }
 

@@ -6,21 +6,6 @@ use bytes::Bytes;
 
 tonic::include_proto!("cache");
 
-#[deprecated(note = "use `GetOrFillRequest`")]
-pub type GetOrLeaseRequest = GetOrFillRequest;
-#[deprecated(note = "use `GetOrFillResponse`")]
-pub type GetOrLeaseResponse = GetOrFillResponse;
-
-#[deprecated(note = "use `get_or_fill_request`")]
-pub mod get_or_lease_request {
-    pub use super::get_or_fill_request::KeyForm;
-}
-
-#[deprecated(note = "use `get_or_fill_response`")]
-pub mod get_or_lease_response {
-    pub use super::get_or_fill_response::State;
-}
-
 /// Encoded `google.protobuf.FileDescriptorSet` of the interface, imports included.
 #[cfg(feature = "server")]
 pub const FILE_DESCRIPTOR_SET: &[u8] =

@@ -17,8 +17,3 @@ scrape_configs:
       - targets: ["node1:8081", "node2:8081", "node3:8081"]
       # Add the node of the profile `scale` when you start it.
       # - targets: ["node4:8081"]
-    # Drops the old names, which would double the series.
-    metric_relabel_configs:
-      - source_labels: [__name__]
-        regex: (raftcache|process)_.*
-        action: keep

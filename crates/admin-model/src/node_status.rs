@@ -181,8 +181,8 @@ pub enum ShutdownPhase {
 /// One replica of this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// In JSON the shard that the group serves, null for the controller, and beside it the deprecated `group`.
-    #[serde(flatten, with = "shard_and_group")]
+    /// In JSON the shard that the group serves, null for the controller.
+    #[serde(rename = "shard", with = "shard_of_group")]
     pub group: GroupId,
     pub replica: ReplicaId,
     /// "leader", "follower", "candidate", "learner" or "stopped". One without a quorum is no leader.
@@ -274,27 +274,5 @@ mod shard_of_group {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<GroupId, D::Error> {
         let shard = Option::<ShardId>::deserialize(from)?;
         Ok(shard.map_or(GroupId::CONTROLLER, GroupId::of_shard))
-    }
-}
-
-/// Serialises a group as two fields: its shard id, and the deprecated group id.
-mod shard_and_group {
-    use raftcache_core::types::{GroupId, ShardId};
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    /// A node of an earlier release sends only one of the two.
-    #[derive(Serialize, Deserialize)]
-    struct GroupFields {
-        shard: Option<ShardId>,
-        group: Option<GroupId>,
-    }
-
-    pub(super) fn serialize<S: Serializer>(group: &GroupId, to: S) -> Result<S::Ok, S::Error> {
-        GroupFields { shard: group.shard(), group: Some(*group) }.serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<GroupId, D::Error> {
-        let GroupFields { shard, group } = GroupFields::deserialize(from)?;
-        Ok(shard.map(GroupId::of_shard).or(group).unwrap_or(GroupId::CONTROLLER))
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use raftcache_base::diagnostics::DebugOptions;
-use raftcache_base::metrics::legacy::MetricsOptions;
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::commands::fields::Limits;
@@ -24,7 +23,6 @@ pub struct FrontLimits {
     pub clients: ClientLimits,
     pub resp: RespOptions,
     pub shutdown: Shutdown,
-    pub metrics: MetricsOptions,
     pub debug: DebugOptions,
 }
 

@@ -5,7 +5,6 @@ mod errors;
 mod http_errors;
 mod http_limits;
 mod http_pages;
-mod old_names;
 mod pipeline;
 mod quiet;
 mod reflection;

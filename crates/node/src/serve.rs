@@ -150,7 +150,6 @@ fn front_limits(config: &Config) -> FrontLimits {
         clients: config.clients,
         resp: config.resp,
         shutdown: config.shutdown,
-        metrics: config.metrics,
         debug: config.debug,
     }
 }

@@ -147,13 +147,3 @@ async fn a_wait_ends_with_its_time_and_with_the_deadline() {
     assert!((1_200..=2_100).contains(&waits[3]), "an eighth less than the deadline: {waits:?}");
     assert!((300..=1_200).contains(&waits[4]), "what the first attempt left: {waits:?}");
 }
-
-#[tokio::test]
-#[expect(deprecated, reason = "tests the old names")]
-async fn the_old_names_of_the_client_work() {
-    use raftcache_client::{Door, LeaseOptions, Leased};
-    let nodes = Nodes::start().await;
-    let client = Client::connect(Options { door: Door::Unary, ..nodes.options() }).await.unwrap();
-    let answer = client.get_or_lease("k", LeaseOptions::default()).await.unwrap();
-    assert!(matches!(answer, Leased::Fill { .. }), "{answer:?}");
-}

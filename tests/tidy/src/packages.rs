@@ -33,12 +33,14 @@ fn the_chart_the_image_and_the_manual_have_the_version_of_the_binary() {
 }
 
 #[test]
-fn every_crate_has_and_requires_the_version_of_the_workspace() {
+fn every_crate_but_the_client_has_and_requires_the_version_of_the_workspace() {
     for package in packages() {
         let manifest = read(&package.join("Cargo.toml").to_string_lossy());
-        assert!(manifest.contains("\nversion.workspace = true\n"), "{}", package.display());
+        let is_client = manifest.contains("\nname = \"raftcache-client\"\n");
+        let inherits = manifest.contains("\nversion.workspace = true\n");
+        assert_eq!(inherits, !is_client, "{}", package.display());
     }
-    for line in read("Cargo.toml").lines() {
+    for line in read("Cargo.toml").lines().filter(|line| !line.starts_with("raftcache-client ")) {
         if line.starts_with("raftcache-") && line.contains("version = ") {
             assert!(line.contains(&format!("version = \"{VERSION}\"")), "Cargo.toml: {line}");
         }

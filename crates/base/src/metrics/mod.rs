@@ -8,7 +8,6 @@ pub mod denials;
 pub mod event_log;
 pub mod heap;
 pub mod heaviest;
-pub mod legacy;
 pub mod node_counters;
 pub mod oversized;
 pub mod peer_metrics;

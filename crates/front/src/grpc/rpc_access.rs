@@ -23,8 +23,8 @@ pub fn category(path: &str) -> Option<Category> {
         "cache.CacheService" | alias::NAME => match method {
             "Get" | "Set" | "Delete" | "Inspect" | "Expire" | "Increment" | "IncrementFloat"
             | "Append" | "GetRange" | "SetRange" | "MultiGet" | "MultiSet" | "Batch" | "Scan"
-            | "Size" | "Flush" | "Lock" | "Renew" | "Unlock" | "GetOrFill" | "GetOrLease"
-            | "Fill" | "Call" | "Pipeline" | "Watch" => Category::Data,
+            | "Size" | "Flush" | "Lock" | "Renew" | "Unlock" | "GetOrFill" | "Fill" | "Call"
+            | "Pipeline" | "Watch" => Category::Data,
             "Routing" => Category::Connection,
             "Health" => Category::Probe,
             _ => return None,

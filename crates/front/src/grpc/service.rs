@@ -1,6 +1,6 @@
 //! The gRPC front end: `cache.CacheService`.
 
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
@@ -265,17 +265,6 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         &self,
         request: Request<pb::GetOrFillRequest>,
     ) -> Result<Response<pb::GetOrFillResponse>, Status> {
-        self.one(request).await
-    }
-
-    async fn get_or_lease(
-        &self,
-        request: Request<pb::GetOrFillRequest>,
-    ) -> Result<Response<pb::GetOrFillResponse>, Status> {
-        static WARNED: Once = Once::new();
-        WARNED.call_once(|| {
-            tracing::warn!("the gRPC method GetOrLease is deprecated: use GetOrFill")
-        });
         self.one(request).await
     }
 

@@ -51,7 +51,7 @@ impl Http {
             front: FrontEnd::new("http", service.clone(), limits, metrics),
             admin: service,
             history: Arc::clone(&metrics.history),
-            scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
+            scrape: Scrape::new(Arc::clone(metrics)),
             bodies: Bodies::new(&limits.clients, metrics),
             gathers: Semaphore::new(GATHERS_MAX),
             walks: Semaphore::new(WALKS_MAX),

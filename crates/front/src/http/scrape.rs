@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, TextEncoder};
 use raftcache_admin_model::BreakerState;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::metrics::legacy::{self, MetricsOptions};
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::alarms::AlarmKind;
@@ -26,13 +25,12 @@ pub struct Scrape {
     /// Held while gauges are refreshed and rendered, so that no scrape sees another's half-done
     /// work. Std-like: nothing awaits under it.
     metrics: Mutex<Arc<Metrics>>,
-    options: MetricsOptions,
 }
 
 impl Scrape {
-    pub fn new(metrics: Arc<Metrics>, options: MetricsOptions) -> Self {
+    pub fn new(metrics: Arc<Metrics>) -> Self {
         register_all(&metrics);
-        Scrape { metrics: Mutex::new(metrics), options }
+        Scrape { metrics: Mutex::new(metrics) }
     }
 
     pub fn counters(&self) -> NodeCounters {
@@ -107,11 +105,7 @@ impl Scrape {
         slow.set(i64::from(!status.slow_because.is_empty()));
         let refused = front.alarms_active.with_label_values(&["writes_refused"]);
         refused.set(i64::from(!status.refuses_writes.is_empty()));
-        let mut families = metrics.gather();
-        if self.options.legacy_names {
-            legacy::add_names(&mut families);
-        }
-        TextEncoder::new().encode_to_string(&families)
+        TextEncoder::new().encode_to_string(&metrics.gather())
     }
 }
 

@@ -14,7 +14,7 @@ use crate::metrics::FrontMetrics;
 use crate::testing::caller::Caller;
 use crate::testing::fake::{FrontEnds, eventually};
 
-pub(super) async fn page(fronts: &FrontEnds, path: &str) -> (u16, String) {
+async fn page(fronts: &FrontEnds, path: &str) -> (u16, String) {
     let caller = Caller::new(fronts.http_addr.to_string());
     let call = caller.try_call("GET", path, &[], bytes::Bytes::new());
     let answer = tokio::time::timeout(Duration::from_secs(60), call).await.unwrap().unwrap();
@@ -89,8 +89,7 @@ async fn metrics_count_requests_connections_and_show_shards() {
         for name in ["cache_hits_total", "cache_misses_total", "cache_sets_total"] {
             assert!(sample(&text, &format!("{prefix}{name}")).is_some(), "{prefix}{name}");
         }
-        let old = if prefix.is_empty() { r#"door="grpc","# } else { "" };
-        let open = format!(r#"{prefix}active_connections{{{old}protocol="grpc"}}"#);
+        let open = format!(r#"{prefix}active_connections{{protocol="grpc"}}"#);
         assert_eq!(sample(&text, &open), Some(1.0));
     }
     let version = format!(r#"raftcache_build_info{{version="{}"}}"#, env!("CARGO_PKG_VERSION"));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use raftcache_base::auth::AuthSettings;
 use raftcache_base::diagnostics::DebugOptions;
-use raftcache_base::metrics::legacy::MetricsOptions;
 use raftcache_base::runtime::watchdog;
 use raftcache_base::tls::TlsSettings;
 use raftcache_base::trace::{SlowLogSettings, TraceSettings};
@@ -85,7 +84,6 @@ pub struct Config {
     pub memory: Memory,
     /// The [disk tier](docs/operate/tier.md) of this node.
     pub tier: TierSettings,
-    pub metrics: MetricsOptions,
     /// The [`OTEL_*` variables](docs/operate/tracing.md#use-the-opentelemetry-variables) set these keys too.
     pub tracing: TraceSettings,
     pub slowlog: SlowLogSettings,

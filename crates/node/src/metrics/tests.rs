@@ -1,6 +1,6 @@
 //! Generates `docs/reference/metrics.md`.
 
-use raftcache_base::metrics::{COMMON_NAMES, Description, MetricDescriptor, Section, legacy};
+use raftcache_base::metrics::{COMMON_NAMES, Description, MetricDescriptor, Section};
 
 const INTRODUCTION: &str = r#"# Metrics
 
@@ -15,20 +15,6 @@ controller only if it holds a replica of it, unless the row says "on every node"
 
 These metrics also appear without the prefix `raftcache_`, for common cache dashboards. Both names have the same value, so do
 not add them up:"#;
-
-const OLD_NAMES: &str = r#"
-## Old names
-
-The first release had no prefix `raftcache_`. While `metrics.legacy_names` is `true` (the default), a node also serves
-the metrics of that release under their old names. Their help text names the replacement. Do not add old and new up.
-
-- The label `shard="controller"` stands for the `raftcache_controller_` metrics. `shard_keys` and `shard_bytes` have no such sample.
-- `active_connections` carries `protocol` also under the old label `door`.
-- `request_duration_seconds` has only today's values of `operation`.
-
-| old | today |
-| --- | --- |
-"#;
 
 /// The title, and any text above the table.
 fn heading(section: Section) -> &'static str {
@@ -74,10 +60,5 @@ fn metrics_reference_is_current() {
         page += "| metric | type | labels | unit | meaning |\n| --- | --- | --- | --- | --- |\n";
         page.extend(section.iter().map(row));
     }
-    page += OLD_NAMES;
-    page.extend(legacy::sources().map(|(old, today)| format!("| `{old}` | `{today}` |\n")));
-    page += "\n| label | old value | today |\n| --- | --- | --- |\n";
-    let values = legacy::VALUES.iter();
-    page.extend(values.map(|(label, today, old)| format!("| `{label}` | `{old}` | `{today}` |\n")));
     raftcache_tidy::generated::assert_current("docs/reference/metrics.md", &page);
 }
