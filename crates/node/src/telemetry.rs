@@ -1,7 +1,6 @@
 //! L8: the log of the process, on standard error.
 
 mod log_targets;
-mod moved_modules;
 
 use std::fmt;
 use std::io::IsTerminal;

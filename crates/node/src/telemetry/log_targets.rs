@@ -1,19 +1,16 @@
-//! The names of modules in log lines and filters, such as `raftcache::raft::snapshot_send`.
+//! The names of modules in log lines and filters, such as `raftcache::raft::snapshot::send`.
 //!
-//! Users' filters and log queries hold these public names, so they do not follow the layout of the crates. A filter may
-//! also name a module by its path, such as `raftcache_raft::snapshot::send`.
+//! These public names begin with `raftcache::` in every crate. A filter may also name a module by its path, such as
+//! `raftcache_raft::snapshot::send`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-use super::moved_modules::MOVED;
-
 const PROGRAM: &str = "raftcache";
 
 /// A prefix of module paths, and the prefix of their public names. The longest match applies.
-/// A module in [`MOVED`] is matched by its former path.
 const NAMES: &[(&str, &str)] = &[
     ("raftcache::dev", "raftcache::cli::dev"),
     ("raftcache::doctor", "raftcache::cli::doctor"),
@@ -24,35 +21,19 @@ const NAMES: &[(&str, &str)] = &[
     // Without the colons, it would match `raftcache_client`.
     ("raftcache_cli::", "raftcache::cli::"),
     ("raftcache_controller", "raftcache::controller"),
-    ("raftcache_controller::table_sync", "raftcache::controller::follow"),
     ("raftcache_front", "raftcache::front"),
     ("raftcache_node", "raftcache::node"),
     ("raftcache_node::config", "raftcache::config"),
     ("raftcache_node::telemetry", "raftcache::telemetry"),
     ("raftcache_raft", "raftcache::raft"),
-    ("raftcache_raft::log::", "raftcache::raft::log_"),
-    ("raftcache_raft::log::compactor", "raftcache::raft::compactor"),
-    ("raftcache_raft::log::entry_codec", "raftcache::raft::entry_codec"),
-    ("raftcache_raft::log::spilled_run", "raftcache::raft::spilled_run"),
-    ("raftcache_raft::snapshot::", "raftcache::raft::snapshot_"),
-    ("raftcache_raft::tier::", "raftcache::raft::"),
     ("raftcache_service", "raftcache::service"),
-    ("raftcache_service::hot_keys::hot_reads", "raftcache::service::hot_reads"),
-    ("raftcache_service::hot_keys::mitigator", "raftcache::service::mitigator"),
-    ("raftcache_service::hot_keys::read_rounds", "raftcache::service::read_rounds"),
-    ("raftcache_service::reply_sizes", "raftcache::service::values"),
     ("raftcache_storage", "raftcache::storage"),
     ("raftcache_storage::tier", "raftcache::tier"),
 ];
 
 /// `None` for a target that is its own public name.
 pub(super) fn public_name(path: &str) -> Option<String> {
-    replace_prefix(NAMES, replace_prefix(MOVED, path).as_deref().unwrap_or(path))
-}
-
-/// Replaces the longest prefix of `path` that has a row in `table`.
-fn replace_prefix(table: &[(&str, &str)], path: &str) -> Option<String> {
-    let rows = table.iter().filter_map(|(from, to)| Some((to, path.strip_prefix(from)?)));
+    let rows = NAMES.iter().filter_map(|(from, to)| Some((to, path.strip_prefix(from)?)));
     rows.min_by_key(|(_, rest)| rest.len()).map(|(to, rest)| format!("{to}{rest}"))
 }
 
@@ -75,14 +56,9 @@ impl<'a> Directive<'a> {
     }
 
     /// How closely the target names a module, if it matches. The greatest rank decides the module's level.
-    fn rank(&self, path: &str, former: &str, public: &str) -> Option<(bool, Reverse<usize>, bool)> {
-        let name = if self.is_path { former } else { public };
-        let distance = match name.strip_prefix(self.target) {
-            Some(unmatched) => unmatched.len(),
-            // Counting modules ranks a moved module's folder above its former parent, and below its own name.
-            None if self.is_path => path.strip_prefix(self.target)?.matches("::").count(),
-            None => return None,
-        };
+    fn rank(&self, path: &str, public: &str) -> Option<(bool, Reverse<usize>, bool)> {
+        let name = if self.is_path { path } else { public };
+        let distance = name.strip_prefix(self.target)?.len();
         Some((self.target.len() > PROGRAM.len(), Reverse(distance), self.is_path))
     }
 }
@@ -97,18 +73,11 @@ pub(super) fn with_module_paths(filter: &str) -> String {
         let below = directives.iter().filter_map(|it| it.target.strip_prefix(public));
         paths.extend(below.chain([""]).map(|rest| format!("{prefix}{rest}")));
     }
-    let former_paths = Vec::from_iter(paths.iter().cloned());
-    for (prefix, former) in MOVED {
-        let below = former_paths.iter().filter_map(|path| path.strip_prefix(former));
-        paths.extend(below.chain([""]).map(|rest| format!("{prefix}{rest}")));
-    }
     let mut extended = filter.to_owned();
     for path in &paths {
-        let former = replace_prefix(MOVED, path).unwrap_or_else(|| path.clone());
-        let Some(public) = replace_prefix(NAMES, &former) else { continue };
-        let ranked = directives
-            .iter()
-            .filter_map(|it| Some((it.rank(path, &former, &public)?, it.rest.as_str())));
+        let Some(public) = public_name(path) else { continue };
+        let ranked =
+            directives.iter().filter_map(|it| Some((it.rank(path, &public)?, it.rest.as_str())));
         let mut ranked = Vec::from_iter(ranked);
         // Of two directives with equal targets, `EnvFilter` keeps the later.
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -132,11 +101,9 @@ mod tests {
     use std::sync::Arc;
 
     use raftcache_base::diagnostics::live_filter::FilterTarget as _;
+    use tracing::Dispatch;
     use tracing::dispatcher::with_default;
-    use tracing::{Dispatch, Level};
-    use tracing_subscriber::filter::Targets;
 
-    use super::{MOVED, NAMES, public_name, replace_prefix, with_module_paths};
     use crate::config::Log;
     use crate::telemetry::{FilterHandle, subscriber};
 
@@ -163,16 +130,15 @@ mod tests {
         "raftcache::signals" => "raftcache::cli::signals",
         "raftcache_base::transport::dial" => "raftcache::transport::dial",
         "raftcache_client::pool" => "raftcache_client::pool",
-        "raftcache_controller::table_sync" => "raftcache::controller::follow",
+        "raftcache_controller::table_sync" => "raftcache::controller::table_sync",
         "raftcache_node::config::rules" => "raftcache::config::rules",
         "raftcache_node::host" => "raftcache::node::host",
-        "raftcache_raft::log::spill" => "raftcache::raft::log_spill",
-        "raftcache_raft::log::spilled_run" => "raftcache::raft::spilled_run",
+        "raftcache_raft::log::spill" => "raftcache::raft::log::spill",
         "raftcache_raft::log_clock" => "raftcache::raft::log_clock",
-        "raftcache_raft::snapshot::send" => "raftcache::raft::snapshot_send",
-        "raftcache_raft::tier::residency" => "raftcache::raft::residency",
+        "raftcache_raft::snapshot::send" => "raftcache::raft::snapshot::send",
+        "raftcache_raft::tier::residency" => "raftcache::raft::tier::residency",
         "raftcache_service::hot_keys" => "raftcache::service::hot_keys",
-        "raftcache_service::hot_keys::mitigator" => "raftcache::service::mitigator",
+        "raftcache_service::hot_keys::mitigator" => "raftcache::service::hot_keys::mitigator",
         "raftcache_storage::health" => "raftcache::storage::health",
         "raftcache_storage::tier::segment" => "raftcache::tier::segment",
     }
@@ -215,7 +181,7 @@ mod tests {
     fn a_running_node_takes_both_kinds_of_name_and_shows_them_as_written() {
         for (filter, expected) in [
             ("raftcache::storage=debug", "raftcache::storage::health"),
-            ("raftcache_raft::snapshot=debug", "raftcache::raft::snapshot_send"),
+            ("raftcache_raft::snapshot=debug", "raftcache::raft::snapshot::send"),
             ("raftcache_base=debug,raftcache=info", "raftcache::transport::dial"),
             ("raftcache::tier=off,raftcache_storage=debug", "raftcache::storage::health"),
         ] {
@@ -227,23 +193,6 @@ mod tests {
                 lines
             });
             assert_eq!(selected, [expected], "{filter}");
-        }
-    }
-
-    #[test]
-    fn a_moved_module_is_selected_by_its_public_name_and_by_both_paths() {
-        for &(path, former) in MOVED {
-            let selects = |filter: String| {
-                let targets: Targets = with_module_paths(&filter).parse().unwrap();
-                targets.would_enable(path, &Level::DEBUG)
-            };
-            let public = public_name(path).unwrap();
-            assert_eq!(public, replace_prefix(NAMES, former).unwrap());
-            let (parent, _) = former.rsplit_once("::").unwrap();
-            for name in [path, former, public.as_str()] {
-                assert!(selects(format!("error,{name}=debug,{parent}=off")), "{name}");
-            }
-            assert!(!selects(format!("debug,{former}=off")), "{former}");
         }
     }
 
