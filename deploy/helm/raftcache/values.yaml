@@ -11,7 +11,7 @@ imagePullSecrets: []
 # Pods. 0 stops the cluster and drains nothing.
 replicaCount: 3
 
-# Opens the ports for Sentinel clients. Images of version 0.1.0 do not start with them, so that tag turns them off.
+# Opens the ports for Sentinel clients.
 sentinelPorts: true
 
 # Empty: a full cluster evicts only cache entries, and keeps queues, locks and counters. As with `raftcache init`, a store

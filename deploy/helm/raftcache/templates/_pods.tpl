@@ -3,7 +3,7 @@ grpc: 8080
 http: 8081
 resp: 7001
 resp-cluster: 7101
-{{- if and .Values.sentinelPorts (ne (toString .Values.image.tag) "0.1.0") }}
+{{- if .Values.sentinelPorts }}
 sentinel: 27001
 resp-sentinel: 27101
 {{- end }}
