@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use raftcache_core::types::commands::fields::GivenLimits;
-use raftcache_core::types::section::Section as _;
 use toml::{Table, Value};
 
 use super::env_text::{self, variable};
