@@ -183,8 +183,7 @@ impl Cli {
         let Cli { command } =
             Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
         let is_health_check = matches!(command, Command::Status(_) | Command::Health(_));
-        let checked = local_files::refuse_urls(&arguments).map_err(anyhow::Error::from);
-        checked.and_then(|()| command.run()).unwrap_or_else(|error| report(&error, is_health_check))
+        command.run().unwrap_or_else(|error| report(&error, is_health_check))
     }
 }
 

@@ -207,8 +207,9 @@ fn a_redis_conf_converts_also_as_windows_saves_it() {
     let crlf = REDIS_CONF.replace('\n', "\r\n");
     let marked = format!("\u{feff}{crlf}");
     let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+    let big_endian = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_be_bytes));
     let ansi = Vec::from_iter(crlf.chars().map(|c| u8::try_from(c).unwrap()));
-    for bytes in [REDIS_CONF.as_bytes(), marked.as_bytes(), &utf16, &ansi] {
+    for bytes in [REDIS_CONF.as_bytes(), marked.as_bytes(), &utf16, &big_endian, &ansi] {
         let scratch = Scratch::with(&[("redis.conf", bytes)]);
         let said = scratch.convert("--cache", 0);
         let (_, left) = said.split_once("Left:").unwrap();

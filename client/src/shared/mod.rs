@@ -2,6 +2,7 @@
 //! in any version.
 
 pub mod backoff;
+pub mod byte_order_mark;
 pub mod channel;
 pub mod claim;
 pub mod clock;

@@ -4,6 +4,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use encoding_rs::{Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 use raftcache_loadgen::replay::KeyTrace;
@@ -21,9 +22,13 @@ fn parse(mut bytes: Vec<u8>) -> anyhow::Result<KeyTrace> {
         let packed = std::mem::take(&mut bytes);
         MultiGzDecoder::new(packed.as_slice()).read_to_end(&mut bytes).context("damaged gzip")?;
     }
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
+    // Only UTF-16 is decoded: keys in other files keep their bytes.
+    let text = match Encoding::for_bom(&bytes) {
+        Some((encoding, _)) if encoding != UTF_8 => {
+            let (text, has_errors) = encoding.decode_with_bom_removal(&bytes);
+            ensure!(!has_errors, "invalid UTF-16");
+            text.into_owned().into_bytes()
+        }
         _ => bytes,
     };
     ensure!(!text.contains(&0), "it has NUL bytes; save it as UTF-8 text with one key a line");
@@ -31,13 +36,6 @@ fn parse(mut bytes: Vec<u8>) -> anyhow::Result<KeyTrace> {
         .split(|byte| *byte == b'\n')
         .flat_map(|line| line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b'\r'));
     KeyTrace::from_lines(lines.map(trim), KEY_BYTES_MAX)
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> anyhow::Result<Vec<u8>> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    ensure!(rest.is_empty(), "it ends within a UTF-16 character");
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    Ok(text.context("invalid UTF-16")?.into_bytes())
 }
 
 /// Removes spaces, DOS's end-of-file mark, and byte order marks, which joined files have on any line.

@@ -129,21 +129,11 @@ fn backups_and_logs_are_local_and_private() {
         ("AWS_SECRET_ACCESS_KEY", "secret"),
     ];
     let run = |line| run_in(dir.path(), line, &env);
-    for line in [
-        "backup create gs://key:hush@bucket/monday",
-        "backup verify s3:/bucket/monday",
-        "backup restore host:/bucket/monday",
-        "store export --data-dir data --to s3://bucket",
-        "cert create --dir s3://bucket",
-        "man s3://bucket",
-        "set k --file s3://bucket/k",
-    ] {
-        let output = run(line);
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{line}: {said}");
-        assert!(said.contains("is a URL") && !said.contains("hush"), "{line}: {said}");
-        assert!(!dir.path().join("s3:").exists(), "{line}");
-    }
+    let output = run("backup create gs://key:hush@bucket/monday --timeout-ms 1m");
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(said.contains("is a URL") && !said.contains("hush"), "{said}");
+    assert!(!dir.path().join("gs:").exists());
     for line in [
         "set s3://key s3://value --timeout-ms 1m",
         "health --timeout-ms 1m",

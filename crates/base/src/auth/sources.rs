@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
 use raftcache_core::cluster::stored_users::{Fingerprints, StoredUsers, USERS_MAX, UserRecord};
 
 use super::auth_settings::AuthSettings;
@@ -110,7 +111,7 @@ fn in_file(setting: &str, path: &Path, problem: &str) -> SourceError {
     SourceError(format!("{setting}: {}: {problem}", path.display()))
 }
 
-/// The file without its byte order mark.
+/// The file without its byte order mark. It is not decoded, because a password may have any bytes.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let mut text = Vec::new();
     let read =
@@ -118,10 +119,11 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
         return Err(format!("the file has more than {FILE_BYTES_MAX} bytes"));
     }
-    if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        return Err("the file is UTF-16: save it as UTF-8".to_owned());
+    match Encoding::for_bom(&text) {
+        None => Ok(text),
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => Ok(text.split_off(mark_bytes)),
+        Some(_) => Err("the file is UTF-16: save it as UTF-8".to_owned()),
     }
-    Ok(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text).to_vec())
 }
 
 fn fits(fingerprint: &str, digest: PasswordDigest) -> bool {
@@ -254,6 +256,18 @@ mod tests {
             );
         }
         assert_eq!(Vec::from_iter(users.records.keys()), ["b", "default"]);
+    }
+
+    #[test]
+    fn an_acl_file_keeps_bytes_that_are_not_utf8() {
+        let mut users = StoredUsers::default();
+        for (text, new) in [
+            (&b"user a on >\xfc"[..], 1),
+            (b"\xef\xbb\xbf# f\xfcr a\r\nuser a on >\xfc\r\n", 0),
+            (b"user a on >\xfd", 1),
+        ] {
+            assert_eq!(import(SourceKind::AclFile, text, &mut users).unwrap(), new, "{text:?}");
+        }
     }
 
     #[test]

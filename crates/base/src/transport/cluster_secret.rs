@@ -1,5 +1,6 @@
 //! The secret by which nodes without TLS know each other.
 
+use raftcache_client::shared::byte_order_mark::without_bom;
 use ring::hmac;
 
 use super::frame::HELLO_BYTES;
@@ -31,8 +32,7 @@ impl ClusterSecret {
     /// # Errors
     /// The problem, phrased to follow the name of the setting.
     pub fn parse(text: &[u8]) -> Result<Vec<Self>, String> {
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-        let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+        let lines = without_bom(text).split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let lines: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
         if !(1..=SECRETS_MAX).contains(&lines.len()) {
             return Err(format!("has {} lines, but 1 to {SECRETS_MAX} are allowed", lines.len()));
@@ -68,4 +68,24 @@ impl ClusterSecret {
 
 fn signed(prover: Prover, transcript: &Transcript) -> Vec<u8> {
     [b"raftcache peer".as_slice(), &[prover as u8], transcript.as_flattened()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_keeps_its_bytes() {
+        let transcript = [[7; HELLO_BYTES]; 4];
+        for secret in
+            [&b"0123456789abcdef"[..], b"Z\xfcrich 0123456789", b"\xff\xfe0123456789abcdef"]
+        {
+            let expected = ClusterSecret(hmac::Key::new(hmac::HMAC_SHA256, secret));
+            let proof = expected.prove(Prover::Dialer, &transcript);
+            for file in [secret.to_vec(), [&b"\xef\xbb\xbf"[..], secret, b"\r\n"].concat()] {
+                let read = ClusterSecret::parse(&file).unwrap();
+                assert!(read[0].verifies(Prover::Dialer, &transcript, &proof), "{file:?}");
+            }
+        }
+    }
 }

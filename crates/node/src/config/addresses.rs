@@ -28,13 +28,6 @@ fn is_wildcard(host: &str) -> bool {
     matches!(host, "*" | "0") || ip(host).is_some_and(|ip| ip.is_unspecified())
 }
 
-/// Whether the text has the form of an IP address or a host name.
-fn is_host(host: &str) -> bool {
-    let without_scope = host.split_once('%').map_or(host, |(address, _)| address);
-    ip(without_scope).is_some()
-        || host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
-}
-
 /// The host to advertise instead of a wildcard. `others` are the node's addresses for clients. The peer address is not
 /// among them, because it is often a name in a network that clients do not see.
 fn host_instead(listen: SocketAddr, others: &[String]) -> String {
@@ -50,29 +43,6 @@ fn host_instead(listen: SocketAddr, others: &[String]) -> String {
 }
 
 impl Config {
-    /// Reports hosts that no resolver knows, such as `$(POD_IP)`.
-    pub(super) fn host_warnings(&self) -> Vec<String> {
-        let all = &self.advertise;
-        let advertised = [
-            ("advertise.grpc", &all.grpc),
-            ("advertise.http", &all.http),
-            ("advertise.resp", &all.resp),
-            ("advertise.resp_cluster", &all.resp_cluster),
-            ("advertise.resp_sentinel", &all.resp_sentinel),
-            ("advertise.sentinel", &all.sentinel),
-            ("advertise.peer", &all.peer),
-        ];
-        let seeds = self.cluster.seeds.iter().map(|seed| ("cluster.seeds", seed));
-        let hosts = advertised.into_iter().chain(seeds).map(|(key, address)| (key, host(address)));
-        let warning = |(key, host)| {
-            format!(
-                "{key} has {host:?}, which is no host name or IP address, so nobody can connect to it; \
-                 the node expands no variables"
-            )
-        };
-        hosts.filter(|(_, host)| !is_host(host) && !is_wildcard(host)).map(warning).collect()
-    }
-
     /// Normalizes seeds and advertised addresses to `host:port`, and replaces wildcards in addresses for clients.
     /// Returns the warnings. Unparsable addresses stay, for validation to refuse.
     pub(super) fn normalize_addresses(&mut self) -> Vec<String> {

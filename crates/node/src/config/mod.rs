@@ -11,7 +11,6 @@ mod data_dir;
 pub mod dev_cluster;
 mod env_text;
 mod keys;
-mod literal_values;
 mod load;
 mod log_filter;
 mod names;
@@ -30,7 +29,6 @@ mod tests;
 mod toml_file;
 mod variables;
 
-pub use literal_values::url_scheme;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
 pub use raftcache_controller::shard_count;
 pub use redis_names::setting_of_directive;

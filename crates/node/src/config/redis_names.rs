@@ -37,7 +37,7 @@ pub fn setting_of_directive(directive: &str) -> Option<&'static str> {
 
 /// Whether a line of `text` has such a directive with its value, and not as TOML writes them.
 pub(super) fn is_redis_conf(text: &str) -> bool {
-    text.trim_start_matches('\u{feff}').lines().any(|line| {
+    text.lines().any(|line| {
         let mut words = line.split_whitespace();
         words.next().and_then(setting_of_directive).is_some()
             && words.next().is_some_and(|value| !value.starts_with('='))

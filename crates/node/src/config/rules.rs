@@ -149,7 +149,6 @@ impl Config {
         self.check_sums(&mut check);
         self.check_buffers(&mut check);
         self.check_security(&mut check);
-        self.check_file_paths(&mut check);
         self.check_unix_socket(&mut check);
         self.check_tracing(&mut check);
         check.problems
@@ -347,8 +346,7 @@ impl Config {
 
     /// Settings that are allowed but probably unintended.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut warnings =
-            [self.security_warnings(), self.literal_warnings(), self.host_warnings()].concat();
+        let mut warnings = self.security_warnings();
         let (own, seeds) = (self.advertised().peer, &self.cluster.seeds);
         if !seeds.is_empty() && !seeds.contains(&own) {
             warnings.push(format!(

@@ -41,8 +41,7 @@ pub struct Config {
     pub listen: Listen,
     /// The addresses under which clients and peers reach the node. An empty value means the address in `listen`, which
     /// then must not be a wildcard (`0.0.0.0`, `[::]`). The node warns about an advertised wildcard. For clients it
-    /// then tries the host in `listen`, another advertised client address, and loopback. It expands no variables, and
-    /// warns about a host such as `$(POD_IP)`, here and in `cluster.seeds`.
+    /// then tries the host in `listen`, another advertised client address, and loopback. It expands no variables.
     pub advertise: Addresses,
     /// Except for `seeds`, `linearizable_reads`, `replace_after`, `spread_by_load`, `pop_delivery`,
     /// `notify_keyspace_events`, the settings of automatic splits and the secret, these keys apply only when the cluster
@@ -121,8 +120,8 @@ section! {
         /// The node's failure domain, such as a rack. The cluster places the replicas of a shard in different zones
         /// where possible. Allowed: 1 to 64 bytes.
         zone: String = "default".to_owned();
-        /// Directory for this node's logs and snapshots. The path is literal. The node warns about a leading `~`,
-        /// surrounding spaces, a URL and a `$`.
+        /// Directory for this node's logs and snapshots. The path is literal. The node warns about a leading `~`
+        /// and surrounding spaces.
         data_dir: PathBuf = PathBuf::from("data");
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the configuration file as editors save it: UTF-8 or UTF-16, with any line ends.
+//! Reads the configuration file as editors save it: UTF-8, or UTF-16 with a byte order mark, and any line ends.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -17,15 +17,6 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const CONVERT: &str = "it looks like a configuration of Redis or Valkey; convert it with: \
                        raftcache init --from FILE HOST...";
 
-/// Characters that word processors and web pages insert, each with a hint.
-const LOOKALIKES: [(&[char], &str); 2] = [
-    (&['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}'], "typographic quotes: write \""),
-    (
-        &['\u{a0}', '\u{202f}', '\u{200b}', '\u{feff}'],
-        "an invisible character: type the line again",
-    ),
-];
-
 /// The text of a file with `\n` as its line ends, and whether every byte could be decoded.
 ///
 /// # Errors
@@ -38,8 +29,8 @@ pub fn read_text(path: &Path) -> Result<(String, bool), String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("is larger than {}", size::print(FILE_BYTES_MAX)));
     }
-    let (text, is_exact) = decode(&bytes);
-    Ok((text.replace("\r\n", "\n").replace('\r', "\n"), is_exact))
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(&bytes);
+    Ok((text.replace("\r\n", "\n").replace('\r', "\n"), !has_errors))
 }
 
 /// The table in a file. Fails as `read_text` does.
@@ -56,33 +47,11 @@ pub(super) fn read(path: &Path) -> Result<Table, String> {
     }
 }
 
-/// The text, and whether every byte could be decoded.
-fn decode(bytes: &[u8]) -> (String, bool) {
-    type Unit = fn([u8; 2]) -> u16;
-    let (body, unit): (&[u8], Unit) = match bytes {
-        [0xff, 0xfe, body @ ..] => (body, u16::from_le_bytes),
-        [0xfe, 0xff, body @ ..] => (body, u16::from_be_bytes),
-        // Without a byte order mark: TOML starts with ASCII, and has no NUL.
-        [_, 0, ..] => (bytes, u16::from_le_bytes),
-        [0, _, ..] => (bytes, u16::from_be_bytes),
-        _ => return (String::from_utf8_lossy(bytes).into_owned(), str::from_utf8(bytes).is_ok()),
-    };
-    let (pairs, odd) = body.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    let mut text = String::from_utf16_lossy(&units);
-    text.extend(odd.iter().map(|_| char::REPLACEMENT_CHARACTER));
-    let is_exact = !text.contains(char::REPLACEMENT_CHARACTER);
-    (text, is_exact)
-}
-
-/// The parser's message with the place in the file, and the cause if it is hard to see there.
+/// The parser's message with the place in the file, and a hint if the file is one of Redis.
 fn not_toml(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let mut lines = text.trim_start_matches('\u{feff}').lines();
-    let line = lines.nth(before.matches('\n').count()).unwrap_or_default();
-    let cause = LOOKALIKES.iter().find(|(chars, _)| line.contains(*chars));
-    let cause = cause.map_or(String::new(), |(_, cause)| format!("\nthe line has {cause}"));
-    let cause = if is_redis_conf(text) { format!("{cause}\n{CONVERT}") } else { cause };
+    let line = text.lines().nth(before.matches('\n').count()).unwrap_or_default();
+    let cause = if is_redis_conf(text) { format!("\n{CONVERT}") } else { String::new() };
     if is_printable(line) {
         return format!("is not TOML: {}{cause}", error.to_string().trim_end());
     }

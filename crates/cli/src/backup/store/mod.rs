@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raftcache_storage::disk::FileReader;
+use reqwest::Url;
 
 use crate::exit::Error;
 
@@ -39,6 +40,10 @@ impl Location {
             Some(url) => Ok(Arc::new(s3::S3Store::new(url)?)),
             None if self.0.as_os_str().is_empty() => Err(Error::Usage(
                 "the location is empty: give a directory or s3://BUCKET/PREFIX".to_owned(),
+            )),
+            // A backup that is meant for another machine must not stay on this one.
+            None if Url::parse(&self.to_string()).is_ok_and(|url| url.has_authority()) => Err(Error::Usage(
+                "the location is a URL, but not s3://BUCKET/PREFIX; AWS_ENDPOINT_URL selects another provider".to_owned(),
             )),
             None => Ok(Arc::new(local::LocalStore(self.0.clone()))),
         }

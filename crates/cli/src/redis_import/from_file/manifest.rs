@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Bytes, BytesMut};
+use raftcache_client::shared::byte_order_mark::without_bom;
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ParserLimits};
 
 use super::input_file::{InputFile, STANDARD_INPUT};
@@ -124,7 +125,7 @@ impl AofManifest {
         let mut increments = Vec::new();
         let mut replaced = Vec::new();
         let mut last_sequence = 0;
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+        let text = without_bom(text);
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;

@@ -13,6 +13,7 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::{LargeRequestMemory, LargeRequestReservation};
+use raftcache_client::shared::byte_order_mark::without_bom;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use raftcache_core::types::{Error, NamedLimit, Resource};
@@ -206,13 +207,9 @@ pub(in crate::http) fn json_or_empty<'a>(
     if is_json(headers) { Ok(body) } else { Err(not_json()) }
 }
 
-/// Tools on Windows begin UTF-8 with a byte order mark; a parser of JSON may ignore it (RFC 8259, section 8.1).
-fn without_bom(body: &[u8]) -> &[u8] {
-    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
-}
-
 /// A body that must be JSON of one shape.
 pub(in crate::http) fn parsed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> {
+    // RFC 8259, section 8.1, lets a parser ignore the mark.
     let body = without_bom(body);
     // An array would be taken as the members in their order.
     if !body.trim_ascii_start().starts_with(b"{") {
