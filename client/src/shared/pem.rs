@@ -1,63 +1,43 @@
 //! Certificates and keys in PEM (RFC 7468). Any line ends, indentation, and text or other blocks around them are allowed.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Why a text holds no usable certificate or key. No message quotes the text.
+/// Why a text holds no usable certificate or key. No message quotes the text, as those of the parser do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
     #[error("no certificate found: expected PEM with -----BEGIN CERTIFICATE-----")]
     NoCertificate,
-    #[error("no private key found: expected PEM with a PKCS#8, PKCS#1 or EC key")]
+    #[error(
+        "no private key found: expected PEM with a PKCS#8, PKCS#1 or EC key; \
+         if it is encrypted, decrypt it with `openssl pkey -in FILE -out NEW`"
+    )]
     NoKey,
-    #[error("the private key is encrypted: decrypt it with `openssl pkey -in FILE -out NEW`")]
-    EncryptedKey,
-    #[error("a PEM block has no matching END line: the file is incomplete")]
-    Truncated,
-    #[error("a PEM block is damaged: it is not base64")]
+    #[error("a PEM block is incomplete, damaged or encrypted")]
     Damaged,
 }
 
-/// The label and the body of each block.
-fn blocks(text: &str) -> impl Iterator<Item = Result<(&str, &str), Error>> {
-    text.split("-----BEGIN ").skip(1).map(|block| {
-        let (label, rest) = block.split_once("-----").ok_or(Error::Truncated)?;
-        let (body, _) =
-            rest.split_once(&format!("-----END {label}-----")).ok_or(Error::Truncated)?;
-        Ok((label, body))
-    })
-}
-
-fn decode(body: &str) -> Result<Vec<u8>, Error> {
-    STANDARD.decode(body.split_whitespace().collect::<String>()).map_err(|_| Error::Damaged)
+/// The text with each marker at the start of a line. The parser silently skips a block that begins elsewhere, as in
+/// files that were indented or joined.
+fn normalized(file: &[u8]) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(file);
+    text.replace("-----BEGIN ", "\n-----BEGIN ").replace("-----END ", "\n-----END ")
 }
 
 /// All certificates, in their order; at least one.
-pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let mut found = Vec::new();
-    for block in blocks(&String::from_utf8_lossy(pem)) {
-        if let ("CERTIFICATE" | "X509 CERTIFICATE", body) = block? {
-            found.push(decode(body)?.into());
-        }
-    }
+pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let text = normalized(file);
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let found = found.map_err(|_| Error::Damaged)?;
     if found.is_empty() { Err(Error::NoCertificate) } else { Ok(found) }
 }
 
 /// The first private key.
-pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
-    for block in blocks(&String::from_utf8_lossy(pem)) {
-        return match block? {
-            ("ENCRYPTED PRIVATE KEY", _) => Err(Error::EncryptedKey),
-            // The header `Proc-Type: 4,ENCRYPTED` of RFC 1421.
-            (_, body) if body.contains(",ENCRYPTED") => Err(Error::EncryptedKey),
-            ("PRIVATE KEY", body) => Ok(PrivateKeyDer::Pkcs8(decode(body)?.into())),
-            ("RSA PRIVATE KEY", body) => Ok(PrivateKeyDer::Pkcs1(decode(body)?.into())),
-            ("EC PRIVATE KEY", body) => Ok(PrivateKeyDer::Sec1(decode(body)?.into())),
-            _ => continue,
-        };
-    }
-    Err(Error::NoKey)
+pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
+    PrivateKeyDer::from_pem_slice(normalized(file).as_bytes()).map_err(|error| match error {
+        pem::Error::NoItemsFound => Error::NoKey,
+        _ => Error::Damaged,
+    })
 }
 
 #[cfg(test)]
@@ -76,14 +56,30 @@ mod tests {
         assert_eq!(certificates(text.as_bytes()), Ok(vec![vec![1, 2, 3].into(), vec![4].into()]));
         assert_eq!(private_key(text.as_bytes()), Ok(PrivateKeyDer::Sec1(vec![5].into())));
         assert_eq!(certificates(key.as_bytes()), Err(Error::NoCertificate));
-        assert_eq!(certificates(&text.as_bytes()[..leaf.len() + 40]), Err(Error::Truncated));
+        assert_eq!(certificates(&text.as_bytes()[..leaf.len() + 40]), Err(Error::Damaged));
+    }
+
+    #[test]
+    fn every_way_to_save_a_chain_gives_the_same_certificates() {
+        let [leaf, issuer] = ["AQID", "BA=="].map(|body| block("CERTIFICATE", body));
+        let chain = format!("{leaf}\r\n{issuer}\r\n");
+        for file in [
+            chain.replace("\r\n", "\n").into_bytes(),
+            chain.replace("\r\n", "\r").into_bytes(),
+            chain.replace('\n', "\n\t ").into_bytes(),
+            format!("\u{feff}{leaf}\r\n\u{feff}{issuer}").into_bytes(),
+            [&b"Z\xfcrich\n"[..], chain.as_bytes()].concat(),
+        ] {
+            let expected = vec![vec![1, 2, 3].into(), vec![4].into()];
+            assert_eq!(certificates(&file), Ok(expected), "{file:?}");
+        }
     }
 
     #[test]
     fn an_unusable_key_is_named() {
         for (label, body, error) in [
-            ("ENCRYPTED PRIVATE KEY", "AA==", Error::EncryptedKey),
-            ("RSA PRIVATE KEY", "Proc-Type: 4,ENCRYPTED\n\nAA==", Error::EncryptedKey),
+            ("ENCRYPTED PRIVATE KEY", "AA==", Error::NoKey),
+            ("RSA PRIVATE KEY", "Proc-Type: 4,ENCRYPTED\n\nAA==", Error::Damaged),
             ("PRIVATE KEY", "?", Error::Damaged),
             ("PUBLIC KEY", "AA==", Error::NoKey),
         ] {

@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ::pem::{EncodeConfig, LineEnding, Pem, encode_config};
 use anyhow::{Context as _, anyhow, ensure};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::tls::NODE_NAME;
@@ -296,19 +297,17 @@ pub fn issue_for_cluster(
         issued.pop().expect("without names of nodes, the last one is the shared certificate");
     let (ca, ca_key) = match issued.pop() {
         Some(new) => (new.certificate_pem, Some(new.key_pem)),
-        None => {
-            (certificates_in(&String::from_utf8_lossy(&read_ca_file(&args.dir, "ca.crt")?)), None)
-        }
+        None => (certificates_in(&read_ca_file(&args.dir, "ca.crt")?).context("ca.crt")?, None),
     };
     Ok(ClusterCertificates { ca, ca_key, node: node.certificate_pem, node_key: node.key_pem })
 }
 
 /// The certificates of a PEM text alone. A private key may stand beside them, and must not be handed out.
-fn certificates_in(pem: &str) -> String {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let bodies = pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
-    bodies.map(|(body, _)| format!("{BEGIN}{body}{END}\n")).collect()
+fn certificates_in(file: &[u8]) -> Result<String, pem::Error> {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    let blocks =
+        pem::certificates(file)?.into_iter().map(|der| Pem::new("CERTIFICATE", der.to_vec()));
+    Ok(blocks.map(|block| encode_config(&block, config)).collect())
 }
 
 pub fn run(args: CertArgs) -> anyhow::Result<()> {

@@ -91,7 +91,7 @@ impl PemFiles {
         let file = self.key.as_ref().unwrap_or(&self.cert);
         let key = pem::private_key(&file.bytes).map_err(|error| match error {
             pem::Error::NoKey if self.key.is_none() => {
-                file.error("holds no private key, and tls.key is not set")
+                file.error("holds no private key, and tls.key is not set; or its key is encrypted")
             }
             error => file.error(error),
         })?;
