@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, stdin};
 use std::path::{Path, PathBuf};
 
-use raftcache_base::auth::password::{to_hex, warning_of};
+use raftcache_base::auth::password::warning_of;
 use raftcache_client::shared::password_file::password_of;
 use raftcache_core::types::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
@@ -34,7 +34,7 @@ impl NewPasswordArgs {
     pub(crate) fn read(&self) -> Result<Option<String>, Error> {
         let input = match self.new_password_file.as_deref().filter(|path| *path != Path::new("-")) {
             _ if self.cert_only => return Ok(None),
-            _ if self.generate => return Ok(Some(to_hex(&rand::random::<[u8; 24]>()))),
+            _ if self.generate => return Ok(Some(hex::encode(rand::random::<[u8; 24]>()))),
             Some(path) => File::open(path)
                 .and_then(read_text)
                 .map_err(|error| io::Error::other(format!("{}: {error}", path.display()))),

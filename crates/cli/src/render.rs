@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use chrono::{DateTime, SecondsFormat};
 use raftcache_admin_model::{
     Cause, CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage,
     NodeReport, NodeState, NodeSummary, ReadSettings, ReplicaStatus, ShardRecovery, ShardSummary,
@@ -275,24 +276,8 @@ pub fn nodes(nodes: &[NodeSummary]) -> String {
 
 /// Milliseconds since 1970 as a time of day in UTC (RFC 3339), to the second.
 pub fn utc(unix_ms: u64) -> String {
-    let (days, second) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
-    let (year, month, day) = civil(days);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
-}
-
-/// Year, month and day of a day since 1970, by years that begin in March
-/// (<https://howardhinnant.github.io/date_algorithms.html#civil_from_days>).
-fn civil(days: u64) -> (u64, u64, u64) {
-    // Days since 0000-03-01, in eras of 400 years.
-    let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month + 2) / 5 + 1;
-    let (month, year_carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (era * 400 + year + year_carry, month, day)
+    let time = DateTime::from_timestamp_millis(unix_ms.cast_signed());
+    time.map_or_else(|| unix_ms.to_string(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
 fn report(status: &ClusterStatus, node: NodeId) -> Option<&NodeReport> {

@@ -1,7 +1,6 @@
 //! The `ACL` subcommands, for the Redis protocol and for `Call`.
 
 use bytes::Bytes;
-use raftcache_base::auth::password::to_hex;
 use raftcache_base::auth::{Authenticator, DEFAULT_USER, User, UserChange};
 use raftcache_base::metrics::denials::{DenialEntry, Requester};
 use raftcache_base::metrics::event_log::OrderOutcome;
@@ -149,7 +148,7 @@ fn generate_password(bits: i64) -> RespValue {
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
         );
     };
-    RespValue::text(&to_hex(&rand::random::<[u8; 512]>())[..bits.div_ceil(4)])
+    RespValue::text(&hex::encode(rand::random::<[u8; 512]>())[..bits.div_ceil(4)])
 }
 
 fn log_entry(entry: DenialEntry) -> RespValue {

@@ -116,19 +116,15 @@ impl PartialEq for PasswordHash {
 
 impl fmt::Display for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}:{}", to_hex(&self.salt), to_hex(&self.hash))
+        write!(f, "{PREFIX}{}:{}", hex::encode(self.salt), hex::encode(self.hash))
     }
 }
 
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
+/// Refuses upper case, as Redis does.
 fn from_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
-    let digit =
-        |digit: u8| b"0123456789abcdef".iter().position(|known| *known == digit).map(|at| at as u8);
-    let bytes = text.chunks(2).map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?));
-    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+    let mut bytes = [0; N];
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.iter().any(u8::is_ascii_uppercase)).then_some(bytes)
 }
 
 /// A warning if the password has characters that its writer probably did not see. They stay a part of it, because

@@ -51,7 +51,7 @@ fn resolve_file(
     let data = ReadCache::new(File::open(if is_program { PROGRAM } else { &file.path })?);
     let elf = ElfFile::<FileHeader64<Endianness>, _>::parse(&data).map_err(io::Error::other)?;
     let build_id = elf.build_id().map_err(io::Error::other)?.unwrap_or_default();
-    file.build_id = build_id.iter().map(|byte| format!("{byte:02x}")).collect();
+    file.build_id = hex::encode(build_id);
     // A mapping starts at the page boundary at or before its segment.
     let segment = elf.segments().find(|segment| segment.file_range().0 >= file.offset);
     let segment = segment.ok_or_else(|| io::Error::other("no segment is at the mapped offset"))?;

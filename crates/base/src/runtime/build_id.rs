@@ -26,8 +26,8 @@ fn read(path: &str) -> Option<String> {
         let Some(mut notes) = segment.notes(endian, &data).ok()? else { continue };
         while let Some(note) = notes.next().ok()? {
             if note.name() == ELF_NOTE_GNU && note.n_type(endian) == NT_GNU_BUILD_ID {
-                let shown = note.desc().iter().take(SHOWN_BYTES);
-                return Some(shown.map(|byte| format!("{byte:02x}")).collect());
+                let id = note.desc();
+                return Some(hex::encode(&id[..id.len().min(SHOWN_BYTES)]));
             }
         }
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use http::{HeaderValue, Method};
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::Security;
 use serde_json::{Value, json};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use crate::connection::http_client::HttpClient;
 use crate::exit::Error;
+use crate::render::utc;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -106,8 +106,7 @@ impl Pod {
     /// Records an event of the pod: Kubernetes shows no output of a running hook. `kind` is `Normal` or `Warning`.
     pub(super) async fn report(&self, kind: &str, reason: &str, message: &str) {
         let Pod { namespace, args: PodArgs { pod, pod_uid, .. }, .. } = self;
-        let mut time = String::new();
-        SystemTime.format_time(&mut Writer::new(&mut time)).expect("a string takes any text");
+        let time = utc(SystemClock.wall_ms());
         let event = json!({
             "firstTimestamp": time, "lastTimestamp": time, "count": 1,
             "metadata": {"generateName": format!("{pod}.stop-")},

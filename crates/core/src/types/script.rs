@@ -20,15 +20,9 @@ impl ScriptSha {
     }
 
     /// Reads 40 hexadecimal digits, in either case.
-    pub fn parse(hex: &[u8]) -> Option<Self> {
+    pub fn parse(digits: &[u8]) -> Option<Self> {
         let mut sha = [0; 20];
-        if hex.len() != 2 * sha.len() {
-            return None;
-        }
-        let digit = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-        for (byte, pair) in sha.iter_mut().zip(hex.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-        }
+        hex::decode_to_slice(digits, &mut sha).ok()?;
         Some(ScriptSha(sha))
     }
 }
@@ -36,7 +30,7 @@ impl ScriptSha {
 /// 40 hexadecimal digits in lower case.
 impl fmt::Display for ScriptSha {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

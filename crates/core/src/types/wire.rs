@@ -110,7 +110,7 @@ pub fn finish(input: &Bytes, what: &'static str) -> Result<(), Error> {
 /// Lower-case hex, the notation of golden bytes in tests.
 #[cfg(any(test, feature = "testing"))]
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 #[cfg(test)]
