@@ -9,7 +9,6 @@ use prometheus::{IntCounter, IntGauge};
 use raftcache_core::collection::RelocationCounts;
 
 use super::Section;
-use super::process::status_field;
 use crate::metric_set;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
@@ -40,6 +39,12 @@ pub fn resident_bytes() -> Option<u64> {
 
 fn parse_resident_bytes(status: &str) -> Option<u64> {
     Some((status_field(status, "RssAnon:")? + status_field(status, "RssShmem:")?) * 1024)
+}
+
+/// The number after `name` in the text of `/proc/self/status`. Sizes are in KiB.
+fn status_field(status: &str, name: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(name))?;
+    value.split_whitespace().next()?.parse().ok()
 }
 
 /// What the passes have done since the start.

@@ -8,12 +8,14 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
-use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
+use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use super::{Description, MetricDescriptor, Section};
 use crate::runtime::clock::{Clock, SystemClock};
@@ -46,49 +48,26 @@ pub struct CpuUsage {
     pub system_seconds: f64,
 }
 
-/// Clock ticks per second in `/proc` (`USER_HZ`).
-const TICKS_PER_SECOND: f64 = 100.0;
-
-/// The CPU time of this process. Without Linux's `/proc`, all of it counts as user time.
+/// The CPU time of this process.
 pub fn cpu_used() -> CpuUsage {
-    cpu_used_by_mode()
-        .unwrap_or_else(|| CpuUsage { user_seconds: cpu_seconds(), system_seconds: 0.0 })
-}
-
-fn cpu_used_by_mode() -> Option<CpuUsage> {
-    // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let fields: Vec<&str> = fields.split_whitespace().collect();
-    // The first of them is field 3.
-    let ticks = |field: usize| fields.get(field - 3)?.parse::<f64>().ok();
-    Some(CpuUsage {
-        user_seconds: ticks(14)? / TICKS_PER_SECOND,
-        system_seconds: ticks(15)? / TICKS_PER_SECOND,
-    })
+    let usage = getrusage(UsageWho::RUSAGE_SELF).expect("fails only for an unknown target");
+    CpuUsage {
+        user_seconds: usage.user_time().num_microseconds() as f64 / 1e6,
+        system_seconds: usage.system_time().num_microseconds() as f64 / 1e6,
+    }
 }
 
 /// The resident memory of this process, with mapped files.
 pub fn resident_with_files_bytes() -> Option<u64> {
-    if cfg!(not(target_os = "linux")) {
-        return portable_resident_bytes();
-    }
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    Some(status_field(&status, "VmRSS:")? * 1024)
+    read_process(ProcessRefreshKind::nothing().with_memory().without_tasks(), Process::memory)
 }
 
-fn portable_resident_bytes() -> Option<u64> {
-    let own = [sysinfo::get_current_pid().ok()?];
-    let memory = ProcessRefreshKind::nothing().with_memory();
+/// Applies `read` to this process, of which the kernel is asked for the `wanted` parts.
+fn read_process<T>(wanted: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
+    let own = sysinfo::get_current_pid().ok()?;
     let mut system = System::new();
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&own), false, memory);
-    Some(system.process(own[0])?.memory())
-}
-
-/// The number after `name` in the text of `/proc/self/status`. Sizes are in KiB.
-pub(super) fn status_field(status: &str, name: &str) -> Option<u64> {
-    let value = status.lines().find_map(|line| line.strip_prefix(name))?;
-    value.split_whitespace().next()?.parse().ok()
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, wanted);
+    system.process(own).map(read)
 }
 
 /// Name, unit and meaning.
@@ -117,14 +96,19 @@ pub(super) fn described() -> impl Iterator<Item = MetricDescriptor> {
 
 /// The current values. Metrics that the kernel does not provide are omitted.
 pub fn gather() -> Vec<MetricFamily> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let field = |name: &str| status_field(&status, name).map(|value| value as f64);
-    let bytes = |name: &str| field(name).map(|kib| kib * 1024.0);
-    let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
-    let files_max = getrlimit(Resource::Nofile).current.map(|files| files as f64);
-    let resident = bytes("VmRSS:").or_else(|| Some(resident_with_files_bytes()? as f64));
-    let values: [_; GAUGES.len()] =
-        [files, files_max, resident, bytes("VmSize:"), Some(started()), field("Threads:")];
+    let wanted = ProcessRefreshKind::nothing().with_memory().with_tasks();
+    let values = read_process(wanted, |process| {
+        [
+            process.open_files().map(|files| files as f64),
+            getrlimit(Resource::Nofile).current.map(|files| files as f64),
+            Some(process.memory() as f64),
+            Some(process.virtual_memory() as f64),
+            Some(started()),
+            // The main thread is not among the tasks.
+            process.tasks().map(|tasks| (tasks.len() + 1) as f64),
+        ]
+    });
+    let values: [_; GAUGES.len()] = values.unwrap_or_default();
     let mut families = processor_seconds().collect();
     for ((name, _, help), value) in GAUGES.into_iter().zip(values) {
         let Some(value) = value else { continue };
@@ -161,11 +145,19 @@ mod tests {
         }
         std::hint::black_box(sum);
         assert!(resident_with_files_bytes().is_some_and(|bytes| bytes > 1 << 20));
-        assert!(portable_resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
         let used = cpu_used();
         let seconds = used.user_seconds + used.system_seconds;
-        let counted = processor_seconds().get();
-        // Both are cut to ticks.
-        assert!(seconds > 0.0 && (counted - seconds).abs() < 0.1, "{used:?}, {counted} s in all");
+        // Other tests use the CPU meanwhile, and the two clocks round differently.
+        let counted = before..processor_seconds().get() + 0.1;
+        assert!(seconds > 0.0 && counted.contains(&seconds), "{used:?}, {counted:?}");
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+    fn every_described_metric_has_a_value() {
+        let families = gather();
+        for metric in described() {
+            assert!(families.iter().any(|family| family.name() == metric.name), "{}", metric.name);
+        }
     }
 }
