@@ -1,17 +1,18 @@
 //! The HTTP client of the command line.
 //!
-//! It runs hyper over the client's [`Stream`], which applies the TLS server name and explains TLS failures as it does
-//! for gRPC. reqwest cannot take such a socket.
+//! It is hyper-util's client over [`Stream`], and so uses no proxy and follows no redirect. reqwest cannot take such a
+//! socket, nor check a certificate against another name than the URL's, as `--tls-server-name` requires.
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use http::Method;
+use futures_util::FutureExt as _;
+use http::{Method, Request, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use raftcache_admin_model::StatusPage;
-use raftcache_base::runtime::task::spawn;
 use raftcache_client::Security;
 use raftcache_client::shared::stream::Stream;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
@@ -70,36 +71,31 @@ impl HttpClient<'_> {
         path: &str,
         body: Bytes,
     ) -> anyhow::Result<(u16, Bytes)> {
-        let HttpClient { security, timeout } = self;
+        let (addr, security, timeout) = (http_addr.to_owned(), self.security.clone(), self.timeout);
+        let connector = tower::service_fn(move |_: Uri| {
+            let (addr, security) = (addr.clone(), security.clone());
+            async move { Stream::connect(&addr, &security, timeout).await.map(TokioIo::new) }
+                .boxed()
+        });
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("http://{http_addr}{path}"))
+            .header(header::CONNECTION, "close")
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(Full::new(body))
+            .with_context(|| format!("cannot ask {http_addr}"))?;
+        request.headers_mut().extend(authorization.map(|value| (header::AUTHORIZATION, value)));
+        let response = Client::builder(TokioExecutor::new()).build(connector).request(request);
         let call = async {
-            let socket = Stream::connect(http_addr, security, timeout).await?;
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-            // Its errors reach us through the sender.
-            let connection = spawn("status connection", connection);
-            let mut request = http::Request::builder()
-                .method(method)
-                .uri(path)
-                .header(http::header::HOST, http_addr)
-                .header(http::header::CONNECTION, "close")
-                .header(http::header::CONTENT_TYPE, "application/json")
-                .body(Full::new(body))?;
-            request
-                .headers_mut()
-                .extend(authorization.map(|value| (http::header::AUTHORIZATION, value)));
-            let response = sender.send_request(request).await?;
-            let code = response.status().as_u16();
-            let body = Limited::new(response.into_body(), FRAME_BYTES_MAX)
-                .collect()
-                .await
-                .map_err(|error| anyhow::anyhow!("body: {error}"))?;
-            connection.abort();
-            anyhow::Ok((code, body.to_bytes()))
+            let (head, body) = response.await?.into_parts();
+            let body = Limited::new(body, FRAME_BYTES_MAX).collect().await;
+            let body = body.map_err(|error| anyhow!("body: {error}"))?;
+            anyhow::Ok((head.status.as_u16(), body.to_bytes()))
         };
         tokio::time::timeout(timeout, call)
             .await
             .with_context(|| format!("{http_addr} did not answer in {timeout:?}"))?
-            .with_context(|| format!("cannot ask {http_addr}"))
+            .map_err(|error| anyhow!("cannot ask {http_addr}: {}", error.root_cause()))
     }
 }
 
