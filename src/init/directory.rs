@@ -6,7 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use raftcache_base::auth::User;
-use raftcache_base::auth::password::to_hex;
 use raftcache_cli::cert::{self, PRIVATE, PUBLIC, write_new};
 use raftcache_cli::exit::Error;
 use raftcache_node::config::{self, Override, Sources};
@@ -53,7 +52,7 @@ pub(super) fn create(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
 }
 
 fn new_password() -> Vec<u8> {
-    to_hex(&rand::random::<[u8; 24]>()).into_bytes()
+    hex::encode(rand::random::<[u8; 24]>()).into_bytes()
 }
 
 fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> {

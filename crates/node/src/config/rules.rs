@@ -90,12 +90,8 @@ impl Validator<'_> {
         if !holds && !keys.iter().any(|key| self.unparsed.contains(*key)) {
             let value = self.value_text(keys[0]);
             let value = if value.is_empty() { "empty" } else { &value };
-            self.refuse(keys[0], format!("is {value}, {}", problem()));
+            self.problems.push(Problem::of(keys[0], format!("is {value}, {}", problem())));
         }
-    }
-
-    pub(super) fn refuse(&mut self, key: &str, problem: String) {
-        self.problems.push(Problem::of(key, problem));
     }
 
     fn order(&mut self, (key, is, other): (&str, Relation, &str)) {
