@@ -42,9 +42,13 @@ impl Location {
                 "the location is empty: give a directory or s3://BUCKET/PREFIX".to_owned(),
             )),
             // A backup that is meant for another machine must not stay on this one.
-            None if Url::parse(&self.to_string()).is_ok_and(|url| url.has_authority()) => Err(Error::Usage(
-                "the location is a URL, but not s3://BUCKET/PREFIX; AWS_ENDPOINT_URL selects another provider".to_owned(),
-            )),
+            None if Url::parse(&self.to_string()).is_ok_and(|url| url.has_authority()) => {
+                Err(Error::Usage(
+                    "the location is a URL, but not s3://BUCKET/PREFIX; \
+                     AWS_ENDPOINT_URL selects another provider"
+                        .to_owned(),
+                ))
+            }
             None => Ok(Arc::new(local::LocalStore(self.0.clone()))),
         }
     }
