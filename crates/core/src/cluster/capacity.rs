@@ -82,7 +82,7 @@ pub fn restore_limits(
     slot_bytes: &[u64],
 ) -> Option<BTreeMap<ShardId, u64>> {
     // While slots move, nobody knows which shard will get a key.
-    if !table.level.has_backup_state() || !table.target.is_empty() {
+    if !table.target.is_empty() {
         return None;
     }
     let before = bytes_by_shard(table, held);

@@ -1,6 +1,6 @@
 //! The families that Redis 8 ships as modules. They are built in here, but libraries probe for the modules' names.
 
-use crate::types::{Level, RespValue};
+use crate::types::RespValue;
 
 /// The release of the modules whose commands the families have: 8.0.0.
 pub const MODULE_VERSION: i64 = 80_000;
@@ -18,9 +18,9 @@ const ABSENT_FAMILIES: [(&str, &str); 6] = [
     ("ts.", "time series"),
 ];
 
-/// The modules whose commands a cluster of this level serves.
-pub fn module_names(level: Level) -> impl Iterator<Item = &'static str> {
-    MODULES.into_iter().map(|(name, _)| name).filter(move |_| level >= Level::FOUR)
+/// The modules whose commands are built in.
+pub fn module_names() -> impl Iterator<Item = &'static str> {
+    MODULES.into_iter().map(|(name, _)| name)
 }
 
 /// The module of a command, whose name is in lower case.
@@ -29,8 +29,8 @@ pub fn module_of(command: &str) -> Option<&'static str> {
 }
 
 /// The reply of `MODULE LIST`, which `HELLO` has too.
-pub fn module_list(level: Level) -> RespValue {
-    let modules = module_names(level).map(|name| {
+pub fn module_list() -> RespValue {
+    let modules = module_names().map(|name| {
         RespValue::Map(vec![
             (RespValue::text("name"), RespValue::text(name)),
             (RespValue::text("ver"), RespValue::Integer(MODULE_VERSION)),

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::commands::{ScriptUser, level_of, mark_transaction};
 use super::database::key_level;
-use super::limits::SHORT_KEY_BYTES_MAX;
 use super::{
     Command, Consistency, Database, Error, KeyScope, Level, OperationKind, Query, Reply,
     ShardAnswer, ShardOp, SlotSet, Transaction, TransactionStep, Watch,
@@ -261,25 +260,15 @@ impl Operation {
     /// Removes from a stamped operation the additions that an older build at `level` could not decode.
     #[cold]
     pub fn fit_level(&mut self, level: Level) {
-        let fit_write = |command: &mut Command| {
-            if !level.has_kept_keys() {
-                command.unmark();
-            }
-            if !level.has_extended_keys()
-                && let Command::Script(script) = command
-            {
-                let limits = &mut script.settings.limits;
-                limits.key_max = limits.key_max.min(SHORT_KEY_BYTES_MAX);
-            }
-        };
+        if level.has_kept_keys() {
+            return;
+        }
         match self {
-            Operation::Shard(ShardOp::Write(write)) => fit_write(&mut write.command),
-            Operation::Shard(ShardOp::Read { query, .. }) => query.fit_level(level),
+            Operation::Shard(ShardOp::Write(write)) => write.command.unmark(),
             Operation::Multi(multi) => {
                 for step in &mut multi.steps {
-                    match step {
-                        TransactionStep::Write(command) => fit_write(command),
-                        TransactionStep::Read(query) => query.fit_level(level),
+                    if let TransactionStep::Write(command) = step {
+                        command.unmark();
                     }
                 }
             }

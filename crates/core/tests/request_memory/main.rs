@@ -233,18 +233,12 @@ fn a_large_request_over_shards_waits_alone() {
     assert!(has_succeeded(&node.span(transaction(&bitmaps(3, 2), Atomic))));
 }
 
-/// A replica replays entries of level 3 as they were applied. Its leader refuses before the log.
+/// A replica replays entries of level 3 as they were applied.
 #[test]
 fn apply_has_no_limit_at_level_three() {
     let _alone = alone();
     let mut node = full_node(Level::THREE);
     let multi = transaction(&bitmaps(18, 1), Atomic);
-    assert!(is_over_limit(&node.write(multi.clone())));
-    let rebuilt = [["setbit {b}k 32000000 1", "del {b}k"]; 18].concat();
-    let rebuilt = transaction(&Vec::from_iter(rebuilt.into_iter().map(line)), Atomic);
-    assert!(is_over_limit(&node.write(rebuilt)));
-    node.script = bitmaps(18, 1);
-    assert!(is_over_limit(&node.write(script())));
     let (peak, replies) = peak_of(|| node.apply(0, vec![multi.into()], true));
     assert!(has_succeeded(&replies[0]) && peak > PEAK_BYTES_MAX, "{peak}");
 }

@@ -262,10 +262,7 @@ impl Node {
         let replies = self.apply(shard, writes, is_long);
         let finish = |(reply, command): (Reply, &Command)| match reply {
             Reply::Refused(Refusal::NeedsLong) => {
-                match self.machines[shard].check_before_long(&command.clone().into()) {
-                    Ok(()) => self.apply(shard, vec![command.clone().into()], true).remove(0),
-                    Err(refusal) => Reply::Refused(refusal),
-                }
+                self.apply(shard, vec![command.clone().into()], true).remove(0)
             }
             reply => reply,
         };

@@ -103,12 +103,6 @@ impl BatchQueue {
                     Err(Reason::UpgradeWaits { detail }.into())
                 }
                 Some(limits) if !has_scripts && needs_parts(bytes, count) => {
-                    if let [write] = &writes[..] {
-                        let checked = timeout_at(deadline, self.parts.check_before_long(write));
-                        if let Err(refusal) = checked.await.map_err(late)? {
-                            return Ok(vec![Reply::Refused(refusal)]);
-                        }
-                    }
                     let written = timeout_at(deadline, self.parts.write(writes, bytes, limits));
                     let (writes, parts) = written.await.map_err(late)??;
                     let growth =
@@ -155,13 +149,6 @@ impl BatchQueue {
             let has_others = writes.len() > 1;
             for (at, write) in writes.into_iter().enumerate() {
                 if !needs_long(&replies[at]) || matches!(write.command, Command::ScriptResult(_)) {
-                    continue;
-                }
-                // Its first attempt had no effect, so the refusal needs no entry.
-                if let Ok(Err(refusal)) =
-                    timeout_at(deadline, self.parts.check_before_long(&write)).await
-                {
-                    replies[at] = Reply::Refused(refusal);
                     continue;
                 }
                 let again = self.enqueue_long(vec![write], EntryForm::Long, deadline);

@@ -15,9 +15,7 @@ use raftcache_core::codec::part_record::{ShardEntry, encode_commands, part_bytes
 use raftcache_core::shard::assembly::checksum_with;
 use raftcache_core::shard::machine::{EarlierGrowth, Machine};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
-use raftcache_core::types::{
-    Command, Error, Refusal, RequestLimits, Resource, TransactionStep, Write,
-};
+use raftcache_core::types::{Command, Error, RequestLimits, Resource, TransactionStep, Write};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::long_work::{ASSEMBLY_SHARES, LongWorkGuard, PartBudget};
@@ -79,12 +77,6 @@ impl PartWriter {
     pub(super) async fn limits(&self) -> Option<RequestLimits> {
         self.replica.machine_free().await;
         self.replica.with_machine(limits_with_parts)
-    }
-
-    /// Refuses a write of level 3 whose long entry would exceed the memory of a request.
-    pub(super) async fn check_before_long(&self, write: &Write) -> Result<(), Refusal> {
-        self.replica.machine_free().await;
-        self.replica.with_machine(|machine| machine.check_before_long(write))
     }
 
     /// Logs the commands of `writes`, which take about `bytes`, and waits until the parts are applied. The assembly must

@@ -8,7 +8,7 @@ use crate::collection::element::Blob;
 use crate::collection::leaf::Locator;
 use crate::shard::machine::Machine;
 use crate::shard::machine::tests::call_rows::{redis, timed_machine};
-use crate::types::{Level, RespValue};
+use crate::types::RespValue;
 
 /// Each allocation of a page or a blob, as address and requested bytes.
 fn allocations(value: &Large) -> BTreeSet<(usize, usize)> {
@@ -173,14 +173,6 @@ fn a_question_about_a_key_reads_no_element() {
         }
         let reply = redis(&mut machine, &format!("object encoding {key}"));
         assert_eq!(reply, RespValue::text(encoding));
-    }
-}
-
-#[test]
-fn object_encoding_fits_every_level() {
-    for level in [Level::ONE, Level::THREE, Level::FOUR] {
-        let mut plan = crate::redis::tests::plan_of(&["object", "encoding", "k"]);
-        assert!(plan.fit_level(level).is_ok(), "{level}");
     }
 }
 

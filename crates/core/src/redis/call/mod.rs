@@ -355,9 +355,6 @@ impl CallRow {
 
 /// Makes a call with options above `level` that of the older release, which may answer before it checks its arguments.
 pub(crate) fn drop_newer_options(step: &mut TransactionStep, level: Level) {
-    if let TransactionStep::Read(query) = step {
-        query.fit_level(level);
-    }
     if step.level() > level
         && let Some(call) = step.call_mut()
         // A payload of a newer type is refused for its level, which names the remedy.

@@ -254,8 +254,6 @@ const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access 
     tracked. Please note that when switching between policies at runtime LRU and LFU data will \
     take some time to adjust.";
 
-const NO_IDLE_TIME: &str = "ERR OBJECT IDLETIME needs level 4: run raftcache upgrade finish";
-
 const OBJECT_HELP: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
@@ -315,8 +313,6 @@ fn idle_time(result: Result<Response, Error>) -> RespValue {
     match result.and_then(Response::into_shard) {
         Ok(ShardAnswer::Read { answer: Answer::Size(seconds), .. }) => render::integer(seconds),
         Ok(ShardAnswer::Read { answer: Answer::Meta(None), .. }) => RespValue::Null,
-        // See `Query::fit_level`.
-        Ok(ShardAnswer::Read { answer: Answer::Meta(_), .. }) => RespValue::error(NO_IDLE_TIME),
         other => render::resp(other),
     }
 }

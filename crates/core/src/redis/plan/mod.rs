@@ -109,16 +109,8 @@ impl Plan {
         if level == Level::MAX {
             return Ok(());
         }
-        match self {
-            Plan::Step { step, .. } => drop_newer_options(step, level),
-            Plan::Steps { steps, .. } => {
-                for step in steps {
-                    if let TransactionStep::Read(query) = step {
-                        query.fit_level(level);
-                    }
-                }
-            }
-            Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_) | Plan::Reply(_) => {}
+        if let Plan::Step { step, .. } = self {
+            drop_newer_options(step, level);
         }
         level.allows(self.level())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::update_record::{SourceStep, SourceUpdate, chain_after, has_key, stored_bytes};
+use super::update_record::{SourceStep, SourceUpdate, chain_after, stored_bytes};
 use crate::collection::{page_level, validate_page};
 use crate::feed::{Content, Cursor, Effect, FeedEvent, ResyncReason};
 use crate::shard::pieces::CollectionPiece;
@@ -124,7 +124,7 @@ impl UpdatePacker {
     /// the source cluster. A cursor of another cluster halts all slots.
     ///
     /// # Errors
-    /// `Malformed` or `LevelTooLow`.
+    /// `Malformed`.
     pub fn step(
         &mut self,
         mut events: Vec<FeedEvent>,
@@ -144,12 +144,6 @@ impl UpdatePacker {
             else {
                 continue;
             };
-            if (!self.level.has_side_trees() && effect.content.patches_side())
-                || (!self.level.has_record_maps() && effect.needs_record_maps())
-                || !has_key(self.level, &effect.key)
-            {
-                return Err(UpdateError::LevelTooLow);
-            }
             growth += match &effect.content {
                 Content::Delta(delta) if delta.base.is_some() => {
                     u64::from(delta.added_bytes).next_multiple_of(16)

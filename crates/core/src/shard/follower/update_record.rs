@@ -95,7 +95,7 @@ impl SourceUpdate {
 }
 
 /// Whether every build at `level` decodes the stored key. All of them take the empty key.
-pub(super) fn has_key(level: Level, key: &[u8]) -> bool {
+fn has_key(level: Level, key: &[u8]) -> bool {
     level.has_extended_keys() || client_key(key).len() <= SHORT_KEY_BYTES_MAX
 }
 

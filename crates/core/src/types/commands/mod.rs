@@ -539,18 +539,6 @@ impl Query {
         matches!(self, Query::Get(_) | Query::GetRange(_) | Query::Call(_) | Query::Length(_))
     }
 
-    /// Asks only for the metadata where a cluster at `level` has no idle times.
-    ///
-    /// Plans and scripts call it before their level checks. The service calls it again, because a starting node plans at
-    /// the highest level that its cluster may have.
-    pub fn fit_level(&mut self, level: Level) {
-        if !level.has_idle_times()
-            && let Query::Length(inspect) | Query::IdleTime(inspect) = self
-        {
-            *self = Query::Inspect(inspect.clone());
-        }
-    }
-
     /// The lowest level at which a group answers the query.
     #[inline]
     pub fn level(&self) -> Level {

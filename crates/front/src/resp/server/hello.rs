@@ -193,7 +193,7 @@ pub(in crate::resp) fn greet(
         pair("mode", RespValue::text(mode)),
     ];
     fields.extend(data_node.map(|(role, _)| pair("role", RespValue::text(role))));
-    let modules = data_node.map_or(RespValue::Array(Vec::new()), |(_, level)| module_list(level));
+    let modules = data_node.map_or(RespValue::Array(Vec::new()), |_| module_list());
     fields.push(pair("modules", modules));
     RespValue::Map(fields)
 }

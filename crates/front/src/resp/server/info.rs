@@ -115,7 +115,7 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus, keys: &KeyStatistics)
         "replication" => replication(resp, status),
         "cpu" => cpu(),
         "commandstats" => command_stats(resp),
-        "modules" => module_names(resp.front.service.level()).map(module).collect(),
+        "modules" => module_names().map(module).collect(),
         "errorstats" => error_stats(resp),
         "latencystats" => latency_stats(resp),
         "cluster" => fields! { cluster_enabled: u8::from(!resp.is_standalone()) },

@@ -94,7 +94,7 @@ pub(super) fn run(
         }
         ServerCommand::Lolwut => Action::Reply(info::version(resp)),
         ServerCommand::Memory => memory::run(resp, session, command),
-        ServerCommand::Module => Action::Reply(module_list(resp.front.service.level())),
+        ServerCommand::Module => Action::Reply(module_list()),
         ServerCommand::Monitor => monitor(session),
         ServerCommand::Time => Action::Reply(time::time(resp)),
         ServerCommand::Wait | ServerCommand::WaitAof => Action::Wait(command, args),

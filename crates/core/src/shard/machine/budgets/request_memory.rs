@@ -4,7 +4,7 @@
 //! A deleted value gives nothing back, because trees are dropped only after their log entry. The scratch memory of a call
 //! counts while the call runs.
 //!
-//! Apply enforces the limit from level 4 on. Overlays and unlogged reads are no part of apply, and do so from level 3 on.
+//! Entries below level 4 replay without the limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,8 @@ use crate::shard::keyspace::EntryRef;
 use crate::shard::keyspace::edited::EDITED_CHUNK_BYTES;
 use crate::shard::machine::Machine;
 use crate::shard::machine::overlay::ShardSource;
-use crate::shard::replies::session::Slots;
 use crate::types::limits::{FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX};
-use crate::types::{
-    CallEffect, Command, Postponed, Refusal, RequestLimits, TransactionStep, Write,
-};
+use crate::types::{Command, Postponed, Refusal, RequestLimits, TransactionStep};
 
 /// On a node with much memory, a request may allocate one part in this many of the node's data.
 const NODE_DATA_SHARE: u64 = 4;
@@ -163,51 +160,6 @@ impl Machine {
         }
         self.budget.trial_memory = bytes;
         check_memory(self.budget.trial_memory, self.budget_limits().memory_bytes)
-    }
-
-    /// The leader's check at level 3, where apply has no limit: the padding of a transaction's strings must fit.
-    ///
-    /// # Errors
-    /// `TooMuchWork`. The write must not be proposed as a long entry.
-    pub fn check_before_long(&self, write: &Write) -> Result<(), Refusal> {
-        if !self.level.has_large_requests() || self.level.has_request_memory_limit() {
-            return Ok(());
-        }
-        let Command::Transaction(transaction) = &write.command else {
-            return Ok(());
-        };
-        // INV-6: a retry gets its first reply.
-        if write.request_id.is_some_and(|id| !self.retries.is_new(&id, &Slots::of(&write.command)))
-        {
-            return Ok(());
-        }
-        let (mut lengths, mut total) = (BTreeMap::<&Bytes, u64>::new(), 0);
-        for command in transaction.steps.iter().filter_map(TransactionStep::write) {
-            let Some((key, length)) = padded_length(command) else {
-                // A later step may build the key anew.
-                if !matches!(command, Command::Expire(_) | Command::Append(_)) {
-                    lengths.extend(command.keys().map(|key| (key, 0)));
-                }
-                continue;
-            };
-            if usize::try_from(length).is_ok_and(|length| self.may_have_length(key, length)) {
-                let known = lengths.entry(key).or_insert_with(|| self.string_bytes(key) as u64);
-                total += length.saturating_sub(*known) as usize;
-                *known = length.max(*known);
-            }
-        }
-        check_memory(total, self.long_limits().memory_bytes)
-    }
-}
-
-/// The string that a command pads, and the length that it gets at least.
-fn padded_length(command: &Command) -> Option<(&Bytes, u64)> {
-    match command {
-        Command::SetRange(range) => Some((&range.key, range.offset)),
-        Command::Call(call) if call.effect == CallEffect::Strings && call.keys.len() == 1 => {
-            Some((&call.keys[0], call.length_max as u64))
-        }
-        _ => None,
     }
 }
 

@@ -31,8 +31,8 @@ use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
 use crate::types::{
-    CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Postponed, Refusal,
-    Reply, Script, ShardId, Slot, Transaction, TransactionStep, Write,
+    CallEffect, Command, Database, FlushTarget, Origin, PackedResp, Postponed, Refusal, Reply,
+    Script, ShardId, Slot, Transaction, TransactionStep, Write,
 };
 
 /// A script runs again at most this often for a later `TIME`. Each run may reach other shards.
@@ -179,8 +179,6 @@ struct RequestTurn<'a, 'b> {
     request: &'a CrossRequest,
     /// Where the reply is remembered. It is still empty here.
     anchors: BTreeMap<ShardId, AnchoredReply>,
-    /// That of the first anchor, once it is opened. All nodes understand its messages.
-    level: Level,
     /// Logical bytes that the holds have made room for.
     expected_growth: u64,
     /// Only the item of a sequence has such a limit.
@@ -203,7 +201,6 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             shards,
             request,
             anchors: BTreeMap::new(),
-            level: Level::CROSS_SHARD_COMMITS,
             expected_growth: if request.growth > 0 { u64::MAX } else { request.expected_growth() },
             reply_bytes_max: usize::MAX,
         }
@@ -299,7 +296,6 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             known.into_iter().max_by_key(|reply| matches!(reply, Reply::Refused(_)) != is_batch);
         let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
         let rules = first_rules.ok_or(BROKEN)?;
-        self.level = rules.level;
         Ok((rules, reply.or(lost)))
     }
 
@@ -319,9 +315,6 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
 
     /// INV-8: shards that run in parallel must not each use the limits of the whole request.
     fn run_within_limits(&mut self, rules: ShardRules) -> Result<Reply, Refusal> {
-        if !rules.level.has_request_memory_limit() {
-            return self.run_steps(rules);
-        }
         self.links.current.sharing = Sharing::Equal;
         match self.run_steps(rules) {
             Err(refusal)
@@ -479,8 +472,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             return Err(DOES_NOT_FIT);
         }
         let shards = self.links.current.slots.keys();
-        let credit =
-            (!self.level.has_room_credit() || shards.len() < 2).then_some(RoomCredit::NONE);
+        let credit = (shards.len() < 2).then_some(RoomCredit::NONE);
         let task = |shard: &ShardId| self.admit_task(*shard, reply, credit);
         let tasks = shards.map(task).collect();
         let mut results = self.links.ask(tasks)?;

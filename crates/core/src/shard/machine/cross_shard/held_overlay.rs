@@ -26,8 +26,8 @@ use crate::types::commands::{
 };
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX};
 use crate::types::{
-    Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Lock, Refusal, Reply, Scan,
-    SlotSet, Transaction, TransactionStep,
+    Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Level, Lock, Postponed,
+    Refusal, Reply, Scan, SlotSet, Transaction, TransactionStep,
 };
 
 /// Answers the coordinator during one hold. Drop it before `Finish`, which would otherwise copy the pages that they share.
@@ -124,7 +124,7 @@ impl OverlayState {
         let mut overlay = Overlay::new(shard, batch);
         // `Prepare` reserves these versions, so replies may show them.
         overlay.machine.version = shard.version;
-        overlay.used = shard.level.has_idle_times().then(BTreeSet::new);
+        overlay.used = Some(BTreeSet::new());
         let budget = OverlayBudget::new(shard);
         let totals = BatchTotals { budget, new_keys: 0, new_locks: (0, 0), replies: 0 };
         let request = RequestSteps::new(&overlay, None, 0);
@@ -146,9 +146,7 @@ impl OverlayState {
         }
         self.request.memory.share_with(elsewhere);
         let result = self.perform(source, task);
-        let is_reported = self.overlay.machine.level.has_request_memory_limit();
-        let allocated = if is_reported { self.request.memory.allocated } else { 0 };
-        OverlayAnswer { result, allocated }
+        OverlayAnswer { result, allocated: self.request.memory.allocated }
     }
 
     /// INV-8: it ends after the answers or the reads of an ordinary log entry.
@@ -186,6 +184,10 @@ impl OverlayState {
         source: &impl ShardSource,
         task: OverlayTask,
     ) -> Result<TaskResult, Refusal> {
+        // A shard rises after its cluster, and an older leader may hold it before. Apply does not check a prepared call.
+        if self.overlay.machine.level < Level::FLOOR {
+            return Err(Refusal::Postponed(Postponed::Level));
+        }
         let read = |answer| replied(Reply::Read(Box::new(answer)));
         match task {
             OverlayTask::Open { slot, id } => source.with_machine(|shard| {
@@ -242,15 +244,14 @@ impl OverlayState {
         self.request.check_memory(source)?;
         source.with_machine(|shard| self.check_admitted(shard, reply.as_ref()))?;
         let budget = &mut self.totals.budget;
-        let takes_credit = self.overlay.machine.level.has_room_credit();
         if credit.is_none() {
             let (before, after) = (budget.held, budget.held_after(&self.overlay));
             self.balance = RoomBalance { before, after, limit: budget.limit, part: budget.part };
-            if takes_credit && self.balance.is_short() {
+            if self.balance.is_short() {
                 return Ok(TaskResult::Short);
             }
         }
-        let credit = credit.filter(|_| takes_credit).unwrap_or_default();
+        let credit = credit.unwrap_or_default();
         budget.charge_growth(&self.overlay, expected_growth, drains, credit.into())?;
         Ok(self.effects(reply))
     }
@@ -259,10 +260,8 @@ impl OverlayState {
     fn advance_clock(&mut self, time_us: u64) -> TaskResult {
         let machine = &mut self.overlay.machine;
         let before = machine.script_clock;
-        if machine.level.has_script_clock() {
-            machine.script_clock.advance(time_us);
-            self.script_time_us = machine.script_clock.0;
-        }
+        machine.script_clock.advance(time_us);
+        self.script_time_us = machine.script_clock.0;
         TaskResult::Clock(before)
     }
 

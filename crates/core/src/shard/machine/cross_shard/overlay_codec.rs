@@ -1,4 +1,4 @@
-//! The messages of a remote overlay as bytes. From level 3 on; tags are append only.
+//! The messages of a remote overlay as bytes. Tags are append only.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -383,15 +383,12 @@ fn put_rules(out: &mut BytesMut, rules: &ShardRules) {
     }
     put_option(out, rules.wall_ms);
     put_varint(out, rules.epoch.0);
-    if rules.level.has_script_clock() {
-        put_varint(out, rules.clock.0);
-    }
+    put_varint(out, rules.clock.0);
 }
 
 fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
-    let level = Level::decode(get_varint(input, WHAT)?)?;
     Ok(ShardRules {
-        level,
+        level: Level::decode(get_varint(input, WHAT)?)?,
         budget: RequestLimits {
             value_bytes: get_size(input)?,
             request_bytes: get_size(input)?,
@@ -403,7 +400,7 @@ fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
         },
         wall_ms: get_option(input, WHAT)?,
         epoch: RoutingEpoch(get_varint(input, WHAT)?),
-        clock: ScriptClock(if level.has_script_clock() { get_varint(input, WHAT)? } else { 0 }),
+        clock: ScriptClock(get_varint(input, WHAT)?),
     })
 }
 

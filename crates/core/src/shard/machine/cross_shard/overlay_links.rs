@@ -39,7 +39,7 @@ pub trait HeldShards: ScriptEnvironment {
         None
     }
 
-    /// Whether a large value was sent ahead of the batch. Always `Unavailable` below level 4.
+    /// Whether a large value was sent ahead of the batch.
     fn transfer_state(&self, _route: &TransferRoute) -> TransferState {
         TransferState::Unavailable(None)
     }
@@ -52,7 +52,7 @@ pub trait HeldShards: ScriptEnvironment {
         false
     }
 
-    /// `None` unless the routing table has `Level::OVERLAY_SERIES`.
+    /// The earlier replies, from which a batch guesses. Without them it does not speculate.
     fn reply_history(&self) -> Option<&RefCell<ReplyHistory>> {
         None
     }
@@ -82,7 +82,7 @@ struct OverlayLink {
     held_us: u64,
     /// It has answered an `Open`.
     is_opened: bool,
-    /// The wall time of its stamp, from that answer. `None` below level 4, where an overlay may not take a negative shift.
+    /// The wall time of its stamp, from that answer.
     wall_ms: Option<u64>,
 }
 
@@ -133,7 +133,7 @@ pub(super) struct RequestUse {
 /// How the shards that run steps of one request divide its limits on memory and replies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Sharing {
-    /// They run in parallel, each with all that is left. For the single commands of a script, and at level 3.
+    /// They run in parallel, each with all that is left. For the single commands of a script.
     #[default]
     Whole,
     /// They run in parallel, each with an equal share.
@@ -270,7 +270,7 @@ impl<'a> OverlayLinks<'a> {
                 Ok(result) => {
                     if let TaskResult::Opened { rules, .. } = &result {
                         link.is_opened = true;
-                        link.wall_ms = rules.wall_ms.filter(|_| rules.level.has_script_clock());
+                        link.wall_ms = rules.wall_ms;
                     }
                     results.push((shard, result));
                 }

@@ -27,7 +27,6 @@ pub struct OverlayRequest {
     pub(super) start: Option<RequestStart>,
     /// Bytes that the request may have written to this shard so far. `Admit` returns them.
     pub(super) written_bytes: u64,
-    /// The default below level 4.
     pub(super) elsewhere: MemoryElsewhere,
     pub(super) task: OverlayTask,
 }
@@ -104,7 +103,7 @@ pub(super) enum OverlayTask {
 #[derive(Clone, Debug)]
 pub struct OverlayAnswer {
     pub(super) result: Result<TaskResult, Refusal>,
-    /// Bytes that the current request has allocated on this overlay; 0 below level 4.
+    /// Bytes that the current request has allocated on this overlay.
     pub(super) allocated: usize,
 }
 
@@ -147,7 +146,7 @@ pub(super) enum TaskResult {
 pub struct ShardEffects {
     /// The coordinator adds `after_index` and `beside`.
     pub body: PrepareBody,
-    /// Hashes of the keys that were used. Below level 4, only of those that want a touch.
+    /// Hashes of the keys that were used.
     pub touches: Vec<u32>,
 }
 

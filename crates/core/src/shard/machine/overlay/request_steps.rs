@@ -11,8 +11,7 @@ use crate::shard::machine::step_runner::AtLimit;
 use crate::types::commands::fields::GivenLimits;
 use crate::types::commands::{PreparedWrite, ScriptSettings, StopCause};
 use crate::types::{
-    CallOrigin, Command, Level, Postponed, Refusal, Reply, RequestLimits, Transaction,
-    TransactionStep, Version,
+    CallOrigin, Command, Refusal, Reply, RequestLimits, Transaction, TransactionStep, Version,
 };
 
 /// A logged write takes at least this much memory, however short its record is.
@@ -124,10 +123,6 @@ impl RequestSteps {
         step.keys().try_for_each(|key| self.load(overlay, source, key))?;
         let _pins = overlay.pin_values(source, |pins| pins.add_step(&step))?;
         if let Some(call) = step.call_mut() {
-            // The cluster has the level, and this shard is about to get it. Apply does not check a prepared call.
-            if call.level.has_record_maps() && !overlay.machine.level.has_record_maps() {
-                return Err(Refusal::Postponed(Postponed::Level));
-            }
             let seed = fold(&[self.seed, overlay.machine.extra_version()]) as u32;
             call.origin = CallOrigin::Script { seed };
         }
@@ -296,8 +291,7 @@ impl RequestSteps {
         }
         let Reply::Refused(refusal) = reply else { return Ok(reply) };
         let is_script = self.script.is_some();
-        let is_edit =
-            self.checks_edits && step.is_edit() && machine.level.has_atomic_size_refusals();
+        let is_edit = self.checks_edits && step.is_edit();
         // A transaction sets all of its keys or none.
         let sets = matches!(step.write(), Some(Command::Set(_) | Command::GetSet(_)));
         match refusal {
@@ -307,9 +301,7 @@ impl RequestSteps {
                 Err(stopped(StopCause::ValueSize, bytes_max as usize))
             }
             _ if AtLimit::Refuse.stops_at(0, step, &refusal) => Err(self.at_limit(refusal)),
-            _ if is_script || is_edit || sets => {
-                unless_too_large(Reply::Refused(refusal), machine.level)
-            }
+            _ if is_script || is_edit || sets => unless_too_large(Reply::Refused(refusal)),
             _ => Ok(Reply::Refused(refusal)),
         }
     }
@@ -325,15 +317,10 @@ impl RequestSteps {
     }
 }
 
-/// At level 2, a string that is too long is an error of its command.
-pub(in crate::shard::machine) fn unless_too_large(
-    reply: Reply,
-    level: Level,
-) -> Result<Reply, Refusal> {
+/// A string that is too long refuses its whole request.
+pub(in crate::shard::machine) fn unless_too_large(reply: Reply) -> Result<Reply, Refusal> {
     match reply {
-        Reply::Refused(refusal @ Refusal::TooLarge { .. }) if level.has_atomic_size_refusals() => {
-            Err(refusal)
-        }
+        Reply::Refused(refusal @ Refusal::TooLarge { .. }) => Err(refusal),
         reply => Ok(reply),
     }
 }

@@ -12,10 +12,7 @@ const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time n
 impl Machine {
     /// Adds a second to all idle times. Calls must be at least a second apart.
     pub fn tick_idle_clock(&self) {
-        // Below that level, followers do not report their reads.
-        if self.level.has_idle_times() {
-            self.keyspace.tick_idle_clock();
-        }
+        self.keyspace.tick_idle_clock();
     }
 
     /// Ends the idle time of a key, if it exists.
@@ -32,17 +29,15 @@ impl Machine {
 
     /// Ends the idle times of the keys that a cross-shard batch has used, and returns the touches to log.
     pub fn touches_of_batch(&self, mut hashes: Vec<u32>) -> Vec<u32> {
-        if self.level.has_idle_times() {
-            if hashes.len() >= MarkUsed::HASHES_MAX {
-                self.mark_all_used();
-            }
-            let mut ids = Vec::new();
-            hashes.retain(|hash| {
-                self.keyspace.find_hash(*hash, &mut ids);
-                ids.iter().for_each(|id| self.keyspace.mark_used(*id));
-                ids.iter().any(|id| self.entry_wants_touch(*id))
-            });
+        if hashes.len() >= MarkUsed::HASHES_MAX {
+            self.mark_all_used();
         }
+        let mut ids = Vec::new();
+        hashes.retain(|hash| {
+            self.keyspace.find_hash(*hash, &mut ids);
+            ids.iter().for_each(|id| self.keyspace.mark_used(*id));
+            ids.iter().any(|id| self.entry_wants_touch(*id))
+        });
         hashes
     }
 

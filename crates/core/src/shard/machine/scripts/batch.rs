@@ -30,7 +30,7 @@ pub struct ScriptsRun {
     /// Recency hints for the keys that were only read.
     pub touches: Vec<u32>,
     pub published: ScriptMessages,
-    /// The results exceed the budget of an ordinary entry. Never below level 3.
+    /// The results exceed the budget of an ordinary entry.
     pub is_long: bool,
 }
 

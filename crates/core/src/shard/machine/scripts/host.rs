@@ -17,7 +17,6 @@ use super::keys::{ScriptKeys, ShardRules};
 use crate::acl::{Denial, Rights};
 use crate::redis::call::drop_newer_options;
 use crate::redis::command_table;
-use crate::redis::error_reply::error_reply;
 use crate::redis::plan::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
 use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
@@ -368,7 +367,7 @@ impl<'a> ScriptRun<'a> {
     fn atomic(&mut self, multi: Multi) -> Result<Result<Response, Error>, Refusal> {
         let transaction = multi.into_transaction();
         if let Some(reply) = self.keys.check(&transaction)? {
-            let reply = unless_too_large(reply, self.level)?;
+            let reply = unless_too_large(reply)?;
             return Ok(ShardAnswer::Written(reply).into_result().map(Response::Shard));
         }
         Ok(Ok(Response::Multi(self.planned_steps(transaction.steps)?)))
@@ -416,12 +415,6 @@ impl<'a> ScriptRun<'a> {
             Run::Server(command) => return self.server_command(command, row, args),
             _ if !row.writes => self.reads.add(row.keys_of(args)),
             _ => {}
-        }
-        // Refused as a whole, or `MSET` would write its other keys. `key_max` does the same for long keys.
-        if let Err(error) = self.level.allows(Level::EXTENDED_KEYS)
-            && row.keys_of(args).any(|key| key.is_empty())
-        {
-            return Ok(error_reply(&error));
         }
         match row.name {
             "sort" | "sort_ro" => return self.sort(row, args),
@@ -489,9 +482,6 @@ impl<'a> ScriptRun<'a> {
     /// The time stands still within a script, as in Redis.
     fn current_time_us(&mut self, wall_ms: u64) -> u64 {
         let wall_us = wall_ms.saturating_mul(1_000);
-        if !self.level.has_script_clock() {
-            return wall_us;
-        }
         let time_us = *self.time_us.get_or_insert_with(|| self.clock.assign(wall_us));
         self.first_time_us.get_or_insert(time_us);
         time_us

@@ -297,14 +297,12 @@ fn eviction_spares_the_key_that_a_script_or_a_batch_has_stored_last() {
 }
 
 #[test]
-fn a_command_with_the_empty_key_changes_all_its_keys_or_none() {
-    for (level, keys) in [(Level::THREE, 1), (Level::FOUR, 3)] {
-        // Two spaces enclose the empty key.
-        for text in ["SET a 1; MSET b 1  2", "SET a 1; MSETNX b 1  2"] {
-            let mut machine = Machine { level, ..machine() };
-            eval(&mut machine, vec![script(1, text)]);
-            assert_eq!(machine.keys(), keys, "{level}: {text}");
-        }
+fn a_command_of_a_script_sets_the_empty_key() {
+    // Two spaces enclose the empty key.
+    for text in ["SET a 1; MSET b 1  2", "SET a 1; MSETNX b 1  2"] {
+        let mut machine = machine();
+        eval(&mut machine, vec![script(1, text)]);
+        assert_eq!(machine.keys(), 3, "{text}");
     }
 }
 

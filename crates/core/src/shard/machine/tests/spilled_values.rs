@@ -175,7 +175,12 @@ pub(super) fn step_of(line: &str) -> TransactionStep {
         TransactionStep::Write(command) => {
             command.stamp(&Limits::default(), &CacheSettings::default())
         }
-        TransactionStep::Read(query) => query.fit_level(crate::types::Level::TWO),
+        // Every level answers `Inspect`.
+        TransactionStep::Read(query) => {
+            if let Query::Length(inspect) = query {
+                *query = Query::Inspect(inspect.clone());
+            }
+        }
     }
     step
 }

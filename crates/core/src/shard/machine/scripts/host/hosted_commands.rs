@@ -3,13 +3,12 @@
 use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
-use crate::redis::error_reply::error_reply;
 use crate::redis::keys::sort::{self, SortCaller, SortHost};
 use crate::redis::keys::swapdb;
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::Row;
 use crate::types::commands::StopCause;
-use crate::types::{Consistency, Level, Refusal, RespValue};
+use crate::types::{Consistency, Refusal, RespValue};
 
 impl ScriptRun<'_> {
     pub(super) fn sort(&mut self, row: &'static Row, args: &[Bytes]) -> Result<RespValue, Refusal> {
@@ -25,8 +24,7 @@ impl ScriptRun<'_> {
     }
 
     pub(super) fn swap_databases(&mut self, args: &[Bytes]) -> Result<RespValue, Refusal> {
-        let allowed = self.level.allows(Level::DATABASE_SWAPS).map_err(|error| error_reply(&error));
-        Ok(match allowed.and_then(|()| swapdb::parse(args)) {
+        Ok(match swapdb::parse(args) {
             Ok(Some(swap)) if !self.keys.swap(swap)? => {
                 RespValue::error("ERR SWAPDB is not allowed in cluster mode")
             }

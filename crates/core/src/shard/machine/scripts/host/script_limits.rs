@@ -42,24 +42,21 @@ impl ScriptRun<'_> {
         }
     }
 
-    /// From level 3 on, ends the script if `limits.value_max` has refused its command.
+    /// Ends the script if `limits.value_max` has refused its command.
     pub(super) fn unless_too_long(
         &self,
         args: &[Bytes],
         reply: RespValue,
     ) -> Result<RespValue, Refusal> {
         let is_too_long = matches!(&reply, RespValue::Error(text) if text.exceeded_limit() == Some(LimitSetting::Value));
-        match is_too_long && !is_too_long_for_redis(args) && self.level.has_atomic_size_refusals() {
+        match is_too_long && !is_too_long_for_redis(args) {
             true => Err(stopped(StopCause::ValueSize, self.settings.limits.string_max())),
             false => Ok(reply),
         }
     }
 
-    /// From level 3 on, ends the script before the command's own check would give it an error.
+    /// Ends the script before the command's own check would give it an error.
     pub(super) fn check_argument_sizes(&self, args: &[Bytes]) -> Result<(), Refusal> {
-        if !self.level.has_atomic_size_refusals() {
-            return Ok(());
-        }
         let value_max = self.settings.limits.value_max;
         // A shorter argument may be a key.
         if args.iter().any(|arg| arg.len() > value_max.max(KEY_BYTES_MAX)) {

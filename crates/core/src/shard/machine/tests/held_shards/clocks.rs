@@ -41,13 +41,6 @@ fn each_script_sees_a_later_time_even_at_a_restored_replica() {
     assert_eq!(within, [1_700_000_000_000_006; 2], "it stands still within a script");
 }
 
-#[test]
-fn level_three_logs_no_time() {
-    let mut machine = Machine { level: Level::THREE, ..machine_with(SlotSet::all()) };
-    assert_eq!(entry_times(&mut machine), [1_700_000_000_000_000; 3]);
-    assert_eq!(machine.script_clock.0, 0);
-}
-
 /// The scripts declare `a`, and reach the shard of `b` after they have read the time.
 #[test]
 fn a_script_over_shards_sees_a_later_time_than_the_scripts_of_each() {

@@ -95,7 +95,7 @@ proptest! {
 
     #[test]
     fn three_shards_behave_as_one(
-        level in level_from(Level::THREE),
+        level in level_from(Level::FLOOR),
         batches in prop::collection::vec(prop::collection::vec(any_request(), 1..4), 1..30),
     ) {
         let mut three = ThreeShards::at(level);

@@ -92,14 +92,11 @@ fn a_transaction_does_not_evict_the_key_that_it_has_stored() {
 }
 
 #[test]
-fn net_growth_and_level_three_get_no_credit() {
+fn net_growth_gets_no_credit() {
     for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction] {
         for lines in ["copy a b", "copy a {b}x; rename a b"] {
             assert!(!fits(&mut beside_a_full_shard(policy, 0), write_of(lines)), "{lines}");
         }
-        let mut three = beside_a_full_shard(policy, 0);
-        three.machines.iter_mut().for_each(|machine| machine.level = Level::THREE);
-        assert!(!fits(&mut three, write_of("rename {a}text b")), "{policy:?}");
     }
 }
 

@@ -50,7 +50,7 @@ fn unexpected_growth_asks_for_quota_and_is_then_refused_whole() {
 
 /// Shards reach a new level one after the other.
 #[test]
-fn a_request_waits_for_a_shard_below_level_four() {
+fn a_request_waits_for_a_shard_below_the_floor() {
     for lines in [
         "json.mset b $ 1 {c}k $ 1",
         "copy b {c}k",
@@ -59,7 +59,7 @@ fn a_request_waits_for_a_shard_below_level_four() {
     ] {
         let mut three = with_record_maps();
         three.exec("del c");
-        three.machines[1].level = Level::THREE;
+        three.machines[1].level = Level(Level::FLOOR.0 - 1);
         let run = batch_of(vec![write_of(lines)]).run(None, &three, &mut Commands);
         assert!(!matches!(run.outcomes[0], CrossOutcome::Replied(_)), "{lines}: {run:?}");
         assert!(

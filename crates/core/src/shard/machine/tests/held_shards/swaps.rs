@@ -35,7 +35,7 @@ proptest! {
 
     #[test]
     fn a_swap_renumbers_databases(
-        level in level_from(Level::THREE),
+        level in level_from(Level::FLOOR),
         scripts in prop::collection::vec(prop::collection::vec((0..3usize, 0..9usize, any_line()), 1..6), 1..30),
     ) {
         let _tiny = tiny::enable();
@@ -96,10 +96,13 @@ fn every_step_of_a_swap_is_bounded_locked_and_equal_after_a_snapshot() {
 #[test]
 fn from_level_5_on_a_swap_passes_over_no_third_database() {
     let steps_at = |level| {
-        let (_tiny, mut three) = (tiny::enable(), ThreeShards::at(level));
+        let (_tiny, mut three) = (tiny::enable(), ThreeShards::at(Level::FLOOR));
         let sets = String::from_iter((0..40).map(|n| format!("set {{b}}{n} v; ")));
         three.complete(&format!("{sets}select 1; set b v"));
-        three.begin("swapdb 1 2");
+        let run =
+            batch_of(vec![script(0, "swapdb 1 2").command.into()]).run(None, &three, &mut Commands);
+        three.machines.iter_mut().for_each(|machine| machine.level = level);
+        three.commit(&run);
         (0..).take_while(|_| three.step(SHARDS[0])).count()
     };
     assert_eq!([Level::FOUR, Level::FIVE].map(steps_at), [20, 0]);

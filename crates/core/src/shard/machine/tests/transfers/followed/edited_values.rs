@@ -203,12 +203,5 @@ fn a_follower_at_level_3_refuses_record_maps() {
     source.sync(&mut old);
     source.must("json.set k $ 1");
     let commands = source.steps(&new).concat();
-    let Command::Replicate(update) = &commands[0] else { panic!("{commands:?}") };
-    let Ok(SourceUpdate::Step(step)) = SourceUpdate::decode(update.part.clone(), Level::FOUR)
-    else {
-        panic!("it is a step")
-    };
-    let mut packer = UpdatePacker::new(&old.follow_point().unwrap());
-    assert_eq!(packer.step(step.events, &step.cursor, 0), Err(UpdateError::LevelTooLow));
     assert_eq!((feed(&mut old, &commands), old.keys()), (Err(UpdateError::Malformed), 0));
 }

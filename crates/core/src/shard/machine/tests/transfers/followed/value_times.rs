@@ -31,22 +31,6 @@ fn a_listing_waits_until_both_clusters_know_the_wall_time() {
     }
 }
 
-#[test]
-fn a_follower_at_level_two_names_its_level() {
-    let source = SourceShard::of(timed_values(0));
-    let point = follower_at(Level::TWO, SlotSet::all(), 0).follow_point().unwrap();
-    let filter = Filter { detail: Detail::Replication, ..Filter::default() };
-    let options = ReaderOptions { filter, list: true, halt_on_loss: true, bytes_max: 4096 };
-    let mut reader = Reader::resume(SOURCE_ID, point.slots.clone(), &point.cursor, options);
-    let error = (0..10).find_map(|_| {
-        let shard = reader.shards(&source).pop()?;
-        let request = reader.request(shard, &source)?;
-        let step = reader.absorb(&request, source.machine.read_feed(&request));
-        UpdatePacker::new(&point).step(step.events, &reader.cursor(), 0).err()
-    });
-    assert_eq!(error, Some(UpdateError::LevelTooLow));
-}
-
 /// INV-4.
 #[test]
 fn a_hidden_field_stays_hidden_when_the_source_delays_its_clock() {
