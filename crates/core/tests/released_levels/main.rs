@@ -16,6 +16,9 @@
 //! ```
 #![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
+#[cfg(feature = "testing")]
+mod forced_rules;
+
 use std::collections::BTreeSet;
 use std::iter::{from_fn, once};
 
@@ -42,6 +45,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const CHUNK_BYTES: usize = 4096;
 /// The id of the read that checks a `JSON.MSET` over several shards. It runs only on overlays.
 const MSET_CHECK: u16 = 725;
+/// Begins the names of the logs that the release of level 5 wrote at lower levels, one for each rule.
+const OLDER: &str = "older-";
 
 fn records(mut bytes: Bytes) -> Vec<(u8, Bytes)> {
     let mut records = Vec::new();
@@ -234,19 +239,27 @@ fn new_shard(level: Level, mut config: Bytes) -> Machine {
     })
 }
 
-/// Returns the number of logs.
-fn replay_shards(level: Level) -> usize {
+/// Replays the log of a shard or of a controller, from the directory of `level`. Returns the number of snapshots.
+fn replay_any(level: Level, name: &str, mut records: Vec<(u8, Bytes)>) -> usize {
+    if records[0].0 != b'C' {
+        return replay_log(name, ClusterMachine::default(), &records);
+    }
+    let config = records.remove(0).1;
+    let first_level = if records[0].0 == b'L' { Level(records.remove(0).1[0]) } else { level };
+    let mut machine = new_shard(first_level, config);
+    if records[0].0 == b'G' {
+        let genesis = Command::decode(&mut records.remove(0).1);
+        let Ok(Command::SetEviction(eviction)) = genesis else { panic!("{genesis:?}") };
+        machine = machine.with_eviction(eviction);
+    }
+    replay_log(name, machine, &records)
+}
+
+/// Replays the logs whose names start with `prefix`, and returns their number.
+fn replay_all(level: Level, prefix: &str) -> usize {
     let mut logs = 0;
-    for (name, mut records) in stored(level, "shard-") {
-        let config = records.remove(0).1;
-        let first_level = if records[0].0 == b'L' { Level(records.remove(0).1[0]) } else { level };
-        let mut machine = new_shard(first_level, config);
-        if records[0].0 == b'G' {
-            let genesis = Command::decode(&mut records.remove(0).1);
-            let Ok(Command::SetEviction(eviction)) = genesis else { panic!("{genesis:?}") };
-            machine = machine.with_eviction(eviction);
-        }
-        assert!(replay_log(&name, machine, &records) > 0, "{name} has no snapshot");
+    for (name, records) in stored(level, prefix) {
+        assert!(replay_any(level, &name, records) > 0, "{name} has no snapshot");
         logs += 1;
     }
     logs
@@ -254,27 +267,32 @@ fn replay_shards(level: Level) -> usize {
 
 #[test]
 fn shards_apply_level_1_as_released() {
-    assert_eq!(replay_shards(Level::ONE), 4);
+    assert_eq!(replay_all(Level::ONE, "shard-"), 4);
 }
 
 #[test]
 fn shards_apply_level_2_as_released() {
-    assert_eq!(replay_shards(Level::TWO), 29);
+    assert_eq!(replay_all(Level::TWO, "shard-"), 29);
 }
 
 #[test]
 fn shards_apply_level_3_as_released() {
-    assert_eq!(replay_shards(Level::THREE), 40);
+    assert_eq!(replay_all(Level::THREE, "shard-"), 40);
 }
 
 #[test]
 fn shards_apply_level_4_as_released() {
-    assert_eq!(replay_shards(Level::FOUR), 52);
+    assert_eq!(replay_all(Level::FOUR, "shard-"), 52);
 }
 
 #[test]
 fn shards_apply_level_5_as_released() {
-    assert_eq!(replay_shards(Level::FIVE), 67);
+    assert_eq!(replay_all(Level::FIVE, "shard-"), 67);
+}
+
+#[test]
+fn the_logs_of_single_rules_apply_as_released() {
+    assert_eq!(replay_all(Level::FIVE, OLDER), 13);
 }
 
 #[test]
