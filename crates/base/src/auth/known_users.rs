@@ -142,8 +142,13 @@ impl KnownUsers {
     /// The users from which a change or an import starts: those in force at this node if its cluster has these. The password
     /// with which the node joined is among them only for a change of `default`, so that no other closes an open cluster.
     pub fn before_change(&self, cluster: &StoredUsers, change: Option<&UserChange>) -> StoredUsers {
-        let with_default = change.is_some_and(UserChange::sets_default);
-        self.installed.lock().sources.merge(cluster, with_default)
+        let installed = self.installed.lock();
+        // Stored users end those with which this node joined, so a change or an import must take them along.
+        match change {
+            None if installed.sources.pending.is_empty() => cluster.clone(),
+            Some(change) if change.sets_default() => installed.sources.over(cluster),
+            _ => installed.sources.over_without_skipped_default(cluster),
+        }
     }
 
     /// Settings that this node has yet to import.

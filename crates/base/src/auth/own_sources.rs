@@ -39,17 +39,27 @@ impl OwnSources {
     /// The users in force on this node. A node with a password never serves without one only because its cluster has
     /// none: the founders may be about to import theirs, and level 1 stores no users.
     pub(super) fn over(&self, cluster: &StoredUsers) -> StoredUsers {
-        self.merge(cluster, true)
+        self.merge(cluster, self.skipped_users())
     }
 
-    /// As `over`. Without `with_default`, the skipped settings leave `default` alone.
-    pub(super) fn merge(&self, cluster: &StoredUsers, with_default: bool) -> StoredUsers {
-        let (mut users, mut own) = (cluster.clone(), StoredUsers::default());
-        self.skipped.iter().for_each(|source| source.apply(&mut own));
-        for (name, record) in own.records {
-            let holds =
-                if name == DEFAULT_USER { with_default } else { cluster.records.is_empty() };
-            if holds {
+    /// The users in force on this node, without the `default` of the settings with which it joined.
+    pub(super) fn over_without_skipped_default(&self, cluster: &StoredUsers) -> StoredUsers {
+        let mut skipped = self.skipped_users();
+        skipped.records.remove(DEFAULT_USER);
+        self.merge(cluster, skipped)
+    }
+
+    fn skipped_users(&self) -> StoredUsers {
+        let mut users = StoredUsers::default();
+        self.skipped.iter().for_each(|source| source.apply(&mut users));
+        users
+    }
+
+    /// Adds the `skipped` users that the cluster's leave in force, and then applies the pending settings.
+    fn merge(&self, cluster: &StoredUsers, skipped: StoredUsers) -> StoredUsers {
+        let mut users = cluster.clone();
+        for (name, record) in skipped.records {
+            if name == DEFAULT_USER || cluster.records.is_empty() {
                 users.records.entry(name).or_insert(record);
             }
         }

@@ -7,12 +7,13 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_admin_model::{SOURCE_POLICY_METADATA, SourcePolicy, StatusPage};
+use raftcache_admin_model::{SOURCE_POLICY_METADATA, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_client::pb::error_detail::Outcome;
 use raftcache_client::pb::request_id::Sent;
 use raftcache_client::shared::error_detail::detail_of;
+use raftcache_core::types::commands::SourcePolicy;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 

@@ -3,7 +3,6 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use raftcache_admin_model::SourcePolicy;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::collection::{
@@ -11,6 +10,7 @@ use raftcache_core::collection::{
 };
 use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, ValueSize};
 use raftcache_core::shard::pieces::{CollectionPiece, PieceSource};
+use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::{
     FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, TTL_MS_MAX,

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_admin_model::SourcePolicy;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn;
+use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::ids::SLOTS;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Pipeline, RedisConnectionInfo, Value};

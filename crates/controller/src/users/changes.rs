@@ -69,13 +69,7 @@ impl Controller {
         table.level.allows(Level::STORED_USERS)?;
         let newest = known.newest();
         known.drop_imported(&newest.imported).await?;
-        // Stored users end those with which this node joined, so a change must take them along.
-        let is_change = change.is_some() || !known.pending().is_empty();
-        let users = if is_change {
-            known.before_change(&newest, change)
-        } else {
-            StoredUsers::clone(&newest)
-        };
+        let users = known.before_change(&newest, change);
         let mut next = StoredUsers { epoch: table.users.epoch, ..users };
         let count = match change {
             Some(change) => known.apply(change, &mut next).await?,

@@ -1,9 +1,10 @@
 //! `AdminService.ImportKeys`.
 
-use raftcache_admin_model::{SOURCE_POLICY_METADATA, SourcePolicy};
+use raftcache_admin_model::SOURCE_POLICY_METADATA;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::shard::pieces::CollectionPiece;
+use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::{ORDINARY_ENTRY_STEPS_MAX, TTL_MS_MAX};
 use raftcache_core::types::slot::slot_of;

@@ -1,7 +1,7 @@
 -- Replays writes in order, and returns the places of those that failed, from 0 on.
 -- ARGV[1] has five numbers for each write: its database; how many required keys, required fields and words follow in ARGV;
 -- and the place among the words of a sorted set whose scores must be equal, or 0.
--- ARGV[2] and ARGV[3] say whether the source keeps strings without a TTL, and with one. The writes follow them.
+-- ARGV[2] is the source's eviction policy, which decides the strings that are kept. The writes follow it.
 local function score(key, rank)
   return redis.pcall('ZRANGE', key, rank, rank, 'WITHSCORES')[2]
 end
@@ -20,8 +20,8 @@ local function has_failed(name, key, reply)
   return is_error(reply) or (not reply and (name == 'JSON.SET' or name == 'JSON.MERGE'))
 end
 -- Only a node that keeps no strings lacks this command.
-redis.pcall('RAFTCACHE.KEEP', ARGV[2], ARGV[3])
-local at, place, selected, failed = 4, 0, '0', {}
+redis.pcall('RAFTCACHE.KEEP', ARGV[2])
+local at, place, selected, failed = 3, 0, '0', {}
 for database, keys, fields, words, lexical in string.gmatch(ARGV[1], '(%d+) (%d+) (%d+) (%d+) (%d+),') do
   if database ~= selected then
     redis.call('SELECT', database)

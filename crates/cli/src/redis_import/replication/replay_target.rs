@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use raftcache_admin_model::SourcePolicy;
 use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
 use raftcache_core::redis::call::call_errors;
 use raftcache_core::types::LimitSetting;
+use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::limits::SHORT_KEY_BYTES_MAX;
 
 use super::OUTAGE_MAX;
@@ -233,9 +233,9 @@ fn replay_call(batch: &[GuardedWrite], policy: SourcePolicy) -> anyhow::Result<V
         declared.extend(names.take(DECLARED_KEYS_MAX - declared.len()));
     }
     let mut call = command!["EVAL", REPLAY_SCRIPT, declared.len().to_string()];
-    let keeps =
-        [false, true].map(|has_ttl| Bytes::from(if policy.keeps(has_ttl) { "1" } else { "0" }));
-    call.extend(declared.into_iter().cloned().chain([counts.into()]).chain(keeps).chain(words));
+    call.extend(declared.into_iter().cloned());
+    call.extend([Bytes::from(counts), Bytes::from(policy.name())]);
+    call.extend(words);
     Ok(call)
 }
 

@@ -3,10 +3,8 @@
 //! Apply decides by the write itself. It cannot see the script or the transaction that a `Set` came from, so the node
 //! marks such a `Set` first.
 
-use bytes::Bytes;
-
 use super::body::Extended;
-use super::{CallEffect, Command, Expiry, RestorePiece, Set, TransactionStep};
+use super::{CallEffect, Command, Expiry, RestorePiece, Set, SourcePolicy, TransactionStep};
 use crate::types::wire;
 
 /// Longest string that is taken for a lock or a token rather than for a cached value. Part of the rules of apply.
@@ -26,27 +24,6 @@ pub enum Keep {
 impl From<bool> for Keep {
     fn from(is_kept: bool) -> Self {
         if is_kept { Keep::Always } else { Keep::Never }
-    }
-}
-
-/// The strings that the source of a live import never evicts. For its script, they replace the rule for scripts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SourceKeeps {
-    pub without_ttl: bool,
-    pub with_ttl: bool,
-}
-
-impl SourceKeeps {
-    /// Reads `RAFTCACHE.KEEP <without a TTL> <with one>`, each 0 or 1. Only a script can call it.
-    pub fn of_call(args: &[Bytes]) -> Option<Self> {
-        let [name, without_ttl, with_ttl] = args else { return None };
-        let flag = |word: &Bytes| match word[..] {
-            [b'0'] => Some(false),
-            [b'1'] => Some(true),
-            _ => None,
-        };
-        let keeps = SourceKeeps { without_ttl: flag(without_ttl)?, with_ttl: flag(with_ttl)? };
-        name.eq_ignore_ascii_case(b"RAFTCACHE.KEEP").then_some(keeps)
     }
 }
 
@@ -72,10 +49,10 @@ impl Command {
     }
 
     /// Marks a write that a live import replays. A TTL that it leaves alone counts as none.
-    pub fn mark_replayed(&mut self, source: SourceKeeps) {
+    pub fn mark_replayed(&mut self, source: SourcePolicy) {
         if let Some(set) = self.set_mut() {
             let has_ttl = !matches!(set.expiry, Expiry::Never | Expiry::Keep);
-            set.keep = Keep::from(if has_ttl { source.with_ttl } else { source.without_ttl });
+            set.keep = Keep::from(source.keeps(has_ttl));
         }
     }
 

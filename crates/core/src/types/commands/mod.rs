@@ -22,6 +22,7 @@ mod restore_piece;
 mod scan;
 mod scripts;
 mod sequence;
+mod source_policy;
 mod strings;
 mod transaction;
 
@@ -50,7 +51,7 @@ pub use internal::swap_databases::SwapDatabases;
 pub use internal::value_transfer::{
     NeededTransfer, TransferRoute, TransferValue, ValueOrigin, ValuePage,
 };
-pub use keep::{Keep, SourceKeeps, TOKEN_BYTES_MAX, mark_transaction};
+pub use keep::{Keep, TOKEN_BYTES_MAX, mark_transaction};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use operation_kind::OperationKind;
@@ -58,6 +59,7 @@ pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use sequence::PrefixEnd;
+pub use source_policy::SourcePolicy;
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionMode, TransactionStep, Watch, level_of};
 

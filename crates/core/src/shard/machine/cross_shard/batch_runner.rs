@@ -285,15 +285,21 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             self.anchors.extend(id.clone().map(|id| (shard, id)));
             tasks.push((shard, OverlayTask::Open { slot: anchor, id: id.map(Box::new) }));
         }
-        let (mut first_rules, mut known) = (None, Vec::new());
+        let (mut first_rules, mut known) = (None, Vec::<Reply>::new());
         for (shard, result) in self.links.ask(tasks)? {
             let TaskResult::Opened { rules, remembered } = result else { return Err(BROKEN) };
             first_rules = first_rules.or((shard == first_shard).then_some(rules));
             known.extend(remembered);
         }
-        // A shard that has forgotten the reply of a pop may have put its elements back. That of a batch stands if any has it.
-        let reply =
-            known.into_iter().max_by_key(|reply| matches!(reply, Reply::Refused(_)) != is_batch);
+        let is_refusal = |reply: &Reply| matches!(reply, Reply::Refused(_));
+        let preferred = if is_batch {
+            // The reply of a batch stands if any shard has it.
+            known.iter().rposition(|reply| !is_refusal(reply))
+        } else {
+            // A shard that has forgotten the reply of a pop may have put its elements back.
+            known.iter().rposition(is_refusal)
+        };
+        let reply = preferred.map(|at| known.swap_remove(at)).or_else(|| known.pop());
         let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
         let rules = first_rules.ok_or(BROKEN)?;
         Ok((rules, reply.or(lost)))

@@ -27,7 +27,7 @@ use crate::shard::machine::overlay::request_steps::{stopped, unless_too_large, w
 use crate::shard::machine::step_runner::{AtLimit, run_steps};
 use crate::shard::script_clock::ScriptClock;
 use crate::text::units::time::millis;
-use crate::types::commands::{ScriptSettings, SourceKeeps, StopCause};
+use crate::types::commands::{ScriptSettings, SourcePolicy, StopCause};
 use crate::types::libraries::FunctionSource;
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{
@@ -152,7 +152,7 @@ pub(in crate::shard::machine) struct ScriptRun<'a> {
     /// The current script is no single command.
     is_lua: bool,
     /// Set if the current script replays the writes of a live import.
-    source_keeps: Option<SourceKeeps>,
+    source_policy: Option<SourcePolicy>,
     /// Why the host ended the script.
     halt: Option<Refusal>,
     /// A script returned an error.
@@ -191,7 +191,7 @@ impl<'a> ScriptRun<'a> {
             began_us,
             calls: 0,
             is_lua: false,
-            source_keeps: None,
+            source_policy: None,
             halt: None,
             failed: false,
             messages: Vec::new(),
@@ -269,7 +269,7 @@ impl<'a> ScriptRun<'a> {
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
         self.is_lua = !script.is_command();
-        self.source_keeps = None;
+        self.source_policy = None;
         self.time_us = None;
         self.reads.begin_script(script.reports_reads);
         let user = script
@@ -351,7 +351,7 @@ impl<'a> ScriptRun<'a> {
         match step {
             TransactionStep::Write(command) => {
                 if self.is_lua && self.level.has_kept_keys() {
-                    match self.source_keeps {
+                    match self.source_policy {
                         Some(source) => command.mark_replayed(source),
                         None => command.mark_scripted(),
                     }
@@ -457,8 +457,8 @@ impl<'a> ScriptRun<'a> {
 
     /// Answers with `error`, unless a live import says what its source keeps.
     fn unresolved_call(&mut self, args: &[Bytes], error: &'static str) -> RespValue {
-        let Some(source) = SourceKeeps::of_call(args) else { return RespValue::error(error) };
-        self.source_keeps = Some(source);
+        let Some(source) = SourcePolicy::of_call(args) else { return RespValue::error(error) };
+        self.source_policy = Some(source);
         RespValue::OK
     }
 

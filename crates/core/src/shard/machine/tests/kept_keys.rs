@@ -96,7 +96,8 @@ fn a_script_keeps_all_but_long_strings_with_a_ttl() {
 
 #[test]
 fn the_script_of_an_import_says_which_strings_are_kept() {
-    for (rule, expected) in [("1 1", [true; 3]), ("1 0", [true, true, false]), ("0 0", [false; 3])]
+    for (rule, expected) in
+        [("noeviction", [true; 3]), ("volatile", [true, true, false]), ("allkeys", [false; 3])]
     {
         let writes = ["set k v", "set k LONG keepttl", "setex k 9 LONG"];
         let kept = writes.map(|line| is_kept_by_script(&format!("RAFTCACHE.KEEP {rule}; {line}")));
