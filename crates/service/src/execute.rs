@@ -32,7 +32,6 @@ use raftcache_base::transport::cluster_clock::ClusterClock;
 use raftcache_base::transport::{PeerRefusal, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
-use raftcache_core::types::compression::Codec;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
@@ -334,13 +333,6 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         status.warnings.extend_from_slice(&status.transactions_blocked);
         status.advisories.extend(self.inner.metrics.oversized.warnings());
         status.advisories.extend(self.inner.metrics.waits.warning());
-        if dispatcher.options.cache.compression != Codec::Off
-            && status.ready
-            && self.level() == Level::ONE
-        {
-            let warning = "cache.compression has no effect until `raftcache upgrade finish`";
-            status.advisories.push(warning.to_owned());
-        }
         if status.levels.upgrade_pending {
             let level = status.levels.level;
             status.advisories.push(format!(
@@ -398,7 +390,8 @@ impl<G: LocalGroup> ClusterView for Service<G> {
 
     fn request_limits(&self) -> RequestLimits {
         match self.inner.dispatcher.router.request_limits() {
-            RequestLimits::SMALL => RequestLimits::DEFAULT.at(self.inner.level()),
+            // The table has not reached the floor yet.
+            RequestLimits::SMALL => RequestLimits::DEFAULT,
             large => large,
         }
     }
@@ -411,7 +404,7 @@ impl<G: LocalGroup> AccessControl for Service<G> {
     }
 
     fn has_current_users(&self) -> bool {
-        self.inner.users.is_confirmed() || self.inner.level() == Level::ONE
+        self.inner.users.is_confirmed()
     }
 
     fn check_users_version(&self, checked: u64) -> Result<(), Error> {
@@ -469,7 +462,6 @@ impl<G: LocalGroup> Scripting for Service<G> {
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admit_code(source.text.len())?;
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.load(source, deadline).await
     }
 
@@ -480,14 +472,12 @@ impl<G: LocalGroup> Scripting for Service<G> {
     ) -> Result<Option<ScriptSource>, Error> {
         let _permit = self.inner.admission.admit_unlimited()?;
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.find(sha, deadline).await
     }
 
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit_unlimited()?;
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.flush(deadline).await
     }
 }
@@ -504,16 +494,13 @@ impl<G: LocalGroup> Inner<G> {
         if level() == Level::MAX {
             return Level::MAX;
         }
-        // The table is read last: it may just have caught up.
-        self.dispatcher.status.possible_level().unwrap_or(Level::ONE).max(level())
+        let possible = self.dispatcher.status.possible_level().unwrap_or(Level::FLOOR);
+        // The table is read last: it may just have caught up. A cluster below the floor rises to it.
+        possible.max(level()).max(Level::FLOOR)
     }
 
     fn execute(&self, mut request: Request) -> impl Future<Output = Result<Response, Error>> {
-        prepare_scripts(
-            || self.dispatcher.router.table().level,
-            request.span,
-            &mut request.operation,
-        );
+        prepare_scripts(request.span, &mut request.operation);
         let Options { limits, cache, .. } = &self.dispatcher.options;
         self.execute_with(request, (limits, cache), self.hot_keys.hot_set(), false)
     }
@@ -530,16 +517,13 @@ impl<G: LocalGroup> Inner<G> {
         let (_permit, bytes) = self.admit(&request)?;
         let dispatcher = &self.dispatcher;
         let (reads, level) = dispatcher.router.reads_and_level();
-        choose_read_mode(reads, level, &mut request.operation);
-        if !level.has_large_requests() && self.may_need_large_limits(&request.operation) {
-            Box::pin(self.wait_for_level(Level::LARGE_REQUESTS, request.deadline)).await?;
-        }
+        choose_read_mode(reads, &mut request.operation);
         let in_force = || dispatcher.router.request_limits();
         stamp_and_check(limits, cache, in_force, &mut request.operation)?;
         request.operation.mark_kept();
         // Before it is forwarded: an older build could not decode it.
         if level < Level::MAX {
-            Box::pin(self.fit_level(&mut request.operation, request.deadline)).await?;
+            Box::pin(self.check_level(&mut request.operation, request.deadline)).await?;
         }
         if self.admission.is_memory_exceeded() && request.operation.may_increase_size() {
             Box::pin(self.admit_growth(&mut request)).await?;
@@ -551,9 +535,9 @@ impl<G: LocalGroup> Inner<G> {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
         let (mut operation, caller) =
-            split_request(request, bytes, level, &dispatcher.options.limits, reaches_closed);
+            split_request(request, bytes, &dispatcher.options.limits, reaches_closed);
         let sampled = self.hot_keys.sampler.observe(&operation, caller.span);
-        compress(cache, || dispatcher.router.table().level, &mut operation);
+        compress(cache, &mut operation);
         let result = match operation {
             Operation::Shard(ShardOp::Write(Write {
                 command: Command::Script(script), ..

@@ -63,7 +63,7 @@ impl ReplicaCounter {
     }
 
     /// Begins a wait for the acknowledged writes of `slots`, or of all slots. With `flushes`, a replica counts only after
-    /// it has flushed its log. The cluster must have `Level::REPLICA_WAITS`.
+    /// it has flushed its log.
     pub fn begin(&self, slots: Option<Vec<Slot>>, flushes: bool) -> ReplicaWait<'_> {
         ReplicaWait { counter: self, slots, flushes, shards: BTreeMap::new(), next_round: now() }
     }

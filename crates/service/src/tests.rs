@@ -402,23 +402,6 @@ async fn before_the_cluster_formed_a_request_waits_and_then_says_not_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_status_warns_of_compression_until_level_2() {
-    use raftcache_core::types::compression::Codec;
-    for codec in [Codec::Off, Codec::Lz4] {
-        let mut options = Options::default();
-        options.cache.compression = codec;
-        let cluster = Cluster::with_options(1, &[1], Some(1), &options);
-        cluster.tables[&NodeId(1)].send_modify(|table| Arc::make_mut(table).level = Level::ONE);
-        let warns = || cluster.node(1).status().warnings.concat().contains("cache.compression");
-        assert_eq!(warns(), codec != Codec::Off);
-        cluster.tables[&NodeId(1)].send_modify(|table| Arc::make_mut(table).level = Level::TWO);
-        assert!(!warns());
-        cluster.tables[&NodeId(1)].send_replace(Arc::default());
-        assert!(!warns(), "a node without a table does not know the level");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_replica_that_starts_here_wakes_the_waiter() {
     let cluster = Cluster::new(1, &[1], Some(1));
     let group = cluster.node(1).registry().remove(GROUP).unwrap();

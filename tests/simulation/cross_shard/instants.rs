@@ -203,7 +203,7 @@ fn a_backup_beside_transactions_and_compaction_is_one_instant() {
                 for node in 1..=3 {
                     let before = values(&ask(&cluster, node, count.clone()).await.unwrap())[0][0];
                     let service = cluster.life(node).unwrap().service.clone();
-                    let backup = service.begin_backup(soon()).await.unwrap().unwrap();
+                    let backup = service.begin_backup(soon()).await.unwrap();
                     let mut counts = Vec::new();
                     for (shard, key) in (0..).zip(&keys) {
                         ask(&cluster, node, count.clone()).await.unwrap();

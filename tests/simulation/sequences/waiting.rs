@@ -307,7 +307,7 @@ async fn back_up(cluster: &Cluster) {
     let backup = cluster.life(LEADER).unwrap().service.begin_backup(deadline).await.unwrap();
     for shard in cluster.table().unwrap().active_shards() {
         let leader = cluster.life(cluster.leader_of(GroupId::of_shard(shard)).unwrap()).unwrap();
-        let chunks = leader.service.back_up(shard, backup, deadline).await.unwrap();
+        let chunks = leader.service.back_up(shard, Some(backup), deadline).await.unwrap();
         assert!(chunks.map(Result::unwrap).count().await > 0);
     }
 }

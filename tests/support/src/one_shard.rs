@@ -6,7 +6,9 @@ use std::sync::Arc;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::watch;
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
-use raftcache_core::types::{Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId};
+use raftcache_core::types::{
+    Generation, GroupId, Level, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId,
+};
 use raftcache_front::resp::resp_options::Redirect;
 use raftcache_front::resp::resp_server::serve_resp;
 use raftcache_front::{FrontHandle, FrontLimits};
@@ -73,6 +75,7 @@ fn table() -> RoutingTable {
     RoutingTable {
         epoch: RoutingEpoch(1),
         cluster_id: 1,
+        level: Level::FLOOR,
         slots: vec![SHARD; usize::from(SLOTS)],
         shards: BTreeMap::from([(SHARD, placement)]),
         nodes: BTreeMap::<NodeId, NodeInfo>::new(),

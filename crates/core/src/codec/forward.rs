@@ -44,11 +44,11 @@ pub struct Request {
     pub operations: Operations,
     /// Trace ids of the traced operations, in order; empty if none is traced.
     pub traces: Vec<u128>,
-    /// Asks for `Response::times`, and lists the parent span of each sampled operation. `None` below level 2.
+    /// Asks for `Response::times`, and lists the parent span of each sampled operation.
     pub timing: Option<Vec<SpanContext>>,
-    /// The reads were answered `Cold` before. Only with `timing`: below level 2 every frame waits for the disk.
+    /// The reads were answered `Cold` before. Only with `timing`.
     pub waits_for_disk: bool,
-    /// Read from the sender's replica after all reads of the frame had arrived. Only with `timing`, from level 3 on.
+    /// Read from the sender's replica after all reads of the frame had arrived. Only with `timing`.
     pub confirmation: Option<Confirmation>,
 }
 
@@ -103,7 +103,7 @@ pub struct Response {
     pub results: Results,
     /// Only if the request asked for them.
     pub times: Option<ServedTimes>,
-    /// From level 5 on.
+    /// A node of 0.1.5 omits them while its cluster is below the floor.
     pub ran: Option<RunTimes>,
 }
 

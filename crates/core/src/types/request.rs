@@ -257,12 +257,9 @@ impl Operation {
         }
     }
 
-    /// Removes from a stamped operation the additions that an older build at `level` could not decode.
+    /// Removes the marks of its writes, for a cluster without `Level::KEPT_KEYS`.
     #[cold]
-    pub fn fit_level(&mut self, level: Level) {
-        if level.has_kept_keys() {
-            return;
-        }
+    pub fn unmark(&mut self) {
         match self {
             Operation::Shard(ShardOp::Write(write)) => write.command.unmark(),
             Operation::Multi(multi) => {

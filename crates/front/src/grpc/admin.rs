@@ -383,7 +383,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let (origin, _) = self.audit_backup(&request).await?;
         let event = origin.begin(OrderSummary::background("begin a backup"));
         let begun = self.admin.begin_backup(deadline(&self.front, request.extensions())).await;
-        let backup_id = event.end(begun).map_err(|error| self.refused(&error))?.unwrap_or(0);
+        let backup_id = event.end(begun).map_err(|error| self.refused(&error))?;
         Ok(self.answer(pb::BackupBeginResponse { backup_id }))
     }
 

@@ -65,8 +65,8 @@ pub trait Admin: Execute {
         deadline: Instant,
     ) -> Result<ShardRecovery, Error>;
 
-    /// Has all leaders take snapshots of one instant. Returns the backup's id; `None` below level 3.
-    async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error>;
+    /// Has all leaders take snapshots of one instant. Returns the backup's id.
+    async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error>;
 
     /// Streams a snapshot of a shard that this node leads. It includes every write acknowledged before the call.
     /// With the id of a `backup`, it is the snapshot that this node took for it.

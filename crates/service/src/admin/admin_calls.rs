@@ -76,7 +76,7 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.recover_shard(recover, deadline).await
     }
 
-    async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error> {
+    async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.begin_backup(deadline).await
     }
@@ -172,7 +172,6 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn start_following(&self, start: StartFollowing, deadline: Instant) -> Result<(), Error> {
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::FOLLOWER_CLUSTERS, deadline).await?;
         self.inner.start_following(start, deadline).await
     }
 
@@ -249,7 +248,6 @@ impl<G: LocalGroup> Configure for Service<G> {
         change: EvictionChange,
         deadline: Instant,
     ) -> Result<EvictionChanged, Error> {
-        self.inner.wait_for_level(Level::EVICTION_SETTINGS, deadline).await?;
         let (checked, usage) =
             tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
         checked?;

@@ -10,8 +10,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{version_epoch, versions_from};
 use raftcache_core::types::{
-    Command, Error, GroupId, Level, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId,
-    Version,
+    Command, Error, GroupId, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId, Version,
 };
 use raftcache_raft::cross_shard::begin_backup;
 use raftcache_raft::replica::Chunks;
@@ -22,11 +21,9 @@ use crate::routing::local_group::LocalGroup;
 
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::begin_backup`.
-    pub(crate) async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error> {
-        if !self.dispatcher.placed(deadline).await?.level.has_consistent_backups() {
-            return Ok(None);
-        }
-        self.snapshot_all(deadline).await.map(|(backup, _)| Some(backup))
+    pub(crate) async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error> {
+        self.dispatcher.placed(deadline).await?;
+        self.snapshot_all(deadline).await.map(|(backup, _)| backup)
     }
 
     async fn snapshot_all(&self, deadline: Instant) -> Result<(u64, Cut), Error> {
@@ -41,7 +38,7 @@ impl<G: LocalGroup> Inner<G> {
         snapshots: bool,
         deadline: Instant,
     ) -> Result<(u64, Cut), Error> {
-        self.dispatcher.placed(deadline).await?.level.allows(Level::CUTS)?;
+        self.dispatcher.placed(deadline).await?;
         match snapshots {
             true => self.snapshot_all(deadline).await,
             false => self.dispatcher.coordinator.cut(deadline).await.map(|cut| (0, cut)),

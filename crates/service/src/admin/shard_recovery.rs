@@ -105,9 +105,7 @@ impl<G: LocalGroup> Inner<G> {
         let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no", shard))?;
         let begin = Order::Recovery(shard, placement.generation, RecoveryStep::Begin);
         if placement.waits && next == 0 {
-            let has_steps = table.level.has_closed_shards();
-            let restart = if has_steps { begin } else { Order::RestartShard(shard) };
-            table = self.control.order(restart, deadline).await?;
+            table = self.control.order(begin, deadline).await?;
         } else if placement.generation <= Generation(1) && !placement.waits {
             // Any set-aside replica is older than the shard's current state.
             return Err(refused("there was no loss of majority in", shard));
@@ -334,7 +332,7 @@ mod tests {
             owned: SlotSet::all(),
             versions_from: 0,
             migrations_after: Default::default(),
-            level: Level::THREE,
+            level: Level::MAX,
         });
         let command = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
         let writes = [1, 2].map(|version| PreparedWrite { version, command: command.clone() });

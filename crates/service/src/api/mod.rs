@@ -79,13 +79,12 @@ impl std::fmt::Debug for dyn Execute {
 /// Admits a blocking command at a service.
 ///
 /// # Errors
-/// `LevelTooLow`; `ResourceExhausted` if the node has too many blocked clients.
+/// `ResourceExhausted` if the node has too many blocked clients.
 pub fn admit_waiter(
     service: &dyn Execute,
     command: BlockingCommand,
     options: WaitOptions,
 ) -> Result<Waiter, Error> {
-    service.level().allows(command.level())?;
     Waiter::admit(service.waiters().ok_or(Reason::NotReady)?, command, options)
 }
 
@@ -122,7 +121,7 @@ pub trait ClusterView: Send + Sync {
     /// The highest level that the cluster may have. It is above the table's while a starting node catches up.
     fn level(&self) -> Level;
 
-    /// The cluster's limits at that level. `execute` checks again.
+    /// The cluster's limits. `execute` checks again.
     fn request_limits(&self) -> RequestLimits;
 }
 
@@ -144,7 +143,7 @@ pub trait AccessControl: Send + Sync {
     /// Changes the users of the cluster, and waits until this node has them. Returns how many were set or removed.
     ///
     /// # Errors
-    /// `InvalidArgument` with the field `user`; `LevelTooLow` below level 2; any error of the controller's group.
+    /// `InvalidArgument` with the field `user`; any error of the controller's group.
     async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error>;
 }
 
@@ -158,7 +157,7 @@ pub trait Messaging: Send + Sync {
     /// whose connection has counted them, and which is not refused for load.
     ///
     /// # Errors
-    /// `LevelTooLow` below level 2; the node is overloaded, stops, or has not caught up by the deadline.
+    /// The node is overloaded, stops, or has not caught up by the deadline.
     async fn admit_pubsub(
         &self,
         bytes: Option<usize>,
@@ -209,11 +208,11 @@ pub trait Scripting: Send + Sync {
     /// Empties the controller's store and this node's cache. Other nodes empty theirs with the next routing table.
     ///
     /// # Errors
-    /// `LevelTooLow` below level 2; `ResourceExhausted` if too many callers wait; the deadline passed.
+    /// `ResourceExhausted` if too many callers wait; the deadline passed.
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error>;
 }
 
-/// The libraries of functions. Each call needs level 3 and the controller's quorum.
+/// The libraries of functions. Each call needs the controller's quorum.
 #[async_trait]
 pub trait LibraryStore: Send + Sync {
     /// A linearizable read.
@@ -248,7 +247,7 @@ pub trait Configure: Send + Sync {
     /// Changes the cluster's eviction policy or limits. Returns the table once every shard has applied the change.
     ///
     /// # Errors
-    /// `InvalidArgument` for a size that the nodes cannot hold; `LevelTooLow` below level 2; the deadline passed.
+    /// `InvalidArgument` for a size that the nodes cannot hold; the deadline passed.
     async fn change_eviction(
         &self,
         change: EvictionChange,

@@ -13,10 +13,10 @@
 //! 2. **Check.** The waiter checks its keys at their leaders (`waiter.rs`). A remote leader
 //!    gets a peer frame (`core/types/waiting.rs`, `core/codec/wait_frames.rs`, `node/handler.rs`).
 //! 3. **Queue.** The leader queues the waiter by age (`wait_list.rs`). It reads the keys only after that, so it misses no
-//!    change (`waiters.rs`). A place expires unless its node renews it (`waiters/renewals.rs`), or below level 5 the waiter
-//!    checks every second. After a failed renewal, the waiters' checks fill the queues of a new leader.
+//!    change (`waiters.rs`). A place expires unless its node renews it (`waiters/renewals.rs`). After a failed renewal,
+//!    the waiters' checks fill the queues of a new leader.
 //! 4. **Wake.** Apply reports a changed key (`raft/key_watches.rs`). A waiter has its turn if the key holds more elements
-//!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`). From level 4 on, it
+//!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`). It
 //!    does so as soon as a push is queued, if the waiter has all its keys in one shard and no caller's request id. Such a
 //!    waiter pops at once. Another waiter on several keys first finds its key by a check without a barrier.
 //! 5. **Pop.** [`Waiter::next`] returns the pop, and the front end runs it like any write
@@ -33,11 +33,11 @@
 //! # When no element reaches the client
 //!
 //! - **The timeout passes.** The reply is nil, but only after a linearizable read has found the keys empty (INV-1).
-//! - **The elements expire before the pop.** From level 3 on, the reply is nil
+//! - **The elements expire before the pop.** The reply is nil
 //!   (`core/shard/machine/expired/queues.rs`).
 //! - **The node stops, or a shard is silent for `OUTAGE_MAX`.** The wait ends with a `Rejected` error.
 //! - **The client leaves while it waits.** Dropping the waiter gives up its places.
-//! - **The client leaves during the pop, or the outcome is `Unknown`.** From level 3 on, the node logs `PutBack`
+//! - **The client leaves during the pop, or the outcome is `Unknown`.** The node logs `PutBack`
 //!   (`service/dispatch/abandoned_pops.rs`, `core/redis/pops.rs`). The shard adds the elements of the remembered reply
 //!   again (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since
 //!   (`core/shard/replies/popped_keys.rs`). A pop under a caller's request id is never put back, because a retry can

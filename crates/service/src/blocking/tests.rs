@@ -1,6 +1,5 @@
 //! Waiters on two nodes with a shard each, under virtual time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -328,19 +327,16 @@ fn the_longest_check_travels_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_queued_push_wakes_the_oldest_waiter_which_keeps_its_place_if_the_push_fails() {
-    for (level, early_pops) in [(Level::THREE, 0), (Level::FOUR, 1), (Level::MAX, 1)] {
-        let pair = pair();
-        pair.tables[0].send_modify(|table| Arc::make_mut(table).level = level);
-        let older = block(&pair, 0, "BLPOP {a}first a 0").await;
-        let younger = block(&pair, 1, "BLPOP a 0").await;
-        refused_push(&pair, "RPUSH a x").await;
-        assert_eq!(pops(&pair), early_pops);
-        pair.groups[1].write(writes("RPUSH a y"), now() + TICK).await.unwrap();
-        assert_eq!(reply(older).await, "a y");
-        sleep(TICK).await;
-        // The push and one pop.
-        assert_eq!((pops(&pair), younger.is_finished()), (early_pops + 2, false));
-    }
+    let pair = pair();
+    let older = block(&pair, 0, "BLPOP {a}first a 0").await;
+    let younger = block(&pair, 1, "BLPOP a 0").await;
+    refused_push(&pair, "RPUSH a x").await;
+    assert_eq!(pops(&pair), 1);
+    pair.groups[1].write(writes("RPUSH a y"), now() + TICK).await.unwrap();
+    assert_eq!(reply(older).await, "a y");
+    sleep(TICK).await;
+    // The push and one pop.
+    assert_eq!((pops(&pair), younger.is_finished()), (3, false));
 }
 
 #[tokio::test(start_paused = true)]
@@ -440,8 +436,8 @@ async fn start_workers(pair: &Pair, line: &str) -> Vec<Blocked> {
 }
 
 /// The frames and barriers of ten seconds with idle workers.
-async fn idle_cost(level: Level, line: &str) -> usize {
-    let pair = Pair::at(level);
+async fn idle_cost(line: &str) -> usize {
+    let pair = Pair::new();
     write(&pair, 1, "XGROUP CREATE {a}stream g $ MKSTREAM");
     write(&pair, 1, "XADD {a}old 1-1 f v");
     let workers = start_workers(&pair, line).await;
@@ -465,11 +461,10 @@ async fn idle_workers_cost_a_few_frames_and_barriers_for_their_node() {
         "XREAD BLOCK 2000 STREAMS {a}old 1-1",
         "XREADGROUP GROUP g c# BLOCK 0 STREAMS {a}stream >",
     ] {
-        let cost = idle_cost(Level::MAX, line).await;
+        let cost = idle_cost(line).await;
         // Twelve renewals, each with a barrier for two shards and a frame for one.
         assert!(cost <= 12 * 3, "{line}: {cost}");
     }
-    assert!(idle_cost(Level::FOUR, "BRPOP a 0").await >= 10 * WORKERS);
 }
 
 /// Enough waiters that later ones at this node inherit places.

@@ -120,7 +120,6 @@ struct CheckRound {
     error: Option<Error>,
     /// The check does not prove that the keys were empty.
     is_stale: bool,
-    /// Empty below level 5.
     places: Vec<ShardPlaces>,
 }
 
@@ -182,10 +181,8 @@ impl Waiter {
             self.unchecked = UncheckedPop::Allowed;
         }
         let sent = self.options.request_id.map(|id| id.sent);
-        // A retry fetches its first reply. For keys that must share a shard and do not, the service has the error.
-        if matches!(sent, Some(Sent::Before { .. }))
-            || self.needs_one_shard() && !self.has_one_shard()
-        {
+        // A retry fetches its first reply.
+        if matches!(sent, Some(Sent::Before { .. })) {
             return Ok(self.run_all());
         }
         if std::mem::take(&mut self.may_inherit)
@@ -294,11 +291,6 @@ impl Waiter {
         }
     }
 
-    fn needs_one_shard(&self) -> bool {
-        self.is_indivisible()
-            && !self.waiters.shards.routing_table().level.has_cross_shard_commits()
-    }
-
     /// Whether one operation must have all keys.
     fn is_indivisible(&self) -> bool {
         self.options.request_id.is_some()
@@ -358,8 +350,7 @@ impl Waiter {
 
     /// `only_chooses`: some key is known to have had elements, so the check need not prove that any is empty.
     fn check_mode(&self, only_chooses: bool) -> CheckMode {
-        let level = self.waiters.shards.routing_table().level;
-        if !level.has_check_modes() || !self.command.awaited.pops_one_key() {
+        if !self.command.awaited.pops_one_key() {
             return CheckMode::default();
         }
         let wakes_early = self.pops_unchecked();
@@ -381,7 +372,7 @@ impl Waiter {
             CheckRound { keys: vec![None; keys.len()], error: None, is_stale, places: Vec::new() };
         let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
         for (at, key) in keys.iter().enumerate() {
-            match table.owner(slot_of(key)).filter(|_| table.level >= self.command.level()) {
+            match table.owner(slot_of(key)) {
                 Some(shard) => by_shard.entry(shard).or_default().push(at),
                 None => round.error = Some(Reason::NotReady.into()),
             }
@@ -399,7 +390,7 @@ impl Waiter {
                 Ok((leader, keys)) => {
                     let count = self.count_places(&indices);
                     let places = ShardPlaces { shard, leader, keys: count, were_empty: true };
-                    round.places.extend(table.level.has_wait_renewals().then_some(places));
+                    round.places.push(places);
                     indices.into_iter().zip(keys).for_each(|(at, key)| round.keys[at] = Some(key))
                 }
                 Err(error) => round.error = Some(error),
@@ -479,7 +470,7 @@ impl Waiter {
             // Only a check with a barrier makes nil a true reply.
             None if ready.is_empty() && !self.was_empty => at,
             None if self.command.claims() => (at + CLAIM_INTERVAL).min(self.until),
-            None if self.was_empty && !places.is_empty() => {
+            None if self.was_empty => {
                 self.waiters.rest(self.number, places);
                 self.until
             }

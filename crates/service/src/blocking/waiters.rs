@@ -404,7 +404,6 @@ impl Waiters {
         let mut expiries =
             check.keys.iter().filter_map(|wanted| local.since_expiry(&wanted.key, check.awaited));
         expiries.any(|since| since < window)
-            && self.shards.routing_table().level.has_missed_expiry_checks()
     }
 
     fn now_us(&self) -> i64 {

@@ -18,7 +18,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::validate::over_limit;
-use raftcache_core::types::{Error, Level, LimitSetting, Reason, Resource, RoutingEpoch};
+use raftcache_core::types::{Error, LimitSetting, Reason, Resource, RoutingEpoch};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 
@@ -126,7 +126,6 @@ impl ScriptStore {
     }
 
     pub(crate) async fn load(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
-        self.check_level()?;
         let (bytes, max) = (source.text.len(), self.script_bytes_max);
         if bytes > max {
             let problem = format!("has {bytes} bytes, more than {max}");
@@ -148,7 +147,6 @@ impl ScriptStore {
         sha: ScriptSha,
         deadline: Instant,
     ) -> Result<Option<ScriptSource>, Error> {
-        self.check_level()?;
         if let Some(source) = self.cached(&sha) {
             return Ok(Some(source));
         }
@@ -165,20 +163,10 @@ impl ScriptStore {
     }
 
     pub(crate) async fn flush(&self, deadline: Instant) -> Result<(), Error> {
-        self.check_level()?;
         let _permits = self.writes.enter(deadline).await?;
         self.control.flush_scripts(deadline).await?;
         self.follow_table();
         Ok(())
-    }
-
-    fn check_level(&self) -> Result<(), Error> {
-        let table = Arc::clone(&self.cache.lock().table.borrow());
-        // A node without a table does not know the level.
-        if table.epoch == RoutingEpoch(0) {
-            return Err(Reason::NotReady.into());
-        }
-        table.level.allows(Level::SCRIPTS)
     }
 }
 
@@ -272,20 +260,20 @@ mod tests {
         metrics: Arc<Metrics>,
     }
 
-    fn table(level: Level, epoch: u64, flush_epoch: u64) -> Arc<RoutingTable> {
+    fn table(epoch: u64, flush_epoch: u64) -> Arc<RoutingTable> {
         let (epoch, script_flush_epoch) = (RoutingEpoch(epoch), RoutingEpoch(flush_epoch));
-        Arc::new(RoutingTable { level, epoch, script_flush_epoch, ..RoutingTable::default() })
+        Arc::new(RoutingTable { epoch, script_flush_epoch, ..RoutingTable::default() })
     }
 
     /// Holds three scripts and ten bytes. A call to the controller fails with `NotReady`.
-    fn fixture(level: Level) -> Fixture {
+    fn fixture() -> Fixture {
         let limits = Limits {
             script_size_max: 12,
             scripts_cached_max: 3,
             scripts_cached_size_max: 10,
             ..Limits::default()
         };
-        let (table, metrics) = (watch::Sender::new(table(level, 1, 0)), Metrics::new());
+        let (table, metrics) = (watch::Sender::new(table(1, 0)), Metrics::new());
         let store = ScriptStore::new(&limits, table.subscribe(), Arc::new(NoController), &metrics);
         Fixture { store, table, metrics }
     }
@@ -317,7 +305,7 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_script_is_evicted_at_either_bound() {
-        let node = fixture(Level::TWO);
+        let node = fixture();
         node.cache(&["a", "b", "c", "a"]);
         assert!(node.has("b"));
         node.cache(&["dd"]);
@@ -332,32 +320,32 @@ mod tests {
 
     #[test]
     fn a_cached_text_does_not_share_the_buffer_of_its_request() {
-        let (node, buffer) = (fixture(Level::TWO), Bytes::from(vec![b'x'; 1_000]));
+        let (node, buffer) = (fixture(), Bytes::from(vec![b'x'; 1_000]));
         node.store.cache(&ScriptSource::new(buffer.slice(..2)));
         assert!(node.has("xx") && buffer.is_unique());
     }
 
     #[test]
     fn only_a_later_flush_in_the_table_empties_the_cache() {
-        let node = fixture(Level::TWO);
+        let node = fixture();
         node.cache(&["a"]);
-        node.table.send_replace(table(Level::TWO, 2, 0));
+        node.table.send_replace(table(2, 0));
         assert!(node.has("a"));
-        node.table.send_replace(table(Level::TWO, 4, 3));
+        node.table.send_replace(table(4, 3));
         assert!(!node.has("a"));
         assert_eq!(node.gauges(), (0, 0));
         node.cache(&["a"]);
         // A forced controller, from a table that lacks that flush.
-        node.table.send_replace(table(Level::TWO, 1 << 48, 0));
+        node.table.send_replace(table(1 << 48, 0));
         assert!(node.has("a"));
-        node.table.send_replace(table(Level::TWO, (1 << 48) + 1, (1 << 48) + 1));
+        node.table.send_replace(table((1 << 48) + 1, (1 << 48) + 1));
         assert!(!node.has("a"));
     }
 
     #[test]
     fn an_answer_from_before_a_flush_is_not_cached() {
-        let node = fixture(Level::TWO);
-        node.table.send_replace(table(Level::TWO, 4, 3));
+        let node = fixture();
+        node.table.send_replace(table(4, 3));
         node.store.insert(&source("before"), Some(RoutingEpoch(2)));
         node.store.insert(&source("after"), Some(RoutingEpoch(3)));
         assert!(!node.has("before") && node.has("after"));
@@ -365,7 +353,7 @@ mod tests {
 
     #[test]
     fn only_a_script_from_the_controller_counts_as_loaded() {
-        let node = fixture(Level::TWO);
+        let node = fixture();
         node.cache(&["a", "b"]);
         node.store.insert(&source("b"), Some(RoutingEpoch(1)));
         node.store.insert(&source("c"), Some(RoutingEpoch(1)));
@@ -376,7 +364,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_miss_asks_the_controller() {
-        let node = fixture(Level::TWO);
+        let node = fixture();
         node.cache(&["a"]);
         assert_eq!(node.store.find(source("a").sha, soon()).await, Ok(Some(source("a"))));
         let missed = node.store.find(source("b").sha, soon()).await;
@@ -385,7 +373,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_load_caches_nothing() {
-        let node = fixture(Level::TWO);
+        let node = fixture();
         let long = node.store.load(source("thirteen byte"), soon()).await.unwrap_err();
         assert_eq!(long.to_string(), "script: has 13 bytes, more than 12 (limits.script_size_max)");
         let failed = node.store.load(source("a"), soon()).await;
@@ -393,18 +381,9 @@ mod tests {
         assert_eq!(node.gauges(), (0, 0));
     }
 
-    #[tokio::test]
-    async fn level_1_has_no_stored_scripts() {
-        let store = fixture(Level::ONE).store;
-        let too_low = Level::ONE.allows(Level::TWO);
-        assert_eq!(store.load(source("a"), soon()).await, too_low);
-        assert_eq!(store.find(source("a").sha, soon()).await.map(drop), too_low);
-        assert_eq!(store.flush(soon()).await, too_low);
-    }
-
     #[tokio::test(start_paused = true)]
     async fn callers_beyond_the_bound_are_refused_while_the_controller_is_slow() {
-        let node = fixture(Level::TWO);
+        let node = fixture();
         let slow = (0..WRITES_IN_FLIGHT_MAX).map(|_| node.store.writes.enter(soon()));
         let _in_flight = join_all(slow).await;
         let loads = join_all((0..CALLERS_MAX).map(|_| node.store.load(source("a"), soon()))).await;

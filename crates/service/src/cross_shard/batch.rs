@@ -148,7 +148,7 @@ async fn hold_and_run(
     queued.retain(|one| one.caller.claim.send());
     mark_losses(holds, &mut queued);
     let deadline = queued.iter().map(|one| one.caller.deadline).max().unwrap_or_else(now);
-    let transfers = BatchTransfers::of(&queued, holds.table.level.has_value_transfers());
+    let transfers = BatchTransfers::of(&queued);
     let (requests, mut callers): (Vec<_>, Vec<BatchCaller>) =
         queued.into_iter().map(|one| (one.request, one.caller)).unzip();
     // Long work extends the default deadlines at its shard, and those of all requests at the coordinator.

@@ -8,7 +8,7 @@ use raftcache_base::log_backup::{Cut, FlushCut};
 use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, OrderOutcome};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::ShardEffects;
-use raftcache_core::types::{Command, Database, Error, Level, Reason, Reply, ShardId};
+use raftcache_core::types::{Command, Database, Error, Reason, Reply, ShardId};
 use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
 use tokio::time::{sleep, timeout_at};
 
@@ -27,11 +27,9 @@ impl Coordinator {
     /// Beside the batches of another node, an attempt is more likely to fail.
     ///
     /// # Errors
-    /// `ReadFailed` with the obstacle. `LevelTooLow` below level 5. `ShardClosed`.
+    /// `ReadFailed` with the obstacle. `ShardClosed`.
     pub(crate) async fn cut(&self, turn_until: Instant) -> Result<Cut, Error> {
-        let table = self.leaders.table();
-        table.level.allows(Level::CUTS)?;
-        table.check_all_open()?;
+        self.leaders.table().check_all_open()?;
         let step_ms = self.cut_step_ms.load(Ordering::Relaxed).clamp(STEP_MS_MIN, STEP_MS_MAX);
         let attempt = BackupAttempt::new(&*self.leaders, step_ms);
         let cut = async {

@@ -256,7 +256,7 @@ impl HeldShards for BatchEnvironment {
     }
 
     fn reply_history(&self) -> Option<&RefCell<ReplyHistory>> {
-        self.table.level.has_overlay_series().then_some(&self.history)
+        Some(&self.history)
     }
 
     fn is_held(&self, shard: ShardId) -> bool {

@@ -105,12 +105,12 @@ pub(super) struct BatchTransfers {
 }
 
 impl BatchTransfers {
-    pub(super) fn of(requests: &[QueuedRequest], has_level: bool) -> Self {
+    pub(super) fn of(requests: &[QueuedRequest]) -> Self {
         let all = || requests.iter().map(|one| &one.caller.transfers);
         let states = all().flat_map(|own| &own.current);
         BatchTransfers {
             states: states.map(|(route, (_, state))| (route.clone(), state.clone())).collect(),
-            may_start: has_level && !all().any(|own| own.is_exhausted),
+            may_start: !all().any(|own| own.is_exhausted),
         }
     }
 

@@ -32,7 +32,7 @@ use raftcache_core::types::limits::{
 };
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Resource, Sent,
+    CallerRequestId, Command, Error, Outcome, Reason, Reply, RequestId, Resource, Sent,
     ShardAnswer, ShardId, ShardOp, Slot,
 };
 use tokio::task::JoinHandle;
@@ -131,10 +131,7 @@ pub(crate) fn is_unwanted(request: &ShardRequest) -> bool {
 
 /// Marks the id if the shards are to record the pop until this node confirms it.
 fn pop_id(table: &RoutingTable, command: &Command, id: RequestId) -> RequestId {
-    // A shard that records nothing would not put the pop back after it has reached the level.
-    if table.pop_delivery == PopDelivery::AtMostOnce
-        || !table.shards.values().all(|shard| shard.level.has_pop_confirmations())
-    {
+    if table.pop_delivery == PopDelivery::AtMostOnce {
         return id;
     }
     let put_backs = put_backs(command, id, 0);
@@ -402,8 +399,6 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
-        // An older build cannot decode the command.
-        self.router.table().level.allows(Level::PUT_BACKS)?;
         // In a closed shard it would create the key, which the recovery then skips.
         let caller = Caller { reaches_closed: false, ..Caller::internal(deadline) };
         let mut request = ShardRequest::new(Command::PutBack(Box::new(command)), caller)?;

@@ -83,7 +83,7 @@ impl<G: LocalGroup> Acknowledger<G> {
     ) {
         let bytes @ 1.. = reply_bytes() else { return };
         let may_pop = is_pop(command) || command.scripts().any(|one| !one.read_only);
-        let is_urgent = is_large(Origin::Node, bytes) && self.pins_large_replies();
+        let is_urgent = is_large(Origin::Node, bytes);
         if may_pop || is_urgent {
             let bytes = if is_urgent { BATCH_BYTES } else { bytes };
             let slot = Slots::of(command).as_slice().first().copied();
@@ -91,15 +91,9 @@ impl<G: LocalGroup> Acknowledger<G> {
         }
     }
 
-    fn pins_large_replies(&self) -> bool {
-        let dispatcher = self.dispatcher.upgrade();
-        dispatcher.is_some_and(|dispatcher| dispatcher.router.table().level.has_large_replies())
-    }
-
     /// A caller has acknowledged a reply.
     pub(crate) fn on_receipt(&self, table: &RoutingTable, id: RequestId, slot: Slot, bytes: usize) {
-        // A build of level 1 cannot decode the command.
-        if let Some(shard) = table.owner(slot).filter(|_| table.level.has_caller_receipts()) {
+        if let Some(shard) = table.owner(slot) {
             let receipt = Receipt { id: (Origin::Caller, id), shard, slot: Some(slot) };
             self.add(receipt, bytes.min(BATCH_BYTES));
         }

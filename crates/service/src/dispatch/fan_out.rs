@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Command, Database, Error, Flush, FlushTarget, Level, Outcome, Reason, Reply, ShardAnswer,
-    ShardId, ShardOp, Slot, SlotSet,
+    Command, Database, Error, Flush, FlushTarget, Outcome, Reason, Reply, ShardAnswer, ShardId,
+    ShardOp, Slot, SlotSet,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -68,15 +68,6 @@ fn part_of(slots: &SlotSet) -> u16 {
     xxh3_64(&encoded) as u16
 }
 
-/// What a flush is logged as. Level 1 has one flush for both `FLUSHDB` and `FLUSHALL`.
-fn flush_target(database: Option<Database>, level: Level) -> FlushTarget {
-    match database {
-        None | Some(Database::ZERO) if level == Level::ONE => FlushTarget::Unspecified,
-        None => FlushTarget::All,
-        Some(database) => FlushTarget::Database(database),
-    }
-}
-
 impl<G: LocalGroup> Dispatcher<G> {
     /// Flushes a database, or all, or fails with the number of shards flushed: `Rejected` only if surely nothing was
     /// removed. Each slot is flushed once, by the shard that owns it then.
@@ -86,16 +77,14 @@ impl<G: LocalGroup> Dispatcher<G> {
         slots: Option<SlotSet>,
         caller: Caller,
     ) -> Result<Response, Error> {
+        let target = database.map_or(FlushTarget::All, FlushTarget::Database);
         // A backup that follows needs the instant before the flush.
         let is_followed = self.coordinator.is_followed();
         if slots.is_none()
             && (caller.span == ShardSpan::Whole || is_followed)
             && self.may_span(&caller)
         {
-            let flush = Flush {
-                slots: SlotSet::all(),
-                target: flush_target(database, Level::CROSS_SHARD_COMMITS),
-            };
+            let flush = Flush { slots: SlotSet::all(), target };
             return self.ask_coordinator(Command::Flush(flush), caller).await.map(Response::Shard);
         }
         if is_followed {
@@ -109,7 +98,6 @@ impl<G: LocalGroup> Dispatcher<G> {
             let parts = by_owner(&self.owned_slots.of(&table), &left);
             let flushes = parts.iter().map(|(shard, slots)| {
                 let caller = Caller { request_id, part: part_of(slots), ..caller.clone() };
-                let target = flush_target(database, table.level);
                 let flush = Command::Flush(Flush { slots: slots.clone(), target });
                 self.ask_shard(*shard, flush.into(), caller)
             });

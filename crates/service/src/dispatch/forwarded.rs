@@ -36,7 +36,7 @@ const DEADLINE_MS_MAX: u64 = 60_000;
 /// Bytes of values in one response, unless one result needs more. The frame limit is higher, because values may grow
 /// before their writes are applied.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Largest result below level 3: a transaction's. The one step that answers no value counts as well.
+/// Largest result of an ordinary entry: a transaction's. The one step that answers no value counts as well.
 const RESULT_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX + 64 * (ORDINARY_ENTRY_STEPS_MAX + 1);
 const _: () = assert!(RESULT_BYTES_MAX <= ANSWER_BYTES_MAX);
 const _: () = assert!(ANSWER_BYTES_MAX + RESULT_BYTES_MAX < FRAME_BYTES_MAX);
@@ -82,7 +82,7 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
             return Box::pin(submitted).await;
         }
         dispatcher.router.table().check_sender(group, request.epoch)?;
-        let limits = (deadline, answer_budget(dispatcher, request.reply_budget_bytes));
+        let limits = (deadline, answer_budget(request.reply_budget_bytes));
         let of_reads = (skips_cold, request.confirmation.as_ref());
         let served = serve(dispatcher, group, request.operations, received, of_reads, limits).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
@@ -91,8 +91,7 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let mut timeline = Timeline::default();
     let (served, own_ns): (Result<Results, Error>, _) =
         trace::own_times(pin!(timeline.follow(serving))).instrument(span).await;
-    let ran = dispatcher.router.reads_and_level().1.has_run_times();
-    let ran = ran.then(|| trace::run_times(timeline.ran_ns, own_ns));
+    let ran = Some(trace::run_times(timeline.ran_ns, own_ns));
     let times = request.timing.map(|parents| {
         let (ended, last) = (now(), timeline.last.as_ref());
         let error = served.as_ref().err().map(|error| error.reason.name());
@@ -154,12 +153,9 @@ impl AsRef<[u8]> for LargeResponse {
 }
 
 /// Bytes of values that a response may have. An origin reserves more than a frame only for one large result.
-fn answer_budget<G: LocalGroup>(dispatcher: &Dispatcher<G>, reserved_bytes: u64) -> usize {
+fn answer_budget(reserved_bytes: u64) -> usize {
     let reserved_bytes = usize::try_from(reserved_bytes).unwrap_or(usize::MAX);
-    match reserved_bytes > ANSWER_BYTES_MAX && dispatcher.router.table().level.has_large_replies() {
-        true => reserved_bytes.min(RequestLimits::CEILING.reply_bytes + ANSWER_BYTES_MAX),
-        false => reserved_bytes.min(ANSWER_BYTES_MAX),
-    }
+    reserved_bytes.min(RequestLimits::CEILING.reply_bytes + ANSWER_BYTES_MAX)
 }
 
 async fn serve<G: LocalGroup>(

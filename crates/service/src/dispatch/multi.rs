@@ -343,11 +343,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         // INV-6: after a migration, a caller's retry is split by shard, so this attempt must be too.
         let span = if spans || may_stop { caller.span } else { ShardSpan::Never };
         let caller = Caller { span, ..caller };
-        let mode = match may_stop {
-            _ if !self.router.table().level.has_pipeline_modes() => TransactionMode::Atomic,
-            true => TransactionMode::Pipeline,
-            false => TransactionMode::Batch,
-        };
+        let mode = if may_stop { TransactionMode::Pipeline } else { TransactionMode::Batch };
         let command = Command::Transaction(Transaction { steps, mode, ..Transaction::default() });
         let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
         let answer = if spans {

@@ -6,48 +6,38 @@ use futures_util::future::{join, join_all};
 use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Error, Level, Reason, Reply, Script, ShardAnswer, ShardOp, TransactionStep, Watch,
-    Write,
+    Command, Error, Reason, Reply, Script, ShardAnswer, ShardOp, TransactionStep, Watch, Write,
 };
 
 use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
 use crate::request::{Caller, Operation, Response, ShardSpan};
 use crate::routing::local_group::LocalGroup;
 
-/// Fits the scripts of an operation to the cluster's level, before its size is checked.
+/// Prepares the scripts of an operation, before its size is checked.
 #[inline]
-pub(crate) fn prepare_scripts(
-    level: impl Fn() -> Level,
-    span: ShardSpan,
-    operation: &mut Operation,
-) {
+pub(crate) fn prepare_scripts(span: ShardSpan, operation: &mut Operation) {
     match operation {
         Operation::Multi(multi)
             if !multi.is_pipeline()
                 || matches!(multi.steps[..], [TransactionStep::Write(Command::Script(_))]) =>
         {
-            prepare_steps(level(), span, &mut multi.steps)
+            prepare_steps(span, &mut multi.steps)
         }
         Operation::Shard(ShardOp::Write(Write { command: Command::Script(script), .. })) => {
-            set_flags(level(), span, script);
+            script.may_span = span != ShardSpan::Never;
         }
         _ => {}
     }
 }
 
-fn set_flags(level: Level, span: ShardSpan, script: &mut Script) {
-    script.reports_reads &= level.has_script_read_reports();
-    script.may_span = level.has_cross_shard_commits() && span != ShardSpan::Never;
-}
-
 /// A job queue adds hundreds of jobs in one transaction, each with the same long script and the same keys. The text and
-/// the slots travel and count once. An older build needs the text in each step.
-fn prepare_steps(level: Level, span: ShardSpan, steps: &mut [TransactionStep]) {
+/// the slots travel and count once.
+fn prepare_steps(span: ShardSpan, steps: &mut [TransactionStep]) {
     let (mut texts, mut slots) = (BTreeSet::new(), BTreeSet::new());
     for step in steps {
         let TransactionStep::Write(Command::Script(script)) = step else { continue };
-        set_flags(level, span, script);
-        if level.has_shared_script_texts() && !texts.insert(script.source.sha) {
+        script.may_span = span != ShardSpan::Never;
+        if !texts.insert(script.source.sha) {
             script.source.text.clear();
         }
         if !script.is_keyless {
@@ -100,7 +90,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         let table = self.placed(caller.deadline).await?;
         let kill = |shard| self.ask_shard(shard, Command::KillScript.into(), caller.clone());
         let at_coordinator = async {
-            match self.may_span(&Caller::internal(caller.deadline)) {
+            match self.can_coordinate() {
                 true => Some(self.ask_coordinator(Command::KillScript, caller.clone()).await),
                 false => None,
             }
@@ -142,18 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_keeps_every_slot_and_below_level_3_every_text() {
-        for (level, repeated) in [(Level::TWO, "one"), (Level::THREE, "")] {
-            let mut steps = [("one", "a b {a}1"), ("two", "b a c"), ("one", "a b c")].map(step);
-            prepare_steps(level, ShardSpan::Needed, &mut steps);
-            for (step, (text, keys)) in
-                steps.iter().zip([("one", "ab"), ("two", "bc"), (repeated, "a")])
-            {
-                let Some(Command::Script(script)) = step.write() else { panic!("{step:?}") };
-                assert_eq!(script.source.text, text);
-                assert_eq!(script.reports_reads, level == Level::THREE);
-                assert_eq!(script.keys.concat(), keys.as_bytes());
-            }
+    fn a_transaction_keeps_each_slot_and_each_text_once() {
+        let mut steps = [("one", "a b {a}1"), ("two", "b a c"), ("one", "a b c")].map(step);
+        prepare_steps(ShardSpan::Needed, &mut steps);
+        for (step, (text, keys)) in steps.iter().zip([("one", "ab"), ("two", "bc"), ("", "a")]) {
+            let Some(Command::Script(script)) = step.write() else { panic!("{step:?}") };
+            assert_eq!(script.source.text, text);
+            assert_eq!(script.keys.concat(), keys.as_bytes());
         }
     }
 }

@@ -11,7 +11,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Consistency, Database, Error, GroupId, Level, Reason, RoutingEpoch};
+use raftcache_core::types::{Consistency, Database, Error, GroupId, Reason, RoutingEpoch};
 
 use super::{Inner, Service};
 use crate::api::LibraryStore;
@@ -102,7 +102,6 @@ impl<G: LocalGroup> Service<G> {
 
 impl<G: LocalGroup> Inner<G> {
     async fn current_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        self.require_level(Level::FUNCTIONS, deadline).await?;
         let _turn = self.scripts.writes.enter(deadline).await?;
         self.control.current_table(deadline).await
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::{Error, GroupId, Level, Reason, RequestLimits};
+use raftcache_core::types::{Error, GroupId, Level, Reason};
 
 use super::Inner;
 use crate::admission::Permit;
@@ -16,40 +16,22 @@ use crate::routing::local_group::LocalGroup;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<G: LocalGroup> Inner<G> {
-    /// Whether the table may still rise to level 3, and the operation would suffer from the limits below it.
-    pub(super) fn may_need_large_limits(&self, operation: &Operation) -> bool {
-        let small = RequestLimits::SMALL;
-        let is_large =
-            operation.weight() > small.steps || operation.payload_bytes() > small.value_bytes;
-        (is_large || operation.level() > self.dispatcher.router.table().level)
-            && self.level().has_large_requests()
-    }
-
-    /// Fits a stamped operation to the routing table's level, and waits for the level that it still needs.
-    pub(super) async fn fit_level(
+    /// Waits for the level that a stamped operation needs. Fails if the cluster is known to lack it.
+    pub(super) async fn check_level(
         &self,
         operation: &mut Operation,
         deadline: Instant,
     ) -> Result<(), Error> {
+        let router = &self.dispatcher.router;
         if operation.has_marks() {
             self.wait_for_level(Level::KEPT_KEYS, deadline).await?;
+            if !router.table().level.has_kept_keys() {
+                operation.unmark();
+            }
         }
-        let level = self.dispatcher.router.table().level;
-        operation.fit_level(level);
-        match operation.level() {
-            needed if needed > level => self.require_level(needed, deadline).await,
-            _ => Ok(()),
-        }
-    }
-
-    /// Waits until the routing table has the level. Fails if the cluster is known to lack it.
-    pub(super) async fn require_level(
-        &self,
-        needed: Level,
-        deadline: Instant,
-    ) -> Result<(), Error> {
+        let needed = operation.level();
         self.wait_for_level(needed, deadline).await?;
-        self.dispatcher.router.table().level.allows(needed)
+        router.table().level.allows(needed)
     }
 
     /// Waits until the table has the level, or the cluster is known to lack it.
@@ -101,7 +83,7 @@ impl<G: LocalGroup> Inner<G> {
         self.users.check_arrival(arrived)
     }
 
-    /// Admits a command of level 2 that goes to no shard.
+    /// Admits a command that goes to no shard.
     pub(super) async fn admit_keyless(
         &self,
         bytes: Option<usize>,
@@ -112,7 +94,6 @@ impl<G: LocalGroup> Inner<G> {
             Some(bytes) => self.admission.admit_arrived(1, bytes, arrived)?,
             None => self.admission.admit_unlimited()?,
         };
-        self.require_level(Level::KEYLESS_COMMANDS, deadline).await?;
         self.confirm_users(arrived, deadline).await.map(|()| permit)
     }
 }

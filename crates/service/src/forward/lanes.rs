@@ -26,7 +26,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
-    ShardAnswer, ShardId, ShardOp, wire,
+    ShardAnswer, ShardId, wire,
 };
 use raftcache_raft::delay::DelayWatch;
 use raftcache_raft::settings::RaftSettings;
@@ -62,24 +62,23 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// The routing epoch of a frame, and whether every node reads `Request::timing`. A client's operation for a closed
-    /// shard was routed by an older table. Its frame gets an epoch from before the closure, so the peer refuses it.
-    pub(super) fn epoch_and_timing(
+    /// The routing epoch of a frame. A client's operation for a closed shard was routed by an older table.
+    /// Its frame gets an epoch from before the closure, so the peer refuses it.
+    pub(super) fn epoch(
         &self,
         group: GroupId,
         reaches_closed: impl FnOnce() -> bool,
-    ) -> (RoutingEpoch, bool) {
+    ) -> RoutingEpoch {
         let table = self.table.borrow();
-        let epoch = match table.closed_since(group) {
+        match table.closed_since(group) {
             Some(since) if !reaches_closed() => RoutingEpoch(since.0.saturating_sub(1)),
             _ => table.epoch,
-        };
-        (epoch, table.level.has_forward_timing())
+        }
     }
 
     /// The confirmation for a frame of the lane. INV-1: take it after the frame's last read, and for that frame only.
     fn confirmation_for(&self, (group, consistency, _): LaneId) -> Option<Confirmation> {
-        if consistency?.any_replica() || !self.table.borrow().level.has_carried_confirmations() {
+        if consistency?.any_replica() {
             return None;
         }
         (self.confirmation)(group)
@@ -265,7 +264,7 @@ impl Lanes {
             }
         }
         let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default(), ran_ns: 0 };
-        let (asked, mut ran) = (operation_count(&sent), None);
+        let (asked, mut ran) = (operation_count(&sent), RunTimes::default());
         let answers = self.answers(id, shard, asked, answer, (&mut times.served, &mut ran));
         let lane =
             self.lanes.get_mut(&id).expect("a lane lives while one of its frames is in flight");
@@ -280,7 +279,6 @@ impl Lanes {
             deferred.bytes.iter().fold(total_bytes as u64, |sum, bytes| sum.saturating_add(*bytes));
         let average = usize::try_from(total_bytes).unwrap_or(usize::MAX) / count.max(1);
         lane.answer_bytes = average.max(lane.answer_bytes - lane.answer_bytes / 8);
-        let ran = ran.unwrap_or_else(|| estimate_run_times(&sent, times.served));
         let again = deliver(sent, answers, deferred, times, &RunShares::new(ran, asked));
         // Writes keep their order, and a short read that stood behind a long one goes first.
         let (slow, first): (Vec<_>, Vec<_>) = again.into_iter().partition(|outgoing| {
@@ -302,7 +300,7 @@ impl Lanes {
         shard: ShardId,
         asked: usize,
         answer: FrameResult,
-        (served, ran): (&mut ServedTimes, &mut Option<RunTimes>),
+        (served, ran): (&mut ServedTimes, &mut RunTimes),
     ) -> Result<(Vec<ShardAnswer>, Deferred), Error> {
         let decoded = answer.map_err(|error| match error {
             transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
@@ -313,7 +311,7 @@ impl Lanes {
         })?;
         let response = decoded.map_err(|error| lost(consistency, error.to_string()))?;
         (self.links.learn_epoch)(response.epoch);
-        (*served, *ran) = (response.times.unwrap_or_default(), response.ran);
+        (*served, *ran) = (response.times.unwrap_or_default(), response.ran.unwrap_or_default());
         let (answers, deferred) = response.results.into_answers()?;
         let fits = |answer: &ShardAnswer| match answer {
             ShardAnswer::Written(_) => consistency.is_none(),
@@ -356,16 +354,6 @@ fn fail_frame(lane: &mut Lane, sent: Vec<Outgoing>, error: &Error, times: FrameT
 
 fn operation_count(sent: &[Outgoing]) -> usize {
     sent.iter().map(|outgoing| outgoing.payload.count()).sum()
-}
-
-/// Below level 5 a peer reports only its stages. The frame's scripts share the time of scripts, and all share that of apply.
-fn estimate_run_times(sent: &[Outgoing], served: ServedTimes) -> RunTimes {
-    let [_, script_us, _, _, apply_us, ..] = served.0.map(u64::from);
-    let has_script = |at: &usize| matches!(&sent[*at].payload, Payload::One(ShardOp::Write(write)) if write.command.has_script());
-    let scripts = Vec::from_iter((0..sent.len()).filter(has_script));
-    let each_ns = 1_000 * script_us / scripts.len().max(1) as u64;
-    let own_ns = scripts.into_iter().map(|at| (at, each_ns)).collect();
-    RunTimes { shared_ns: 1_000 * apply_us, own_ns }
 }
 
 /// Hands the answers to the first operations to their callers. Returns the operations to resend.
@@ -471,7 +459,7 @@ fn send(
     let deadline = sent.iter().map(|outgoing| outgoing.deadline).max().unwrap_or_else(now);
     let batch = links.batches.fetch_add(1, Ordering::Relaxed);
     let reaches_closed = || sent.iter().all(|outgoing| outgoing.reaches_closed);
-    let (sent_at, (epoch, has_timing)) = (now(), links.epoch_and_timing(lane.0, reaches_closed));
+    let (sent_at, epoch) = (now(), links.epoch(lane.0, reaches_closed));
     let count = operation_count(&sent);
     let operations = match lane.1 {
         None => Operations::Writes(Vec::with_capacity(count)),
@@ -485,7 +473,7 @@ fn send(
         reply_budget_bytes: ANSWERS_FREE_BYTES.saturating_add(long_bytes) as u64,
         operations,
         traces: sent.iter().map(|outgoing| outgoing.trace).filter(|id| *id != 0).collect(),
-        timing: has_timing.then(|| spans.collect()),
+        timing: Some(spans.collect()),
         waits_for_disk: lane.2 == LaneKind::Cold,
         confirmation: links.confirmation_for(lane),
     };

@@ -269,8 +269,8 @@ impl Forwarder {
         if self.waiting.load(Ordering::Relaxed) > waiting_max {
             return Err(Error::exhausted(Resource::ForwardWaiters, waiting_max));
         }
-        let (sent, span, (epoch, has_timing)) =
-            (now(), trace::forward_span(), links.epoch_and_timing(group, || caller.reaches_closed));
+        let (sent, span, epoch) =
+            (now(), trace::forward_span(), links.epoch(group, || caller.reaches_closed));
         let request = Request {
             epoch,
             batch: links.batches.fetch_add(1, Ordering::Relaxed),
@@ -278,7 +278,7 @@ impl Forwarder {
             reply_budget_bytes: bytes_max as u64,
             operations: Operations::GetOrFill(ask),
             traces: if trace == 0 { Vec::new() } else { vec![trace] },
-            timing: has_timing.then(|| span.into_iter().collect()),
+            timing: Some(span.into_iter().collect()),
             waits_for_disk: false,
             confirmation: None,
         };

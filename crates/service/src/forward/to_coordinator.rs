@@ -16,7 +16,7 @@ use super::Forwarder;
 use super::lanes::{left_ms, response_of};
 use crate::request::Caller;
 
-/// Set in the group of a frame for the coordinator. Level 3.
+/// Set in the group of a frame for the coordinator.
 const FOR_COORDINATOR: u32 = 1 << 31;
 /// Bounds the frames in flight, so that they leave room for Raft's on the peer connection.
 pub(super) const PERMITS: usize = 1024;

@@ -9,8 +9,7 @@ use raftcache_core::types::compression::Codec;
 use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::validate::over_limit;
 use raftcache_core::types::{
-    Command, Condition, Consistency, Error, Level, Query, RequestLimits, ShardOp, TransactionStep,
-    Write,
+    Command, Condition, Consistency, Error, Query, RequestLimits, ShardOp, TransactionStep, Write,
 };
 
 use crate::request::{Multi, Operation};
@@ -79,14 +78,10 @@ fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Operation) {
     }
 }
 
-/// Compresses the values of a checked operation, if the cluster's level allows it.
+/// Compresses the values of a checked operation.
 #[inline]
-pub(crate) fn compress(
-    cache: &CacheSettings,
-    level: impl Fn() -> Level,
-    operation: &mut Operation,
-) {
-    if cache.compression == Codec::Off || !level().has_compression() {
+pub(crate) fn compress(cache: &CacheSettings, operation: &mut Operation) {
+    if cache.compression == Codec::Off {
         return;
     }
     match operation {
@@ -97,12 +92,11 @@ pub(crate) fn compress(
 }
 
 /// Turns linearizable reads into lease reads if this node uses them. Otherwise they use the read index.
-/// Unconfirmed reads are linearizable ones until the routing table's `level` has them.
-pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation: &mut Operation) {
+pub(crate) fn choose_read_mode(reads: LinearizableReads, operation: &mut Operation) {
     if let Operation::Multi(multi) = operation {
         keep_transaction_linearizable(multi);
     }
-    if reads == LinearizableReads::Quorum && level.has_unconfirmed_reads() {
+    if reads == LinearizableReads::Quorum {
         return;
     }
     let consistency = match operation {
@@ -115,10 +109,7 @@ pub(crate) fn choose_read_mode(reads: LinearizableReads, level: Level, operation
         | Operation::Flush { .. }
         | Operation::KillScripts => return,
     };
-    if *consistency == Consistency::Unconfirmed && !level.has_unconfirmed_reads() {
-        *consistency = Consistency::Linearizable;
-    }
-    if *consistency == Consistency::Linearizable && reads != LinearizableReads::Quorum {
+    if *consistency == Consistency::Linearizable {
         *consistency = Consistency::Lease;
     }
 }
@@ -188,28 +179,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unconfirmed_reads_begin_at_level_4() {
-        for (reads, level, expected) in [
-            (LinearizableReads::Quorum, Level::THREE, Consistency::Linearizable),
-            (LinearizableReads::Lease, Level::THREE, Consistency::Lease),
-            (LinearizableReads::Quorum, Level::FOUR, Consistency::Unconfirmed),
-            (LinearizableReads::Lease, Level::FOUR, Consistency::Unconfirmed),
-        ] {
+    fn an_unconfirmed_read_stays_so_in_each_read_mode() {
+        for reads in [LinearizableReads::Quorum, LinearizableReads::Lease] {
             let consistency = Consistency::Unconfirmed;
             let mut operation = Operation::Multi(Multi { consistency, ..Multi::default() });
-            choose_read_mode(reads, level, &mut operation);
-            assert!(matches!(operation, Operation::Multi(multi) if multi.consistency == expected));
+            choose_read_mode(reads, &mut operation);
+            assert!(
+                matches!(operation, Operation::Multi(multi) if multi.consistency == consistency)
+            );
         }
     }
 
     #[test]
-    fn compression_begins_at_level_2() {
-        let cache = CacheSettings { compression: Codec::Lz4, ..CacheSettings::default() };
-        for level in [Level::ONE, Level::TWO] {
+    fn a_value_is_compressed_only_with_a_codec() {
+        for compression in [Codec::Off, Codec::Lz4] {
+            let cache = CacheSettings { compression, ..CacheSettings::default() };
             let mut operation = set(1, vec![0; 1_000], ValueKind::Bytes, Expiry::Never);
-            compress(&cache, || level, &mut operation);
-            assert_eq!(operation.level(), level);
-            assert_eq!(operation.payload_bytes() < 1_000, level == Level::TWO);
+            compress(&cache, &mut operation);
+            assert_eq!(operation.payload_bytes() < 1_000, compression == Codec::Lz4);
         }
     }
 

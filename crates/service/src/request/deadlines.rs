@@ -1,14 +1,14 @@
-//! How a default deadline grows, from level 3 on. A deadline that the caller has set never does.
+//! How a default deadline grows. A deadline that the caller has set never does.
 //!
 //! A request first gets time for its own size and scripts. If its deadline still passes during long work at its shard,
 //! it gets the rest up to `clients.deadline_max` at once. So it is sent again at most once for that reason. A Redis
-//! client also gets the rest while every shard has a quorum, at any level.
+//! client also gets the rest while every shard has a quorum.
 
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Command, Level, ShardOp, TransactionStep};
+use raftcache_core::types::{Command, ShardOp, TransactionStep};
 
 use crate::request::{Caller, Operation, Request};
 
@@ -23,7 +23,6 @@ const RENEWAL: Duration = Duration::from_secs(5);
 pub(crate) fn split_request(
     request: Request,
     bytes: usize,
-    level: Level,
     limits: &Limits,
     reaches_closed: bool,
 ) -> (Operation, Caller) {
@@ -31,7 +30,7 @@ pub(crate) fn split_request(
     let mut caller =
         Caller { request_id, part: 0, deadline, extension_s, span, trace, budget, reaches_closed };
     let seconds = allowance_s(&operation, bytes, limits);
-    if seconds > 0 && level.has_deadline_extensions() {
+    if seconds > 0 {
         caller.extend_by(seconds);
     }
     (operation, caller)
@@ -99,15 +98,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_default_deadline_grows_with_size() {
-        let seconds = |extension_s, bytes, level| {
+        let seconds = |extension_s, bytes| {
             let request = Request { extension_s, ..set("a", 5_000) };
-            let (_, caller) = split_request(request, bytes, level, &Limits::default(), false);
+            let (_, caller) = split_request(request, bytes, &Limits::default(), false);
             (caller.deadline - now()).as_secs()
         };
-        assert_eq!(seconds(55, 1 << 20, Level::THREE), 5);
-        assert_eq!(seconds(55, 64 << 20, Level::THREE), 37);
-        assert_eq!(seconds(55, 128 << 20, Level::THREE), 60);
-        assert_eq!(seconds(0, 128 << 20, Level::THREE), 5);
-        assert_eq!(seconds(55, 2 << 20, Level::TWO), 5);
+        assert_eq!(seconds(55, 1 << 20), 5);
+        assert_eq!(seconds(55, 64 << 20), 37);
+        assert_eq!(seconds(55, 128 << 20), 60);
+        assert_eq!(seconds(0, 128 << 20), 5);
     }
 }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::machine::byte_range;
-use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, FillAnswer, GetRange, Inspect, Origin, Query, Reason,
     TransactionStep, Write,
@@ -54,11 +53,8 @@ pub(crate) async fn lengths<G: LocalGroup>(
         _ => 0,
     });
     let returned = |range: Option<&GetRange>, length: usize| match range {
-        Some(range) if length > FLAT_VALUE_BYTES_MAX => {
-            byte_range(length, range.start, range.end).len()
-        }
-        // Below level 3, apply counts the whole value.
-        _ => length,
+        Some(range) => byte_range(length, range.start, range.end).len(),
+        None => length,
     };
     let mut of_write = |write: &Write| -> usize {
         let keys = returned_keys(write).zip(&mut lengths);

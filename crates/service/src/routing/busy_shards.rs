@@ -72,7 +72,7 @@ impl BusyShards {
             sleep(INTERVAL).await;
             loop {
                 let (groups, table) = (work.running_since(checked), Arc::clone(&table.borrow()));
-                if groups.is_empty() || !table.level.has_deadline_extensions() {
+                if groups.is_empty() {
                     break;
                 }
                 checked = now();

@@ -295,7 +295,7 @@ impl<T: FakeService> Admin for T {
         Err(Reason::NotReady.into())
     }
 
-    async fn begin_backup(&self, _: Instant) -> Result<Option<u64>, Error> {
+    async fn begin_backup(&self, _: Instant) -> Result<u64, Error> {
         Err(Reason::NotReady.into())
     }
 

@@ -41,10 +41,9 @@ impl Handler for ForwardHandler {
 }
 
 /// Returns the leader's node, and the service of a node without a replica.
-async fn start(level: Level) -> (Cluster, NodeId, Service<ShardGroup>) {
+async fn start() -> (Cluster, NodeId, Service<ShardGroup>) {
     let (cluster, leader, group) = filled(false).await;
     let mut table = table(1, &[leader.0]);
-    table.level = level;
     table.shards.get_mut(&ShardId(0)).unwrap().replicas[0].replica = ReplicaId(leader.0);
     let (network, (_, table)) = (SimNetwork::new(1), watch::channel(Arc::new(table)));
     let [_, origin] = [leader, NodeId(4)].map(|node| {
@@ -76,7 +75,7 @@ async fn check(origin: Service<ShardGroup>, keys: Range<usize>) {
 
 #[tokio::test(start_paused = true)]
 async fn cold_reads_hold_up_neither_the_frame_nor_the_lane_of_hot_ones() {
-    let (cluster, leader, origin) = start(Level::MAX).await;
+    let (cluster, leader, origin) = start().await;
     slow_down(&cluster, leader);
     let read = |keys| task::spawn("read", check(origin.clone(), keys));
     let (began, mut cold) = (now(), vec![read(78..100)]);
@@ -91,13 +90,11 @@ async fn cold_reads_hold_up_neither_the_frame_nor_the_lane_of_hot_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cold_values_that_overflow_a_frame_are_loaded_once_at_both_levels() {
-    for level in [Level::ONE, Level::MAX] {
-        let (cluster, leader, origin) = start(level).await;
-        check(origin, 0..80).await;
-        assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.reads.get(), 80);
-        assert_eq!(cluster.residencies[&leader].usage().backstop_loads(), 0);
-    }
+async fn cold_values_that_overflow_a_frame_are_loaded_once() {
+    let (cluster, leader, origin) = start().await;
+    check(origin, 0..80).await;
+    assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.reads.get(), 80);
+    assert_eq!(cluster.residencies[&leader].usage().backstop_loads(), 0);
 }
 
 #[tokio::test(start_paused = true)]

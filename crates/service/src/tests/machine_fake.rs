@@ -116,15 +116,6 @@ impl Pair {
         Pair::with_options(&Options::default())
     }
 
-    /// For a test whose subject is this level.
-    pub(crate) fn at(level: Level) -> Self {
-        Pair::start(level, &Options::default())
-    }
-
-    pub(crate) fn with_options(options: &Options) -> Self {
-        Pair::start(Level::MAX, options)
-    }
-
     /// A request may have values of 1 MiB, replies of 2 MiB, and 64 MiB of work.
     pub(crate) fn with_lowest_limits() -> Self {
         let pair = Pair::new();
@@ -137,7 +128,7 @@ impl Pair {
         pair
     }
 
-    fn start(level: Level, options: &Options) -> Self {
+    pub(crate) fn with_options(options: &Options) -> Self {
         let net = Arc::new(Net::default());
         let mut pair = Pair {
             nodes: Vec::new(),
@@ -153,7 +144,6 @@ impl Pair {
             let group = MachineGroup::new(MachineGroupOptions {
                 leader: node,
                 owned,
-                level,
                 wall_clock: false,
                 yields: true,
                 records: true,
@@ -162,8 +152,7 @@ impl Pair {
             });
             let registry = Registry::default();
             registry.insert(GroupId::of_shard(shard), group.clone());
-            let (sender, table) =
-                watch::channel(Arc::new(RoutingTable { level, ..table_of_two() }));
+            let (sender, table) = watch::channel(Arc::new(table_of_two()));
             let metrics = Metrics::new();
             let service = Service::new(ServiceParts {
                 options: options.clone(),

@@ -135,10 +135,7 @@ fn redis_write(line: &str) -> Command {
 #[tokio::test(start_paused = true)]
 async fn a_pop_without_room_is_left_out_and_earlier_pops_stay_unconfirmed() {
     let pair = Pair::new();
-    pair.change_table(|table| {
-        table.pop_delivery = PopDelivery::AtLeastOnce;
-        table.shards.values_mut().for_each(|shard| shard.level = Level::MAX);
-    });
+    pair.change_table(|table| table.pop_delivery = PopDelivery::AtLeastOnce);
     pair.groups[0].state.lock().apply(vec![redis_write("rpush b x").into()]);
     // Unacknowledged replies fill the shard of `a`.
     let push = redis_write(&format!("rpush a {}", "x".repeat(800_000)));

@@ -38,8 +38,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller.span != ShardSpan::Never && self.can_coordinate()
     }
 
+    /// A node starts its coordinator before it serves. A service over fake groups has none.
     pub(crate) fn can_coordinate(&self) -> bool {
-        self.coordinator.is_started() && self.router.reads_and_level().1.has_cross_shard_commits()
+        self.coordinator.is_started()
     }
 
     /// Runs a shard request whose keys may belong to several shards, to its end or its deadline.

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::shard::keyspace::{slot_of_position, slot_position_last};
 use raftcache_core::types::{
-    Answer, Consistency, Error, KeyType, Keys, Level, Query, Reason, SLOTS, Scan, ShardAnswer,
-    ShardId, ShardOp, Slot, SlotSet,
+    Answer, Consistency, Error, Keys, Query, Reason, SLOTS, Scan, ShardAnswer, ShardId, ShardOp,
+    Slot, SlotSet,
 };
 
 use super::{SlotsByShard, by_owner};
@@ -108,15 +108,6 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         loop {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
-            rest.key_type = match request.key_type {
-                // Level 1 has only strings, and its scans have no type.
-                Some(KeyType::STRING) if table.level == Level::ONE => None,
-                // No key has that type yet, and an older node could not decode it.
-                Some(of) if table.level < of.level() => {
-                    return Ok(Response::Scanned { cursor: 0, keys: Vec::new() });
-                }
-                key_type => key_type,
-            };
             let PagePlan { queries, beyond } = self.scans.plan(&self.owned_slots.of(&table), &rest);
             let asks = queries.into_iter().map(|(shard, scan)| {
                 self.scan_shard(shard, scan, request.consistency, caller.clone())

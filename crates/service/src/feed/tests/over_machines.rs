@@ -3,8 +3,8 @@
 use futures_util::FutureExt as _;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Expiry, Flush, FlushTarget, FollowedSource, Level, Reason, RoutingEpoch, ShardId, ShardRole,
-    SlotSet, Transaction, TransactionStep,
+    Expiry, Flush, FlushTarget, FollowedSource, Reason, RoutingEpoch, ShardId, ShardRole, SlotSet,
+    Transaction, TransactionStep,
 };
 use raftcache_raft::testing::kit::set;
 
@@ -183,12 +183,11 @@ async fn a_new_generation_and_a_cursor_from_the_future_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watches_need_level_2_are_limited_and_end_at_a_stop() {
+async fn watches_are_limited_and_end_at_a_stop() {
     let refusal = async |pair: &Pair| {
         let options = WatchOptions::new(Filter::default(), WatchStart::Now);
         pair.nodes[0].watch(options, now(), soon()).await.err().unwrap().reason
     };
-    assert!(matches!(refusal(&Pair::at(Level::ONE)).await, Reason::LevelTooLow { .. }));
     let pair = pair(FeedLimits { watchers_max: 1, ..FeedLimits::default() });
     drop(live(&pair, "{a}", Detail::Keys).await);
     let mut watch = live(&pair, "", Detail::Keys).await;
