@@ -1,8 +1,7 @@
 //! The output of a reader.
 
-use super::effect::{Effect, EffectKind, KeyEffect};
+use super::effect::{Effect, KeyEffect};
 use super::position::FeedPosition;
-use crate::redis::cause::{Cause, LEVEL_TWO_CAUSE_TAG_MAX};
 use crate::types::SlotSet;
 
 /// One item of a watch.
@@ -42,21 +41,6 @@ impl FeedEvent {
             self
         {
             effect.is_kept = false;
-        }
-    }
-
-    /// Replaces a cause that an older follower cluster cannot decode by a general one.
-    pub fn use_level_two_cause(&mut self) {
-        if let FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect) =
-            self
-            && effect.cause.tag() > LEVEL_TWO_CAUSE_TAG_MAX
-        {
-            effect.cause = match effect.kind {
-                EffectKind::Set => Cause::RESTORE,
-                EffectKind::Delete => Cause::DEL,
-                EffectKind::Expire => Cause::EXPIRED,
-                EffectKind::Evict => Cause::EVICTED,
-            };
         }
     }
 }

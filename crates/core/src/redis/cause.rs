@@ -16,9 +16,6 @@ pub struct KeyspaceEvent {
 const NEW: KeyspaceEvent = KeyspaceEvent { name: "new", class: b'n' };
 const DEL: KeyspaceEvent = KeyspaceEvent { name: "del", class: b'g' };
 
-/// Builds of level 2 refuse higher tags.
-pub const LEVEL_TWO_CAUSE_TAG_MAX: u8 = 56;
-
 /// The events of a cause that removes its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnRemoval {

@@ -10,7 +10,7 @@ use raftcache_core::types::limits::{
     SOURCE_ADDR_BYTES_MAX, SOURCE_ADDRS_MAX, SOURCE_SECRET_BYTES_MAX,
 };
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Consistency, Database, Error, KeyScope, Level, SlotSet};
+use raftcache_core::types::{Consistency, Database, Error, KeyScope, RoutingEpoch, SlotSet};
 use tokio::time::timeout_at;
 
 use crate::control::source_dialer::{SourceAccess, SourceDialer};
@@ -68,16 +68,13 @@ impl StartFollowing {
     async fn probe(
         &self,
         dialer: &dyn SourceDialer,
-        level: Level,
         until: Instant,
     ) -> Result<SourceIdentity, Error> {
         let request = LinkRequest {
             slots: SlotSet::empty(),
             cursor: Cursor::new(0),
             bytes_per_second: 0,
-            is_extended: level.has_extended_follow_stream(),
-            libraries_after: None,
-            has_record_maps: false,
+            libraries_after: RoutingEpoch(0),
             has_kept_keys: false,
         };
         let mut probes = Vec::new();
@@ -126,10 +123,9 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<(), Error> {
         start.check()?;
         let table = self.dispatcher.placed(deadline).await?;
-        table.level.allows(Level::FOLLOWER_CLUSTERS)?;
         let halfway = now() + deadline.saturating_duration_since(now()) / 2;
         let SourceIdentity { cluster_id, version_epoch, redis_addr } =
-            start.probe(self.control.dialer()?, table.level, halfway).await?;
+            start.probe(self.control.dialer()?, halfway).await?;
         let resumes =
             table.follow.role.source.as_ref().is_some_and(|of| of.cluster_id == cluster_id);
         let order = StartFollow {
@@ -142,7 +138,7 @@ impl<G: LocalGroup> Inner<G> {
             secret: FollowSecret(start.access.encode()),
             accept_data_loss: start.accept_data_loss,
         };
-        let order = match redis_addr.filter(|_| table.level.has_source_redis_address()) {
+        let order = match redis_addr {
             Some(addr) => FollowOrder::StartWithRedis(order, addr),
             None => FollowOrder::Start(order),
         };

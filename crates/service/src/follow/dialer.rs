@@ -55,7 +55,6 @@ async fn call(uri: String, access: SourceAccess, request: Bytes) -> Result<LinkS
             _ if !security.has_tls() && TlsFailure::of_status(&status).is_some() => {
                 SOURCE_NEEDS_TLS.to_owned()
             }
-            Code::Unimplemented => "the node cannot be a source; upgrade it".to_owned(),
             Code::Unknown | Code::Internal | Code::Cancelled if !security.has_tls() => {
                 format!("{problem}; the port may need TLS, or may not serve gRPC")
             }

@@ -22,7 +22,7 @@ use raftcache_core::types::libraries::{
     self, AddPolicy, CopiedLibraries, LibraryChange, LibraryEdit,
 };
 use raftcache_core::types::{
-    self, Command, NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet, Write,
+    self, Command, Level, NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet, Write,
 };
 use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::sleep;
@@ -131,6 +131,8 @@ impl Feeder {
         loop {
             match self.group.replica().with_machine(Machine::follow_point) {
                 Some(point) if point.role_epoch != self.config.role.epoch => {}
+                // A shard that had no quorum reaches the floor after the table.
+                Some(point) if point.level < Level::FLOOR => {}
                 Some(point) if point.slots.is_empty() => self.report_progress(&point, Some(now())),
                 Some(point) => return point,
                 None => {}
@@ -198,22 +200,14 @@ impl Feeder {
         let bytes_per_second =
             self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
         let slots = point.slots.intersection(only.unwrap_or(&point.slots));
-        let (cursor, is_extended) =
-            (point.cursor.restrict(&slots), point.level.has_extended_follow_stream());
-        let libraries_after = is_extended.then(|| match slots.contains(LIBRARIES_SLOT) {
+        let cursor = point.cursor.restrict(&slots);
+        let libraries_after = match slots.contains(LIBRARIES_SLOT) {
             true => self.copied_epoch(&self.tables.borrow()),
-            // No libraries, but the causes of that format.
+            // No libraries.
             false => RoutingEpoch(u64::MAX),
-        });
-        LinkRequest {
-            slots,
-            cursor,
-            bytes_per_second,
-            is_extended,
-            libraries_after,
-            has_record_maps: point.level.has_record_maps(),
-            has_kept_keys: point.level.has_kept_keys(),
-        }
+        };
+        let has_kept_keys = point.level.has_kept_keys();
+        LinkRequest { slots, cursor, bytes_per_second, libraries_after, has_kept_keys }
     }
 
     /// The source's routing epoch whose libraries `table` has; 0 if they are not of this source.

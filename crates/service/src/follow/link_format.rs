@@ -20,14 +20,10 @@ use raftcache_core::types::{RoutingEpoch, Slot, SlotSet};
 
 pub(crate) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// The request names the format of the whole stream.
-const FORMAT: u8 = 1;
-/// The stream format with deltas, and with an address in the greeting. A follower asks for it from level 3 on.
-const EXTENDED_FORMAT: u8 = 2;
-/// The extended format with the libraries of functions, and the causes of level 3.
-const LIBRARIES_FORMAT: u8 = 3;
-/// `LIBRARIES_FORMAT` with JSON documents and Bloom filters. A follower asks for it from level 4 on.
-const RECORD_MAPS_FORMAT: u8 = 4;
-/// `RECORD_MAPS_FORMAT` with the flags of kept strings. A follower asks for it from level 6 on.
+const FORMAT: u8 = 4;
+/// `follow start` of 0.1.5 asks for the greeting in this format, which lacks `LinkRequest::libraries_after`.
+const GREETING_FORMAT: u8 = 2;
+/// `FORMAT` with the flags of kept strings. A follower asks for it from level 6 on.
 const KEPT_KEYS_FORMAT: u8 = 5;
 const REQUEST: &str = "replication request";
 const MESSAGE: &str = "replication message";
@@ -45,13 +41,9 @@ pub struct LinkRequest {
     pub cursor: Cursor,
     /// After compression.
     pub bytes_per_second: u64,
-    /// The follower reads `EXTENDED_FORMAT`.
-    pub is_extended: bool,
-    /// Asks for libraries that changed after this routing epoch of the source; with 0, for any. Implies `is_extended`.
-    pub libraries_after: Option<RoutingEpoch>,
-    /// The follower reads `RECORD_MAPS_FORMAT`. Implies `libraries_after`.
-    pub has_record_maps: bool,
-    /// The follower reads `KEPT_KEYS_FORMAT`. Implies `has_record_maps`.
+    /// Asks for libraries that changed after this routing epoch of the source; with 0, for any.
+    pub libraries_after: RoutingEpoch,
+    /// The follower reads `KEPT_KEYS_FORMAT`.
     pub has_kept_keys: bool,
 }
 
@@ -63,39 +55,29 @@ impl LinkRequest {
 
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u8(match self.libraries_after {
-            Some(_) if self.has_kept_keys => KEPT_KEYS_FORMAT,
-            Some(_) if self.has_record_maps => RECORD_MAPS_FORMAT,
-            Some(_) => LIBRARIES_FORMAT,
-            None if self.is_extended => EXTENDED_FORMAT,
-            None => FORMAT,
-        });
+        out.put_u8(if self.has_kept_keys { KEPT_KEYS_FORMAT } else { FORMAT });
         self.slots.encode(&mut out);
         self.cursor.encode(&mut out);
         put_varint(&mut out, self.bytes_per_second);
-        if let Some(epoch) = self.libraries_after {
-            put_varint(&mut out, epoch.0);
-        }
+        put_varint(&mut out, self.libraries_after.0);
         out.freeze()
     }
 
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let format = get_u8(&mut input, REQUEST)?;
-        wire::check_format(REQUEST, format, FORMAT..=KEPT_KEYS_FORMAT)?;
-        let is_extended = format >= EXTENDED_FORMAT;
+        if format != GREETING_FORMAT {
+            wire::check_format(REQUEST, format, FORMAT..=KEPT_KEYS_FORMAT)?;
+        }
         let (slots, cursor) = (SlotSet::decode(&mut input)?, Cursor::decode(&mut input)?);
         let bytes_per_second = get_varint(&mut input, REQUEST)?;
-        let after = (format >= LIBRARIES_FORMAT).then(|| get_varint(&mut input, REQUEST));
-        let libraries_after = after.transpose()?.map(RoutingEpoch);
-        wire::finish(&input, REQUEST).map(|()| LinkRequest {
-            slots,
-            cursor,
-            bytes_per_second,
-            is_extended,
-            libraries_after,
-            has_record_maps: format >= RECORD_MAPS_FORMAT,
-            has_kept_keys: format >= KEPT_KEYS_FORMAT,
-        })
+        let libraries_after = match format {
+            GREETING_FORMAT if slots.is_empty() => RoutingEpoch(0),
+            GREETING_FORMAT => return Err(Error::Malformed { what: REQUEST }),
+            _ => RoutingEpoch(get_varint(&mut input, REQUEST)?),
+        };
+        wire::finish(&input, REQUEST)?;
+        let has_kept_keys = format == KEPT_KEYS_FORMAT;
+        Ok(LinkRequest { slots, cursor, bytes_per_second, libraries_after, has_kept_keys })
     }
 }
 
@@ -115,7 +97,7 @@ pub struct SourceIdentity {
     pub cluster_id: u128,
     /// The highest in the source's routing table.
     pub version_epoch: u32,
-    /// Where the answering node serves Redis clients. Only in `EXTENDED_FORMAT`.
+    /// Where the answering node serves Redis clients.
     pub redis_addr: Option<String>,
 }
 
@@ -270,6 +252,30 @@ mod tests {
     fn join(chunks: Vec<Bytes>) -> Result<Option<Bytes>, Error> {
         let mut joiner = ChunkJoiner::default();
         chunks.into_iter().try_fold(None, |_, chunk| joiner.push(chunk))
+    }
+
+    #[test]
+    fn a_request_below_format_4_gets_at_most_the_greeting() {
+        let is_read = |format: u8, slots: SlotSet| {
+            let request = LinkRequest {
+                slots,
+                cursor: Cursor::new(1),
+                bytes_per_second: 0,
+                libraries_after: RoutingEpoch(0),
+                has_kept_keys: false,
+            };
+            let mut bytes = request.encode().to_vec();
+            bytes[0] = format;
+            if format < 3 {
+                bytes.pop();
+            }
+            LinkRequest::decode(bytes.into()).is_ok()
+        };
+        let read = |slots: SlotSet| {
+            Vec::from_iter((1..=6).filter(|format| is_read(*format, slots.clone())))
+        };
+        assert_eq!(read(SlotSet::all()), [4, 5]);
+        assert_eq!(read(SlotSet::empty()), [2, 4, 5]);
     }
 
     #[test]

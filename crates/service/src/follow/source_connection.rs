@@ -42,24 +42,19 @@ pub(crate) struct SourceConnection {
 }
 
 impl SourceConnection {
-    /// Falls back to earlier formats until the source's build reads one.
+    /// Asks again without the flags of kept strings if the source's build lacks level 6.
     pub(crate) async fn open(
         dialer: &dyn SourceDialer,
         addr: &str,
         access: &SourceAccess,
         request: &LinkRequest,
     ) -> Result<(Self, SourceIdentity), String> {
-        let mut request = request.clone();
-        loop {
-            match Self::dial(dialer, addr, access, &request).await {
-                Err(problem) if request.is_extended && LinkRequest::is_unreadable(&problem) => {}
-                opened => return opened,
+        match Self::dial(dialer, addr, access, request).await {
+            Err(problem) if request.has_kept_keys && LinkRequest::is_unreadable(&problem) => {
+                let request = LinkRequest { has_kept_keys: false, ..request.clone() };
+                Self::dial(dialer, addr, access, &request).await
             }
-            if !std::mem::take(&mut request.has_kept_keys)
-                && !std::mem::take(&mut request.has_record_maps)
-            {
-                request.is_extended = request.libraries_after.take().is_some();
-            }
+            opened => opened,
         }
     }
 
@@ -182,7 +177,7 @@ mod tests {
             .0
     }
 
-    /// Answers as a build of level 2 does.
+    /// Answers as a build of level 5 does.
     #[derive(Debug)]
     struct OlderSource;
 
@@ -195,7 +190,7 @@ mod tests {
         ) -> BoxFuture<'static, Result<LinkStream, String>> {
             let source = SourceIdentity { cluster_id: 1, version_epoch: 0, redis_addr: None };
             let chunks = stream::iter(LinkMessage::Greeting(source).chunks()).map(Ok).boxed();
-            let checked = wire::check_format("replication request", request[0], 1..=1);
+            let checked = wire::check_format("replication request", request[0], 1..=4);
             std::future::ready(checked.map(|()| chunks).map_err(|error| error.to_string())).boxed()
         }
     }
@@ -207,10 +202,8 @@ mod tests {
             slots,
             cursor,
             bytes_per_second: 0,
-            is_extended: true,
-            has_record_maps: true,
             has_kept_keys: true,
-            libraries_after: Some(Default::default()),
+            libraries_after: Default::default(),
         };
         let opened =
             SourceConnection::open(&OlderSource, "", &SourceAccess::default(), &request).await;

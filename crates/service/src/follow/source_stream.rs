@@ -10,11 +10,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::follow_config::is_source_addr;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, KeyEffect, TreeReply, TreeRequest};
-use raftcache_core::shard::follower::key_effect;
+use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, TreeReply, TreeRequest};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Error, Level, Reason, RoutingEpoch, Slot, SlotSet};
+use raftcache_core::types::{Error, Reason, RoutingEpoch, Slot, SlotSet};
 use raftcache_raft::replication::send_rate::SendRate;
 use tokio::time::timeout_at;
 
@@ -40,10 +39,8 @@ pub(crate) fn replicate(service: Arc<dyn Execute>, request: Bytes) -> Result<Rep
     let request =
         LinkRequest::decode(request).map_err(|error| invalid("request", error.to_string()))?;
     let (mut source, greeted) = (identity(&service.table())?, now());
-    if request.is_extended {
-        let own = service.table().nodes.get(&service.status().node).map(|of| of.resp_addr.clone());
-        source.redis_addr = own.filter(|addr| is_source_addr(addr));
-    }
+    let own = service.table().nodes.get(&service.status().node).map(|of| of.resp_addr.clone());
+    source.redis_addr = own.filter(|addr| is_source_addr(addr));
     // At least one chunk a second, or the follower would take the link for silent.
     let rate = SendRate::new(request.bytes_per_second.max(CHUNK_BYTES_MAX as u64));
     let has_feed = !request.slots.is_empty() && request.cursor.cluster_id() == source.cluster_id;
@@ -67,7 +64,6 @@ pub(crate) fn replicate(service: Arc<dyn Execute>, request: Bytes) -> Result<Rep
 fn identity(table: &RoutingTable) -> Result<SourceIdentity, Error> {
     let version_epoch =
         table.shards.values().map(|of| of.version_epoch).max().ok_or(Reason::NotReady)?;
-    table.level.allows(Level::FOLLOWER_CLUSTERS)?;
     match &table.follow.role.source {
         None => {
             Ok(SourceIdentity { cluster_id: table.cluster_id, version_epoch, redis_addr: None })
@@ -81,8 +77,6 @@ fn identity(table: &RoutingTable) -> Result<SourceIdentity, Error> {
 struct SourceStream {
     service: Arc<dyn Execute>,
     watch: FeedWatch,
-    /// The stream ends when the source leaves this level: the next one may have deltas.
-    level: Level,
     greeted: Instant,
     ends: Instant,
     /// The cursor of the last step.
@@ -95,9 +89,8 @@ struct SourceStream {
     /// Slots to list again. A second rewind must not forget those of the first.
     gone: SlotSet,
     /// Libraries are sent if they changed after this epoch: first the request's, then that of the last ones sent.
-    libraries_after: Option<RoutingEpoch>,
-    /// See `LinkRequest::has_record_maps`.
-    has_record_maps: bool,
+    libraries_after: RoutingEpoch,
+    /// See `LinkRequest::has_kept_keys`.
     has_kept_keys: bool,
 }
 
@@ -107,22 +100,8 @@ impl SourceStream {
         request: LinkRequest,
         greeted: Instant,
     ) -> Result<Self, Error> {
-        let LinkRequest {
-            slots,
-            cursor: sent,
-            is_extended,
-            libraries_after,
-            has_record_maps,
-            has_kept_keys,
-            ..
-        } = request;
-        let level = service.table().level;
-        let detail = if is_extended && level.has_extended_follow_stream() {
-            Detail::Deltas
-        } else {
-            Detail::Replication
-        };
-        let filter = Filter { detail, ..Filter::default() };
+        let LinkRequest { slots, cursor: sent, libraries_after, has_kept_keys, .. } = request;
+        let filter = Filter { detail: Detail::Deltas, ..Filter::default() };
         let options = WatchOptions {
             slots,
             list: true,
@@ -135,7 +114,6 @@ impl SourceStream {
         Ok(SourceStream {
             service,
             watch,
-            level,
             greeted,
             ends,
             sent,
@@ -144,7 +122,6 @@ impl SourceStream {
             trees,
             gone: SlotSet::empty(),
             libraries_after,
-            has_record_maps,
             has_kept_keys,
         })
     }
@@ -167,7 +144,7 @@ impl SourceStream {
             if !self.events.is_empty() || self.as_of.is_some() {
                 return self.take_step().map(|step| Some(LinkMessage::Step(step)));
             }
-            if now() >= self.ends || self.service.table().level != self.level {
+            if now() >= self.ends {
                 return Ok(None);
             }
             self.gather().await?;
@@ -178,14 +155,13 @@ impl SourceStream {
 
     /// A node with an outdated table sends none, so the follower's libraries never go back.
     fn changed_libraries(&mut self) -> Result<Option<LinkMessage>, Error> {
-        let Some(after) = self.libraries_after else { return Ok(None) };
-        let table = self.service.table();
+        let (after, table) = (self.libraries_after, self.service.table());
         if after > RoutingEpoch(0) && table.libraries.epoch <= after {
             return Ok(None);
         }
         // A source that has begun to follow has another cluster's libraries.
         identity(&table)?;
-        self.libraries_after = Some(table.epoch);
+        self.libraries_after = table.epoch;
         Ok(Some(LinkMessage::Libraries(table.epoch, table.libraries.iter().cloned().collect())))
     }
 
@@ -196,7 +172,6 @@ impl SourceStream {
             let Ok(update) = timeout_at(until, self.watch.next()).await else { break };
             match update? {
                 WatchUpdate::Changes(events) => {
-                    check_types(&events, self.has_record_maps)?;
                     bytes += events.iter().map(FeedEvent::encoded_bytes).sum::<usize>();
                     bytes += work_bytes(&events);
                     self.trees.extend(trees(&events));
@@ -252,9 +227,6 @@ impl SourceStream {
                 self.gone.remove_all(slots);
             }
         }
-        if self.libraries_after.is_none() {
-            self.events.iter_mut().for_each(FeedEvent::use_level_two_cause);
-        }
         if !self.has_kept_keys {
             self.events.iter_mut().for_each(FeedEvent::drop_kept_flag);
         }
@@ -265,67 +237,5 @@ impl SourceStream {
             sent_ms: millis(self.greeted.elapsed()),
             age_ms: self.as_of.take().map(|as_of| millis(as_of.elapsed())),
         })
-    }
-}
-
-/// Ends the stream before a key whose type the follower may not be able to decode.
-fn check_types(events: &[FeedEvent], has_record_maps: bool) -> Result<(), Error> {
-    if has_record_maps || !events.iter().filter_map(key_effect).any(KeyEffect::needs_record_maps) {
-        return Ok(());
-    }
-    let problem = format!(
-        "needs {} for the source's JSON documents and Bloom filters; upgrade it, then run raftcache upgrade finish",
-        Level::RECORD_MAPS
-    );
-    Err(invalid("follower", problem))
-}
-
-#[cfg(test)]
-mod tests {
-    use raftcache_core::feed::{Cause, Content, EffectKind, ValueType};
-    use raftcache_core::types::{CollectionType, Deadline, Version};
-
-    use super::*;
-
-    fn listed(of: CollectionType) -> FeedEvent {
-        FeedEvent::Listed(KeyEffect {
-            kind: EffectKind::Set,
-            key: "key".into(),
-            scan_position: 0,
-            version: Version(1),
-            value_type: ValueType::Collection(of),
-            deadline: Deadline::NEVER,
-            is_new: true,
-            is_kept: false,
-            cause: Cause::RESTORE,
-            content: Content::None,
-        })
-    }
-
-    #[test]
-    fn a_follower_of_an_older_format_is_refused_at_the_first_document_or_filter() {
-        for format in 1..=5_u8 {
-            let request = LinkRequest {
-                slots: SlotSet::all(),
-                cursor: Cursor::new(1),
-                bytes_per_second: 0,
-                is_extended: format >= 2,
-                libraries_after: (format >= 3).then_some(RoutingEpoch(0)),
-                has_record_maps: format >= 4,
-                has_kept_keys: format >= 5,
-            };
-            assert_eq!(request.encode()[0], format);
-            let received = LinkRequest::decode(request.encode()).unwrap();
-            for of in CollectionType::ALL {
-                let events = [CollectionType::Hash, of].map(listed);
-                let checked = check_types(&events, received.has_record_maps);
-                if format < 4 && matches!(of, CollectionType::Json | CollectionType::Bloom) {
-                    let problem = checked.unwrap_err().to_string();
-                    assert!(problem.contains("raftcache upgrade finish"), "{problem}");
-                } else {
-                    assert!(checked.is_ok(), "{of:?} in format {format}: {checked:?}");
-                }
-            }
-        }
     }
 }

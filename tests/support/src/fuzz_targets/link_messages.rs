@@ -16,10 +16,8 @@ pub fn link_messages() -> Target {
         slots: SlotSet::all(),
         cursor: Cursor::new(7),
         bytes_per_second: 1 << 20,
-        is_extended: true,
-        has_record_maps: true,
         has_kept_keys: true,
-        libraries_after: Some(RoutingEpoch(3)),
+        libraries_after: RoutingEpoch(3),
     };
     let events = vec![FeedEvent::ListingBegan { slots: SlotSet::all() }];
     let step = LinkMessage::Step(LinkStep {

@@ -146,9 +146,6 @@ impl SourceShard {
         {
             let reply = filled(self.machine.read_feed_where(&request, &mut |_| true));
             let mut step = reader.absorb(&request, reply);
-            if point.level < Level::THREE {
-                step.events.iter_mut().for_each(FeedEvent::use_level_two_cause);
-            }
             if !point.level.has_kept_keys() {
                 step.events.iter_mut().for_each(FeedEvent::drop_kept_flag);
             }
@@ -202,28 +199,6 @@ fn migrate(machine: &mut Machine, step: MigrationStep) {
     let (slots, epoch) = (SlotSet::from_iter([slot_of(b"t")]), RoutingEpoch(1));
     let command = Command::Migrate(Migrate { migration: MigrationId(1), slots, epoch, step });
     assert_eq!(log(machine, &command), Reply::Done);
-}
-
-#[test]
-fn a_follower_at_level_two_logs_only_causes_of_its_level() {
-    let (mut source, mut follower) =
-        (SourceShard::with_keys(0), follower_at(Level::TWO, SlotSet::all(), 0));
-    source.sync(&mut follower);
-    for line in ["pfadd p a", "sadd s a"] {
-        source.must(line);
-    }
-    let mut causes = Vec::new();
-    for command in source.steps(&follower).concat() {
-        if let Command::Replicate(update) = command
-            && let Ok(SourceUpdate::Step(step)) = SourceUpdate::decode(update.part, Level::TWO)
-        {
-            causes.extend(
-                step.events.iter().filter_map(key_effect).map(|effect| effect.cause.name()),
-            );
-        }
-    }
-    assert_eq!(causes, ["restore", "sadd"]);
-    source.sync(&mut follower);
 }
 
 /// Moves the slot `{t}` to a new shard, and returns that.
