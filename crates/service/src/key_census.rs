@@ -25,7 +25,6 @@ const SKIPPED_FOR: Duration = Duration::from_secs(2);
 pub type KeyEvents = [u64; 5];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct KeyCount {
     pub keys: u64,
     pub keys_with_ttl: u64,
@@ -53,8 +52,7 @@ impl KeyStatistics {
     fn sum<'a>(replicas: impl Iterator<Item = &'a ReplicaKeys>, events: KeyEvents) -> Self {
         let mut databases = BTreeMap::<u8, KeyCount>::new();
         for replica in replicas {
-            let undivided = [(0, replica.total)];
-            for (database, count) in replica.databases.as_deref().unwrap_or(&undivided) {
+            for (database, count) in &replica.databases {
                 databases.entry(*database).or_default().add(*count);
             }
         }
@@ -80,11 +78,11 @@ fn events_of(metrics: &Metrics) -> KeyEvents {
     ]
 }
 
-/// A node's answer. A build below level 4 sends its `NodeStatus` instead, whose JSON has all but the optional fields.
+/// A node's answer.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct KeyReport {
     replicas: Vec<ReplicaKeys>,
-    key_events: Option<KeyEvents>,
+    key_events: KeyEvents,
 }
 
 impl KeyReport {
@@ -93,7 +91,7 @@ impl KeyReport {
 
     pub fn new(replicas: &[ReplicaStatus], metrics: &Metrics) -> Self {
         let replicas = replicas.iter().map(ReplicaKeys::of).collect();
-        KeyReport { replicas, key_events: Some(events_of(metrics)) }
+        KeyReport { replicas, key_events: events_of(metrics) }
     }
 }
 
@@ -102,15 +100,11 @@ struct ReplicaKeys {
     shard: Option<ShardId>,
     replica: ReplicaId,
     applied_index: u64,
-    #[serde(flatten)]
-    total: KeyCount,
-    databases: Option<Vec<(u8, KeyCount)>>,
+    databases: Vec<(u8, KeyCount)>,
 }
 
 impl ReplicaKeys {
     fn of(status: &ReplicaStatus) -> Self {
-        let ReplicaStatus { replica, applied_index, keys, keys_with_ttl, ttl_average_ms, .. } =
-            *status;
         let databases = status.databases.iter().map(|of| {
             let count = KeyCount {
                 keys: of.keys,
@@ -121,10 +115,9 @@ impl ReplicaKeys {
         });
         ReplicaKeys {
             shard: status.group.shard(),
-            replica,
-            applied_index,
-            total: KeyCount { keys, keys_with_ttl, ttl_average_ms },
-            databases: Some(databases.collect()),
+            replica: status.replica,
+            applied_index: status.applied_index,
+            databases: databases.collect(),
         }
     }
 
@@ -174,7 +167,7 @@ impl KeyCensus {
             let mut replicas = Vec::new();
             for (node, answer) in nodes.into_iter().zip(answers) {
                 if let Some(report) = answer {
-                    known.add_events(node, report.key_events.unwrap_or_default());
+                    known.add_events(node, report.key_events);
                     replicas.extend(report.replicas);
                 } else if now() >= deadline {
                     known.skipped_until.insert(node, now() + SKIPPED_FOR);
@@ -200,7 +193,7 @@ impl KnownKeys {
         self.shards.retain(|_, replica| replica.is_placed(table));
         replicas.retain(|replica| replica.is_placed(table));
         // The last replica of a shard stays.
-        replicas.sort_by_key(|replica| (replica.databases.is_some(), replica.applied_index));
+        replicas.sort_by_key(|replica| replica.applied_index);
         self.shards.extend(replicas.into_iter().filter_map(|it| Some((it.shard?, it))));
     }
 }

@@ -29,7 +29,7 @@ pub struct NodeCounters {
     pub resources: ResourceUse,
 }
 
-/// A node's CPU and disk, as last measured. Builds below level 5 report none.
+/// A node's CPU and disk, as last measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResourceUse {

@@ -183,18 +183,13 @@ impl Broker {
         Ok(sums)
     }
 
-    /// The receivers of each channel that has any, on the connected nodes. An older build cannot count the
-    /// subscribers of patterns.
+    /// The receivers of each channel that has any, on the connected nodes.
     pub async fn count_receivers(
         &self,
         kind: ChannelKind,
         channels: &[Bytes],
     ) -> BTreeMap<Bytes, u64> {
-        let names = channels.iter().cloned().collect();
-        let filter = match self.routing.borrow().level.has_receiver_counts() {
-            true => ChannelFilter::Receiving(names),
-            false => ChannelFilter::Named(names),
-        };
+        let filter = ChannelFilter::Receiving(channels.iter().cloned().collect());
         let census = Census { kind, filter };
         let (question, outboxes) = (census.encode(), self.outboxes());
         let (transport, mut asked) = (&self.link.transport, Vec::new());

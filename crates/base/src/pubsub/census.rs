@@ -28,7 +28,7 @@ pub enum ChannelFilter {
     /// A glob pattern.
     Matching(Bytes),
     Named(BTreeSet<Bytes>),
-    /// The named channels, whose counts include the subscribers of matching patterns. Level 3.
+    /// The named channels, whose counts include the subscribers of matching patterns.
     Receiving(BTreeSet<Bytes>),
 }
 

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
-use raftcache_core::redis::sentinel_events::is_event_channel;
 use raftcache_core::text::glob;
 use raftcache_core::types::limits::{PATTERNS_BYTES_MAX, PUBLISH_RETRY_IDS_MAX};
 use raftcache_core::types::{Error, Resource};
@@ -86,18 +85,16 @@ impl SubscriptionTable {
     }
 
     /// Queues the messages for their subscribers, and returns how many each has. Drops the remaining messages once
-    /// `is_current` is false. A message on a channel of Sentinel's events reaches nobody.
+    /// `is_current` is false.
     pub(super) async fn deliver(
         &self,
         messages: &[ChannelMessage],
         is_current: impl Fn() -> bool,
     ) -> Vec<u64> {
-        // A node of an older build passes on what its clients publish on Sentinel's channels.
-        let is_open = |at: usize, _| !is_event_channel(&messages[at].channel);
-        self.deliver_if(messages, is_current, is_open).await
+        self.deliver_if(messages, is_current, |_, _| true).await
     }
 
-    /// Delivers messages on any channel. `allows` decides by the index of a message and the id of a subscriber.
+    /// Delivers to some subscribers. `allows` decides by the index of a message and the id of a subscriber.
     pub(super) async fn deliver_if(
         &self,
         messages: &[ChannelMessage],

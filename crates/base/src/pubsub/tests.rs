@@ -151,19 +151,6 @@ async fn publishers_share_frames_and_each_keeps_its_order() {
     assert_eq!(received(&two.subscriber), Vec::from_iter(0..10_000));
 }
 
-/// A peer of an older build passes on whatever its clients publish.
-#[tokio::test(start_paused = true)]
-async fn an_event_of_sentinel_comes_only_from_the_node_itself() {
-    let mut two = brokers(PeerCondition::Healthy);
-    let channel = Bytes::from_static(b"+switch-master");
-    let event = |number| ChannelMessage { channel: channel.clone(), ..message(number) };
-    two.subscriber.subscribe(ChannelKind::Plain, std::slice::from_ref(&channel)).unwrap();
-    assert_eq!(two.near.publish(&[event(1), message(2)]).await, [0, 1]);
-    assert_eq!(two.far.publish(&[event(3)]).await, [0]);
-    two.far.publish_here(&[event(4)], |_, _| true).await;
-    assert_eq!(received(&two.subscriber), [2, 4]);
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_slow_peer_delays_one_publish_and_still_gets_all() {
     let (two, began) = (brokers(PeerCondition::Slow), now());

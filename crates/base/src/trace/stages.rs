@@ -73,7 +73,6 @@ pub struct EntryTimes {
 #[derive(Clone, Copy, Debug)]
 pub struct FrameTimes {
     pub sent: Instant,
-    /// All 0 in a cluster of level 1.
     pub served: ServedTimes,
     /// The time that the operations of one caller ran.
     pub ran_ns: u64,

@@ -1,8 +1,7 @@
 //! A frame above `FRAME_BYTES_MAX` travels in fragments, so that Raft's frames pass between them.
 //!
 //! The sender announces the frame by its header (`Status::Large`), and sends the payload as `Status::Fragment`s. The
-//! receiver answers each with `Status::Received`. Each direction carries one such frame at a time. None exists below
-//! level 3.
+//! receiver answers each with `Status::Received`. Each direction carries one such frame at a time.
 
 use std::collections::VecDeque;
 use std::io;

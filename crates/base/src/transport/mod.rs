@@ -64,51 +64,51 @@ pub enum FrameKind {
     Clock = 11,
     /// Whether the sender still leads a group, by the receiver's vote.
     Confirm = 12,
-    /// Ask for a node's highest level, or raise its data directory's. A build of level 1 refuses it as unknown.
+    /// Ask for a node's highest level, or raise its data directory's.
     Level = 13,
-    /// Read a loaded script at the controller's leader. Sent from level 2 on.
+    /// Read a loaded script at the controller's leader.
     Script = 14,
-    /// Exchange the newest users. A build of level 1 refuses it as unknown.
+    /// Exchange the newest users.
     Users = 15,
-    /// Read a replica's applied index. A build of level 1 refuses it as unknown.
+    /// Read a replica's applied index.
     Applied = 16,
-    /// Read the load of a node's busiest keys. A build of level 1 refuses it as unknown.
+    /// Read the load of a node's busiest keys.
     HotKeys = 17,
-    /// Queue a blocked client at a group's leader, and read whether its keys are ready. Sent from level 2 on.
+    /// Queue a blocked client at a group's leader, and read whether its keys are ready.
     WaitCheck = 18,
-    /// Wake blocked clients, or take them off their queues. Sent from level 2 on.
+    /// Wake blocked clients, or take them off their queues.
     WaitNotices = 19,
-    /// Renew the places of a node's blocked clients at a group's leader. Sent from level 5 on.
+    /// Renew the places of a node's blocked clients at a group's leader.
     WaitRenewals = 62,
-    /// Published messages. Sent from level 2 on.
+    /// Published messages.
     Publish = 20,
-    /// Count a node's subscribers. Sent from level 2 on.
+    /// Count a node's subscribers.
     Census = 21,
-    /// Read the credentials for a follower cluster's source at the controller. Sent from level 2 on.
+    /// Read the credentials for a follower cluster's source at the controller.
     FollowSecret = 22,
-    /// Read a replica's change feed. Sent from level 2 on.
+    /// Read a replica's change feed.
     Feed = 23,
-    /// The sender's readiness and plain Redis port, for Sentinel clients. Sent from level 3 on.
+    /// The sender's readiness and plain Redis port, for Sentinel clients.
     Sentinel = 29,
-    /// Another frame, on its way around a broken link. Sent from level 3 on.
+    /// Another frame, on its way around a broken link.
     Relay = 30,
-    /// The sender's disk is nearly full. Sent from level 3 on.
+    /// The sender's disk is nearly full.
     LowSpace = 31,
-    /// The sender's replica of the group is doing long work. Sent from level 3 on.
+    /// The sender's replica of the group is doing long work.
     LongWork = 32,
-    /// A step of a cross-shard batch, for a participant's leader. Sent from level 3 on.
+    /// A step of a cross-shard batch, for a participant's leader.
     CrossShard = 33,
-    /// Whether a voter suspects that its leader has died. Sent from level 3 on.
+    /// Whether a voter suspects that its leader has died.
     Suspicion = 36,
-    /// Raft vote before the election time-out. Sent from level 3 on.
+    /// Raft vote before the election time-out.
     EarlyVote = 37,
-    /// Read the functions that are busy at a node. Sent from level 3 on.
+    /// Read the functions that are busy at a node.
     BusyFunction = 45,
-    /// Count the replicas that hold an entry, or flush one of them. Sent from level 4 on.
+    /// Count the replicas that hold an entry, or flush one of them.
     Holders = 50,
-    /// Read when a migration last advanced at a node. A build below level 4 refuses it as unknown.
+    /// Read when a migration last advanced at a node.
     MoveProgress = 51,
-    /// Read how long a node waits for its disk or CPU. A build below level 5 refuses it as unknown.
+    /// Read how long a node waits for its disk or CPU.
     Lag = 57,
     /// Report, look up, renew or confirm the pops of clients. Sent from level 6 on.
     Pops = 68,

@@ -31,8 +31,8 @@ enum TopQuestion {
     Memory(BTreeSet<ShardId>),
 }
 
-/// An older build sends its status instead, which has neither field.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// Has the field that the question asks for.
+#[derive(Debug, Serialize, Deserialize)]
 struct TopAnswer {
     top_time: Option<TimeReport>,
     top_memory: Option<MemoryReport>,
@@ -56,7 +56,7 @@ impl<G: LocalGroup> Inner<G> {
     pub(crate) async fn top_memory(&self) -> (MemoryReport, Vec<MissingNode>) {
         let ask =
             |(node, shards)| self.ask_top(node, TopQuestion::Memory(shards), |of| of.top_memory);
-        // A question without shards finds the hung and the old nodes, without the long wait for a walk.
+        // A question without shards finds the hung nodes, without the long wait for a walk.
         let probes = self.all_nodes().into_iter().map(|node| ask((node, BTreeSet::new())));
         let mut missing =
             Vec::from_iter(join_all(probes).await.into_iter().filter_map(Result::err));
@@ -105,9 +105,9 @@ impl<G: LocalGroup> Inner<G> {
             payload.extend(serde_json::to_vec(&question).expect("it has no map"));
             self.dispatcher.router.peer_report(node, payload, deadline).await
         };
-        let too_old = || "its build is too old".to_owned();
+        let odd = || "an odd answer".to_owned();
         answer
-            .and_then(|answer| part(answer).ok_or_else(too_old))
+            .and_then(|answer| part(answer).ok_or_else(odd))
             .map_err(|reason| MissingNode { node, reason })
     }
 
@@ -137,19 +137,5 @@ impl<G: LocalGroup> Inner<G> {
             }
         }
         TopAnswer { top_time: None, top_memory: Some(report) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use raftcache_admin_model::NodeStatus;
-
-    use super::*;
-
-    #[test]
-    fn the_status_of_an_older_build_is_an_answer_without_lists() {
-        let status = serde_json::to_vec(&NodeStatus::default()).unwrap();
-        let answer: TopAnswer = serde_json::from_slice(&status).unwrap();
-        assert!(answer.top_time.is_none() && answer.top_memory.is_none());
     }
 }

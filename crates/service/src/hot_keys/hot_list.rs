@@ -32,7 +32,7 @@ pub struct HotView {
     pub shards: BTreeMap<ShardId, u64>,
     /// The requests of their clients are not counted.
     pub missing_nodes: Vec<NodeId>,
-    /// Without the missing nodes, and those of older builds.
+    /// Without the missing nodes.
     pub nodes: BTreeMap<NodeId, NodeActivity>,
 }
 

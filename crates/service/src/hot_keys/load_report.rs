@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::{Level, ShardId};
+use raftcache_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::node_load::NodeActivity;
@@ -83,14 +83,14 @@ impl LoadReport {
         }
     }
 
-    pub(super) fn encode(&self, node: &NodeActivity, level: Level) -> Bytes {
-        let encoded = postcard::to_allocvec(self).and_then(|out| node.encode(level, out));
+    pub(super) fn encode(&self, node: &NodeActivity) -> Bytes {
+        let encoded = postcard::to_allocvec(self).and_then(|out| node.encode(out));
         encoded.expect("numbers and bytes can be encoded").into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, Option<NodeActivity>)> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, NodeActivity)> {
         let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some((report, NodeActivity::decode(rest)))
+        Some((report, NodeActivity::decode(rest)?))
     }
 }
 

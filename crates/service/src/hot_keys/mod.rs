@@ -28,7 +28,7 @@ use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::hot_key_config::Mitigation;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, Level, NodeId};
+use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::metrics::RaftMetrics;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +76,7 @@ impl HotKeys {
             is_mitigating: AtomicBool::new(false),
             set: RwLock::default(),
             view: RwLock::default(),
-            report: RwLock::new(LoadReport::default().encode(&NodeActivity::default(), Level::ONE)),
+            report: RwLock::new(LoadReport::default().encode(&NodeActivity::default())),
             process: RwLock::default(),
             node,
             transport: Arc::clone(transport),
@@ -160,7 +160,7 @@ impl HotKeys {
                 write_rates.each_mut().map(|rate| rate.end_period_per_minute(ended));
             let writes = WriteRates { spanning_requests, spanning, local };
             let own = NodeActivity { shards: load.shards.clone(), mix, process, spans, writes };
-            *self.report.write() = load.encode(&own, table.level);
+            *self.report.write() = load.encode(&own);
             let mut nodes = BTreeMap::from([(self.node, own)]);
             let missing_nodes = self.add_peers(&table, &mut load, &mut nodes).await;
             let view =
@@ -186,7 +186,7 @@ impl HotKeys {
             match report {
                 Some((report, activity)) => {
                     load.add(&report);
-                    nodes.extend(activity.map(|activity| (peer, activity)));
+                    nodes.insert(peer, activity);
                 }
                 None => missing.push(peer),
             }
@@ -194,7 +194,7 @@ impl HotKeys {
         missing
     }
 
-    async fn fetch(&self, peer: NodeId) -> Option<(LoadReport, Option<NodeActivity>)> {
+    async fn fetch(&self, peer: NodeId) -> Option<(LoadReport, NodeActivity)> {
         if !self.transport.is_connected(peer) {
             return None;
         }

@@ -2,19 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use raftcache_core::types::{Level, ShardId};
+use raftcache_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 
-/// Follows a `LoadReport` in postcard. Builds below level 3 ignore it. The skipped fields follow it from their levels on.
+/// Follows a `LoadReport` in postcard. The skipped fields come last.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeActivity {
     /// Operations a second from this node's clients.
     pub shards: BTreeMap<ShardId, u64>,
     pub mix: OperationMix,
     pub process: ProcessLoad,
-    #[serde(skip)]
     pub spans: SpanRates,
-    /// From level 5 on.
     #[serde(skip)]
     pub writes: WriteRates,
 }
@@ -72,31 +70,16 @@ pub struct ProcessLoad {
 }
 
 impl NodeActivity {
-    pub(super) fn encode(&self, level: Level, out: Vec<u8>) -> postcard::Result<Vec<u8>> {
-        let out = postcard::to_extend(self, out)?;
-        if !level.has_slot_gathering() {
-            return Ok(out);
-        }
+    pub(super) fn encode(&self, out: Vec<u8>) -> postcard::Result<Vec<u8>> {
         let ProcessLoad { apply_percent_total, allows_gathering, .. } = self.process;
-        let out = postcard::to_extend(&(self.spans, apply_percent_total, allows_gathering), out)?;
-        if !level.has_gathering_by_cost() {
-            return Ok(out);
-        }
-        postcard::to_extend(&self.writes, out)
+        postcard::to_extend(&(self, apply_percent_total, allows_gathering, self.writes), out)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut node, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        if rest.is_empty() {
-            return Some(node);
-        }
-        let (fields, rest) =
-            postcard::take_from_bytes::<(SpanRates, u16, Option<bool>)>(rest).ok()?;
-        (node.spans, node.process.apply_percent_total, node.process.allows_gathering) = fields;
-        if !rest.is_empty() {
-            node.writes = postcard::from_bytes(rest).ok()?;
-        }
-        Some(node)
+        let (node, apply_percent_total, allows_gathering, writes) =
+            postcard::from_bytes::<(Self, u16, Option<bool>, WriteRates)>(bytes).ok()?;
+        let process = ProcessLoad { apply_percent_total, allows_gathering, ..node.process };
+        Some(NodeActivity { process, writes, ..node })
     }
 
     /// Operations a second over all shards.

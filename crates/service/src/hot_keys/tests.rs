@@ -53,9 +53,8 @@ impl Detectors {
     fn tick(&mut self) -> HotView {
         let mut all = LoadReport::default();
         for (sampler, recent) in &mut self.nodes {
-            let report = recent
-                .push(sampler.end_period(&self.config), PERIOD)
-                .encode(&Default::default(), Level::MAX);
+            let report =
+                recent.push(sampler.end_period(&self.config), PERIOD).encode(&Default::default());
             assert!(report.len() <= 64 * 1024);
             all.add(&LoadReport::decode(&report).unwrap().0);
         }
@@ -157,7 +156,7 @@ fn a_report_keeps_its_bytes() {
         Subject { access: KeyAccess::Write, is_prefix: false, database: 2, name: b"k".to_vec() };
     let rows = [(subject, KeyLoad { samples: 3, requests: 4, bytes: 5 })].into();
     let bytes = LoadReport { requests: 9, rows, shards: [(ShardId(6), 7)].into() }
-        .encode(&NodeActivity::default(), Level::THREE);
+        .encode(&NodeActivity::default());
     assert_eq!(bytes[..13], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5, 1, 6, 7]);
     assert_eq!(LoadReport::decode(&bytes[..9]), None);
 }
@@ -183,39 +182,23 @@ fn only_atomic_requests_over_several_slots_count_as_spanning() {
 }
 
 #[test]
-fn reports_pass_between_older_and_newer_builds() {
-    let report = LoadReport { requests: 7, ..LoadReport::default() };
-    let node = NodeActivity { shards: [(ShardId(1), 3)].into(), ..NodeActivity::default() };
-    let (older, newer) =
-        (postcard::to_allocvec(&report).unwrap(), report.encode(&node, Level::THREE));
-    assert_eq!(postcard::from_bytes(&newer), Ok(report.clone()));
-    assert_eq!(LoadReport::decode(&older), Some((report.clone(), None)));
-    assert_eq!(LoadReport::decode(&newer), Some((report, Some(node))));
-}
-
-#[test]
-fn cross_shard_load_is_reported_from_level_4_on() {
-    let report = LoadReport::default();
+fn the_activity_of_a_node_keeps_its_bytes() {
     let node = NodeActivity {
-        spans: SpanRates { operations: 3, coordinated: 2, multi_slot_scripts: 1 },
+        shards: [(ShardId(1), 2)].into(),
+        mix: OperationMix { spanning: 3, follower_reads: 4 },
         process: ProcessLoad {
-            apply_percent_total: 4,
-            allows_gathering: Some(true),
-            ..ProcessLoad::default()
+            cores: 5,
+            cpu_percent: 6,
+            apply_percent: 7,
+            has_routing_clients: true,
+            has_auto_shards: false,
+            apply_percent_total: 11,
+            allows_gathering: Some(false),
         },
-        ..NodeActivity::default()
+        spans: SpanRates { operations: 8, coordinated: 9, multi_slot_scripts: 10 },
+        writes: WriteRates { spanning_requests: 12, spanning: 13, local: 14 },
     };
-    let received = |level| LoadReport::decode(&report.encode(&node, level)).unwrap().1.unwrap();
-    assert_eq!(received(Level::THREE), NodeActivity::default());
-    assert_eq!(received(Level::FOUR), node);
-}
-
-#[test]
-fn writes_are_reported_from_level_5_on() {
-    let writes = WriteRates { spanning_requests: 1, spanning: 4, local: 9 };
-    let node = NodeActivity { writes, ..NodeActivity::default() };
-    let sent = |level| LoadReport::default().encode(&node, level);
-    let received = |level| LoadReport::decode(&sent(level)).unwrap().1.unwrap();
-    assert_eq!(received(Level::FOUR), NodeActivity::default());
-    assert_eq!(received(Level::FIVE), node);
+    let bytes = LoadReport::default().encode(&node);
+    assert_eq!(bytes[3..], [1, 1, 2, 3, 4, 5, 6, 7, 1, 0, 8, 9, 10, 11, 1, 0, 12, 13, 14]);
+    assert_eq!(LoadReport::decode(&bytes), Some((LoadReport::default(), node)));
 }

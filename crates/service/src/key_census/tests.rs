@@ -1,7 +1,6 @@
 use std::cell::Cell;
 use std::future::ready;
 
-use raftcache_admin_model::NodeStatus;
 use raftcache_core::cluster::table::{ReplicaPlacement, ShardPlacement};
 use raftcache_core::types::Generation;
 
@@ -16,12 +15,15 @@ fn table() -> RoutingTable {
     RoutingTable { shards: [(ShardId(0), placement)].into(), ..RoutingTable::default() }
 }
 
-/// The report of an older build, whose replica has applied one entry for each key.
+/// A report whose replica has applied one entry for each key.
 fn report(replica: u64, keys: u64) -> KeyReport {
-    let (group, replica) = (GroupId::of_shard(ShardId(0)), ReplicaId(replica));
-    let replica = ReplicaStatus { group, replica, keys, applied_index: keys, ..Default::default() };
-    let status = NodeStatus { replicas: vec![replica], ..NodeStatus::default() };
-    serde_json::from_slice(&serde_json::to_vec(&status).unwrap()).unwrap()
+    let replica = ReplicaKeys {
+        shard: Some(ShardId(0)),
+        replica: ReplicaId(replica),
+        applied_index: keys,
+        databases: vec![(0, KeyCount { keys, ..KeyCount::default() })],
+    };
+    KeyReport { replicas: vec![replica], key_events: KeyEvents::default() }
 }
 
 #[tokio::test(start_paused = true)]
