@@ -326,14 +326,11 @@ impl Waiter {
         }
         // The check sees all that earlier notices were about.
         self.wakeup.take();
-        let (mut only_chooses, mut is_after_push) = (has_turn && self.is_queued, has_turn);
-        loop {
-            let round = self.check(self.check_mode(only_chooses)).await;
-            if is_after_push || !self.may_miss_preferred_key(&round) {
-                return Some(round);
-            }
-            (only_chooses, is_after_push) = (true, true);
+        let round = self.check(self.check_mode(has_turn && self.is_queued)).await;
+        if has_turn || !self.may_miss_preferred_key(&round) {
+            return Some(round);
         }
+        Some(self.check(self.check_mode(true)).await)
     }
 
     /// Shards answer at different times. So a key that seems empty may have got an element before the later key from which the
