@@ -95,8 +95,6 @@ impl<G: LocalGroup> Dispatcher<G> {
         consistency: Consistency,
         caller: &Caller,
     ) -> Vec<StepResult> {
-        let kept = (commands.is_empty() && may_have_been_split(table, &steps, caller))
-            .then(|| steps.clone());
         let (mut progress, mut first) = (WriteProgress::new(steps.len()), Indexed::whole(steps));
         // INV-6: a caller's retry must take the same way after a migration.
         if caller.request_id.is_none() && !table.has_one_active_shard() {
@@ -108,14 +106,18 @@ impl<G: LocalGroup> Dispatcher<G> {
                 (!consistency.any_replica()).then(|| runs::border(table, &first, commands));
             progress.left.extend(border.flatten().map(|at| first.split_off(at)));
         }
-        let results =
-            Indexed::merge(vec![self.writes(first, progress, commands, consistency, caller).await]);
-        match kept.filter(|_| results.iter().all(is_forgotten)) {
-            Some(steps) => {
-                Box::pin(self.retry_split(steps, consistency, caller)).await.unwrap_or(results)
-            }
-            None => results,
+        let WriteProgress { results, refused, .. } =
+            self.writes(first, progress, commands, consistency, caller).await;
+        let results = Indexed::merge(vec![results]);
+        if refused.len() == results.len()
+            && results.iter().all(is_forgotten)
+            && commands.is_empty()
+            && may_have_been_split(table, &refused, caller)
+        {
+            let retried = Box::pin(self.retry_split(refused, consistency, caller)).await;
+            return retried.unwrap_or(results);
         }
+        results
     }
 
     /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
@@ -135,7 +137,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         if part.items.iter().any(|step| step.write().is_some()) {
             let progress = WriteProgress::new(part.indices.len());
             // Boxed: reads would carry its size.
-            return Box::pin(self.writes(part, progress, commands, consistency, caller)).await;
+            let writes = Box::pin(self.writes(part, progress, commands, consistency, caller));
+            return writes.await.results;
         }
         let queries = queries_of(part.items);
         // Shared reads may show several states, which the steps of one command must not (INV-9).
@@ -216,7 +219,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
-    ) -> Indexed<StepResult> {
+    ) -> WriteProgress {
         let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
         let mut whole = Some(part).filter(|part| !part.indices.is_empty());
         while let Some(Indexed { indices, mut items }) =
@@ -259,7 +262,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 progress.on_error(&error, caller);
             }
         }
-        progress.results
+        progress
     }
 
     /// Runs reads outside the transaction of their pipeline. Returns the error of the first that is over budget, or else any.

@@ -24,6 +24,8 @@ pub(super) struct WriteProgress {
     pub(super) results: Indexed<StepResult>,
     /// The last part runs first.
     pub(super) left: Vec<Indexed<TransactionStep>>,
+    /// The steps of the last transaction that has failed for good.
+    pub(super) refused: Vec<TransactionStep>,
     /// The request's caller, once a wait for a shard has moved its deadline.
     renewed: Option<Box<Caller>>,
     searches: u8,
@@ -32,7 +34,7 @@ pub(super) struct WriteProgress {
 impl WriteProgress {
     pub(super) fn new(steps: usize) -> Self {
         let results = Indexed::with_capacity(steps);
-        WriteProgress { results, left: Vec::new(), renewed: None, searches: 0 }
+        WriteProgress { results, left: Vec::new(), refused: Vec::new(), renewed: None, searches: 0 }
     }
 
     /// The request's `caller`, with its present deadline.
@@ -97,6 +99,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         } else {
             self.count_work(&error);
             progress.results.extend(&steps.indices, repeat(Err(error.clone())));
+            progress.refused = steps.items;
             return Some(error);
         }
         None
