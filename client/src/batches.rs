@@ -215,7 +215,7 @@ impl Client {
     /// faster if they share one `{hash tag}`. Reads without watches usually need no log entry.
     ///
     /// # Errors
-    /// Fails as [`Client::set`] does, or with `cross_shard` if the keys belong to several shards of a cluster below level 3.
+    /// Fails as [`Client::set`] does.
     pub async fn atomic(&self, batch: &Batch, watches: &[Watch]) -> Result<Transacted, Error> {
         let steps: Vec<&Step> = batch.steps.iter().collect();
         let watched = watches.first().map(|watch| slot_of(&watch.key));

@@ -11,7 +11,7 @@ use raftcache_admin_model::{
 use raftcache_base::diagnostics::finding::{Finding, Severity};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_cli::connection::every_node;
-use raftcache_cli::connection::target::{Target, json};
+use raftcache_cli::connection::target::{Target, json, refused};
 use raftcache_cli::exit::Error;
 use raftcache_client::pb;
 use raftcache_core::time::log_time::AGREE_US;
@@ -87,16 +87,12 @@ async fn visit(
     visit.addrs.extend(listed.map(|listed| ("http".to_owned(), listed.http_addr.clone())));
     let sent_us = SystemClock.wall_us();
     let answer = admin.doctor(pb::DoctorRequest {}).await;
-    match answer.map_err(|status| every_node::call_failed(&status, "checked")) {
+    match answer.map_err(|status| refused(&status, "checked")) {
         Ok(answer) => {
             let page: DoctorPage = json(&answer.into_inner().json)?;
             let least = page.finished_us.saturating_sub(SystemClock.wall_us());
             visit.ahead_us = Some((least, page.started_us.saturating_sub(sent_us)));
             visit.findings.extend(page.findings);
-            // An older node reports only one address.
-            if page.redis_addrs.is_empty() {
-                visit.addrs.extend(page.resp_addr.map(|addr| ("resp".to_owned(), addr)));
-            }
             visit.addrs.extend(page.redis_addrs);
         }
         Err(error @ Error::Usage(_)) => return Err(error.into()),
@@ -244,7 +240,7 @@ mod tests {
         use raftcache_core::cluster::table::LinearizableReads::{Lease, Quorum};
         let judge = |settings: [_; 2]| {
             let visits = settings.map(|own| {
-                let status = NodeStatus { linearizable_reads: Some(own), ..NodeStatus::default() };
+                let status = NodeStatus { linearizable_reads: own, ..NodeStatus::default() };
                 Visit { status: Some(status), ..Visit::default() }
             });
             reads(&visits).unwrap().severity

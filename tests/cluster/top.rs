@@ -64,11 +64,7 @@ async fn the_slow_log_keeps_the_command_that_made_others_wait() {
         let page: SlowLogPage =
             serde_json::from_str(&cluster.page(at, "/admin/slowlog").await.1).unwrap();
         let ran_us = |name: &str| -> u32 {
-            page.entries
-                .iter()
-                .filter(|row| row.client_name == name)
-                .filter_map(|row| row.ran_us)
-                .sum()
+            page.entries.iter().filter(|row| row.client_name == name).map(|row| row.ran_us).sum()
         };
         assert!(ran_us("culprit") > ran_us("victim"), "{page:?}");
     }

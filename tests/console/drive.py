@@ -116,11 +116,11 @@ def a_full_disk_is_one_finding_that_says_to_free_space(ui):
     expect(ui.findings()).to_have_count(0)
 
 
-def an_older_node_has_no_cpu_and_disk_and_keeps_its_warnings(ui):
+def a_node_without_cpu_and_disk_figures_keeps_its_warnings(ui):
     status = ui.get("/admin/cluster/status")
-    old = status["nodes"][1]
-    old["counters"] = {name: value for name, value in old["counters"].items() if not name.startswith(("cpu_", "disk_"))}
-    old["warnings"] = old["refuses_writes"] = ["writes to shard 0 are refused"]
+    node = status["nodes"][1]
+    node["counters"] = {name: value for name, value in node["counters"].items() if not name.startswith(("cpu_", "disk_"))}
+    node["warnings"] = node["refuses_writes"] = ["writes to shard 0 are refused"]
     ui.page.route("**/admin/cluster/status", lambda route: route.fulfill(json=status))
     expect(ui.findings().locator("h3")).to_have_text(["Node 2 refuses writes"])
     ui.open("Nodes")
@@ -454,7 +454,7 @@ def a_lost_quorum_and_stale_figures_are_shown(ui):
 STEPS = (
     the_overview_names_the_failures_survived_and_the_last_backup,
     a_full_disk_is_one_finding_that_says_to_free_space,
-    an_older_node_has_no_cpu_and_disk_and_keeps_its_warnings,
+    a_node_without_cpu_and_disk_figures_keeps_its_warnings,
     keys_and_values_stay_as_they_are,
     collections_show_their_first_elements_as_text,
     documents_and_filters_are_shown,

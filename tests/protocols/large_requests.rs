@@ -1,4 +1,4 @@
-//! Requests above the limits of level 2 on every protocol, and the refusal of those above the limits in force.
+//! Large requests on every protocol, and the refusal of those above the limits in force.
 
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::{Batch, CallReply, Options, Transacted};

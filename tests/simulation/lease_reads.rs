@@ -50,7 +50,7 @@ async fn confirmed_by(cluster: &Cluster, id: u64) -> LinearizableReads {
     assert_eq!(get(cluster, id, "k").await.unwrap().unwrap(), "old");
     let reads = if counts(cluster) == [served, fallbacks] { Quorum } else { Lease };
     assert_eq!(counts(cluster), [served + u64::from(reads == Lease), fallbacks]);
-    assert_eq!(cluster.life(id).unwrap().service.status().linearizable_reads, Some(reads));
+    assert_eq!(cluster.life(id).unwrap().service.status().linearizable_reads, reads);
     reads
 }
 

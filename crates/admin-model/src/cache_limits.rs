@@ -20,7 +20,6 @@ pub struct EvictionPage {
     pub bytes_max: u64,
     pub shard_bytes_max: u64,
     /// Logical bytes of a shard that cannot spill to the disk tier; 0 for no limit.
-    #[serde(default)]
     pub shard_memory_max: u64,
     /// Shards that have not applied these settings yet.
     pub pending_shards: Vec<ShardId>,

@@ -126,11 +126,9 @@ pub struct ShardRecovery {
     /// Keys that are too large for the shard.
     pub refused: u64,
     /// Keys evicted meanwhile by the shards that get the recovered keys.
-    #[serde(default)]
     pub evicted: u64,
     /// Writes over several shards that the replica had prepared but not committed. They are not restored, although other
     /// shards may have committed their parts. A total, not a count for this call.
-    #[serde(default)]
     pub undecided: u64,
     /// Slots of the shard that the replica did not hold. A closed shard then stays closed. The same for each call.
     #[serde(default)]

@@ -25,7 +25,6 @@ pub struct ReadyPage {
     /// Why the node is not ready; empty if it is.
     pub not_ready_because: Vec<String>,
     /// What an operator should know although it takes requests.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 
@@ -41,11 +40,8 @@ pub struct TableSummary {
     /// Shards by id.
     pub shards: Vec<ShardSummary>,
     /// Unacknowledged alarms, oldest first.
-    #[serde(default)]
     pub alarms: Vec<Alarm>,
-    /// `None` from a build of level 1.
-    #[serde(default)]
-    pub eviction: Option<EvictionPage>,
+    pub eviction: EvictionPage,
     /// The addresses of the source, if the cluster is a follower.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follows: Vec<String>,
@@ -110,12 +106,9 @@ pub struct NodeSummary {
     /// Failure domain.
     pub zone: String,
     /// Replicas of shards that it holds, those that join included.
-    #[serde(default)]
     pub holds: usize,
     /// The node has a controller replica, or one is joining.
-    #[serde(default)]
     pub controller: bool,
-    #[serde(default)]
     pub state: NodeState,
 }
 
@@ -290,7 +283,7 @@ impl TableSummary {
             nodes: NodesPage::new(table).nodes,
             shards: ShardsPage::new(table).shards,
             alarms: table.alarms.active().to_vec(),
-            eviction: Some(EvictionPage::new(table)),
+            eviction: EvictionPage::new(table),
             follows: table.follow.addrs.clone(),
             slot_layout: LayoutSummary::new(table),
         }

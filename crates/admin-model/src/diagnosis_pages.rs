@@ -16,8 +16,7 @@ pub struct DoctorPage {
     pub finished_us: i64,
     /// The address that the cluster gives to Redis clients; `None` until the node has joined.
     pub resp_addr: Option<String>,
-    /// The addresses of all open Redis and Sentinel ports, by their keys in `advertise`. Older nodes send none.
-    #[serde(default)]
+    /// The addresses of all open Redis and Sentinel ports, by their keys in `advertise`.
     pub redis_addrs: BTreeMap<String, String>,
     pub findings: Vec<Finding>,
 }

@@ -91,7 +91,7 @@ impl FaultTolerance {
 }
 
 /// The nodes of the running voters, and the number of all voters, for each set of a group. The table's count, `placed`,
-/// stands in for older builds.
+/// stands in if no replica reports its voters.
 fn voter_sets<'a>(
     running: &[(&'a NodeStatus, &ReplicaStatus)],
     placed: usize,

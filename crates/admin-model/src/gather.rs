@@ -16,7 +16,6 @@ pub struct ClusterStatus {
     /// One for each node of the table, by id.
     pub nodes: Vec<NodeReport>,
     /// See `FaultTolerance::failures`.
-    #[serde(default)]
     pub failures_survived: Option<usize>,
 }
 

@@ -53,7 +53,7 @@ impl LayoutSummary {
 /// Many requests span shards, and the slots cannot gather.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GatherAdvice {
-    /// The share of the logged writes that those requests cause; at level 4, their share of the operations.
+    /// The share of the logged writes that those requests cause.
     pub spanning_percent: u64,
     pub obstacle: String,
     pub remedy: String,

@@ -17,20 +17,16 @@ pub struct NodeStatus {
     pub node: NodeId,
     /// Version of the software.
     pub version: String,
-    /// Differs between builds of one version. Builds below level 3 report none.
-    #[serde(default)]
+    /// Differs between builds of one version.
     pub build: Option<String>,
     /// Serves requests for every shard, by its own leader or by forwarding to one that has a quorum.
     pub ready: bool,
-    #[serde(default)]
     pub stops: ShutdownPhase,
     /// Why the node is not ready; empty if it is.
     pub not_ready_because: Vec<String>,
     /// Problems that need an operator, although the node serves.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// The problems whose kind is known. All but the advisory ones are also in `warnings` or `not_ready_because`.
-    /// Builds below level 5 report none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
     /// The `warnings` that do not impair the cluster, such as those about clients' requests.
@@ -56,25 +52,20 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_stalled: Option<String>,
     /// Durability of the shards, as `durability` of the configuration names it; empty if unknown.
-    #[serde(default)]
     pub durability: String,
-    /// How leaders confirm the linearizable reads of this node's clients. Builds below level 5 report none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub linearizable_reads: Option<LinearizableReads>,
-    /// `listen.resp` presents a Redis Cluster, because `resp.standalone` is off. Builds below level 5 never say so.
+    /// How leaders confirm the linearizable reads of this node's clients.
+    pub linearizable_reads: LinearizableReads,
+    /// `listen.resp` presents a Redis Cluster, because `resp.standalone` is off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub presents_cluster: bool,
     /// Other nodes of the cluster, and how many of them are connected.
-    #[serde(default)]
     pub peers: usize,
     /// See `peers`.
-    #[serde(default)]
     pub peers_connected: usize,
-    /// The peers to which this node has no direct connection. Builds below level 5 report none.
+    /// The peers to which this node has no direct connection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers_unreachable: Vec<NodeId>,
     /// Rate limit of snapshot transfers, bytes per second.
-    #[serde(default)]
     pub snapshot_rate_max: u64,
     /// `tier.size_max`, if the node has a disk tier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -89,7 +80,7 @@ pub struct NodeStatus {
     pub levels: NodeLevels,
     /// Replicas running here.
     pub replicas: Vec<ReplicaStatus>,
-    /// This node's start, and the copies that it sends. Builds below level 5 report none.
+    /// This node's start, and the copies that it sends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loading: Vec<LoadProgress>,
     /// In a follower cluster, the shards that this node leads.
@@ -109,7 +100,7 @@ impl NodeStatus {
         NodeStatus { counters, ..self }
     }
 
-    /// The payload of a status frame that asks for `counters`. A build of level 1 ignores it.
+    /// The payload of a status frame that asks for `counters`.
     pub const WITH_COUNTERS: &[u8] = b"counters";
 }
 
@@ -148,9 +139,8 @@ impl FatalEntry {
     }
 }
 
-/// The levels that a node knows. A build of level 1 reports none, which gives the defaults.
+/// The levels that a node knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct NodeLevels {
     /// The cluster's level, by the node's routing table.
     pub level: Level,
@@ -161,7 +151,7 @@ pub struct NodeLevels {
     /// Every node's build has `level_max`, and the cluster is below it: `raftcache upgrade finish` is due.
     pub upgrade_pending: bool,
     /// The node's own values of the settings whose default depends on the level.
-    #[serde(skip_serializing_if = "Choices::is_empty")]
+    #[serde(default, skip_serializing_if = "Choices::is_empty")]
     pub named: Choices,
 }
 
@@ -190,12 +180,10 @@ pub struct ReplicaStatus {
     /// Node that leads the group, if known. None without a quorum.
     pub leader: Option<NodeId>,
     /// The replica was recently in contact with a quorum.
-    #[serde(default)]
     pub has_quorum: bool,
     /// Time since the last contact with a quorum; `None` if there was none.
-    #[serde(default)]
     pub quorum_age_ms: Option<u64>,
-    /// The voters by this replica's log: two sets while they change. Builds below level 3 report none.
+    /// The voters by this replica's log: two sets while they change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<BTreeSet<ReplicaId>>,
     pub term: u64,
@@ -206,13 +194,10 @@ pub struct ReplicaStatus {
     /// Cache entries held.
     pub keys: u64,
     /// The locks among them.
-    #[serde(default)]
     pub locks: u64,
     /// Cache entries with an expiry.
-    #[serde(default)]
     pub keys_with_ttl: u64,
     /// Average time to live of those entries.
-    #[serde(default)]
     pub ttl_average_ms: u64,
     /// Entries, those with an expiry, and their average TTL, for each database that has keys. Only for `INFO`.
     #[serde(skip)]
@@ -220,7 +205,6 @@ pub struct ReplicaStatus {
     /// Logical bytes held.
     pub bytes: u64,
     /// The part of `bytes` that cannot spill to the disk tier.
-    #[serde(default)]
     pub unspillable_bytes: u64,
     /// The part of `bytes` in collections, locks and kept strings, under every policy.
     #[serde(default)]
@@ -228,10 +212,8 @@ pub struct ReplicaStatus {
     /// Limit of logical bytes.
     pub bytes_max: u64,
     /// Cache entries evicted since this replica started.
-    #[serde(default)]
     pub evictions: u64,
     /// Cache entries expired and reaped since this replica started.
-    #[serde(default)]
     pub expirations: u64,
     /// Digest of the machine at the applied index.
     pub digest: String,

@@ -11,8 +11,6 @@ use crate::NodeStatus;
 pub struct ReadSettings {
     lease: Vec<u64>,
     quorum: Vec<u64>,
-    /// Builds below level 5 do not report it.
-    unreported: Vec<u64>,
 }
 
 impl ReadSettings {
@@ -20,9 +18,8 @@ impl ReadSettings {
         let mut all = ReadSettings::default();
         for status in statuses {
             let nodes = match status.linearizable_reads {
-                Some(LinearizableReads::Lease) => &mut all.lease,
-                Some(LinearizableReads::Quorum) => &mut all.quorum,
-                None => &mut all.unreported,
+                LinearizableReads::Lease => &mut all.lease,
+                LinearizableReads::Quorum => &mut all.quorum,
             };
             nodes.push(status.node.0);
         }
@@ -33,7 +30,7 @@ impl ReadSettings {
         !self.lease.is_empty()
     }
 
-    /// Whether a client's guarantee is known to depend on its node.
+    /// Whether a client's guarantee depends on its node.
     pub fn differ(&self) -> bool {
         self.has_leases() && !self.quorum.is_empty()
     }
@@ -41,20 +38,15 @@ impl ReadSettings {
 
 impl fmt::Display for ReadSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kinds = [
-            ("by lease", &self.lease),
-            ("by quorum", &self.quorum),
-            ("as the cluster formed", &self.unreported),
-        ];
-        let used = Vec::from_iter(kinds.into_iter().filter(|(_, nodes)| !nodes.is_empty()));
-        let parts = used.iter().map(|(how, nodes)| {
-            if used.len() == 1 {
-                return (*how).to_owned();
-            }
+        let at = |nodes: &[u64]| {
             let ids = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
-            format!("{how} at {} {ids}", if nodes.len() == 1 { "node" } else { "nodes" })
-        });
-        write!(f, "linearizable reads are confirmed {}", Vec::from_iter(parts).join("; "))
+            format!("at {} {ids}", if nodes.len() == 1 { "node" } else { "nodes" })
+        };
+        f.write_str("linearizable reads are confirmed ")?;
+        if self.differ() {
+            return write!(f, "by lease {}; by quorum {}", at(&self.lease), at(&self.quorum));
+        }
+        f.write_str(if self.has_leases() { "by lease" } else { "by quorum" })
     }
 }
 
@@ -66,12 +58,11 @@ mod tests {
 
     #[test]
     fn nodes_are_named_only_if_they_differ() {
-        let (lease, quorum) = (Some(LinearizableReads::Lease), Some(LinearizableReads::Quorum));
+        let (lease, quorum) = (LinearizableReads::Lease, LinearizableReads::Quorum);
         for (settings, differ, text) in [
             ([quorum; 3], false, "by quorum"),
             ([lease; 3], false, "by lease"),
             ([lease, quorum, lease], true, "by lease at nodes 1, 3; by quorum at node 2"),
-            ([None, lease, None], false, "by lease at node 2; as the cluster formed at nodes 1, 3"),
         ] {
             let statuses = Vec::from_iter((1..).zip(settings).map(|(id, linearizable_reads)| {
                 NodeStatus { node: NodeId(id), linearizable_reads, ..NodeStatus::default() }

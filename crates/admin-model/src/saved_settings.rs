@@ -20,7 +20,7 @@ pub struct SavedSettings {
     pub size: Option<SavedSize>,
     pub hot_keys: Option<HotKeyConfig>,
     pub keyspace_events: Option<String>,
-    /// Absent below level 5.
+    /// Absent in backups of levels 1 to 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pop_delivery: Option<PopDelivery>,
     /// Absent below level 6.
@@ -67,7 +67,7 @@ impl SavedSettings {
             size: Some(SavedSize::of(table)),
             hot_keys: Some(table.hot_keys),
             keyspace_events: Some(table.keyspace_events.to_string()),
-            pop_delivery: table.level.has_pop_confirmations().then_some(table.pop_delivery),
+            pop_delivery: Some(table.pop_delivery),
             on_majority_loss: table
                 .level
                 .has_waiting_by_default()

@@ -20,15 +20,12 @@ struct ReplicaUsage {
     replica: ReplicaId,
     /// Logical bytes.
     bytes: u64,
-    /// Without locks. Older builds do not send it.
-    #[serde(default)]
+    /// Without locks.
     keys: u64,
-    #[serde(default)]
     unspillable_bytes: u64,
     #[serde(default)]
     kept_bytes: u64,
     /// The limit in its log.
-    #[serde(default)]
     bytes_max: u64,
     /// Keys evicted since the replica started.
     evictions: u64,
@@ -157,11 +154,9 @@ pub struct ImportCheck {
     pub shortage: Option<String>,
     pub usage: ShardUsage,
     /// The bytes fit after the RPC `RestoreReserve`, whatever `shortage` says.
-    #[serde(default)]
     pub needs_reservation: bool,
-    /// Logical bytes of the largest entry that holds a collection. Older builds do not send it.
-    #[serde(default)]
-    pub collection_bytes_max: Option<u64>,
+    /// Logical bytes of the largest entry that holds a collection.
+    pub collection_bytes_max: u64,
     /// For `with_unspillable`, if the cluster has that limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     memory: Option<ShardMemoryUse>,
@@ -184,7 +179,7 @@ impl ImportCheck {
             needs_reservation: restore_limits(table, &usage.bytes(), slot_bytes).is_some(),
             memory: usage.memory(table),
             usage,
-            collection_bytes_max: Some(share),
+            collection_bytes_max: share,
         }
     }
 

@@ -17,10 +17,9 @@ pub struct SlowLogRow {
     pub id: u64,
     pub time_ms: u64,
     pub duration_us: u32,
-    /// The part of the duration in which it ran. Older builds do not know it.
-    pub ran_us: Option<u32>,
+    /// The part of the duration in which it ran.
+    pub ran_us: u32,
     /// It ran for the threshold, or is a script whose caller gave up.
-    #[serde(default)]
     pub is_cause: bool,
     pub protocol: String,
     pub command: String,
@@ -30,7 +29,6 @@ pub struct SlowLogRow {
     pub script: Option<String>,
     pub operations: usize,
     pub client: String,
-    #[serde(default)]
     pub client_name: String,
     pub user: Option<String>,
     pub outcome: String,

@@ -46,7 +46,7 @@ pub fn cluster(status: &ClusterStatus) -> String {
     if reads.has_leases() {
         text += &format!("\n{reads}\n");
     }
-    let is_notable = |page: &&EvictionPage| {
+    let is_notable = |page: &EvictionPage| {
         ![EvictionPolicy::Lru, EvictionPolicy::VolatileCacheLru]
             .iter()
             .any(|of| of.name() == page.policy)
@@ -54,9 +54,9 @@ pub fn cluster(status: &ClusterStatus) -> String {
             || page.shard_memory_max > 0
             || !page.pending_shards.is_empty()
     };
-    if let Some(page) = table.eviction.as_ref().filter(is_notable) {
+    if is_notable(&table.eviction) {
         text.push('\n');
-        text.push_str(&eviction(page));
+        text.push_str(&eviction(&table.eviction));
     }
     for node in table.nodes.iter().filter(|node| node.state == NodeState::Maintenance) {
         let id = node.node.0;
@@ -75,11 +75,10 @@ pub fn cluster(status: &ClusterStatus) -> String {
 
 /// How much of the cache the default policy cannot evict.
 fn kept_keys(status: &ClusterStatus) -> Option<String> {
-    let page = status
-        .table
-        .eviction
-        .as_ref()
-        .filter(|page| page.policy == EvictionPolicy::VolatileCacheLru.name())?;
+    let page = &status.table.eviction;
+    if page.policy != EvictionPolicy::VolatileCacheLru.name() {
+        return None;
+    }
     let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
     let usage = ShardUsage::new(nodes.flat_map(|node| node.replicas.iter().cloned()).collect());
     let bytes: u64 = usage.kept_bytes().values().sum();

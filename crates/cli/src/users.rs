@@ -231,8 +231,6 @@ async fn add(
 async fn acl(client: &Client, args: &[&str]) -> anyhow::Result<CallReply> {
     match client.call(["ACL"].iter().chain(args)).await? {
         CallReply::Error(text) => {
-            // An older node does not know the command, and quotes its arguments.
-            let text = text.split(", with args").next().unwrap_or_default();
             Err(Error::Usage(text.trim_start_matches("ERR ").to_owned()).into())
         }
         reply => Ok(reply),

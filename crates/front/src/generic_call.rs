@@ -22,8 +22,8 @@ use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
-    CallerRequestId, Consistency, Database, Error, ErrorKind, Level, OperationKind, Outcome,
-    Reason, Reply, RespValue, ShardAnswer, ShardOp, TransactionStep,
+    CallerRequestId, Consistency, Database, Error, ErrorKind, OperationKind, Outcome, Reason,
+    Reply, RespValue, ShardAnswer, ShardOp, TransactionStep,
 };
 use raftcache_service::blocking::{WaitOptions, WaitStep};
 use raftcache_service::{Multi, MultiKind, Operation, Response, admit_waiter};
@@ -55,15 +55,6 @@ impl GenericCall {
             rights.check_as("select", None)?;
         }
         rights.check(row, &self.args)
-    }
-}
-
-/// A linearizable read that, from level 3 on, does not count as a use of its key.
-pub(crate) fn without_touch(front: &FrontEnd) -> Consistency {
-    if front.service.level().has_no_touch_reads() {
-        Consistency::NoTouch
-    } else {
-        Consistency::Linearizable
     }
 }
 
@@ -134,7 +125,7 @@ pub async fn run(
         return result;
     }
     let call = RequestContext { command: row.as_ref().ok().map(|row| row.name), ..call };
-    let planned = match planned(front, &limits, row.clone(), &request) {
+    let planned = match planned(&limits, row.clone(), &request) {
         Ok(planned) => planned,
         Err(error) => return refuse(error).await,
     };
@@ -259,7 +250,6 @@ async fn execute(
 
 /// Plans a command. Redis's error for a malformed one is a plan too.
 fn planned<'a>(
-    front: &FrontEnd,
     limits: &'a Limits,
     row: Result<&'static Row, RespValue>,
     request: &GenericCall,
@@ -281,7 +271,7 @@ fn planned<'a>(
         consistency: if writes { Consistency::Linearizable } else { request.consistency },
         database: request.database,
     };
-    let mut plan = match row {
+    let plan = match row {
         Ok(row) if matches!(row.run, Run::Server(_)) => {
             let problem = format!("'{}' is no data command; use the Redis protocol", row.name);
             return Err(invalid("args", problem));
@@ -295,9 +285,6 @@ fn planned<'a>(
         },
         Err(reply) => Plan::Reply(reply),
     };
-    if plan.level() > Level::ONE {
-        plan.fit_level(front.service.level())?;
-    }
     Ok(Planned { plan, context, request_id: request.request_id, writes })
 }
 

@@ -6,8 +6,7 @@ use raftcache_base::auth::User;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
-use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
-use raftcache_core::types::{Error, Level, Reason, RequestId, RespValue};
+use raftcache_core::types::{Error, Reason, RequestId, RespValue};
 use raftcache_service::{Execute, Permit};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -16,7 +15,7 @@ use crate::front_end::RequestContext;
 /// Admits a pub/sub command, which publishes `messages` if it has any. A client that `waits` is not refused for load.
 ///
 /// # Errors
-/// The cluster's level, a rate limit, overload, or a node that starts or stops. All are `Rejected`.
+/// A rate limit, overload, or a node that starts or stops. All are `Rejected`.
 pub(crate) async fn admit<'s>(
     service: &'s dyn Execute,
     messages: &[ChannelMessage],
@@ -30,10 +29,6 @@ pub(crate) async fn admit<'s>(
     }
     let bytes = (!waits).then(|| messages.iter().map(ChannelMessage::bytes).sum());
     let permit = service.admit_pubsub(bytes, call.arrived, call.deadline).await?;
-    // A starting node has parsed the message before it knew the level.
-    if messages.iter().any(|message| message.payload.len() > FLAT_VALUE_BYTES_MAX) {
-        service.table().level.allows(Level::LARGE_REQUESTS)?;
-    }
     Ok((service.broker().ok_or(Reason::NotReady)?, permit))
 }
 

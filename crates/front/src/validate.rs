@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::types::database::DATABASES;
 pub use raftcache_core::types::validate::{invalid, over_limit, pattern, too_long};
-use raftcache_core::types::{Database, Error, Level, RequestId, validate};
+use raftcache_core::types::{Database, Error, RequestId, validate};
 
 use crate::FrontLimits;
 
@@ -20,12 +20,11 @@ pub fn key(limits: &FrontLimits, key: Bytes) -> Result<Bytes, Error> {
     validate::key(&limits.commands, key).map(|key| Database::ZERO.stored_key(key))
 }
 
-/// A database that a cluster of this level has.
-pub fn database(number: u64, level: Level) -> Result<Database, Error> {
-    let unknown =
-        || invalid("database", format!("is {number}; 0 to {} are allowed", DATABASES - 1));
-    let database = Database::new(number).ok_or_else(unknown)?;
-    level.allows(database.level()).map(|()| database)
+/// The number of a database.
+pub fn database(number: u64) -> Result<Database, Error> {
+    Database::new(number).ok_or_else(|| {
+        invalid("database", format!("is {number}; 0 to {} are allowed", DATABASES - 1))
+    })
 }
 
 /// Data of a value: at most `limits.value_max` bytes, none is allowed.

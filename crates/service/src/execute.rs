@@ -323,7 +323,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
             self.inner.not_ready_because(),
             dispatcher.status.as_ref(),
         );
-        status.linearizable_reads = Some(dispatcher.router.reads());
+        status.linearizable_reads = dispatcher.router.reads();
         if self.inner.admission.is_memory_exceeded() {
             let why = "writes are refused: the process takes more than memory.process_max";
             status.refuses_writes.push(why.to_owned());

@@ -60,10 +60,6 @@ async fn documents_and_filters_pass_through_a_file() {
         assert!(said.contains("\"deep128\": the document is in the file of commands"), "{said}");
     }
     run(&cluster, &format!("{deep} --format valkey-9"), 0, "exported 2 keys").await;
-    drop(cluster);
-    let old = crate::released_levels::start_on(3, "raft-engine").await;
-    let said = run(&old, &import, 1, "4 keys were NOT COPIED").await;
-    assert!(said.contains("the type ReJSON-RL needs level 4"), "{said}");
 }
 
 #[tokio::test]

@@ -255,32 +255,6 @@ async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
 }
 
 #[tokio::test]
-async fn every_run_names_what_level_two_cannot_hold() {
-    let _turn = crate::half_a_turn().await;
-    let Some(source) = SourceProcess::start_as(Oracle::Valkey9, &[]).await else { return };
-    let cluster = crate::released_levels::start_on(2, "raft-engine").await;
-    fill_with_a_library(&source);
-    for _ in 0..2 {
-        let (code, said) = import(&cluster, &source.url, &[]);
-        assert_eq!((code, said.matches("need level 3").count()), (1, 6), "{said}");
-    }
-    let mut ours = connect(&format!("redis://{}", cluster.members[0].resp)).unwrap();
-    let reads = ["XLEN jobs", "ZCARD places", "EXISTS sessions visitors"];
-    assert_eq!(reads.map(|read| ask::<u64>(&mut ours, read)), [2_499, 1, 0]);
-
-    until("the upgrade is finished", FORMS, async || {
-        let finish = ["upgrade", "finish", "--yes", "--addr", &cluster.members[0].grpc];
-        let output = Command::new(raftcache_test_support::binary()).args(finish).output();
-        output.unwrap().status.success().then_some(())
-    })
-    .await;
-    let (code, said) = import(&cluster, &source.url, &[]);
-    assert_eq!((code, said.matches("without its consumer groups").count()), (1, 3), "{said}");
-    let (code, said) = import(&cluster, &source.url, &["--replace"]);
-    assert_eq!((code, ask::<u64>(&mut ours, "XACK jobs g 7")), (0, 1), "{said}");
-}
-
-#[tokio::test]
 async fn a_hash_arrives_while_its_fields_expire() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start_as(Oracle::Valkey9, &["--hz", "500"]).await else {

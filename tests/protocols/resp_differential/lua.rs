@@ -1,4 +1,4 @@
-//! Lua scripts and the bit commands. They need a controller and level 2, so our side is a real node.
+//! Lua scripts and the bit commands. They need a controller, so our side is a real node.
 
 use raftcache_core::types::script::ScriptSha;
 use raftcache_test_support::harness::{ProcessCluster, Shape};

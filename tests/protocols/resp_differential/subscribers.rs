@@ -1,4 +1,4 @@
-//! Pub/sub: all that a subscriber and a publisher receive. It needs level 2, so our side is a real node.
+//! Pub/sub: all that a subscriber and a publisher receive. Our side is a real node.
 
 use super::both::plain;
 use super::client::{Client, words};

@@ -213,11 +213,6 @@ async fn a_transaction_is_done_or_not() {
     let now = [Watch::new("{t}gone", 0)];
     assert!(matches!(client.atomic(&write, &now).await, Ok(Transacted::Done(_))));
 
-    // These shards are at level 1.
-    let mut apart = Batch::new();
-    apart.set(key(0, 0), "v").set(key(1, 0), "v");
-    let error = client.atomic(&apart, &[]).await.unwrap_err();
-    assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "cross_shard"));
     assert_eq!(client.atomic(&Batch::new(), &[]).await, Ok(Transacted::Done(Vec::new())));
 }
 

@@ -192,7 +192,7 @@ async fn every_write_is_applied_once() {
     assert_eq!(client.size(Consistency::Linearizable).await.unwrap(), 0);
 }
 
-/// These nodes are below level 3. The message must not end the stream that others share.
+/// These nodes take messages of 4 MiB. The message must not end the stream that others share.
 #[tokio::test]
 async fn a_request_that_is_too_long_is_rejected_unread() {
     both_front_ends(async |client, nodes| {

@@ -1,4 +1,4 @@
-//! The typed calls of collections. They need level 2, so the server is a real node.
+//! The typed calls of collections. The server is a real node.
 
 use std::time::Duration;
 

@@ -79,6 +79,7 @@ fn table() -> RoutingTable {
         slots: vec![SHARD; usize::from(SLOTS)],
         shards: BTreeMap::from([(SHARD, placement)]),
         nodes: BTreeMap::<NodeId, NodeInfo>::new(),
+        level: Level::MAX,
         ..RoutingTable::default()
     }
 }

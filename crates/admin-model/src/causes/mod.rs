@@ -35,7 +35,7 @@ pub struct Cause {
 }
 
 impl ClusterStatus {
-    /// The most urgent first. Builds below level 5 report no faults of their own.
+    /// The most urgent first.
     pub fn causes(&self) -> Vec<Cause> {
         let of_node = |report| self.faults(report).into_iter().map(move |it| (report.node, it));
         let faults = Vec::from_iter(self.nodes.iter().flat_map(of_node));

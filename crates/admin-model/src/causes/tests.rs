@@ -1,7 +1,8 @@
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::RoutingEpoch;
 
 use super::*;
-use crate::{NodeStatus, NodeSummary, TableSummary};
+use crate::{EvictionPage, NodeStatus, NodeSummary, TableSummary};
 
 /// A node for each list of faults. One with `None` does not answer.
 fn cluster(nodes: &[Option<&[(FaultKind, &str)]>]) -> ClusterStatus {
@@ -30,7 +31,7 @@ fn cluster(nodes: &[Option<&[(FaultKind, &str)]>]) -> ClusterStatus {
         nodes: nodes.iter().map(summary).collect(),
         shards: Vec::new(),
         alarms: Vec::new(),
-        eviction: None,
+        eviction: EvictionPage::new(&RoutingTable::default()),
         follows: Vec::new(),
         slot_layout: None,
     };

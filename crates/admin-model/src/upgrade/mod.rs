@@ -33,7 +33,7 @@ pub struct UpgradePage {
 pub struct NodeBuild {
     pub node: NodeId,
     pub version: Option<String>,
-    /// An id that differs between builds of one version. Builds below level 3 report none.
+    /// An id that differs between builds of one version.
     pub build: Option<String>,
     /// The highest level of the build.
     pub level_max: Option<Level>,

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, stdin, stdout};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use raftcache_admin_model::{
     ClusterStatus, EvictionOrder, PlannedLimits, SHARD_MEMORY_METADATA, ShardUsage, StatusPage,
 };
@@ -15,9 +15,6 @@ use crate::confirmation::confirm;
 use crate::connection::target::{Target, TargetArgs, json, refused};
 use crate::diagnostics::status::cluster_status;
 use crate::{block_on, render};
-
-const OLD_BUILD: &str =
-    "has a build of level 1; upgrade all nodes, then run raftcache upgrade finish";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -80,10 +77,9 @@ async fn show_or_set(
     shard_memory: Option<u64>,
     yes: bool,
 ) -> anyhow::Result<ExitCode> {
-    let fits = |page: &StatusPage| match &page.table.eviction {
-        None => Err(OLD_BUILD),
-        Some(_) if page.table.shards.is_empty() => Err("has not joined a cluster yet"),
-        Some(_) => Ok(()),
+    let fits = |page: &StatusPage| match page.table.shards.is_empty() {
+        true => Err("has not joined a cluster yet"),
+        false => Ok(()),
     };
     // Before the connection is made: the user may take longer than its idle timeout.
     if let Some(change) = &change {
@@ -91,7 +87,7 @@ async fn show_or_set(
     }
     let (mut admin, status) = target.diagnose(target.first_node(fits)).await?;
     let page = match change {
-        None => status.table.eviction.context(OLD_BUILD)?,
+        None => status.table.eviction,
         Some(change) => {
             let mut request = target.request(change);
             if let Some(bytes) = shard_memory {
@@ -103,7 +99,7 @@ async fn show_or_set(
     };
     ensure!(
         shard_memory.is_none_or(|bytes| bytes == page.shard_memory_max),
-        "--shard-memory is not in force: the node has an older build, or another change followed"
+        "--shard-memory is not in force: another change followed"
     );
     target.show(&page, render::eviction, &mut stdout())?;
     Ok(ExitCode::SUCCESS)
@@ -129,8 +125,8 @@ async fn confirm_loss(
 
 /// Shards that are not being removed.
 pub(crate) fn staying_shards(status: &ClusterStatus) -> u64 {
-    let page = status.table.eviction.as_ref();
-    page.and_then(|page| page.bytes_max.checked_div(page.shard_bytes_max)).unwrap_or(0)
+    let page = &status.table.eviction;
+    page.bytes_max.checked_div(page.shard_bytes_max).unwrap_or(0)
 }
 
 /// How many keys go if the cache has `shards` shards and this change; `None` if all fit.
@@ -139,7 +135,7 @@ pub(crate) fn loss_warning(
     change: EvictionChange,
     shards: u64,
 ) -> Option<String> {
-    let page = status.table.eviction.as_ref()?;
+    let page = &status.table.eviction;
     let limits = PlannedLimits {
         policy: change.policy.or_else(|| page.policy.parse().ok()).unwrap_or_default(),
         bytes: change.shard_bytes.unwrap_or(page.shard_bytes_max).saturating_mul(shards),

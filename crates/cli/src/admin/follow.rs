@@ -11,7 +11,6 @@ use raftcache_client::Security;
 use raftcache_client::pb;
 use raftcache_core::cluster::follow_config::FollowPhase;
 use raftcache_core::text::units::size;
-use raftcache_core::types::Level;
 use raftcache_core::types::limits::SOURCE_SECRET_BYTES_MAX;
 use tonic::{Response, Status};
 
@@ -182,12 +181,9 @@ fn read_password(path: PathBuf) -> Result<String, Error> {
 }
 
 async fn connect(target: &Target) -> anyhow::Result<Admin> {
-    let fits = |page: &StatusPage| match page.status.levels.level_max {
-        Level::ONE => {
-            Err("has a build of level 1; upgrade all nodes, then run raftcache upgrade finish")
-        }
-        _ if page.table.shards.is_empty() => Err("has not joined a cluster yet"),
-        _ => Ok(()),
+    let fits = |page: &StatusPage| match page.table.shards.is_empty() {
+        true => Err("has not joined a cluster yet"),
+        false => Ok(()),
     };
     Ok(target.diagnose(target.first_node(fits)).await?.0)
 }

@@ -9,7 +9,6 @@ use raftcache_admin_model::{
 };
 use raftcache_client::pb;
 use raftcache_core::types::NodeId;
-use tonic::Code;
 
 use crate::admin::session::AdminSession;
 use crate::connection::target::{Admin, Target, TargetArgs, json};
@@ -192,17 +191,9 @@ async fn controller_leaves(session: &mut AdminSession<'_>, node: NodeId) -> anyh
 
 /// Whether the controller's group is being resized, or has yet to shrink.
 async fn controller_resizes(session: &mut AdminSession<'_>) -> anyhow::Result<bool> {
-    let replicas = |mut admin: Admin| async move {
-        match admin.replicas_status(pb::ReplicasStatusRequest {}).await {
-            // An older build resizes nothing. The session still needs a reply with the node's epoch.
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(admin.status(pb::StatusRequest {}).await?.map(|_| None))
-            }
-            answer => Ok(answer?.map(Some)),
-        }
-    };
-    let Some(answer) = session.poll(replicas).await? else { return Ok(false) };
-    let page: ReplicasPage = json(&answer.json)?;
+    let replicas =
+        |mut admin: Admin| async move { admin.replicas_status(pb::ReplicasStatusRequest {}).await };
+    let page: ReplicasPage = json(&session.poll(replicas).await?.json)?;
     let must_shrink = page.left > 0 && page.controller_replicas > usize::from(page.replicas);
     Ok(must_shrink || page.running.iter().any(|change| change.shard.is_none()))
 }

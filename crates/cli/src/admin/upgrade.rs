@@ -64,8 +64,7 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// A node with the highest level of all builds, and its page. An older build takes the upgrade for finished.
 async fn connect(target: &Target) -> anyhow::Result<(Admin, UpgradePage)> {
-    // Level 1 lacks the upgrade calls.
-    let (admin, page) = connect_at(target, Level::UPGRADE_CALLS).await?;
+    let (admin, page) = connect_at(target, Level::FLOOR).await?;
     match page.nodes.iter().filter_map(|node| node.level_max).max() {
         Some(highest) if highest > page.target_level => connect_at(target, highest).await,
         _ => Ok((admin, page)),

@@ -14,8 +14,8 @@ use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
 use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
+use raftcache_core::types::ShardId;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
-use raftcache_core::types::{Level, ShardId};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
@@ -33,8 +33,8 @@ pub(super) const ELECTION_WAIT: Duration = Duration::from_secs(10);
 /// Deadline of one attempt at an order, which may wait for all shards.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The codes with which a cluster refuses a request for good.
-pub(super) const REFUSALS: [Code; 4] =
-    [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::Unimplemented];
+pub(super) const REFUSALS: [Code; 3] =
+    [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition];
 
 /// A connection to a node of the right cluster.
 #[derive(Clone, Debug)]
@@ -59,7 +59,6 @@ pub(super) struct Connections<'a> {
     advertised: BTreeMap<u64, String>,
     /// The newest routing epoch that a node has shown.
     epoch_seen: Cell<u64>,
-    level_seen: Cell<Level>,
     /// The unacknowledged alarms of a lost majority that any node has shown.
     losses_seen: RefCell<BTreeMap<ShardId, Alarm>>,
     /// How long a new connection waits for a node that has stalled.
@@ -71,8 +70,7 @@ pub(super) struct Connections<'a> {
 impl<'a> Connections<'a> {
     /// Learns the cluster from the first node of `--addr` that answers.
     pub async fn discover(target: &'a Target) -> anyhow::Result<Self> {
-        let page = target.diagnose(target.page()).await?;
-        let (table, level_seen) = (page.table, Cell::new(page.status.levels.level));
+        let table = target.diagnose(target.page()).await?.table;
         if table.shards.is_empty() {
             return Err(Error::Unavailable("the cluster has not formed yet".to_owned()).into());
         }
@@ -81,7 +79,6 @@ impl<'a> Connections<'a> {
             is_follower: !table.follows.is_empty(),
             advertised: advertised.collect(),
             epoch_seen: Cell::new(table.epoch.0),
-            level_seen,
             ..Connections::of_cluster(target, table.cluster_id)
         })
     }
@@ -94,7 +91,6 @@ impl<'a> Connections<'a> {
             is_follower: false,
             advertised: BTreeMap::new(),
             epoch_seen: Cell::default(),
-            level_seen: Cell::default(),
             losses_seen: RefCell::default(),
             ping_timeout: target.timeout.max(PING_TIMEOUT_MIN),
             order_node: RefCell::default(),
@@ -113,11 +109,6 @@ impl<'a> Connections<'a> {
     /// Whether the cluster had a source at discovery. A stopped follower keeps its source, and refuses writes too.
     pub fn is_follower(&self) -> bool {
         self.is_follower
-    }
-
-    /// The highest cluster level that a node has shown. Every node knows the calls of this level.
-    pub fn level(&self) -> Level {
-        self.level_seen.get()
     }
 
     /// Warns of each shard that has lost its majority, until an operator acknowledges that. Returns their number,
@@ -207,18 +198,11 @@ impl<'a> Connections<'a> {
         call: impl AsyncFn(Admin, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<A, Error> {
         let (mut failed_at, mut addrs) = (None, self.all_addrs());
-        let is_new = async |node: NodeConnection, page: StatusPage| {
-            page.status
-                .levels
-                .level_max
-                .has_backup_state()
-                .then_some(node)
-                .ok_or_else(|| "it runs an older release".to_owned())
-        };
+        let any = async |node: NodeConnection, _: StatusPage| Ok::<_, String>(node);
         loop {
             let node = match self.order_node.take() {
                 Some(node) => Ok(node),
-                None => self.first(&addrs, &is_new).await,
+                None => self.first(&addrs, &any).await,
             };
             addrs = self.all_addrs();
             let problem = match node {
@@ -268,7 +252,6 @@ impl<'a> Connections<'a> {
             return Err(format!("it is not a member of cluster {}", self.cluster_id));
         }
         self.epoch_seen.set(self.epoch_seen.get().max(page.table.epoch.0));
-        self.level_seen.set(self.level().max(page.status.levels.level));
         let losses = page.table.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::MajorityLost);
         self.losses_seen.borrow_mut().extend(losses.map(|alarm| (alarm.shard, alarm.clone())));
         Ok((node, page))

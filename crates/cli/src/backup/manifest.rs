@@ -18,7 +18,7 @@ pub(super) const BASE_FILE: &str = "base.json";
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
-/// The layout with libraries, which an older build would not restore.
+/// The layout with libraries.
 pub(super) const LIBRARIES_FORMAT: u32 = 2;
 /// The oldest snapshot format in a released backup. Never raise it: every backup must restore.
 const SNAPSHOTS_MIN: u64 = 6;
@@ -28,7 +28,7 @@ const SNAPSHOTS_MIN: u64 = 6;
 pub struct BackupManifest {
     /// Layout of the directory.
     pub format: u32,
-    /// The highest layout of the snapshots in it. A backup of a cluster at level 1 restores with a build of level 1.
+    /// The highest layout of the snapshots in it.
     pub snapshots: u8,
     /// Version of the program that wrote it.
     pub program: String,
@@ -45,7 +45,7 @@ pub struct BackupManifest {
     /// The SHA-1 of `functions.dump`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub libraries: Option<String>,
-    /// The SHA-1 of each further file, by name. An older build restores the keys without them.
+    /// The SHA-1 of each further file, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attachments: BTreeMap<String, String>,
 }

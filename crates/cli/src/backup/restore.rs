@@ -19,7 +19,7 @@ use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::{Database, Level, ShardId, ValueKind};
+use raftcache_core::types::{Database, ShardId, ValueKind};
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
@@ -256,7 +256,9 @@ async fn restore(
     let directory = directory.filtered(filter);
     let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
     let inventory = Inventory::verify(&directory, &mut progress).await?;
-    let node = restoring_node(&connections, &inventory, replace).await?;
+    let node = connections.first(&connections.all_addrs(), accepts_restore).await;
+    let node =
+        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
     let plan = SettingsPlan::new(&connections, &directory, &settings).await?;
     if let Some(plan) = &plan {
         plan.before_keys(&connections, &node, allow_eviction).await?;
@@ -265,8 +267,8 @@ async fn restore(
         true => (fit::check(&node, Vec::new()).await?, None),
         false => fit::check_backup(&node, &directory, &inventory, replace).await?,
     };
-    if let Some(bytes_max) = before.collection_bytes_max.filter(|_| !allow_eviction) {
-        inventory.check_collections(bytes_max)?;
+    if !allow_eviction {
+        inventory.check_collections(before.collection_bytes_max)?;
     }
     fit::refuse_shortage(&before)?;
     // Without `--settings`, the first change to the cluster. Every check comes before it.
@@ -308,29 +310,6 @@ async fn restore(
     restored.opened =
         closed.open(&connections, is_complete).await.with_context(|| restored.text())?;
     after_output(target.show(&restored, Restored::text, out), is_complete)
-}
-
-/// A node that takes the restore, in a cluster whose level allows it.
-async fn restoring_node(
-    connections: &Connections<'_>,
-    inventory: &Inventory,
-    replace: bool,
-) -> anyhow::Result<NodeConnection> {
-    let with_level = async |node: NodeConnection, page: StatusPage| {
-        let level = page.status.levels.level;
-        accepts_restore(node, page).await.map(|node| (node, level))
-    };
-    let node = connections.first(&connections.all_addrs(), with_level).await;
-    let (node, level) =
-        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
-    inventory.check_level(level)?;
-    // An older build would ignore the flag.
-    if replace {
-        level
-            .allows(Level::CUTS)
-            .map_err(|error| Error::Usage(format!("--replace: {error} (not restored)")))?;
-    }
-    Ok(node)
 }
 
 /// The metadata of every batch.
@@ -498,15 +477,12 @@ impl Importer<'_, '_> {
     }
 }
 
-/// Tries an empty request: a node of an older release does not know the call.
+/// Tries an empty request, to skip a node that cannot restore now.
 async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConnection, String> {
     match send(node.clone(), Vec::new(), ImportMode::default()).await.2 {
         Ok(_) => Ok(node),
         // Every node would deny it. The next call ends the command with that error.
         Err(status) if status.code() == Code::PermissionDenied => Ok(node),
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err("it runs an older release; upgrade it, or restore with that release".to_owned())
-        }
         Err(status) => Err(describe(&status)),
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct SettingsCopy {
 }
 
 pub(super) enum SettingsError {
-    /// The node has an older build, or the user lacks the right.
+    /// The user lacks the right.
     Refused(String),
     Failed(String),
 }
@@ -78,15 +78,10 @@ impl SettingsCopy {
             if !source.is(&page) {
                 return Err("it does not lead the controller".to_owned());
             }
-            if !page.status.levels.level_max.has_backup_state() {
-                return Ok(Err(format!("{} runs an older release", node.addr)));
-            }
             let request = pb::BackupSettingsRequest { stale_ok: source != SettingsSource::Leader };
             match node.admin().backup_settings(request).await {
                 Ok(chunks) => Ok(Ok(chunks.into_inner())),
-                Err(status)
-                    if [Code::PermissionDenied, Code::Unimplemented].contains(&status.code()) =>
-                {
+                Err(status) if status.code() == Code::PermissionDenied => {
                     Ok(Err(describe(&status)))
                 }
                 Err(status) => Err(describe(&status)),
@@ -181,9 +176,6 @@ pub(super) async fn save(
 
 /// Resets the cluster's age of the last backup. The backup is good without that, so a failure is a warning.
 pub(super) async fn report_complete(connections: &Connections<'_>, begun_unix_ms: u64) {
-    if !connections.level().has_backup_state() {
-        return;
-    }
     // An age, because this machine's clock may differ from the cluster's.
     let message =
         pb::BackupCompleteRequest { age_ms: SystemClock.wall_ms().saturating_sub(begun_unix_ms) };

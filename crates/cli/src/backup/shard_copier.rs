@@ -85,17 +85,9 @@ impl StallTimer {
     }
 }
 
-/// How a copy of all shards as of one instant has ended.
-enum InstantCopy {
-    Complete,
-    Failed(Obstacle),
-    /// Below level 3, where no transaction spans shards.
-    Unsupported,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CopyMode {
-    /// One instant of all shards, or `PerShard` below level 3.
+    /// One instant of all shards.
     Instant,
     /// One instant, for a command that has no `--per-shard`.
     Export,
@@ -174,15 +166,10 @@ impl ShardCopier<'_, '_, '_> {
             }
         };
         if self.mode != CopyMode::PerShard {
-            match self.copy_instant(&routing).await? {
-                InstantCopy::Complete => return Ok(None),
-                InstantCopy::Failed(obstacle) => {
-                    let left = self.directory.missing().len();
-                    self.progress.show(left, format!("retrying {}", obstacle.text))?;
-                    return Ok(Some(obstacle));
-                }
-                InstantCopy::Unsupported => self.mode = CopyMode::PerShard,
-            }
+            let Err(obstacle) = self.copy_instant(&routing).await? else { return Ok(None) };
+            let left = self.directory.missing().len();
+            self.progress.show(left, format!("retrying {}", obstacle.text))?;
+            return Ok(Some(obstacle));
         }
         let (owners, mut last) = (owners(&routing, &self.directory.missing()), None);
         for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
@@ -205,29 +192,26 @@ impl ShardCopier<'_, '_, '_> {
     }
 
     /// Copies all shards as of one instant, or none.
-    async fn copy_instant(&mut self, routing: &pb::RoutingResponse) -> anyhow::Result<InstantCopy> {
+    async fn copy_instant(
+        &mut self,
+        routing: &pb::RoutingResponse,
+    ) -> anyhow::Result<Result<(), Obstacle>> {
         // First, so that no snapshots are written in vain.
         let (owners, mut leaders) = (owners(routing, &SlotSet::all()), Vec::new());
         for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
             let shard = ShardId(placement.shard_id.try_into().context("bad routing table")?);
             match self.leader(shard, placement).await {
                 Ok(leader) => leaders.push((shard, leader)),
-                Err(obstacle) => return Ok(InstantCopy::Failed(obstacle.of(shard))),
+                Err(obstacle) => return Ok(Err(obstacle.of(shard))),
             }
-        }
-        if !self.connections.level().has_consistent_backups() {
-            return Ok(InstantCopy::Unsupported);
         }
         let (began, collisions, shards) = (now(), self.collisions, leaders.len());
         let (_, (node, _)) = leaders.first().context("bad routing table")?;
         let begun_unix_ms = SystemClock.wall_ms();
         let backup_id = match self.begin(node).await? {
             Ok(backup_id) => backup_id,
-            Err(status) => return Ok(InstantCopy::Failed(problem_of(node, &status)?.into())),
+            Err(status) => return Ok(Err(problem_of(node, &status)?.into())),
         };
-        if backup_id == 0 {
-            return Ok(InstantCopy::Unsupported);
-        }
         self.directory.restart(begun_unix_ms)?;
         let mut failure = Obstacle::from("after a move of slots".to_owned());
         for (shard, leader) in leaders {
@@ -251,7 +235,7 @@ impl ShardCopier<'_, '_, '_> {
             break;
         }
         if self.directory.missing().is_empty() {
-            return Ok(InstantCopy::Complete);
+            return Ok(Ok(()));
         }
         let copied = self.directory.manifest().parts.len();
         self.directory.discard_parts()?;
@@ -262,7 +246,7 @@ impl ShardCopier<'_, '_, '_> {
             self.progress.show(self.directory.missing().len(), text)?;
             tokio::time::sleep(pause).await;
         }
-        Ok(InstantCopy::Failed(failure))
+        Ok(Err(failure))
     }
 
     /// Has the leaders take their snapshots, and returns the backup's id.
@@ -302,7 +286,7 @@ impl ShardCopier<'_, '_, '_> {
     ) -> anyhow::Result<Result<(), Obstacle>> {
         let (mut admin, shard_id) = (leader.admin(), u32::from(shard.0));
         // From a leader, because a change of libraries is acknowledged only after all leaders have it.
-        if self.directory.manifest().parts.is_empty() && self.connections.level().has_functions() {
+        if self.directory.manifest().parts.is_empty() {
             match admin.backup_libraries(timed(pb::BackupLibrariesRequest {})).await {
                 Ok(answer) => self.directory.set_libraries(&answer.get_ref().payload)?,
                 Err(status) => {

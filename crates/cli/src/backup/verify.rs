@@ -10,9 +10,8 @@ use raftcache_admin_model::ImportNeeds;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::text::units::size;
-use raftcache_core::types::database::key_level;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
-use raftcache_core::types::{Database, Level, SlotSet, Version};
+use raftcache_core::types::{SlotSet, Version};
 use raftcache_storage::snapshot::files;
 
 use super::changes::{Changes, Replayed, RestoreTime, check_logs, replay};
@@ -33,26 +32,12 @@ pub struct Inventory {
     pub needs: ImportNeeds,
     /// The highest version that any shard had assigned.
     pub version: Version,
-    /// The highest database that a restore would write to.
-    pub database_max: Database,
-    /// The collections that a restore would write.
-    pub collections: u64,
-    /// Logical bytes of the largest of them, or of a larger paged string.
+    /// Logical bytes of the largest collection or paged string that a restore would write.
     pub largest_collection_bytes: u64,
     /// Streams with consumer groups count here instead, because they may use the reserve.
     pub largest_queue_bytes: u64,
-    /// The compressed values that a restore would write.
-    pub compressed: u64,
-    /// The paged strings that a restore would write.
-    pub paged: u64,
     /// The code of each library of functions.
     pub libraries: Vec<Bytes>,
-    /// The values with a side tree (consumer groups or expiring fields) that a restore would write.
-    pub with_side: u64,
-    /// The JSON documents and Bloom filters that a restore would write.
-    pub record_maps: u64,
-    /// The keys that a restore would write and that are empty or above 4 KiB.
-    pub extended_keys: u64,
 }
 
 impl Inventory {
@@ -61,16 +46,9 @@ impl Inventory {
             counts: KeyCounts::default(),
             needs: ImportNeeds::default(),
             version: Version(0),
-            database_max: Database::ZERO,
-            collections: 0,
             largest_collection_bytes: 0,
             largest_queue_bytes: 0,
-            compressed: 0,
-            paged: 0,
             libraries: Vec::new(),
-            with_side: 0,
-            record_maps: 0,
-            extended_keys: 0,
         }
     }
 
@@ -92,31 +70,6 @@ impl Inventory {
             only_damage(inventory.add_part(directory, part).await)?.map_err(damaged)?;
         }
         Ok(inventory)
-    }
-
-    /// Refuses a cluster whose level lacks a type, a key length or a database of the backup.
-    pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
-        for (count, what, needed) in [
-            (self.collections, "collections", Level::COLLECTIONS),
-            (self.compressed, "compressed values", Level::COMPRESSION),
-            (self.libraries.len() as u64, "libraries of functions", Level::FUNCTIONS),
-            (self.paged, "strings above 1 MiB", Level::PAGED_STRINGS),
-            (self.with_side, "keys with consumer groups or expiring fields", Level::SIDE_TREES),
-            (self.record_maps, "JSON documents or Bloom filters", Level::RECORD_MAPS),
-            (self.extended_keys, "keys that are empty or above 4 KiB", Level::EXTENDED_KEYS),
-        ] {
-            if let (1.., Err(error)) = (count, level.allows(needed)) {
-                return Err(Error::Usage(format!(
-                    "the backup has {count} {what}: {error} (not restored)"
-                )));
-            }
-        }
-        let database = self.database_max;
-        level.allows(database.level()).map_err(|error| {
-            Error::Usage(format!(
-                "the backup has keys in database {database}: {error} (not restored)"
-            ))
-        })
     }
 
     /// Refuses a cluster whose shards are too small for a collection of the backup.
@@ -160,14 +113,6 @@ impl Inventory {
     }
 
     fn add_restored(&mut self, entry: &EntryRef<'_>) {
-        self.database_max = self.database_max.max(entry.database());
-        self.extended_keys += u64::from(key_level(entry.key()) == Level::EXTENDED_KEYS);
-        self.compressed += u64::from(entry.kind.is_compressed());
-        self.paged += u64::from(entry.is_paged());
-        self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
-        self.collections += u64::from(entry.is_collection());
-        self.record_maps +=
-            u64::from(entry.collection().is_some_and(|value| value.records().is_some()));
         let stream = entry.collection().and_then(|collection| collection.stream());
         if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {
             self.largest_queue_bytes = self.largest_queue_bytes.max(entry.bytes());
@@ -298,23 +243,7 @@ fn row(part: &BackupPart, counts: anyhow::Result<KeyCounts>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::collection::{PagedString, STRING_CHUNK_BYTES};
-    use raftcache_core::shard::keyspace::{Entry, NEVER};
-    use raftcache_core::types::ValueKind;
-
     use super::*;
-
-    #[test]
-    fn an_empty_or_long_key_needs_level_four() {
-        for (length, fits_level_three) in [(0, false), (4096, true), (4097, false)] {
-            let value = PagedString::new(b"v", STRING_CHUNK_BYTES, 0).into_tree(ValueKind::Bytes);
-            let entry = Entry::of_tree(0, &vec![b'k'; length], value, NEVER, 1);
-            let mut inventory = Inventory::empty();
-            inventory.add_restored(&entry.view());
-            assert_eq!(inventory.check_level(Level::THREE).is_ok(), fits_level_three, "{length}");
-            assert!(inventory.check_level(Level::FOUR).is_ok());
-        }
-    }
 
     #[test]
     fn a_collection_above_the_limit_is_refused_with_both_sizes() {

@@ -6,9 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache_admin_model::{StatusPage, TableSummary};
 use raftcache_core::types::NodeId;
-use tonic::{Code, Status};
 
-use crate::connection::target::{Admin, Target, connect_admin, page, refused};
+use crate::connection::target::{Admin, Target, connect_admin, page};
 use crate::exit::Error;
 
 /// The routing table, and a gRPC address for each node. An address of `--addr` wins over the advertised one.
@@ -42,12 +41,4 @@ pub async fn connect(
         return Err(Error::Unavailable(problem).into());
     }
     Ok((connect_admin(addr, target, reply_timeout).await?, page))
-}
-
-/// The error for a failed call that an older build does not have. Any other failure goes to [`refused`].
-pub fn call_failed(status: &Status, done: &str) -> Error {
-    match status.code() {
-        Code::Unimplemented => Error::Unavailable(format!("its build is too old (not {done})")),
-        _ => refused(status, done),
-    }
 }

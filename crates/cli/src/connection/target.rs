@@ -238,7 +238,7 @@ fn unavailable(addr: &str, error: &(dyn std::error::Error + 'static)) -> anyhow:
 }
 
 /// The error for a failed administrative call. It ends with the outcome: "not `done`" or "may have been `done`".
-pub(crate) fn refused(status: &Status, done: &str) -> Error {
+pub fn refused(status: &Status, done: &str) -> Error {
     let detail = detail_of(status).unwrap_or_default();
     let may = if detail.outcome() == Outcome::Rejected { "not" } else { "may have been" };
     let text = format!("{} ({may} {done})", status.message());

@@ -8,8 +8,7 @@ use raftcache_client::pb;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::text::units::{size, time};
 
-use crate::connection::every_node::call_failed;
-use crate::connection::target::{Target, TargetArgs, json};
+use crate::connection::target::{Target, TargetArgs, json, refused};
 use crate::{block_on, render};
 
 #[derive(Debug, clap::Args)]
@@ -75,7 +74,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn fetch(target: &Target) -> anyhow::Result<HotKeysPage> {
     let mut admin = target.diagnose(target.admin()).await?;
     let answer = admin.hot_keys(target.request(pb::HotKeysRequest {})).await;
-    json(&answer.map_err(|status| call_failed(&status, "listed"))?.into_inner().json)
+    json(&answer.map_err(|status| refused(&status, "listed"))?.into_inner().json)
 }
 
 async fn list(target: &Target) -> anyhow::Result<ExitCode> {
@@ -96,7 +95,7 @@ async fn configure(
     } else {
         let mut admin = target.diagnose(target.admin()).await?;
         let answer = admin.hot_key_config_set(target.request(change)).await;
-        json(&answer.map_err(|status| call_failed(&status, "changed"))?.into_inner().json)?
+        json(&answer.map_err(|status| refused(&status, "changed"))?.into_inner().json)?
     };
     target.show(&config, settings, &mut stdout())?;
     Ok(ExitCode::SUCCESS)

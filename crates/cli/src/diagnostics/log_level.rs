@@ -11,7 +11,7 @@ use raftcache_core::text::units::time;
 use raftcache_core::types::NodeId;
 
 use crate::connection::every_node;
-use crate::connection::target::{Target, TargetArgs, json};
+use crate::connection::target::{Target, TargetArgs, json, refused};
 use crate::exit::{self, Error};
 use crate::{block_on, render};
 
@@ -48,7 +48,7 @@ async fn ask_nodes(
     let answers = nodes.iter().map(async |(node, addr)| {
         let (mut admin, _) = every_node::connect(target, (*node, addr), target.timeout).await?;
         let answer = admin.log_level(request.clone()).await;
-        let answer = answer.map_err(|status| every_node::call_failed(&status, "changed"))?;
+        let answer = answer.map_err(|status| refused(&status, "changed"))?;
         json::<LogLevelPage>(&answer.into_inner().json)
     });
     let mut pages = Vec::new();

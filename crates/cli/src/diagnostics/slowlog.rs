@@ -155,7 +155,7 @@ fn table(entries: &[MergedRow]) -> String {
             render::utc(row.time_ms),
             node.0.to_string(),
             ms(row.duration_us),
-            row.ran_us.map_or("-".to_owned(), ms),
+            ms(row.ran_us),
             format!("{} {}{script}", row.protocol, row.command),
             row.key.as_deref().map_or("-".to_owned(), printable),
             printable(&client),

@@ -31,7 +31,7 @@ struct GroupView {
     /// `None` for the controller.
     shard: Option<ShardId>,
     bytes_max: Option<u64>,
-    /// `None` without a leader, or from an older build.
+    /// `None` without a leader.
     unspillable_bytes: Option<u64>,
     replicas: Vec<ReplicaView>,
 }

@@ -38,8 +38,6 @@ pub(super) struct UploadReport {
     pub copied: u64,
     pub present: u64,
     pub gone: u64,
-    /// Keys that were kept, and have consumer groups at the source.
-    pub present_streams: Vec<(u32, Bytes)>,
     /// With the reason.
     pub failed: Vec<(u32, Bytes, String)>,
 }
@@ -134,9 +132,6 @@ impl BatchUpload {
             // Also for a key that is kept: it may come from an earlier run.
             Some(loss) => self.fail(key, loss),
             None if !result.present => self.report.copied += 1,
-            None if key.has_groups => {
-                self.report.present_streams.push((key.entry.database, key.entry.key))
-            }
             None => self.report.present += 1,
         }
         None

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use bytes::Bytes;
+use anyhow::{Context as _, ensure};
 use raftcache_admin_model::{ImportCheck, StatusPage};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
-use raftcache_client::{CallReply, Client, pb};
+use raftcache_client::{Client, pb};
 use raftcache_core::types::limits::{BATCH_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, UPLOADS_MAX};
-use raftcache_core::types::{Generation, Level, ShardId};
+use raftcache_core::types::{Generation, ShardId};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::batch_upload::{BatchUpload, UploadReport};
@@ -21,9 +20,8 @@ use super::totals::ImportTotals;
 use super::{RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::connection::target::{Target, json, refused};
 use crate::data::keys::connect;
-use crate::exit::{self, Error};
+use crate::exit;
 use crate::key_report::name_key;
-use crate::redis_server::connection::command;
 
 const BATCHES_IN_FLIGHT: usize = 6;
 const _: () = assert!(BATCHES_IN_FLIGHT <= UPLOADS_MAX);
@@ -32,16 +30,12 @@ const HUGE_BYTES: usize = 8 << 20;
 const EVICTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Clocks that differ by less count as equal, and deadlines are copied unchanged.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
-/// A plain call has only database 0.
-const LACKS_GROUPS_SCRIPT: &str = "redis.call('SELECT', ARGV[1]) \
-    return redis.call('TYPE', KEYS[1]).ok == 'stream' and #redis.call('XINFO', 'GROUPS', KEYS[1]) == 0";
 
 type UploadTask = AbortOnDropHandle<Option<(BatchUpload, anyhow::Result<()>)>>;
 
 /// Keys are written in any order until `flush`.
 pub(crate) struct BatchWriter {
     pub client: Client,
-    pub level: Level,
     pub totals: ImportTotals,
     pub(super) replace: bool,
     pub(super) rules: ImportRules,
@@ -69,8 +63,6 @@ impl BatchWriter {
     ) -> anyhow::Result<Self> {
         let page = Box::pin(target.diagnose(target.page())).await?;
         crate::admin::shard_recovery::refuse_closed(&page.table, "imported")?;
-        let level = page.status.levels.level;
-        level.allows(Level::PIECE_IMPORTS).map_err(|error| Error::Usage(error.to_string()))?;
         let mut nodes = ImportNode::find_all(target, &page).await?;
         let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
         let target = Target { addrs, ..target.clone() };
@@ -78,7 +70,6 @@ impl BatchWriter {
         // The median, because a majority decides the cluster's time.
         nodes.sort_by_key(|node| node.clock_offset_ms);
         let ImportNode { clock_offset_ms, value_bytes_max, .. } = nodes[nodes.len() / 2];
-        let collection_bytes_max = before.collection_bytes_max.unwrap_or(u32::MAX.into());
         let session = |_| {
             nodes.rotate_left(1);
             ImportSession::new(nodes.clone(), target.timeout)
@@ -86,13 +77,11 @@ impl BatchWriter {
         Ok(BatchWriter {
             idle: (0..BATCHES_IN_FLIGHT).map(session).collect(),
             client: Box::pin(connect(&target)).await?,
-            level,
             totals: ImportTotals::default(),
             replace,
             rules: ImportRules {
-                level,
                 value_bytes_max,
-                collection_bytes_max,
+                collection_bytes_max: before.collection_bytes_max,
                 clock_offset_ms,
                 shift_ms: 0,
                 source_policy: Default::default(),
@@ -220,29 +209,7 @@ impl BatchWriter {
         for (database, key, why) in report.failed {
             self.fail(database, &key, &why)?;
         }
-        result?;
-        for (database, key) in report.present_streams {
-            Box::pin(self.check_groups(database, &key)).await?;
-        }
-        Ok(())
-    }
-
-    /// A run at level 2 may have copied the stream without its groups.
-    async fn check_groups(&mut self, database: u32, key: &Bytes) -> anyhow::Result<()> {
-        match self
-            .client
-            .call(command!["EVAL", LACKS_GROUPS_SCRIPT, "1", key, database.to_string()])
-            .await?
-        {
-            CallReply::Integer(1) => self.fail(
-                database,
-                key,
-                "the stream exists without its consumer groups; --replace copies them",
-            )?,
-            CallReply::Error(error) => bail!("cannot read a stream's groups: {error}"),
-            _ => self.totals.present += 1,
-        }
-        Ok(())
+        result
     }
 }
 

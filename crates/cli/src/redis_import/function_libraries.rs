@@ -4,7 +4,6 @@ use bytes::Bytes;
 use raftcache_client::CallReply;
 
 use super::batch_writer::BatchWriter;
-use super::imported_key::NEEDS_UPGRADE;
 use crate::key_report::name_library;
 use crate::redis_server::connection::command;
 use crate::redis_server::libraries::ServerLibraries;
@@ -24,9 +23,6 @@ impl BatchWriter {
 
     /// A library that does not load is named and counted.
     pub async fn copy_library(&mut self, name: &[u8], code: Bytes) -> anyhow::Result<()> {
-        if !self.level.has_functions() {
-            return self.fail_library(name, &format!("functions {NEEDS_UPGRADE}"));
-        }
         let mut load = command!["FUNCTION", "LOAD"];
         load.extend(self.replace.then(|| Bytes::from("REPLACE")).into_iter().chain([code]));
         let reply = Box::pin(self.client.call(load)).await;

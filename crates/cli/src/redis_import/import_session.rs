@@ -25,7 +25,7 @@ use crate::exit::Error;
 const OTHER_NODES_WAIT: Duration = Duration::from_millis(500);
 pub(super) const NO_WALL_TIME: &str = "no_wall_time";
 
-/// A node that knows `ImportKeys`.
+/// A node that takes `ImportKeys`.
 #[derive(Clone, Debug)]
 pub(super) struct ImportNode {
     pub addr: String,
@@ -66,11 +66,8 @@ impl ImportNode {
         ensure!(is_member, Error::Unavailable(format!("{addr} belongs to another cluster")));
         let mut admin = connect_admin(addr, target, target.timeout).await?;
         let answer = admin.import_keys(pb::ImportKeysRequest::default()).await;
-        let answer = answer.map_err(|status| match status.code() {
-            Code::Unimplemented => Error::Usage(format!(
-                "{addr} runs an older release; upgrade one node, or import with that release"
-            )),
-            _ => denial(addr, &status).unwrap_or_else(|| target::refused(&status, "imported")),
+        let answer = answer.map_err(|status| {
+            denial(addr, &status).unwrap_or_else(|| target::refused(&status, "imported"))
         })?;
         let pb::ImportKeysResponse { now_unix_ms, value_bytes_max, .. } = answer.into_inner();
         let clock_offset_ms = now_unix_ms.wrapping_sub(SystemClock.wall_ms()).cast_signed();

@@ -12,12 +12,9 @@ use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, Va
 use raftcache_core::shard::pieces::{CollectionPiece, PieceSource};
 use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::database::DATABASES;
-use raftcache_core::types::limits::{
-    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, TTL_MS_MAX,
-};
-use raftcache_core::types::{Database, Level, RequestLimits, ValueKind};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, TTL_MS_MAX};
+use raftcache_core::types::{Database, RequestLimits, ValueKind};
 
-pub(super) const NEEDS_UPGRADE: &str = "need level 3 (raftcache upgrade finish)";
 /// A shard orders the elements anew, by its own seed.
 pub(super) const ANY_SEED: u64 = 0;
 /// `ValueSize` overstates the size of a collection by less than this factor.
@@ -58,7 +55,6 @@ pub(super) struct PreparedKey {
     pub entry: pb::ImportKeyEntry,
     /// For a value of several pieces. `entry` has the next one.
     pub pieces: Option<Box<PieceSource>>,
-    pub has_groups: bool,
     /// Why the value is not whole.
     pub loss: Option<String>,
 }
@@ -76,10 +72,9 @@ impl PreparedKey {
     }
 }
 
-/// The level, limits and clock of the cluster.
+/// The limits and clock of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ImportRules {
-    pub level: Level,
     pub value_bytes_max: usize,
     pub collection_bytes_max: u64,
     /// The cluster's clock minus this machine's.
@@ -115,12 +110,6 @@ impl ImportRules {
             "the key has {} bytes, at most {KEY_BYTES_MAX}",
             key.len()
         );
-        ensure!(
-            self.level.has_extended_keys() || (1..=SHORT_KEY_BYTES_MAX).contains(&key.len()),
-            "a key of {} bytes needs {}: run `raftcache upgrade finish`",
-            key.len(),
-            Level::EXTENDED_KEYS
-        );
         let source_ms = now_ms.saturating_sub_signed(self.shift_ms);
         let mut prepared = match value {
             ImportedValue::Encoded(layout, bytes) => self.decode(layout, &bytes, source_ms)?,
@@ -144,13 +133,7 @@ impl ImportRules {
         let value_bytes_max = RequestLimits::CEILING.value_bytes.max(bytes_max as usize);
         let (encoded, mut size) =
             (EncodedValue { layout, bytes, value_bytes_max }, ValueSize::default());
-        if let Some(of) = layout.collection_type() {
-            ensure!(
-                of.level() <= self.level,
-                "the type {} needs {}: run `raftcache upgrade finish`",
-                of.name(),
-                of.level()
-            );
+        if layout.collection_type().is_some() {
             ensure!(encoded.measure(&mut size)?.is_empty(), rdb::Error::Damaged);
             let estimate = match layout {
                 RdbType::Json => size.bytes as u64,
@@ -165,8 +148,6 @@ impl ImportRules {
     }
 
     fn string(&self, string: Bytes) -> anyhow::Result<PreparedKey> {
-        let is_hyperloglog = matches!(*string, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
-        ensure!(!is_hyperloglog || self.level.has_hyperloglogs(), "HyperLogLogs {NEEDS_UPGRADE}");
         self.check_length("the value", string.len())?;
         if string.len() <= FLAT_VALUE_BYTES_MAX {
             return Ok(PreparedKey::of_value(string, false));
@@ -178,8 +159,8 @@ impl ImportRules {
 
     fn collection(
         &self,
-        mut value: Collection,
-        mut loss: Option<String>,
+        value: Collection,
+        loss: Option<String>,
     ) -> anyhow::Result<Option<PreparedKey>> {
         if !value.view().is_storable() {
             return Ok(None);
@@ -187,13 +168,6 @@ impl ImportRules {
         if value.view().logical_bytes() > self.value_bytes_max as u64 {
             self.check_length("an element", longest_element(value.view()))?;
         }
-        let is_stream = value.view().stream().is_some();
-        if !self.level.has_side_trees() && !value.view().side().is_empty() {
-            ensure!(is_stream, "the TTLs of hash fields {NEEDS_UPGRADE}");
-            value.side_mut().remove_range(0..usize::MAX);
-            loss = Some(format!("only its entries can be copied: consumer groups {NEEDS_UPGRADE}"));
-        }
-        let has_groups = is_stream && !value.view().side().is_empty();
         let prepared = match value.into_form() {
             Form::Small(packed) => {
                 PreparedKey::of_value(CollectionPiece::Small(packed.into()).encode(), true)
@@ -202,15 +176,11 @@ impl ImportRules {
                 PreparedKey::of_tree(tree.with_clock(|clock| clock.delayed(self.shift_ms)))?
             }
         };
-        Ok(Some(PreparedKey { has_groups, loss, ..prepared }))
+        Ok(Some(PreparedKey { loss, ..prepared }))
     }
 
     fn check_length(&self, what: &str, bytes: usize) -> anyhow::Result<()> {
         let bytes_max = self.value_bytes_max;
-        ensure!(
-            bytes <= FLAT_VALUE_BYTES_MAX || self.level.has_paged_strings(),
-            "{what} has {bytes} bytes: more than {FLAT_VALUE_BYTES_MAX} {NEEDS_UPGRADE}"
-        );
         ensure!(
             bytes <= bytes_max,
             "{what} has {bytes} bytes, at most {bytes_max} (limits.value_max)"

@@ -1,6 +1,6 @@
 use raftcache_admin_model::{NodeStatus, ShutdownPhase, TableSummary};
 use raftcache_core::cluster::machine::alarms::AlarmKind;
-use raftcache_core::cluster::table::ReplicaPlacement;
+use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::types::{Generation, ReplicaId, RoutingEpoch, ShardId};
 
 use super::*;
@@ -47,7 +47,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         not_ready_because: if ready { vec![] } else { vec!["replica 1 catches up".to_owned()] },
         warnings: Vec::new(),
         durability: "wal".to_owned(),
-        linearizable_reads: None,
+        linearizable_reads: Default::default(),
         presents_cluster: false,
         peers: 2,
         move_stalled: None,
@@ -104,7 +104,7 @@ fn three_nodes() -> ClusterStatus {
         cluster_id: "0123456789abcdef0123456789abcdef".to_owned(),
         nodes: (1..=3).map(summary).collect(),
         shards: vec![placement(0, 1), placement(1, 4)],
-        eviction: None,
+        eviction: EvictionPage::new(&RoutingTable::default()),
         follows: Vec::new(),
         slot_layout: None,
         alarms: Vec::new(),
@@ -271,9 +271,8 @@ fn times_are_those_of_the_calendar() {
 
 #[test]
 fn a_recovery_reports_the_undecided_writes_that_it_drops() {
-    let of_older_node =
-        r#"{"shard":0,"replica":1,"set_aside_unix_ms":0,"written":5,"present":0,"refused":0}"#;
-    let whole: ShardRecovery = serde_json::from_str(of_older_node).unwrap();
+    let json = r#"{"shard":0,"replica":1,"set_aside_unix_ms":0,"written":5,"present":0,"refused":0,"evicted":0,"undecided":0}"#;
+    let whole: ShardRecovery = serde_json::from_str(json).unwrap();
     assert_eq!(recovery(&whole, NodeId(3)).lines().count(), 1);
     let text =
         recovery(&ShardRecovery { undecided: 2, skipped_entries: vec![9], ..whole }, NodeId(3));

@@ -17,7 +17,7 @@ use raftcache_core::cluster::machine::{
 };
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
 use raftcache_core::types::limits::SHARDS_MAX;
-use raftcache_core::types::{Error, Generation, Level, NodeId, Reason, ReplicaId, ShardId};
+use raftcache_core::types::{Error, Generation, NodeId, Reason, ReplicaId, ShardId};
 use raftcache_service::{Admin, RecoverShard};
 use serde::Serialize;
 
@@ -202,7 +202,6 @@ impl Perform for ReplicasOrder {
         if table.shards.is_empty() {
             return Err(Reason::NotReady.into());
         }
-        table.level.allows(Level::REPLICA_COUNT_CHANGES)?;
         let plan = {
             let after = table_after(&table, order).map_err(|problem| refused_plan(&problem))?;
             Some(ReplicasPlan::new([&table, &after], &usage, self.allow_eviction)?)
@@ -307,10 +306,7 @@ impl Perform for ShardOrder {
         let shard = shard_id(self.shard)?;
         if self.empty {
             let open = match self.generation {
-                Some(filled) => {
-                    service.table().level.allows(Level::CLOSED_SHARDS)?;
-                    Order::Recovery(shard, Generation(filled), RecoveryStep::End)
-                }
+                Some(filled) => Order::Recovery(shard, Generation(filled), RecoveryStep::End),
                 None => Order::RestartShard(shard),
             };
             let table = service.order(open, deadline).await?;

@@ -565,7 +565,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let origin = self.audit_as(&request, order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let import = import::check(message, &metadata, self.admin.level());
+        let import = import::check(message, &metadata);
         Ok(self.answer(import::response(self.restore_batch(import, origin, deadline).await?)))
     }
 
@@ -576,7 +576,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
         let origin = self.audit_as(&request, order).await?;
         let (metadata, extensions, message) = request.into_parts();
-        let import = import::check_pieces(message, &metadata, self.admin.level());
+        let import = import::check_pieces(message, &metadata);
         let imported = self.restore_batch(import, origin, deadline(&self.front, &extensions));
         Ok(self.answer(import::pieces_response(imported.await?)))
     }

@@ -8,7 +8,7 @@ use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
-use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind, compression};
+use raftcache_core::types::{Database, Error, SLOTS, Value, ValueKind, compression};
 use raftcache_service::{Import, Imported};
 use tonic::metadata::MetadataMap;
 
@@ -26,27 +26,21 @@ pub(super) fn generation(metadata: &MetadataMap) -> Result<Option<u32>, Error> {
 /// The database of a request's keys; 0 unless its metadata names one.
 ///
 /// # Errors
-/// `InvalidArgument` if there is no such database, `LevelTooLow` if a cluster at `level` lacks it.
-pub(super) fn database(metadata: &MetadataMap, level: Level) -> Result<Database, Error> {
+/// `InvalidArgument` if there is no such database.
+pub(super) fn database(metadata: &MetadataMap) -> Result<Database, Error> {
     let Some(given) = metadata.get(DATABASE_METADATA) else { return Ok(Database::ZERO) };
     let number = given.to_str().ok().and_then(|text| text.parse::<u8>().ok());
-    let database = number.and_then(Database::new).ok_or_else(|| {
+    number.and_then(Database::new).ok_or_else(|| {
         invalid(DATABASE_METADATA, format!("must be a number from 0 to {}", DATABASES - 1))
-    })?;
-    level.allows(database.level()).map(|()| database)
+    })
 }
 
 /// Checks a request as a whole. The service refuses a bad entry alone.
 ///
 /// # Errors
 /// `InvalidArgument` with the field and its limit.
-pub(super) fn check(
-    request: pb::RestoreRequest,
-    metadata: &MetadataMap,
-    level: Level,
-) -> Result<Import, Error> {
-    let (database, replaces) =
-        (database(metadata, level)?, metadata.contains_key(REPLACE_METADATA));
+pub(super) fn check(request: pb::RestoreRequest, metadata: &MetadataMap) -> Result<Import, Error> {
+    let (database, replaces) = (database(metadata)?, metadata.contains_key(REPLACE_METADATA));
     let pb::RestoreRequest { entries, now_unix_ms } = request;
     if entries.len() > ORDINARY_ENTRY_STEPS_MAX {
         let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
@@ -93,24 +87,21 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
 /// Checks a restore request whose values are pieces of collections, or compressed strings.
 ///
 /// # Errors
-/// Fails as `check` does. Also `InvalidArgument` for a malformed piece, and `LevelTooLow` at level 1.
+/// Fails as `check` does. Also `InvalidArgument` for a malformed piece.
 pub(super) fn check_pieces(
     request: pb::RestoreRequest,
     metadata: &MetadataMap,
-    level: Level,
 ) -> Result<Import, Error> {
-    level.allows(Level::PIECE_IMPORTS)?;
-    let mut import = check(request, metadata, level)?;
+    let mut import = check(request, metadata)?;
     for (at, entry) in import.entries.iter_mut().enumerate() {
         // The service checks the payload.
         if compression::header(&entry.value.data).is_ok() {
             entry.value.kind = entry.value.kind.compressed();
             continue;
         }
-        let piece = CollectionPiece::decode(entry.value.data.clone())
-            .and_then(|piece| piece.validate().map(|()| piece))
+        CollectionPiece::decode(entry.value.data.clone())
+            .and_then(|piece| piece.validate())
             .map_err(|error| invalid("entries", format!("value {at} is no piece: {error}")))?;
-        level.allows(piece.level())?;
         entry.form = ExportedForm::Piece;
     }
     Ok(import)
@@ -152,35 +143,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_cluster_of_level_2_restores_other_databases() {
-        let named = |text: &'static str, level| {
+    fn the_metadata_names_the_database() {
+        let named = |text: &'static str| {
             let mut metadata = MetadataMap::new();
             metadata.insert(DATABASE_METADATA, text.parse().unwrap());
-            database(&metadata, level).map(Database::number)
+            database(&metadata).map(Database::number)
         };
-        assert_eq!(database(&MetadataMap::new(), Level::ONE), Ok(Database::ZERO));
-        assert_eq!((named("0", Level::ONE), named("15", Level::TWO)), (Ok(0), Ok(15)));
-        assert_eq!(named("1", Level::ONE).map(|_| ()), Level::ONE.allows(Level::TWO));
-        let refused = named("16", Level::TWO).unwrap_err().to_string();
+        assert_eq!(database(&MetadataMap::new()), Ok(Database::ZERO));
+        assert_eq!((named("0"), named("15")), (Ok(0), Ok(15)));
+        let refused = named("16").unwrap_err().to_string();
         assert_eq!(refused, "raftcache-database: must be a number from 0 to 15");
     }
 
     #[test]
-    fn pieces_need_level_2_and_a_valid_encoding() {
-        let refusal = |level| {
-            let entries = vec![pb::RestoreEntry { value: "\0text".into(), ..Default::default() }];
-            let request = pb::RestoreRequest { entries, now_unix_ms: 1 };
-            check_pieces(request, &MetadataMap::new(), level).unwrap_err().to_string()
-        };
-        assert!(refusal(Level::ONE).contains("raftcache upgrade finish"));
-        assert!(refusal(Level::TWO).starts_with("entries: value 0 is no piece"));
+    fn pieces_need_a_valid_encoding() {
+        let entries = vec![pb::RestoreEntry { value: "\0text".into(), ..Default::default() }];
+        let request = pb::RestoreRequest { entries, now_unix_ms: 1 };
+        let refusal = check_pieces(request, &MetadataMap::new()).unwrap_err().to_string();
+        assert!(refusal.starts_with("entries: value 0 is no piece"));
     }
 
     #[test]
     fn a_bad_request_is_refused_by_field() {
         let checked = |count, now_unix_ms| {
             let entries = vec![pb::RestoreEntry::default(); count];
-            check(pb::RestoreRequest { entries, now_unix_ms }, &MetadataMap::new(), Level::MAX)
+            check(pb::RestoreRequest { entries, now_unix_ms }, &MetadataMap::new())
                 .map_err(|error| error.to_string())
         };
         assert_eq!(checked(1_024, 1).unwrap().entries.len(), 1_024);

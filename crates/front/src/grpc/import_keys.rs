@@ -8,7 +8,7 @@ use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::{ORDINARY_ENTRY_STEPS_MAX, TTL_MS_MAX};
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Database, Error, Level};
+use raftcache_core::types::{Database, Error};
 use raftcache_service::{Admin, ImportBatch, ImportEffect, ImportForm, ImportWrite};
 use tonic::Request;
 
@@ -25,7 +25,7 @@ pub(super) async fn run(
     deadline: Instant,
 ) -> Result<pb::ImportKeysResponse, Error> {
     let table = front.table();
-    let effects = admin.import_keys(check(request, table.level)?, deadline).await?;
+    let effects = admin.import_keys(check(request)?, deadline).await?;
     let result = |effect| {
         let written = pb::ImportKeyResult::default();
         match effect {
@@ -47,7 +47,7 @@ pub(super) async fn run(
     })
 }
 
-fn check(request: Request<pb::ImportKeysRequest>, level: Level) -> Result<ImportBatch, Error> {
+fn check(request: Request<pb::ImportKeysRequest>) -> Result<ImportBatch, Error> {
     let policy = match request.metadata().get(SOURCE_POLICY_METADATA) {
         None => SourcePolicy::default(),
         Some(name) => name
@@ -62,8 +62,7 @@ fn check(request: Request<pb::ImportKeysRequest>, level: Level) -> Result<Import
         let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
         return Err(invalid("entries", problem));
     }
-    let writes =
-        entries.into_iter().map(|entry| check_entry(entry, replace_strings, policy, level));
+    let writes = entries.into_iter().map(|entry| check_entry(entry, replace_strings, policy));
     Ok(ImportBatch {
         writes: writes.collect::<Result<_, _>>()?,
         request_id: fields::request_id(request_id)?,
@@ -75,7 +74,6 @@ fn check_entry(
     entry: pb::ImportKeyEntry,
     replaces: bool,
     policy: SourcePolicy,
-    level: Level,
 ) -> Result<ImportWrite, Error> {
     let pb::ImportKeyEntry { database, key, value, expire_at_ms, piece, staging_key } = entry;
     let database = Database::new(database)
@@ -84,10 +82,9 @@ fn check_entry(
         return Err(invalid("expire_at_ms", format!("is {expire_at_ms}, at most {TTL_MS_MAX}")));
     }
     if piece {
-        let decoded = CollectionPiece::decode(value.clone())
-            .and_then(|decoded| decoded.validate().map(|()| decoded))
+        CollectionPiece::decode(value.clone())
+            .and_then(|decoded| decoded.validate())
             .map_err(|error| invalid("value", format!("is no piece: {error}")))?;
-        level.allows(decoded.level())?;
     }
     let (is_staged, key) = (!staging_key.is_empty(), database.stored_key(key));
     let form = match is_staged.then(|| database.stored_key(staging_key)) {

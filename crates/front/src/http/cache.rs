@@ -5,8 +5,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftcache_core::types::{
-    CollectionType, Command, Condition, Consistency, Delete, Error, Found, Freshness, Get,
-    OperationKind, Query, Reason, Reply, ShardAnswer, TransactionStep, ValueKind, Watch,
+    Command, Condition, Consistency, Delete, Error, Found, Freshness, Get, OperationKind, Query,
+    Reason, Reply, ShardAnswer, TransactionStep, ValueKind, Watch,
 };
 use raftcache_service::{self as service, Multi, Operation};
 use serde::Deserialize;
@@ -73,9 +73,7 @@ impl Http {
         let response =
             self.front.run(OperationKind::Get, Ok((get, None)), call, &head.budget).await;
         match response.and_then(service::Response::into_shard) {
-            Err(Error { reason: Reason::WrongKind, .. })
-                if self.front.service.level() >= CollectionType::Json.level() =>
-            {
+            Err(Error { reason: Reason::WrongKind, .. }) => {
                 Box::pin(self.read_document(head, key, *consistency, call)).await
             }
             answer => KeyRead::of_string(answer?),

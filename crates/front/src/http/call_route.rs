@@ -16,7 +16,6 @@ use super::request::head::{RequestHead, consistency_of};
 use super::request::idempotency::request_id_of_call;
 use super::request::path::Parameters;
 use super::value::{Base64, Text, of_base64};
-use crate::front_end::FrontEnd;
 use crate::generic_call::{self, GenericCall};
 use crate::socket::tracking::ResponsePops;
 use crate::validate::{self, invalid};
@@ -40,7 +39,7 @@ impl Http {
         }
         let body = self.read_data(&head, body, true).await?;
         let (request, call) = match head.call(&self.front) {
-            Ok(call) => (check(&self.front, &head, &body), call),
+            Ok(call) => (check(&head, &body), call),
             Err(error) => (Err(error), head.call_by_default(&self.front)),
         };
         drop(body);
@@ -72,7 +71,7 @@ struct CallBody<'a> {
     no_touch: bool,
 }
 
-fn check(front: &FrontEnd, head: &RequestHead, body: &[u8]) -> Result<GenericCall, Error> {
+fn check(head: &RequestHead, body: &[u8]) -> Result<GenericCall, Error> {
     let body: CallBody<'_> = parsed(body)?;
     let args: Result<Vec<Bytes>, Error> = match (&body.args, &body.args_base64) {
         (Some(args), None) => args.0.iter().copied().enumerate().map(argument).collect(),
@@ -85,10 +84,10 @@ fn check(front: &FrontEnd, head: &RequestHead, body: &[u8]) -> Result<GenericCal
     let consistency = consistency_of(wanted, body.max_staleness.map(RawValue::get))?;
     let consistency = match consistency {
         _ if !body.no_touch => consistency,
-        Consistency::Linearizable => generic_call::without_touch(front),
+        Consistency::Linearizable => Consistency::NoTouch,
         _ => return Err(invalid("no_touch", "is only allowed with linearizable")),
     };
-    let database = validate::database(body.database, front.service.level())?;
+    let database = validate::database(body.database)?;
     let request_id = request_id_of_call(head.headers(), database, &args)?;
     Ok(GenericCall { args, request_id, consistency, database })
 }

@@ -10,7 +10,7 @@ use raftcache_core::acl::Rights;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::limits::logical_bytes;
 use raftcache_core::types::{
-    Answer, Consistency, Database, Error, Inspect, KeyType, Level, Meta, Query, ShardAnswer,
+    Answer, Consistency, Database, Error, Inspect, KeyType, Meta, Query, ShardAnswer,
     TransactionStep,
 };
 use raftcache_service::{self as service, Multi, Operation, ScanRequest};
@@ -22,7 +22,6 @@ use super::request::head::RequestHead;
 use super::request::path::Parameters;
 use super::value::{Base64, of_base64};
 use crate::front_end::RequestContext;
-use crate::generic_call::without_touch;
 use crate::validate;
 
 const COUNT_DEFAULT: u32 = 1000;
@@ -124,8 +123,6 @@ impl Http {
         let query = Parameters::of(head.uri(), &["database", "match", "cursor", "count"])?;
         let database = query.number("database")?.unwrap_or(0);
         let database = self.select(head, database, &["scan", "type", "ttl"]).await?;
-        // A lower level would count each key as used, and a walk over all keys would erase the eviction order.
-        self.front.service.level().allows(Level::NO_TOUCH_READS)?;
         let (limits, call) = (self.front.limits_in_force(), head.call(&self.front)?);
         let scan = Operation::Scan(ScanRequest {
             scope: database.into(),
@@ -168,7 +165,7 @@ impl Http {
         let database = self.select(head, body.database, &[]).await?;
         let stored = validate::key(self.limits(), of_base64("key_base64", &body.key_base64)?)?;
         let key = stored.slice_ref(client_key(&stored));
-        let consistency = if body.stale { Consistency::Stale } else { without_touch(&self.front) };
+        let consistency = if body.stale { Consistency::Stale } else { Consistency::NoTouch };
         let read = Operation::read(query_of(database, &key), consistency);
         let answer = self.run_part(head, read, head.call(&self.front)?).await?.into_shard()?;
         Ok(InspectPage { found: meta_of(answer)?.map(|meta| KeyFacts::new(&key, &meta)) })
@@ -186,7 +183,7 @@ impl Http {
             needed.try_for_each(|command| rights.check_as(command, None))
         };
         head.sender().authorize(self.admin.auth(), check).await?;
-        validate::database(number, self.front.service.level())
+        validate::database(number)
     }
 
     /// The front end checks the right to each key, and hides the keys of a scan that the user may not read.

@@ -14,7 +14,7 @@ use raftcache_core::types::Level;
 use raftcache_core::types::LimitSetting;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Consistency, NamedLimit};
+use raftcache_core::types::{Consistency, Error, NamedLimit};
 
 use super::action::Action;
 use super::session::{Session, detach_all};
@@ -111,10 +111,7 @@ pub(super) fn call(
     // A plan is large, so it is checked where it lies.
     let mut planned = command.plan(args, &context);
     if let Ok(plan) = &mut planned {
-        // Refused here, or the service would refuse every command that is joined with this one.
-        if plan.level() > Level::ONE
-            && let Err(error) = plan.fit_level(resp.front.service.level())
-        {
+        if let Err(error) = check_level(resp, plan) {
             return Action::Reply(error_reply(&error));
         }
         if resp.kind == RespPortKind::Cluster {
@@ -127,6 +124,13 @@ pub(super) fn call(
     }
 }
 
+/// Refuses a command that the cluster's level lacks. The service would refuse every command that is joined with it.
+#[inline]
+fn check_level(resp: &Resp, plan: &Plan) -> Result<(), Error> {
+    let needed = plan.level();
+    if needed <= Level::FLOOR { Ok(()) } else { resp.front.service.level().allows(needed) }
+}
+
 /// Calls a command from `EXEC`, with the plan of steps that `queue` has kept for it, if any.
 pub(super) fn call_queued(
     resp: &Resp,
@@ -134,9 +138,7 @@ pub(super) fn call_queued(
     (command, args): (&'static Row, &[Bytes]),
     kept: Option<Plan>,
 ) -> Action {
-    let fits_level =
-        |plan: &Plan| plan.level() == Level::ONE || plan.level() <= resp.front.service.level();
-    let Some(plan) = kept.filter(fits_level) else {
+    let Some(plan) = kept.filter(|plan| check_level(resp, plan).is_ok()) else {
         return call(resp, session, command, args);
     };
     record_call(resp, session, command, args);
@@ -152,9 +154,7 @@ pub(super) fn call_queued(
 pub(super) fn context<'a>(resp: &Resp, session: &'a mut Session, writes: bool) -> Context<'a> {
     let limits = &resp.front.limits;
     let consistency = match writes || !session.readonly || session.tracking.is_some() {
-        _ if session.no_touch && !writes && resp.front.service.level().has_no_touch_reads() => {
-            Consistency::NoTouch
-        }
+        _ if session.no_touch && !writes => Consistency::NoTouch,
         true => Consistency::Linearizable,
         false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
     };
@@ -251,10 +251,7 @@ fn limit_reply(problem: &str, limit: NamedLimit) -> RespValue {
 
 /// Whether a command that is its own operation, such as `KEYS` or `MSETNX`, can be a step of a transaction.
 pub(super) fn may_become_step(resp: &Resp, session: &Session, command: &Row) -> bool {
-    match command.key_positions {
-        KeyPositions::None => redirect::may_span_shards(resp, session),
-        _ => resp.front.service.level().has_cross_shard_commits(),
-    }
+    command.key_positions != KeyPositions::None || !redirect::is_cluster_client(resp, session)
 }
 
 /// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
@@ -278,9 +275,7 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
         }
         // Redis would run this command, so the others must not run without it.
         Err(RespValue::Error(text))
-            if !limits.are_small()
-                && text.exceeded_limit().is_some()
-                && !is_too_long_for_redis(args) =>
+            if text.exceeded_limit().is_some() && !is_too_long_for_redis(args) =>
         {
             Some(RespValue::Error(text.clone()))
         }

@@ -175,7 +175,7 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
         Some(slot) => slots.intersection(&SlotSet::range(slot, slot)),
         None => slots,
     };
-    if scan.cursor == 0 && resp.front.table().level.has_scan_passes() {
+    if scan.cursor == 0 {
         let expected = expected_slots(resp, tagged);
         let mut others = slots_of_others(&*service, node);
         others.values_mut().for_each(|theirs| theirs.remove_all(&expected));
@@ -206,7 +206,6 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
 #[cfg(test)]
 mod tests {
     use raftcache_base::runtime::task::spawn;
-    use raftcache_core::types::Level;
     use tokio::time::sleep;
 
     use super::*;
@@ -224,37 +223,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_former_leader_scans_the_slots_that_an_outdated_client_expects() {
-        for level in [Level::THREE, Level::MAX] {
-            let (resp, service) = cluster_port(&[2, 1], &[2, 1]);
-            let resp = Arc::new(resp);
-            let observer = spawn("former slots", observe_slots(Arc::clone(&resp)));
-            // The numbers of slots in a scan of all keys, and in one of a tag of the second shard.
-            let scanned_after = async |low: u64, high: u64, millis: u64| {
-                place(&service, &[low, 3 - low], &[high, 3 - high]);
-                service.table.lock().level = level;
-                sleep(Duration::from_millis(millis)).await;
-                for line in ["SCAN 0", "SCAN 0 MATCH {a}*"] {
-                    ask(&resp, &mut session(&resp), &[line]).await;
-                }
-                let seen = std::mem::take(&mut *service.seen.lock());
-                Vec::from_iter(seen.into_iter().map(|request| match request.operation {
-                    Operation::Scan(scan) => scan.scope.slots.unwrap().len(),
-                    other => panic!("{other:?}"),
-                }))
-            };
-            assert_eq!(scanned_after(2, 2, 300).await, [0, 0], "it has led nothing");
-            assert_eq!(scanned_after(1, 2, 300).await, [8_192, 0]);
-            assert_eq!(scanned_after(1, 1, 300).await, [16_384, 1]);
-            for millis in [0, 200, 3_000, 60_000] {
-                assert_eq!(scanned_after(1, 2, millis).await, [8_192, 1], "{millis}");
+        let (resp, service) = cluster_port(&[2, 1], &[2, 1]);
+        let resp = Arc::new(resp);
+        let observer = spawn("former slots", observe_slots(Arc::clone(&resp)));
+        // The numbers of slots in a scan of all keys, and in one of a tag of the second shard.
+        let scanned_after = async |low: u64, high: u64, millis: u64| {
+            place(&service, &[low, 3 - low], &[high, 3 - high]);
+            sleep(Duration::from_millis(millis)).await;
+            for line in ["SCAN 0", "SCAN 0 MATCH {a}*"] {
+                ask(&resp, &mut session(&resp), &[line]).await;
             }
-            assert_eq!(scanned_after(1, 2, 60_000).await, [8_192, 0], "the duplicates end");
-            for millis in [0, 200, 60_000, 600_000] {
-                assert_eq!(scanned_after(2, 2, millis).await, [16_384, 1], "{millis}");
-            }
-            resp.cancel.cancel();
-            observer.await.unwrap();
+            let seen = std::mem::take(&mut *service.seen.lock());
+            Vec::from_iter(seen.into_iter().map(|request| match request.operation {
+                Operation::Scan(scan) => scan.scope.slots.unwrap().len(),
+                other => panic!("{other:?}"),
+            }))
+        };
+        assert_eq!(scanned_after(2, 2, 300).await, [0, 0], "it has led nothing");
+        assert_eq!(scanned_after(1, 2, 300).await, [8_192, 0]);
+        assert_eq!(scanned_after(1, 1, 300).await, [16_384, 1]);
+        for millis in [0, 200, 3_000, 60_000] {
+            assert_eq!(scanned_after(1, 2, millis).await, [8_192, 1], "{millis}");
         }
+        assert_eq!(scanned_after(1, 2, 60_000).await, [8_192, 0], "the duplicates end");
+        for millis in [0, 200, 60_000, 600_000] {
+            assert_eq!(scanned_after(2, 2, millis).await, [16_384, 1], "{millis}");
+        }
+        resp.cancel.cancel();
+        observer.await.unwrap();
     }
 
     #[test]

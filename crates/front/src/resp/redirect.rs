@@ -22,11 +22,6 @@ pub(super) fn is_cluster_client(resp: &Resp, session: &Session) -> bool {
     resp.kind == RespPortKind::Cluster || session.is_redirected()
 }
 
-/// Whether the connection's transactions and scripts may use several shards.
-pub(super) fn may_span_shards(resp: &Resp, session: &Session) -> bool {
-    !is_cluster_client(resp, session) && resp.front.service.level().has_cross_shard_commits()
-}
-
 /// For a connection that takes redirects: `CROSSSLOT` if the keys span slots, `MOVED` if another node leads their
 /// slot. Otherwise `None`.
 ///

@@ -5,7 +5,7 @@
 //! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
 //! the versions of later removals. A cluster client's keys must belong to one shard.
 //!
-//! From level 4 on, the leader answers `WATCH` without a barrier, and a doomed `EXEC` without a log entry.
+//! The leader answers `WATCH` without a barrier, and a doomed `EXEC` without a log entry.
 //!
 //! Most server commands run only after the commit: see [`phases`].
 
@@ -118,12 +118,12 @@ pub(super) struct Exec {
 
 impl Exec {
     /// A transaction of only the watches, if a queued command takes effect before the commit.
-    pub(super) fn early_check(resp: &Resp, session: &Session) -> Option<Box<Self>> {
+    pub(super) fn early_check(session: &Session) -> Option<Box<Self>> {
         let queue = session.queue.as_ref().filter(|it| !it.dirty && !session.watches.is_empty())?;
         let mut phases = queue.rows().enumerate().map(|(place, row)| queue.order.phase(place, row));
         phases.find(|phase| *phase == ExecPhase::BeforeCommit)?;
         let watches = session.watches.clone().into_watches()?;
-        let operation = atomic_request(resp, Vec::new(), watches, Consistency::Linearizable);
+        let operation = atomic_request(Vec::new(), watches, Consistency::Linearizable);
         Some(Box::new(Exec { operation, ..Exec::default() }))
     }
 
@@ -142,7 +142,7 @@ impl Exec {
         let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         let mut node_time = None;
         let mut late = Vec::new();
-        let reads_shard_clock = reads_shard_clock(resp, session, &queue.requests);
+        let reads_shard_clock = reads_shard_clock(session, &queue.requests);
         let database = session.database;
         let writes = queue.has_writes();
         let reads = dispatch::context(resp, session, writes).consistency;
@@ -187,7 +187,7 @@ impl Exec {
             monitors::show(resp, session, exec, &["EXEC".into()]);
         }
         session.publish_queued();
-        let operation = atomic_request(resp, steps, watches, reads);
+        let operation = atomic_request(steps, watches, reads);
         Ok(Exec { operation, commands, messages, publishers, node_time, late })
     }
 
@@ -275,7 +275,6 @@ fn take_queue(resp: &Resp, session: &mut Session) -> Result<(MultiState, Vec<Wat
 
 /// The request of an `EXEC`; `None` if no key is asked for or watched.
 fn atomic_request(
-    resp: &Resp,
     steps: Vec<TransactionStep>,
     mut watches: Vec<Watch>,
     consistency: Consistency,
@@ -283,9 +282,7 @@ fn atomic_request(
     if steps.is_empty() && watches.is_empty() {
         return None;
     }
-    if !watches.is_empty() && resp.front.table().level.has_early_aborts() {
-        watches.iter_mut().for_each(|watch| watch.is_observed = true);
-    }
+    watches.iter_mut().for_each(|watch| watch.is_observed = true);
     let mut operation =
         Operation::Multi(Multi { consistency, ..Multi::transaction(watches, steps) });
     // As an item of a sequence, it looks to the service like a run of plain commands.
@@ -299,14 +296,9 @@ fn is_time(row: &Row) -> bool {
 
 /// Whether a transaction has a `TIME` that reads the clock of its keys' shard, so that times follow the order of commits.
 /// It then runs as a script does, and must fit a script's limit of writes.
-fn reads_shard_clock(
-    resp: &Resp,
-    session: &Session,
-    queued: &[(&'static Row, Vec<Bytes>)],
-) -> bool {
+fn reads_shard_clock(session: &Session, queued: &[(&'static Row, Vec<Bytes>)]) -> bool {
     let keys = || queued.iter().map(|(row, args)| row.keys_of(args).count()).sum::<usize>();
     queued.iter().any(|(row, _)| is_time(row))
-        && resp.front.service.level().has_script_clock()
         && (1..=session.limits.script_writes_max).contains(&keys())
 }
 
@@ -339,7 +331,7 @@ async fn joinable(
     match plan {
         Plan::Script(mut script) => {
             if let Some(tracking) = &mut session.tracking {
-                tracking.on_script(&mut script, service.level());
+                tracking.on_script(&mut script);
             }
             let context = dispatch::context_under(&limits, resp, session, true);
             let (user, changes_libraries) = (session.login.user(), script.changes_libraries());
@@ -384,17 +376,16 @@ fn pending(
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::Database;
     use raftcache_core::types::database::client_key;
-    use raftcache_core::types::{Database, Level};
     use raftcache_service::{Multi, Operation};
 
     use crate::FrontLimits;
     use crate::resp::tests::{ask, front, session};
 
     /// The request of the `EXEC` after a `WATCH` and these commands.
-    async fn exec_at(level: Level, lines: &[&str]) -> Multi {
+    async fn exec_request(lines: &[&str]) -> Multi {
         let (resp, service) = front(FrontLimits::default());
-        service.table.lock().level = level;
         let mut session = session(&resp);
         ask(&resp, &mut session, &["WATCH k", "MULTI"]).await;
         for &line in lines {
@@ -407,15 +398,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn watches_are_marked_from_level_4() {
-        assert!(!exec_at(Level::THREE, &[]).await.watches()[0].is_observed);
-        assert!(exec_at(Level::FOUR, &[]).await.watches()[0].is_observed);
+    async fn watches_are_marked() {
+        assert!(exec_request(&[]).await.watches()[0].is_observed);
     }
 
     #[tokio::test]
     async fn kept_plans_follow_their_commands_and_a_queued_select() {
         let lines = ["PING", "GET a", "SELECT 1", "GET b", "SELECT 0", "GET c"].repeat(60);
-        let steps = exec_at(Level::FOUR, &lines).await.steps;
+        let steps = exec_request(&lines).await.steps;
         let keys = steps.iter().map(|step| step.key().unwrap());
         let found = keys.map(|key| (client_key(key)[0], Database::of(key) == Database::ZERO));
         assert_eq!(Vec::from_iter(found), [(b'a', true), (b'b', false), (b'c', true)].repeat(60));

@@ -225,7 +225,7 @@ impl FakeService for Fake {
             not_ready_because: if ready { vec![] } else { vec!["forming".to_owned()] },
             warnings: Vec::new(),
             durability: "memory".to_owned(),
-            linearizable_reads: None,
+            linearizable_reads: Default::default(),
             presents_cluster: false,
             peers: 2,
             move_stalled: None,

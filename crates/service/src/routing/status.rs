@@ -227,7 +227,7 @@ pub(crate) fn assemble(
         loading: source.loading(),
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
-        linearizable_reads: None,
+        linearizable_reads: Default::default(),
         presents_cluster: source.presents_cluster(),
         peers,
         peers_connected: peers - peers_unreachable.len(),

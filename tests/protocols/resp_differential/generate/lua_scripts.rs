@@ -100,7 +100,7 @@ fn passed(name: &str, list: &mut Words, word: &[u8]) -> String {
 }
 
 impl Generator {
-    /// At least `count` commands for a server of level 2.
+    /// At least `count` commands.
     pub fn scripts_and_bits(&mut self, count: usize) -> Vec<Words> {
         let (mut commands, mut drafts) = (Vec::new(), Vec::new());
         while commands.len() < count {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ParserLimits};
+use raftcache_core::redis::command_table;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -175,6 +176,10 @@ pub fn commands() -> Target {
             request.get(1).is_some_and(|word| fewer.iter().any(|f| word.eq_ignore_ascii_case(f)))
         };
         requests.retain(|request| !switches(request));
+        // A blocking command may wait for ever.
+        requests.retain(
+            |request| !matches!(command_table::resolve(request), Some(Ok(row)) if row.blocks),
+        );
         // These answer once for each channel.
         for request in &mut requests {
             if request[0].to_ascii_lowercase().ends_with(b"subscribe") {

@@ -19,7 +19,6 @@ use raftcache_base::log_backup::Cut;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::text::units::{size, time};
-use raftcache_core::types::Level;
 
 use self::archiver::{Archiver, NOT_CURRENT};
 use self::cluster_reader::Gap;
@@ -84,7 +83,7 @@ struct Follower<'a, 'p, W> {
 /// Follows the cluster until a signal, and retries whatever a retry can overcome.
 ///
 /// # Errors
-/// If no node answers at the start, the cluster is below level 5, or a right is missing then. If another run uses the
+/// If no node answers at the start, or a right is missing then. If another run uses the
 /// directory, or it is removed.
 pub async fn run_follow(
     target: &Target,
@@ -95,10 +94,6 @@ pub async fn run_follow(
 ) -> anyhow::Result<ExitCode> {
     let series = BackupSeries::open(location, Retention::Time(retain))?;
     let connections = Connections::discover(target).await?;
-    connections
-        .level()
-        .allows(Level::CUTS)
-        .map_err(|error| Error::Usage(format!("cannot follow: {error}")))?;
     interrupt::listen()?;
     let _lock = location.store()?.lock_directory()?;
     let base_interval = BASE_INTERVAL_MAX.min(retain / 2);

@@ -38,7 +38,6 @@ use futures_util::future::{join_all, select_all};
 use indicatif::ProgressBar;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn_blocking;
-use raftcache_core::types::Level;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -184,10 +183,6 @@ impl<'a> LiveImport<'a> {
         options: &'a ImportOptions,
     ) -> anyhow::Result<Self> {
         let mut writer = BatchWriter::connect(target, true, options.allow_eviction).await?;
-        writer
-            .level
-            .allows(Level::REDIS_REPLICATION)
-            .map_err(|error| Error::Usage(format!("--follow: {error}")))?;
         let masters = source.masters().await?;
         writer.rules.source_policy = source.policy(masters.keys()).await?;
         let cluster = ReplayTarget::connect(target, writer.rules.source_policy).await?;

@@ -43,8 +43,7 @@ type CallResult = Result<CallReply, client::Error>;
 /// The client calls that outcome `Unknown`, but no attempt is applied: a shard runs a script only under a new request id,
 /// and remembers the stop as the reply for that id (INV-6). A failed interpreter proves neither, and names no limit.
 fn stopping_limit(error: &client::Error) -> Option<LimitSetting> {
-    let named = LimitSetting::ALL.iter().copied().find(|setting| setting.name() == error.field);
-    named.or_else(|| call_errors::stop_in_message(&error.message)?.setting())
+    LimitSetting::ALL.iter().copied().find(|setting| setting.name() == error.field)
 }
 
 /// Whether the request had no effect, and a smaller one may succeed.
@@ -276,11 +275,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_that_is_stopped_after_a_lost_attempt_is_applied_once_in_parts() {
-        let of_level_3 = "no answer; then script_stopped: the script had no effect: \
-            it ran longer than 5000 ms (limits.script_time_max)";
-        for (field, message) in [("limits.script_time_max", "no answer"), ("", of_level_3)] {
-            assert_eq!(applied_after(field, message).await.unwrap(), ["a", "b", "c", "d"]);
-        }
+        let applied = applied_after("limits.script_time_max", "no answer").await;
+        assert_eq!(applied.unwrap(), ["a", "b", "c", "d"]);
     }
 
     #[tokio::test]

@@ -56,7 +56,7 @@ pub fn is_of_size(reply: &str) -> bool {
     subject.is_some_and(|(subject, _)| SUBJECTS.contains(&subject))
 }
 
-/// The last stop of a script that an error's message reports. A build of level 3 or lower tells it in no other way.
+/// The last stop of a script that an error's message reports.
 pub fn stop_in_message(message: &str) -> Option<StopCause> {
     StopCause::described_by(message.rsplit_once("the script had no effect: ")?.1)
 }

@@ -12,7 +12,6 @@ use crate::types::RespValue;
 use crate::types::commands::{level_of, level_with_keys};
 use crate::types::{Consistency, Error, KeyScope, ShardAnswer, SlotSet, TransactionStep};
 
-use super::call::drop_newer_options;
 use super::error_reply::error_reply;
 use super::scripts::ScriptPlan;
 use crate::types::Database;
@@ -99,20 +98,6 @@ impl Plan {
             Plan::Script(script) => script_level(script),
             Plan::Operation { .. } | Plan::Procedure(_) | Plan::Reply(_) => Level::ONE,
         }
-    }
-
-    /// Fits the plan to a cluster at `level`, whose commands do not know newer options.
-    ///
-    /// # Errors
-    /// `LevelTooLow`.
-    pub fn fit_level(&mut self, level: Level) -> Result<(), Error> {
-        if level == Level::MAX {
-            return Ok(());
-        }
-        if let Plan::Step { step, .. } = self {
-            drop_newer_options(step, level);
-        }
-        level.allows(self.level())
     }
 
     /// Restricts a command over the whole keyspace to some slots. Any other plan stays as it is, and `slots` is not

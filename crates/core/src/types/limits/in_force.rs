@@ -131,11 +131,6 @@ impl Limits {
         }
     }
 
-    /// Whether the cluster is below level 3.
-    pub fn are_small(&self) -> bool {
-        self.keys_max == RequestLimits::SMALL.steps
-    }
-
     /// Arguments of a Redis command: a key and a value for each step, the name and some options.
     pub fn arguments_max(&self) -> usize {
         (2 * self.keys_max + 16).max(64 * 1024)

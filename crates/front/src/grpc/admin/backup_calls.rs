@@ -16,7 +16,7 @@ use raftcache_core::acl::{CopyRight, Rights};
 use raftcache_core::cluster::backup_state::BackupCommand;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, Generation, Level, Reason};
+use raftcache_core::types::{Error, Generation, Reason};
 use raftcache_service::ControllerContents;
 use tonic::{Request, Response, Status};
 
@@ -183,12 +183,6 @@ impl AdminGrpc {
         command: BackupCommand,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Status> {
-        // An older build could not read the entry.
-        self.admin
-            .table()
-            .level
-            .allows(Level::BACKUP_STATE)
-            .map_err(|error| self.refused(&error))?;
         let ordered = self.admin.order(Order::Backup(command), deadline).await;
         ordered.map_err(|error| self.refused(&error))
     }

@@ -115,8 +115,7 @@ impl AdminGrpc {
         self.audit_as(&request, order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let (service, deadline) = (&self.admin, deadline(&self.front, &extensions));
-        let database = import::database(&metadata, self.admin.level());
-        let database = database.map_err(|error| self.refused(&error))?;
+        let database = import::database(&metadata).map_err(|error| self.refused(&error))?;
         import::check_counts(&message).map_err(|error| self.refused(&error))?;
         let mut answer = pb::RestoreCheckResponse::default();
         if message.keys.is_empty() {
@@ -240,10 +239,6 @@ impl AdminGrpc {
         let table = self.admin.table();
         if table.shards.is_empty() || !self.admin.has_current_users() {
             return Err(Reason::NotReady.into());
-        }
-        table.level.allows(Level::RECONFIGURATION)?;
-        if settings.pop_delivery.is_some() {
-            table.level.allows(Level::POP_CONFIRMATIONS)?;
         }
         if settings.on_majority_loss.is_some() {
             table.level.allows(Level::WAITING_BY_DEFAULT)?;

@@ -74,7 +74,7 @@ struct Node {
     upgrade_pending: bool,
     /// Its start, and the copies that it receives.
     loading: Vec<LoadProgress>,
-    /// Null if the node did not answer, or has a build of level 1.
+    /// Null if the node did not answer.
     counters: Option<NodeCounters>,
 }
 

@@ -29,7 +29,7 @@ fn row(log: &SlowLog, (id, request): SlowEntry) -> SlowLogRow {
         id,
         time_ms: request.time_ms,
         duration_us: request.duration_us(),
-        ran_us: Some(request.ran_us()),
+        ran_us: request.ran_us(),
         is_cause: log.is_cause(&request),
         protocol: summary.protocol.to_owned(),
         command: summary.command.to_owned(),

@@ -118,7 +118,7 @@ const summary = (messages) => messages.slice(0, 3).map(sentence).join(" ") + (me
 /** @type {(node: ClusterNode, explained: string[]) => (Finding | false)[]} */
 const ofNode = (node, explained) => {
   const id = node.node;
-  const loading = (node.loading || []).map((it) => it.text);
+  const loading = node.loading.map((it) => it.text);
   const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked, ...node.slow_because];
   const warnings = node.warnings.filter((it) => !alarms.includes(it) && !explained.includes(it));
   const isAdvisory = warnings.every((it) => node.advisories.includes(it));
@@ -244,7 +244,7 @@ const byCause = (all) => {
  * @type {(status: Status, readings: import("./history.js").Reading[]) => Finding[]}
  */
 export const findings = (status, readings) => {
-  const causes = status.causes || [];
+  const causes = status.causes;
   const failed = rate(readings, "requests_failed");
   const share = failed / rate(readings, "requests");
   /** @type {(Finding | false)[]} */

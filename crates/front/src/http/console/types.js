@@ -8,7 +8,7 @@
  * @property {boolean} has_users
  * @property {?number} failures_survived Null without a quorum.
  * @property {?number} last_backup_unix_ms
- * @property {Cause[]} [causes] Builds below level 5 name none.
+ * @property {Cause[]} causes
  * @property {ClusterNode[]} nodes
  * @property {Group} controller
  * @property {Shard[]} shards
@@ -36,7 +36,7 @@
  * @property {?string} error
  * @property {?string} move_stalled
  * @property {boolean} upgrade_pending
- * @property {{percent: number, text: string}[]} [loading] Builds below level 5 report none.
+ * @property {{percent: number, text: string}[]} loading
  * @property {?Counters} counters
  */
 
@@ -71,7 +71,7 @@
 /**
  * @typedef {{id: number, time_ms: number, duration_us: number, protocol: string, command: string, key: ?string,
  *   operations: number, client: ?string, user: ?string, outcome: string, trace_id: ?string, error: ?string, forwarded_to: ?number,
- *   ran_us?: number, is_cause?: boolean, script?: string | null, client_name?: string, stages: {name: string, duration_us: number}[]}} SlowEntry
+ *   ran_us: number, is_cause: boolean, script: ?string, client_name: string, stages: {name: string, duration_us: number}[]}} SlowEntry
  * @typedef {{node: number, threshold_us: number, entries: SlowEntry[]}} SlowLog
  */
 

@@ -70,7 +70,7 @@ pub(in crate::http) fn request_id_of_call(
         hash.update(&(arg.len() as u64).to_le_bytes());
         hash.update(arg);
     }
-    // Database 0 adds nothing, as in builds that know no other.
+    // Database 0 adds nothing. Every node must derive the same id, whatever its build.
     if database != Database::ZERO {
         hash.update(&[database.number()]);
     }

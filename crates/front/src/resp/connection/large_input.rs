@@ -47,10 +47,7 @@ impl RespConnection {
             }
         }
         let bytes = self.partial_bytes() + self.session.held_bytes() + self.batch_bytes;
-        if bytes <= MESSAGE_BYTES_MAX
-            || self.session.limits.are_small()
-            || self.session.login.is_stranger()
-        {
+        if bytes <= MESSAGE_BYTES_MAX || self.session.login.is_stranger() {
             self.spare = None;
             return self.wire.input.await_argument(0);
         }

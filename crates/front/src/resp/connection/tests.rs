@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
-use raftcache_core::types::Level;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
@@ -92,7 +91,6 @@ async fn a_connection_keeps_its_buffers_after_one_long_command() {
 async fn after_a_close(first: &str, second: &str) -> (Duration, usize) {
     let (resp, service) = front(FrontLimits::default());
     let _other = Arc::clone(&resp.clients.doubtful_reads).try_acquire_owned().unwrap();
-    service.table.lock().level = Level::COLLECTIONS;
     service.takes_ms.store(READ_TIME.as_millis() as u64, Ordering::Relaxed);
     let (connection, mut client) = connect(resp, first).await;
     let served = spawn("connection", connection.serve());

@@ -36,9 +36,9 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 Err(error) => return error,
             }
         }
-        let pops = change.pop_delivery.map(|to| {
-            (Order::SetPopDelivery(to), Level::POP_CONFIRMATIONS, "pop-delivery", to.to_string())
-        });
+        let pops = change
+            .pop_delivery
+            .map(|to| (Order::SetPopDelivery(to), Level::FLOOR, "pop-delivery", to.to_string()));
         let on_loss = change.on_majority_loss.map(|to| {
             let order = Order::SetOnMajorityLoss(to);
             (order, Level::WAITING_BY_DEFAULT, "on-majority-loss", to.to_string())

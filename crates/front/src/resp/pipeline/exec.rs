@@ -91,7 +91,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         if self.session.held_bytes() > HEAVY_BYTES_MIN {
             heavy_polls::enter().await;
         }
-        if let Some(check) = Exec::early_check(self.resp, self.session) {
+        if let Some(check) = Exec::early_check(self.session) {
             let reply = Box::pin(self.run_exec(*check)).await;
             if !matches!(reply, RespValue::Array(_)) {
                 self.session.discard();

@@ -58,7 +58,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let text = format!("set the keyspace notifications to \"{events}\"");
         let event = origin.begin(OrderSummary::new(text));
         let order = Order::SetKeyspaceEvents(events);
-        let set = self.resp.front.service.set_setting(order, Level::KEYSPACE_EVENTS, deadline);
+        let set = self.resp.front.service.set_setting(order, Level::FLOOR, deadline);
         event.end(self.sink.write_during(set).await).map_err(|error| error_reply(&error))?;
         if events.is_on() && self.resp.relay.has_listeners() {
             self.sink.write_during(self.resp.relay.wait_open_briefly()).await;

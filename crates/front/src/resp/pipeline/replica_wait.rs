@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
-use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::parse_i64;
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Level, RespValue};
+use raftcache_core::types::RespValue;
 use raftcache_service::replica_counts::ReplicaWait;
 use tokio::time::timeout;
 
@@ -98,22 +97,17 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let (service, table) = (&*resp.front.service, resp.front.table());
         let durability = resp.durability();
         let flushes = command.counts_disks && durability != "wal";
-        if flushes {
-            match durability {
-                _ if command.wanted == 0 => return Ok(0),
-                "wal-async" => {
-                    table.level.allows(Level::REPLICA_WAITS).map_err(|error| error_reply(&error))?
-                }
-                _ => return Err(RespValue::error(NO_DISK)),
-            }
+        if flushes && command.wanted == 0 {
+            return Ok(0);
+        }
+        if flushes && durability != "wal-async" {
+            return Err(RespValue::error(NO_DISK));
         }
         let sizes = || table.shards.values().map(|placement| placement.replicas.len());
         let (fewest, most) = (sizes().min().unwrap_or(1), sizes().max().unwrap_or(1));
         // A majority has each write before its reply (INV-2), which precedes this one.
         let certain = if flushes { 0 } else { fewest / 2 + 1 };
-        let needs_count = certain < most
-            && !(1..=certain).contains(&command.wanted)
-            && table.level.has_replica_waits();
+        let needs_count = certain < most && !(1..=certain).contains(&command.wanted);
         let Some(counter) = service.replica_counter().filter(|_| needs_count) else {
             return Ok(certain);
         };

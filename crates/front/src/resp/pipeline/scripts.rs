@@ -33,7 +33,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     async fn resolve(&mut self, mut script: ScriptPlan) -> ResolvedScript {
         if let Some(tracking) = &mut self.session.tracking {
-            tracking.on_script(&mut script, self.resp.front.service.level());
+            tracking.on_script(&mut script);
         }
         if let ScriptPlan::Function(plan) = &mut script
             && redirect::is_cluster_client(self.resp, self.session)

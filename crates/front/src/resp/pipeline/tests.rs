@@ -197,25 +197,24 @@ async fn items_share_a_request_where_that_saves_rounds() {
     use CrossShardMode::{Atomic, PerShard};
     let (a, b, both) = ("EVAL return 1 a", "EVAL return 1 b", "EVAL return 2 a b");
     let many = line("DEL", 129);
-    let cases: [(Level, CrossShardMode, &[&str], &[usize]); 12] = [
-        (Level::THREE, Atomic, &[a, a, "GET a"], &[1, 1, 1]),
-        (Level::FOUR, Atomic, &[a, "PING", "GET a", "MULTI", "INCR a", "EXEC", a], &[4]),
-        (Level::FOUR, Atomic, &[a, a, b, b, b], &[2, 3]),
-        (Level::FOUR, Atomic, &[a, "GET a", "GET b"], &[1, 2]),
-        (Level::FOUR, Atomic, &[a, b, a, b], &[1, 1, 1, 1]),
-        (Level::FOUR, Atomic, &[a, b, a, b, a, a], &[6]),
-        (Level::FOUR, Atomic, &[a, both], &[2]),
-        (Level::FOUR, PerShard, &[a, b, a, a, both, both, both], &[1, 1, 2, 3]),
-        (Level::FOUR, Atomic, &[a, a, "LPOP a", a, a], &[2, 1, 2]),
-        (Level::FOUR, Atomic, &[a, a, "CLIENT ID", a], &[2, 1]),
-        (Level::FOUR, Atomic, &[a, "MULTI", "SELECT 1", "INCR a", "EXEC", a], &[1, 1, 1]),
-        (Level::FOUR, Atomic, &[a, &many, a], &[1, 129, 1]),
+    let cases: [(CrossShardMode, &[&str], &[usize]); 11] = [
+        (Atomic, &[a, "PING", "GET a", "MULTI", "INCR a", "EXEC", a], &[4]),
+        (Atomic, &[a, a, b, b, b], &[2, 3]),
+        (Atomic, &[a, "GET a", "GET b"], &[1, 2]),
+        (Atomic, &[a, b, a, b], &[1, 1, 1, 1]),
+        (Atomic, &[a, b, a, b, a, a], &[6]),
+        (Atomic, &[a, both], &[2]),
+        (PerShard, &[a, b, a, a, both, both, both], &[1, 1, 2, 3]),
+        (Atomic, &[a, a, "LPOP a", a, a], &[2, 1, 2]),
+        (Atomic, &[a, a, "CLIENT ID", a], &[2, 1]),
+        (Atomic, &[a, "MULTI", "SELECT 1", "INCR a", "EXEC", a], &[1, 1, 1]),
+        (Atomic, &[a, &many, a], &[1, 129, 1]),
     ];
-    for (level, mode, lines, steps) in cases {
+    for (mode, lines, steps) in cases {
         let mut limits = FrontLimits::default();
         limits.resp.cross_shard = mode;
         let (resp, service) = front(limits);
-        form_at(&service, level);
+        form_at(&service, Level::FLOOR);
         ask(&resp, &mut session(&resp), lines).await;
         assert_eq!(Vec::from_iter(service.seen.lock().iter().map(keys)), steps, "{lines:?}");
     }

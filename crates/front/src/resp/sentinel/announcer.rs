@@ -37,18 +37,18 @@ impl SentinelAnnouncer {
         resp: &Resp,
         table: &RoutingTable,
         report: &SentinelReport,
-    ) -> Option<ReportDetails> {
+    ) -> ReportDetails {
         let (port, at) = (&resp.sentinel.port, now());
-        let addresses = table.level.has_sentinel_details().then(|| ReportDetails {
+        let addresses = ReportDetails {
             data_address: self.data_address.clone(),
             sentinel_address: self.sentinel_address.clone(),
             run_id: resp.clients.run_id.clone(),
             ..ReportDetails::default()
-        });
+        };
         let mut reports = resp.sentinel.reports.lock().clone();
         reports.insert(
             resp.node,
-            (SentinelReport { details: addresses.clone(), ..report.clone() }, at),
+            (SentinelReport { details: Some(addresses.clone()), ..report.clone() }, at),
         );
         let old = port.view();
         let mut new = SentinelView::clone(&old);
@@ -62,14 +62,14 @@ impl SentinelAnnouncer {
         port.views.send_replace(Arc::clone(&new));
         self.close_connections(resp, &old, &new);
         publish(resp, &old, &new);
-        addresses.map(|addresses| ReportDetails {
+        ReportDetails {
             candidate: new.candidate(),
             master: new.master().map(|master| master.id),
             epoch: new.epoch,
             is_cut_off: new.is_cut_off,
             names: port.names.lock().clone(),
             ..addresses
-        })
+        }
     }
 
     fn close_connections(&mut self, resp: &Resp, old: &SentinelView, new: &SentinelView) {

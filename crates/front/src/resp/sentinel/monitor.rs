@@ -91,8 +91,8 @@ impl SentinelMonitor {
             let mut report = self.report(&resp, &table);
             let updates_view = announcer.is_needed(&resp);
             if updates_view {
-                report.details = announcer.update(&resp, &table, &report);
-            } else if report.is_used && table.level.has_lasting_master() {
+                report.details = Some(announcer.update(&resp, &table, &report));
+            } else if report.is_used {
                 let master = choose_master(resp.node, &live_reports(&resp), &table);
                 report.details = Some(ReportDetails { master, ..ReportDetails::default() });
             }
@@ -130,9 +130,7 @@ impl SentinelMonitor {
             let is_idle = !report.is_frequent() && report.fitness == Fitness::Ready;
             let next = now() + if is_idle { IDLE_INTERVAL } else { INTERVAL };
             let pause = async {
-                if table.level.has_sentinel() {
-                    self.send(&resp, &table, &report, next).await;
-                }
+                self.send(&resp, &table, &report, next).await;
                 tokio::time::sleep_until(next).await;
             };
             tokio::select! {

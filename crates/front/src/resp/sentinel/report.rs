@@ -30,8 +30,7 @@ pub(super) fn best_node(
 ) -> Option<NodeId> {
     let nodes = Vec::from_iter(nodes);
     let best = nodes.iter().max_by_key(|(node, fitness, _)| {
-        let named = nodes.iter().filter(|(_, _, master)| *master == Some(*node));
-        let votes = if table.level.has_lasting_master() { named.count() } else { 0 };
+        let votes = nodes.iter().filter(|(_, _, master)| *master == Some(*node)).count();
         let leaders =
             table.active_shards().filter_map(|shard| table.shards[&shard].replicas.first());
         let led = leaders.filter(|leader| leader.node == *node).count();
@@ -46,7 +45,6 @@ pub(super) fn best_node(
 
 /// What the Sentinel port needs of a node. It follows the host and a zero byte, as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub(super) struct ReportDetails {
     /// `advertise.resp_sentinel`.
     pub(super) data_address: Option<HostPort>,
@@ -70,8 +68,7 @@ pub(in crate::resp) struct SentinelReport {
     /// The host of the node's `advertise.resp`.
     pub(in crate::resp) host: String,
     pub(in crate::resp) port: u16,
-    /// From level 4 on, in a cluster with a Sentinel port. An older build would read it as part of the host.
-    /// From level 5 on, Sentinel clients of the plain port cause one too, with only `master`.
+    /// In a cluster with a Sentinel port. Sentinel clients of the plain port cause one too, with only `master`.
     pub(super) details: Option<ReportDetails>,
 }
 

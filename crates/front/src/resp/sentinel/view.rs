@@ -239,7 +239,7 @@ impl SentinelView {
             |node: &MonitoredNode| if node.id == own { self.master } else { node.report.master() };
         let nodes = Vec::from_iter(self.up().map(|it| (it.id, it.report.fitness, named(it))));
         let is_starting = at < *self.start_ends.get_or_insert(at + START_WAIT);
-        if is_starting && table.level.has_lasting_master() {
+        if is_starting {
             let leading =
                 best_node(table.nodes.keys().map(|id| (*id, Fitness::Ready, None)), table);
             let heard = nodes.iter().find(|(id, ..)| Some(*id) == leading);
@@ -259,13 +259,12 @@ impl SentinelView {
         // A node that is cut off counts too. Otherwise such nodes would wait for each other for ever.
         let hears = |id: NodeId| self.nodes.get(&id).is_some_and(|node| node.is_heard(at));
         let mut shards = table.active_shards().map(|shard| &table.shards[&shard].replicas);
-        table.level.has_sentinel_details()
-            && self.nodes.values().filter(|node| node.is_heard(at)).count() < self.quorum
+        self.nodes.values().filter(|node| node.is_heard(at)).count() < self.quorum
             && shards.all(|all| 2 * all.iter().filter(|it| hears(it.node)).count() <= all.len())
     }
 
     fn may_switch(&self, own: NodeId, candidate: NodeId, waited: Duration) -> bool {
-        // Below level 4, nodes report no candidate.
+        // A node that keeps no view reports no candidate.
         let agrees = |node: &MonitoredNode| {
             node.id == own || node.details().is_none_or(|it| it.candidate == Some(candidate))
         };

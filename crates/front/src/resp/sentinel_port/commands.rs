@@ -109,7 +109,7 @@ impl SentinelSession {
                     self.log_in(&credentials).await?;
                 }
                 self.check_authenticated()?;
-                hello::greet(&mut self.session, protocol, name, ("sentinel", None))
+                hello::greet(&mut self.session, protocol, name, "sentinel", None)
             }
             ServerCommand::Sentinel => {
                 subcommands::run(&self.resp, view, &mut self.master_names, row, args)?

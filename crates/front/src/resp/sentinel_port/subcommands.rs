@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, parse_i64};
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::sentinel_events::is_master_name;
 use raftcache_core::redis::{sentinel_commands, syntax};
 use raftcache_core::text::glob;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::{Level, RespValue};
+use raftcache_core::types::RespValue;
 
 use crate::publishing::count_reply;
 use crate::resp::sentinel::HostPort;
@@ -28,7 +27,6 @@ pub(super) fn run(
     row: &Row,
     args: &[Bytes],
 ) -> Result<RespValue, RespValue> {
-    resp.front.service.level().allows(Level::SENTINEL).map_err(|error| error_reply(&error))?;
     let usable = view.up().count().max(1);
     let no_quorum =
         || RespValue::error(format!("NOQUORUM {usable} usable Sentinels. This node has no quorum"));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, syntax_error};
-use raftcache_core::types::{Level, Reason, RespValue};
+use raftcache_core::types::{Reason, RespValue};
 
 use crate::resp::action::{Action, PubSubAction};
 use crate::resp::session::Session;
@@ -31,8 +31,7 @@ pub(in crate::resp) fn enable_tracking(
     if !service.has_current_users() {
         return error_reply(&Reason::NotReady.into());
     }
-    let enable = |()| Tracking::enable(&mut session.tracking, &resp.relay, client, options);
-    let enabled = service.level().allows(Level::CLIENT_TRACKING).and_then(enable);
+    let enabled = Tracking::enable(&mut session.tracking, &resp.relay, client, options);
     enabled.map_or_else(|error| error_reply(&error), |()| RespValue::OK)
 }
 

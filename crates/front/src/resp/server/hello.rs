@@ -7,7 +7,7 @@ use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::modules::module_list;
 use raftcache_core::redis::parse::printable;
 use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
-use raftcache_core::types::{Level, RespValue};
+use raftcache_core::types::RespValue;
 
 use super::client::set_name;
 use crate::resp::action::Action;
@@ -15,11 +15,6 @@ use crate::resp::session::Session;
 
 /// The highest version of Redis whose commands are served. Redis 8.0 includes search and time series.
 pub(in crate::resp) const REDIS_VERSION: &str = "7.4.0";
-
-/// The version to report at a level. Clients choose commands by it, and those of 7.2 and 7.4 need level 3.
-pub(super) fn redis_version(level: Level) -> &'static str {
-    if level.has_side_trees() && level.has_newer_read_options() { REDIS_VERSION } else { "7.0.15" }
-}
 
 pub(in crate::resp) fn ping(is_in_subscribed_mode: bool, args: &[Bytes]) -> RespValue {
     match args {
@@ -61,13 +56,9 @@ pub(in crate::resp) fn credentials(args: &[Bytes]) -> Option<Credentials> {
     }
 }
 
-/// `SELECT database`, in a cluster at this level.
-pub(super) fn select(args: &[Bytes], level: Level) -> Action {
-    let database = args.get(1).ok_or_else(syntax_error).and_then(|arg| parse::database(arg));
-    let allowed = database.and_then(|database| {
-        level.allows(database.level()).map(|()| database).map_err(|error| error_reply(&error))
-    });
-    match allowed {
+/// `SELECT database`.
+pub(super) fn select(args: &[Bytes]) -> Action {
+    match args.get(1).ok_or_else(syntax_error).and_then(|arg| parse::database(arg)) {
         Ok(database) => Action::Switch(Box::new(move |session| {
             session.select(database);
             RespValue::OK
@@ -139,34 +130,33 @@ pub(super) fn hello(
     args: &[Bytes],
     mode: &'static str,
     role: &'static str,
-    level: Level,
 ) -> Action {
     let HelloOptions { protocol, name, credentials } =
         match HelloOptions::parse(session.protocol, args) {
             Ok(options) => options,
             Err(error) => return Action::Reply(error),
         };
-    let data_node = Some((role, level));
     match credentials {
         Some(credentials) => Action::LogIn(
             credentials,
-            Box::new(move |session| greet(session, protocol, name, (mode, data_node))),
+            Box::new(move |session| greet(session, protocol, name, mode, Some(role))),
         ),
         None => Action::Reply(
             session
                 .login
                 .refusal()
-                .unwrap_or_else(|| greet(session, protocol, name, (mode, data_node))),
+                .unwrap_or_else(|| greet(session, protocol, name, mode, Some(role))),
         ),
     }
 }
 
-/// Applies the options of `HELLO`, and returns its reply. A Sentinel has no role, and no level that gives it modules.
+/// Applies the options of `HELLO`, and returns its reply. A Sentinel has no role, and no modules.
 pub(in crate::resp) fn greet(
     session: &mut Session,
     protocol: Protocol,
     name: Option<Bytes>,
-    (mode, data_node): (&str, Option<(&str, Level)>),
+    mode: &str,
+    role: Option<&str>,
 ) -> RespValue {
     if let Some(name) = &name
         && let error @ RespValue::Error(_) = set_name(session, name)
@@ -179,32 +169,16 @@ pub(in crate::resp) fn greet(
     }
     session.registration.client.update(|state| state.protocol = protocol);
     let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
-    let version = match data_node {
-        Some((_, level)) if protocol != Protocol::Resp3 => redis_version(level),
-        // redis-py refuses client-side caching, which level 2 has, with a lower version.
-        _ => REDIS_VERSION,
-    };
     let pair = |key: &str, value| (RespValue::text(key), value);
     let mut fields = vec![
         pair("server", RespValue::text("redis")),
-        pair("version", RespValue::text(version)),
+        pair("version", RespValue::text(REDIS_VERSION)),
         pair("proto", RespValue::Integer(protocol.number())),
         pair("id", RespValue::Integer(id)),
         pair("mode", RespValue::text(mode)),
     ];
-    fields.extend(data_node.map(|(role, _)| pair("role", RespValue::text(role))));
-    let modules = data_node.map_or(RespValue::Array(Vec::new()), |_| module_list());
+    fields.extend(role.map(|role| pair("role", RespValue::text(role))));
+    let modules = if role.is_some() { module_list() } else { RespValue::Array(Vec::new()) };
     fields.push(pair("modules", modules));
     RespValue::Map(fields)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_version_follows_the_commands_of_the_level() {
-        let levels = [Level::TWO, Level::THREE, Level::MAX];
-        assert_eq!(levels.map(redis_version), ["7.0.15", "7.4.0", "7.4.0"]);
-    }
 }

@@ -30,7 +30,7 @@ use raftcache_service::key_census::{KeyCount, KeyStatistics};
 
 pub(super) use self::persistence::last_save;
 pub(in crate::resp) use self::stats::reset_statistics;
-use super::hello::redis_version;
+use super::hello::REDIS_VERSION;
 use super::replication_role;
 use crate::resp::shared::{Resp, RespPortKind};
 use crate::resp::statistics::usage::Calls;
@@ -133,7 +133,7 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
     static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
     let path = |path: Option<&PathBuf>| path.map(|it| it.display().to_string()).unwrap_or_default();
     let build = fields! {
-        redis_version: redis_version(resp.front.service.level()),
+        redis_version: REDIS_VERSION,
         // Redis has these zeros if it was built outside its repository, and those of `gcc_version` without GCC.
         redis_git_sha1: "00000000",
         redis_git_dirty: 0,
@@ -266,8 +266,7 @@ fn latency_stats(resp: &Resp) -> Fields {
 /// `LOLWUT`.
 pub(super) fn version(resp: &Resp) -> RespValue {
     let own = resp.front.service.status().version;
-    let redis = redis_version(resp.front.service.level());
-    RespValue::verbatim(format!("raftcache {own}, as Redis ver. {redis}\n"))
+    RespValue::verbatim(format!("raftcache {own}, as Redis ver. {REDIS_VERSION}\n"))
 }
 
 fn keyspace(statistics: &KeyStatistics) -> Fields {

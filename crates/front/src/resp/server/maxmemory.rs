@@ -4,24 +4,23 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::NodeId;
 
-/// As in Redis, `maxmemory` is the data of one node: of the fullest, or below level 3 of this `node`.
+/// As in Redis, `maxmemory` is the data of one node: of the fullest. `node` is this node.
 pub(super) fn set_size(
     change: &mut EvictionChange,
     bytes: u64,
     table: &RoutingTable,
     node: NodeId,
 ) -> Result<(), &'static str> {
-    let is_recorded = table.level.has_node_sizes();
     let held = table.held_by(node) as u64;
-    let replicas = if is_recorded { table.most_replicas() } else { held };
+    let replicas = table.most_replicas();
     // A node with fewer replicas reports less than the fullest. Setting that value must not shrink the cache.
     let is_own_part = held < replicas && bytes != table.eviction.maxmemory;
-    if bytes == table.budget_of(node) && (is_own_part || !table.level.has_eviction_settings()) {
+    if bytes == table.budget_of(node) && is_own_part {
         return Ok(());
     }
     let each = bytes.checked_div(replicas).ok_or("this node holds no shard; use another one")?;
     change.shard_bytes = Some(each);
-    change.maxmemory = is_recorded.then_some(bytes);
+    change.maxmemory = Some(bytes);
     Ok(())
 }
 

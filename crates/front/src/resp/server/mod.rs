@@ -44,12 +44,12 @@ pub(super) fn run(
         ServerCommand::Echo => Action::Reply(RespValue::Bulk(args[1].clone())),
         ServerCommand::Hello => {
             let role = replication_role::hello_role(resp);
-            hello::hello(session, &args, resp.mode(), role, resp.front.service.level())
+            hello::hello(session, &args, resp.mode(), role)
         }
         ServerCommand::Role => Action::Reply(replication_role::role(resp)),
         ServerCommand::Auth => hello::auth(resp.front.service.auth(), session, &args),
         ServerCommand::Acl => Action::Acl(command, args),
-        ServerCommand::Select => hello::select(&args, resp.front.service.level()),
+        ServerCommand::Select => hello::select(&args),
         ServerCommand::Asking => Action::Reply(RespValue::OK),
         ServerCommand::Quit => Action::Reply(quit(session)),
         ServerCommand::Reset => Action::Switch(Box::new(reset)),

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use raftcache_core::redis::command_table;
-use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Level, NodeId, RespValue};
+use raftcache_core::types::{NodeId, RespValue};
 
 use crate::resp::sentinel::view::sentinel_id;
 use crate::resp::sentinel::{choose_master, live_reports};
@@ -14,9 +13,6 @@ pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
     if resp.kind == RespPortKind::SentinelData {
         // StackExchange.Redis takes a server that answers for a Sentinel.
         return command_table::unknown(args);
-    }
-    if let Err(error) = resp.front.service.level().allows(Level::SENTINEL) {
-        return error_reply(&error);
     }
     let (table, reports) = (resp.front.table(), live_reports(resp));
     let master = choose_master(resp.node, &reports, &table);

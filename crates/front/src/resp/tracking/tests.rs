@@ -9,7 +9,7 @@ use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::feed::{FeedEvent, FeedPosition, Point, ResyncReason};
 use raftcache_core::redis::command_table;
 use raftcache_core::types::{
-    Consistency, Database, Generation, Level, RespValue, ShardId, SlotSet, Version,
+    Consistency, Database, Generation, RespValue, ShardId, SlotSet, Version,
 };
 
 use super::read_state::ReadState;
@@ -227,8 +227,7 @@ async fn a_tracked_read_is_never_stale() {
 /// `Noting::find_script` asserts it.
 #[tokio::test]
 async fn invalidations_are_written_while_exec_waits_for_a_script() {
-    let (resp, service) = front(FrontLimits::default());
-    service.table.lock().level = Level::TWO;
+    let (resp, _) = front(FrontLimits::default());
     let script = format!("EVALSHA {} 1 a", "0".repeat(40));
     let replies = ask(&resp, &mut session(&resp), &["MULTI", &script, "EXEC"]).await;
     assert!(replies.contains("*1\r\n-NOSCRIPT"), "{replies}");

@@ -12,7 +12,7 @@ use raftcache_core::redis::row::{ChangeProof, Row};
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::redis::scripts::script_reads::attached_reads;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::{Command, Error, Level, Query, RespValue, ShardOp, TransactionStep};
+use raftcache_core::types::{Command, Error, Query, RespValue, ShardOp, TransactionStep};
 use raftcache_service::{Operation, Response};
 
 use super::read_state::{ReadState, RequestReads};
@@ -89,10 +89,9 @@ impl Tracking {
     }
 
     /// Makes a script report the keys that it reads. Call this before it starts.
-    pub fn on_script(&mut self, plan: &mut ScriptPlan, level: Level) {
+    pub fn on_script(&mut self, plan: &mut ScriptPlan) {
         if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) | ScriptPlan::Fcall(script) =
             plan
-            && level.has_script_read_reports()
             && self.tracks_reads()
             && !script.is_command()
         {

@@ -138,9 +138,8 @@ fn only_a_record_of_level_four_restores_the_value_of_a_module() {
             (&payload[..], "ERR Bad data format: the data of a module is not supported"),
             (&payload[..20], "ERR DUMP payload version or checksum are wrong"),
         ] {
-            let mut plan =
-                crate::redis::tests::planned(&[b"restore", b"k", b"0", payload]).unwrap();
-            assert!(plan.fit_level(Level::THREE).is_err());
+            let plan = crate::redis::tests::planned(&[b"restore", b"k", b"0", payload]).unwrap();
+            assert!(plan.level() > Level::THREE);
             let call = crate::types::Call::clone(plan.steps()[0].call().unwrap());
             let mut old =
                 Command::Call(Arc::new(crate::types::Call { level: Level::THREE, ..call }));

@@ -37,7 +37,7 @@ export const coverage = (status) => {
   const absent = status.nodes.filter((it) => !it.counters).map((it) => it.node);
   return h("div.row.apart", {},
     h("p.muted", {}, store.historyFailure ? `The last hour could not be read. ${store.historyFailure}` : "The nodes keep the last hour in memory.",
-      absent.length > 0 && ` The newest figures lack ${named("node", absent)}: no answer, or an older build.`),
+      absent.length > 0 && ` The newest figures lack ${named("node", absent)}: no answer.`),
     h("div.row", {}, Object.entries(SPANS_MS).map(([title, spanMs]) => toggle(title, spanMs === store.spanMs, () => update({ spanMs })))));
 };
 

@@ -75,7 +75,7 @@ const slotMoves = ({ ranges, slots: { left, migrations } }) => {
 
 /** @type {(status: Status) => View} */
 const loads = ({ nodes }) => {
-  const all = nodes.flatMap((it) => it.loading || []);
+  const all = nodes.flatMap((it) => it.loading);
   if (all.length === 0) return null;
   return card("Copies and starts", `${integer(all.length)} running`,
     h("div.body.stack", {}, all.slice(0, ROWS_MAX).map(({ percent, text }) => h("div", {}, sentence(text), progress(text, percent, 100)))));

@@ -60,8 +60,8 @@ const row = (entry) => ({ key: entry.id, cells: [
     entry.key !== null && h("code.clipped", { title: visible(entry.key) }, visible(entry.key)),
     entry.script && h("small.clipped", { title: entry.script }, entry.script),
   ],
-  h("strong", {}, micros(entry.ran_us ?? null)),
-  micros(Math.max(0, entry.duration_us - (entry.ran_us ?? NaN))),
+  h("strong", {}, micros(entry.ran_us)),
+  micros(Math.max(0, entry.duration_us - entry.ran_us)),
   [micros(entry.duration_us), entry.forwarded_to && h("small", {}, `via node ${entry.forwarded_to}`)],
   [entry.client_name && h("code.clipped", { title: visible(entry.client_name) }, visible(entry.client_name)), entry.client, h("small", {}, entry.protocol, entry.user && ` · ${visible(entry.user)}`)],
   [stages(entry), entry.trace_id && h("small", {}, `trace ${entry.trace_id}`)],
@@ -74,7 +74,7 @@ const threshold = (us) => (us < 0 ? "Turned off" : `Slower than ${micros(us)}`);
  * The requests that ran long, then those that only waited.
  * @param {import("./types.js").SlowLog} log
  */
-const causesFirst = ({ entries }) => [true, false].flatMap((isCause) => entries.filter((it) => Boolean(it.is_cause) === isCause));
+const causesFirst = ({ entries }) => [true, false].flatMap((isCause) => entries.filter((it) => it.is_cause === isCause));
 
 export const slowLogPage = () => [
   failure && banner("bad", h("div.row.apart", {}, failure, h("button", { onclick: () => loadSlowLog(true) }, "Try again"))),

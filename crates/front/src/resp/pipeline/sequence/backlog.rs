@@ -20,7 +20,7 @@ use raftcache_service::{Multi, Operation, ShardSpan};
 
 use crate::resp::pipeline::QueuedReply;
 use crate::resp::pipeline::parts::fits_request;
-use crate::resp::redirect::may_span_shards;
+use crate::resp::redirect::is_cluster_client;
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 use crate::resp::transaction::Exec;
@@ -199,14 +199,14 @@ impl Backlog {
         }
         let table = resp.front.table();
         // A follower cluster refuses even the writes that would have no effect, which an overlay does not.
-        if !table.level.has_sequences() || table.follow.phase != FollowPhase::None {
+        if table.follow.phase != FollowPhase::None {
             return 1;
         }
         if table.has_one_active_shard() {
             return self.joinable(session).count().max(1);
         }
         let may_coordinate =
-            may_span_shards(resp, session) && resp.front.command_span() == ShardSpan::Whole;
+            !is_cluster_client(resp, session) && resp.front.command_span() == ShardSpan::Whole;
         let mut items = self.joinable(session).enumerate();
         let (mut runs, mut first_run) = (0, 1);
         let mut needs_coordinator = false;

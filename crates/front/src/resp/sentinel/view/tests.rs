@@ -1,7 +1,7 @@
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
 use raftcache_core::types::limits::SENTINEL_NAMES_MAX;
-use raftcache_core::types::{Generation, Level, ReplicaId, ShardId};
+use raftcache_core::types::{Generation, ReplicaId, ShardId};
 
 use super::*;
 use crate::resp::sentinel::port_state::SentinelPortState;
@@ -34,7 +34,6 @@ impl ThreeNodes {
             at: now(),
             table: RoutingTable {
                 nodes: (0..3).map(|at| (id(at), NodeInfo::default())).collect(),
-                level: Level::MAX,
                 ..RoutingTable::default()
             },
         }
@@ -121,10 +120,8 @@ fn assert_in_order(events: &[String], expected: &[&str]) {
 }
 
 #[test]
-fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
+fn a_silent_master_is_replaced_and_returns_as_a_replica() {
     let mut nodes = ThreeNodes::settled();
-    // Builds of this level move the master back, and all nodes must agree.
-    nodes.table.level = Level::FOUR;
     nodes.isolated = Some(0);
     assert!(nodes.run(3).is_empty());
     let failover = [
@@ -142,10 +139,9 @@ fn a_silent_master_is_replaced_and_returns_as_a_replica_first() {
     let back = [
         "-sdown slave n1:6380 n1 6380 @ m n2 6380",
         "+convert-to-slave slave n1:6380 n1 6380 @ m n2 6380",
-        "+switch-master m n2 6380 n1 6380",
     ];
     assert_in_order(&nodes.run(6), &back);
-    assert_eq!(nodes.views.map(|view| view.epoch), [3; 3]);
+    assert_eq!(nodes.views.map(|view| view.epoch), [2; 3]);
 }
 
 fn switches(events: &[String]) -> usize {
@@ -281,12 +277,13 @@ fn a_stopping_master_waits_until_no_sentinel_names_it() {
 }
 
 #[test]
-fn reports_of_level_3_give_a_plain_port_and_no_replicas() {
+fn reports_without_details_give_a_plain_port_and_no_replicas() {
     let (peers, mut view) = (ThreeNodes::settled(), SentinelView::default());
     let nodes = (0..3).map(|at| (id(at), NodeInfo::default())).collect();
     let table = RoutingTable { nodes, slots: vec![ShardId(0)], ..RoutingTable::default() };
-    let old = |from| (id(from), (SentinelReport { details: None, ..peers.report(from) }, peers.at));
-    view.observe((0..3).map(old).collect(), &table, |_| true, peers.at);
+    let plain =
+        |from| (id(from), (SentinelReport { details: None, ..peers.report(from) }, peers.at));
+    view.observe((0..3).map(plain).collect(), &table, |_| true, peers.at);
     view.decide(id(2), &table, peers.at);
     assert_eq!(view.master().unwrap().address(), ("n1".to_owned(), 6379));
     assert_eq!(view.replicas().count(), 0);

@@ -73,32 +73,23 @@ impl ConfigChange {
     /// This node's table may be behind. So a setting of the cluster goes to the controller even if it seems unchanged,
     /// unless the cluster's level allows no change.
     fn add(&mut self, resp: &Resp, name: &str, current: &str, value: &Bytes) -> Result<(), String> {
-        let (table, level) = (resp.front.table(), resp.front.service.level());
+        let table = resp.front.table();
         let text = String::from_utf8_lossy(value);
         match name {
             "maxmemory" => {
                 let bytes = parse_memory(&text).ok_or(NO_MEMORY_VALUE)?;
                 maxmemory::set_size(&mut self.eviction, bytes, &table, resp.node)?;
             }
-            "maxmemory-policy" => {
-                let policy: EvictionPolicy = text.parse()?;
-                let may_differ = level.has_eviction_settings() || policy != table.eviction.policy;
-                self.eviction.policy = may_differ.then_some(policy);
-            }
-            KEYSPACE_EVENTS => {
-                let events: KeyspaceEvents = text.parse()?;
-                let may_differ = level.has_keyspace_events() || events != table.keyspace_events;
-                self.keyspace_events = may_differ.then_some(events);
-            }
+            "maxmemory-policy" => self.eviction.policy = Some(text.parse::<EvictionPolicy>()?),
+            KEYSPACE_EVENTS => self.keyspace_events = Some(text.parse::<KeyspaceEvents>()?),
             POP_DELIVERY => {
-                let delivery = one_of([PopDelivery::AtMostOnce, PopDelivery::AtLeastOnce], value)?;
-                let may_differ = level.has_pop_confirmations() || delivery != table.pop_delivery;
-                self.pop_delivery = may_differ.then_some(delivery);
+                let choices = [PopDelivery::AtMostOnce, PopDelivery::AtLeastOnce];
+                self.pop_delivery = Some(one_of(choices, value)?);
             }
             ON_MAJORITY_LOSS => {
                 let action = one_of([OnMajorityLoss::Empty, OnMajorityLoss::Wait], value)?;
-                let may_differ =
-                    level.has_waiting_by_default() || action != table.formed.on_majority_loss;
+                let may_differ = resp.front.service.level().has_waiting_by_default()
+                    || action != table.formed.on_majority_loss;
                 self.on_majority_loss = may_differ.then_some(action);
             }
             LINEARIZABLE_READS => {
