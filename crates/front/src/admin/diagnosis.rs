@@ -2,11 +2,12 @@
 
 use raftcache_admin_model::{CheckPage, DoctorPage, LogLevelOrder, LogLevelPage};
 use raftcache_base::diagnostics::live_filter;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
 use raftcache_core::text::units::time;
 use raftcache_core::types::Error;
 use raftcache_service::{Admin, Execute};
 
+use crate::admin::orders::Perform;
 use crate::validate::invalid;
 
 pub async fn doctor_page(service: &dyn Admin) -> DoctorPage {
@@ -32,4 +33,12 @@ pub fn log_level_page(order: LogLevelOrder, service: &dyn Execute) -> Result<Log
 /// Verifies the replicas of the node behind `service`.
 pub async fn check_page(service: &dyn Admin) -> CheckPage {
     CheckPage { node: service.status().node, replicas: service.verify().await }
+}
+
+impl Perform for LogLevelOrder {
+    type Answer = LogLevelPage;
+
+    async fn perform(self, service: &dyn Admin, _: Instant) -> Result<Self::Answer, Error> {
+        log_level_page(self, service)
+    }
 }

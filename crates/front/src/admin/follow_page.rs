@@ -79,15 +79,6 @@ pub struct FollowStartOrder {
 }
 
 impl FollowStartOrder {
-    /// What it needs of its sender.
-    pub fn category(&self) -> Category {
-        if self.replace_keys || self.accept_data_loss {
-            Category::FOLLOW_WITH_LOSS
-        } else {
-            Category::FOLLOW
-        }
-    }
-
     /// The order for the audit log, without credentials.
     pub fn audited(&self) -> String {
         let FollowStartOrder { rate, replace_keys, accept_data_loss, .. } = self;
@@ -116,6 +107,10 @@ impl Summarize for FollowStartOrder {
 
 impl Perform for FollowStartOrder {
     type Answer = FollowPage;
+
+    fn category(&self) -> Option<Category> {
+        (self.replace_keys || self.accept_data_loss).then_some(Category::FOLLOW_WITH_LOSS)
+    }
 
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let rate = self.rate.as_deref().unwrap_or(RATE_DEFAULT).trim();

@@ -21,6 +21,7 @@ use raftcache_core::types::{Error, Generation, NodeId, Reason, ReplicaId, ShardI
 use raftcache_service::{Admin, RecoverShard};
 use serde::Serialize;
 
+use crate::access::Category;
 use crate::admin::order_event::OrderOrigin;
 use crate::admin::order_wording::Summarize;
 use crate::validate::invalid;
@@ -29,6 +30,11 @@ use crate::validate::invalid;
 pub trait Perform: Summarize {
     /// The body of the response.
     type Answer: Serialize;
+
+    /// What the order needs of its sender, if that is more than its route or RPC needs.
+    fn category(&self) -> Option<Category> {
+        None
+    }
 
     fn perform(
         self,
@@ -126,6 +132,10 @@ async fn check_drain(service: &dyn Admin, node: NodeId, order: Order) -> Result<
 
 impl Perform for NodeOrder {
     type Answer = NodeAnswer;
+
+    fn category(&self) -> Option<Category> {
+        self.accept_data_loss.then_some(Category::RECOVER)
+    }
 
     /// Submits the order to the controller's leader.
     ///

@@ -129,12 +129,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         mut request: Request<pb::NodeChangeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         use pb::node_change_request::Change as Wire;
-        if request.get_ref().accept_data_loss {
-            request.extensions_mut().insert(Category::RECOVER);
-        }
-        let origin = self.audit(&request).await?;
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let message = request.get_ref();
         let change = match message.change() {
             Wire::Drain => Change::Drain,
             Wire::Join => Change::Join,
@@ -149,6 +144,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let (node, dry_run) = (message.node_id, message.dry_run);
         let accept_data_loss = message.accept_data_loss;
         let order = NodeOrder { node, change, accept_data_loss, dry_run };
+        if let Some(category) = order.category() {
+            request.extensions_mut().insert(category);
+        }
+        let origin = self.audit(&request).await?;
+        let deadline = deadline(&self.front, request.extensions());
         let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::NodeChangeResponse { json }))
     }
@@ -445,7 +445,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::FollowStartRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
         let mut request = request.map(start_order);
-        let category = request.get_ref().category();
+        let category = request.get_ref().category().unwrap_or(Category::FOLLOW);
         request.extensions_mut().insert(category);
         let origin = self.audit_as(&request, request.get_ref().audited()).await?;
         let deadline = deadline(&self.front, request.extensions());

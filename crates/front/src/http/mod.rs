@@ -85,7 +85,7 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         .route("/admin/upgrade", get(admin::cluster_status::upgrade))
         .route("/admin/upgrade/finish", post(admin::orders::finish_upgrade))
         .route("/admin/doctor", post(admin::diagnosis::doctor))
-        .route("/admin/log-level", get(admin::diagnosis::level).post(admin::diagnosis::set_level))
+        .route("/admin/log-level", get(admin::diagnosis::level).post(admin::orders::set_log_level))
         .route("/debug/pprof", get(debug_pages::index))
         .route("/debug/pprof/", get(debug_pages::index))
         .route("/debug/pprof/profile", get(debug_pages::profile))

@@ -1,18 +1,18 @@
-//! `POST /admin/doctor`, and `GET` and `POST /admin/log-level`.
+//! `POST /admin/doctor`, and `GET /admin/log-level`.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::LogLevelOrder;
 
 use crate::admin::diagnosis::{doctor_page, log_level_page};
 use crate::admin::order_event::OrderSummary;
-use crate::admin::order_wording::{DOCTOR, Summarize as _};
+use crate::admin::order_wording::DOCTOR;
 use crate::http::handler::{Shared, respond};
 use crate::http::request::head::RequestHead;
 
 pub(in crate::http) async fn doctor(State(http): Shared, head: Parts) -> Response {
-    match http.audit(&RequestHead::new(head), &[]).await {
+    match http.audit(&RequestHead::new(head), &[], None).await {
         Ok(origin) => {
             let mut event = origin.begin(OrderSummary::new(DOCTOR));
             let page = doctor_page(&*http.admin).await;
@@ -25,11 +25,4 @@ pub(in crate::http) async fn doctor(State(http): Shared, head: Parts) -> Respons
 
 pub(in crate::http) async fn level(State(http): Shared) -> Response {
     respond(http.done(log_level_page(LogLevelOrder::default(), &*http.admin)))
-}
-
-pub(in crate::http) async fn set_level(State(http): Shared, request: Request) -> Response {
-    let order = http.read_order::<LogLevelOrder>(request).await;
-    respond(order.and_then(|(order, origin, _)| {
-        http.done(origin.begin(order.summary()).end(log_level_page(order, &*http.admin)))
-    }))
 }

@@ -3,8 +3,9 @@
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 
+use crate::access::Category;
 use crate::admin::follow_page::{FollowStartOrder, follow_page};
-use crate::admin::orders::perform_listed;
+use crate::admin::orders::{Perform as _, perform_listed};
 use crate::http::handler::{Shared, respond};
 
 pub(in crate::http) async fn status(State(http): Shared) -> Response {
@@ -21,7 +22,7 @@ pub(in crate::http) async fn start(State(http): Shared, request: Request) -> Res
         let (service, refused) = (&*http.admin, |error| http.problem(&error));
         let origin = head
             .sender()
-            .audit(service.auth(), order.category(), order.audited())
+            .audit(service.auth(), order.category().unwrap_or(Category::FOLLOW), order.audited())
             .await
             .map_err(refused)?;
         let deadline = head.call(&http.front).map_err(refused)?.deadline;

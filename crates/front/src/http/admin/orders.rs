@@ -1,15 +1,15 @@
 //! Operator commands (`front::admin::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`,
-//! `/admin/slots`, `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction` and
-//! `/admin/check`.
+//! `/admin/slots`, `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction`,
+//! `/admin/log-level` and `/admin/check`.
 
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftcache_admin_model::{
-    EvictionOrder, EvictionPage, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder, NodeOrder,
-    PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, ShardOrder,
-    SlotsOrder,
+    EvictionOrder, EvictionPage, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder,
+    LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder,
+    ReplicasPage, ShardOrder, SlotsOrder,
 };
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::Error;
@@ -20,7 +20,7 @@ use crate::access::Category;
 use crate::admin::diagnosis::check_page;
 use crate::admin::order_event::{OrderOrigin, OrderSummary};
 use crate::admin::order_wording::CHECK;
-use crate::admin::orders::perform_listed;
+use crate::admin::orders::{Perform, perform_listed};
 use crate::http::handler::{Http, Shared, respond};
 use crate::http::problem::Problem;
 use crate::http::request::body::{json_or_empty, parsed};
@@ -44,6 +44,7 @@ macro_rules! orders {
 }
 
 orders! {
+    change_node: NodeOrder;
     transfer_leader: LeaderOrder;
     rebalance: RebalanceOrder;
     set_replicas: ReplicasOrder;
@@ -55,17 +56,7 @@ orders! {
     set_hot_key_config: HotKeyOrder;
     stop_following: FollowStopOrder;
     promote: PromoteOrder;
-}
-
-pub(in crate::http) async fn change_node(State(http): Shared, request: Request) -> Response {
-    let answer = async {
-        let (order, head, body) = http.parse_order::<NodeOrder>(request).await?;
-        let category = if order.accept_data_loss { Category::RECOVER } else { Category::OPERATE };
-        let origin = http.audit_in(category, &head, &body).await?;
-        let deadline = head.call(&http.front).map_err(|error| http.problem(&error))?.deadline;
-        http.done(perform_listed(order, origin, &*http.admin, deadline).await)
-    };
-    respond(answer.await)
+    set_log_level: LogLevelOrder;
 }
 
 pub(in crate::http) async fn eviction(State(http): Shared) -> Response {
@@ -77,7 +68,7 @@ pub(in crate::http) async fn replicas(State(http): Shared) -> Response {
 }
 
 pub(in crate::http) async fn check(State(http): Shared, head: Parts) -> Response {
-    match http.audit(&RequestHead::new(head), &[]).await {
+    match http.audit(&RequestHead::new(head), &[], None).await {
         Ok(origin) => {
             let mut event = origin.begin(OrderSummary::new(CHECK));
             let page = check_page(&*http.admin).await;
@@ -90,12 +81,12 @@ pub(in crate::http) async fn check(State(http): Shared, head: Parts) -> Response
 
 impl Http {
     /// Reads the order in the body, its sender and its deadline.
-    pub(in crate::http) async fn read_order<T: DeserializeOwned>(
+    pub(in crate::http) async fn read_order<T: Perform + DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<(T, OrderOrigin<'_>, Instant), Problem> {
-        let (order, head, body) = self.parse_order(request).await?;
-        let origin = self.audit(&head, &body).await?;
+        let (order, head, body) = self.parse_order::<T>(request).await?;
+        let origin = self.audit(&head, &body, order.category()).await?;
         let call = head.call(&self.front).map_err(|error| self.problem(&error))?;
         Ok((order, origin, call.deadline))
     }
@@ -114,21 +105,15 @@ impl Http {
         Ok((order, head, body))
     }
 
+    /// Checks and logs an order. It needs the category of its route, unless it has its `own`.
     pub(in crate::http) async fn audit(
         &self,
         head: &RequestHead,
         body: &[u8],
+        own: Option<Category>,
     ) -> Result<OrderOrigin<'_>, Problem> {
-        let category = category(head.method(), head.uri().path()).unwrap_or(Category::UNLISTED);
-        self.audit_in(category, head, body).await
-    }
-
-    async fn audit_in(
-        &self,
-        category: Category,
-        head: &RequestHead,
-        body: &[u8],
-    ) -> Result<OrderOrigin<'_>, Problem> {
+        let of_route = || category(head.method(), head.uri().path());
+        let category = own.or_else(of_route).unwrap_or(Category::UNLISTED);
         // Without white space, which could push the order out of the line.
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
         let order = format!("{} {} {body}", head.method(), head.uri().path());

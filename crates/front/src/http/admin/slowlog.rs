@@ -61,7 +61,7 @@ pub(in crate::http) async fn reset(State(http): Shared, head: Parts) -> Response
     if let Err(error) = Parameters::of(&head.uri, &[]) {
         return http.problem(&error).into_response();
     }
-    match http.audit(&RequestHead::new(head), &[]).await {
+    match http.audit(&RequestHead::new(head), &[], None).await {
         Ok(origin) => origin.done(CLEAR_SLOW_LOG),
         Err(problem) => return problem.into_response(),
     }
