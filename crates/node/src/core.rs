@@ -323,7 +323,7 @@ fn spawn_guards(
         task::spawn("replica shares", shares),
     ];
     let storage = Arc::clone(&host().storage);
-    if !storage.disk.simulated() && config.durability != Durability::Memory {
+    if config.durability != Durability::Memory {
         let leave =
             crate::environment::leave_memory(Arc::clone(&storage), controller.clone(), cancel());
         guards.push(task::spawn("leave memory", leave));

@@ -1,6 +1,5 @@
 //! A node's dependencies on the outside world. Simulations replace them as a whole.
 
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use raftcache_controller::{Controller, FoundersFile, FoundersStore};
 use raftcache_core::types::{GroupId, Level, NodeId};
 use raftcache_service::follow::{GrpcDialer, SourceDialer};
 use raftcache_storage::directory_level::DirectoryLevel;
-use raftcache_storage::disk::{Disk, RealDisk, offload};
+use raftcache_storage::disk::{Disk, RealDisk, offload, read_small, replace};
 use raftcache_storage::engine::{raft_engine_wal, sled_wal};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
 use raftcache_storage::identity::{self, DirLock, Identity, boot_id};
@@ -111,8 +110,7 @@ impl Environment {
         let identity =
             Identity::start(Arc::clone(&disk), dir, node, boot, unflushed, rand::random)?;
         if config.durability == Durability::Memory {
-            File::create(dir.join(MEMORY_MARK))
-                .and_then(|_| File::open(dir)?.sync_all())
+            replace(disk.as_ref(), &dir.join(MEMORY_MARK), &[])
                 .with_context(|| format!("cannot create {MEMORY_MARK} in {}", dir.display()))?;
         }
         let health = StorageHealth::new(Arc::clone(&metrics), unflushed);
@@ -165,10 +163,11 @@ pub(crate) async fn leave_memory(
 ) {
     let work = async {
         let mark = storage.data_dir.join(MEMORY_MARK);
-        let path = mark.clone();
-        if offload(&storage.disk, move || path.try_exists()).await? {
+        let (disk, path) = (Arc::clone(&storage.disk), mark.clone());
+        if offload(&storage.disk, move || read_small(disk.as_ref(), &path, 0)).await?.is_some() {
             controller.take_durable_default().await;
-            offload(&storage.disk, move || std::fs::remove_file(mark)).await?;
+            let disk = Arc::clone(&storage.disk);
+            offload(&storage.disk, move || disk.remove(&mark)).await?;
         }
         std::io::Result::Ok(())
     };
@@ -300,6 +299,8 @@ mod tests {
         };
         config.durability = Durability::Memory;
         assert_eq!(open(&config), Ok(1), "nothing is there to be dropped");
+        let mark = read_small(&RealDisk, &data_dir.join(MEMORY_MARK), 0).unwrap();
+        assert!(mark.is_some(), "a start in memory leaves its mark");
         config.durability = Durability::Wal;
         assert_eq!(open(&config), Ok(2));
         config.durability = Durability::Memory;
