@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_core::cluster::defaults;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::{ClusterCommand, Reconfigure};
 use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::{OnMajorityLoss, RoutingTable, ShardPlacement};
+use raftcache_core::types::Level;
 use tokio::time::sleep;
 
 use crate::handle::Controller;
@@ -39,32 +41,39 @@ impl Controller {
         if settings.cluster.on_majority_loss.is_some() {
             return;
         }
-        self.wait_registered().await;
         // If all nodes have changed at once, their shards first restart empty.
-        let is_healed = |table: &Arc<RoutingTable>| {
+        let is_healed = |table: &RoutingTable| {
             let mut replicas = table.shards.values().flat_map(ShardPlacement::all);
-            !table.shards.is_empty()
-                && replicas.all(|placed| !settings.lost.contains(&placed.replica))
+            replicas.all(|placed| !settings.lost.contains(&placed.replica))
         };
-        let level = self.table().wait_for(is_healed).await.map(|table| table.level);
-        let change = Reconfigure::OnMajorityLoss(OnMajorityLoss::Wait);
-        // Below that level, `upgrade finish` decides.
-        if level.is_ok_and(|level| level >= change.level()) {
+        let Some(level) = self.wait_for_shards(is_healed).await else { return };
+        let default = defaults::on_majority_loss(level, settings.is_durable);
+        // At a level whose default closes no shard, `upgrade finish` decides.
+        if default != OnMajorityLoss::Empty {
             let is_off =
                 |table: &RoutingTable| table.formed.on_majority_loss == OnMajorityLoss::Empty;
-            self.turn_on(change, is_off).await;
+            self.propose_while_off(Reconfigure::OnMajorityLoss(default), is_off).await;
         }
     }
 
     /// Waits until the cluster can take `change`, and proposes it while the feature `is_off`.
     async fn turn_on(&self, change: Reconfigure, is_off: fn(&RoutingTable) -> bool) {
-        self.wait_registered().await;
-        let (mut tables, mut backoff) = (self.table(), BACKOFF);
-        let can_change =
-            |table: &Arc<RoutingTable>| !table.shards.is_empty() && table.level >= change.level();
-        if tables.wait_for(can_change).await.is_err() {
-            return;
+        let needed = change.level();
+        if self.wait_for_shards(|table| table.level >= needed).await.is_some() {
+            self.propose_while_off(change, is_off).await;
         }
+    }
+
+    /// Waits until this node is registered, and has a table with shards that `is_ready`. Returns that table's level.
+    async fn wait_for_shards(&self, is_ready: impl Fn(&RoutingTable) -> bool) -> Option<Level> {
+        self.wait_registered().await;
+        let mut tables = self.table();
+        let has_come = |table: &Arc<RoutingTable>| !table.shards.is_empty() && is_ready(table);
+        tables.wait_for(has_come).await.ok().map(|table| table.level)
+    }
+
+    async fn propose_while_off(&self, change: Reconfigure, is_off: fn(&RoutingTable) -> bool) {
+        let mut backoff = BACKOFF;
         loop {
             let deadline = now() + PROPOSE_TIMEOUT;
             let attempt = Box::pin(async {
