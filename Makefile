@@ -61,7 +61,7 @@ WORKERS ?= $(shell echo $$(( ($$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN
 IMAGE ?= raftcache:local
 # The raftcache of every target that starts a node or packs one (empty: build one). Cargo's tests build their own.
 BINARY ?=
-# The raftcache-jepsen of test-partition, test-campaign, test-upgrade and demo-membership (empty: build one).
+# The raftcache-jepsen of test-partition, test-campaign, test-upgrade, demo-membership and bench-moves (empty: build one).
 JEPSEN ?=
 # The releases that make test-upgrade starts from, or their servers (empty: build each once, into a cache).
 OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264 ef9af1f4 1e58ee6b
@@ -92,7 +92,7 @@ PARTITION_ON ?=
 PARTITION_PORT ?= 18080
 # More flags for `cargo package`, such as `--allow-dirty`.
 PACKAGE_FLAGS ?=
-# More flags for bench-valkey, bench-shapes, bench-commands, bench-costs, bench-modules, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
+# More arguments for the script of a bench-NAME target, such as `--rows get,set --no-write`: benches/README.md.
 BENCH_FLAGS ?=
 
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -366,6 +366,53 @@ bench-compare: ## Measure beside etcd and Valkey, or else Redis (as root: instal
 bench-long: ## Like bench-compare, for the disk, tail latency, failover, many keys and snapshots
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows long $(BENCH_FLAGS)
+
+# Each runs the script of its name: bench-watch-cost is benches/watch_cost.py.
+SCRIPT_BENCHES := bench-beyond-memory bench-collection-costs bench-compression-cost bench-cross-shard bench-follower-lag \
+  bench-hot-key-detection bench-hot-key-strategies bench-kill-leader bench-large-requests bench-miss-ratios bench-scripts \
+  bench-security bench-watch-cost
+IMAGE_BENCHES := bench-greedy-requests bench-memory-limit
+COMPARE_BENCHES := bench-large-values bench-overload
+SHAPE_BENCHES := bench-gathering bench-more-nodes
+.PHONY: $(SCRIPT_BENCHES) $(IMAGE_BENCHES) $(COMPARE_BENCHES) $(SHAPE_BENCHES) bench-moves
+
+bench-beyond-memory: ## Measure the disk tier, with restarts; wants Docker, 45 GiB of disk and 20 GiB of memory
+bench-collection-costs: ## Measure speed, memory and migration of collections
+bench-compression-cost: ## Measure memory and CPU time of each codec
+bench-cross-shard: ## Measure requests over several shards, and kill their coordinator
+bench-follower-lag: ## Measure the lag of a follower cluster
+bench-hot-key-detection: ## Time the detection of a hot key
+bench-hot-key-strategies: ## Measure the gain of each strategy for hot keys
+bench-kill-leader: ## Time the failover after a kill of the controller's leader
+bench-large-requests: ## Measure small requests beside large ones
+bench-miss-ratios: ## Count the misses of each eviction policy on traces: BENCH_FLAGS=FILE
+bench-scripts: ## Measure Lua scripts
+bench-security: ## Measure the cost of TLS and users
+bench-watch-cost: ## Measure writes beside watchers
+$(SCRIPT_BENCHES): bench-%:
+	@$(SERVER)
+	exec python3 -B benches/$(subst -,_,$*).py "$$binary" $(BENCH_FLAGS)
+
+bench-greedy-requests: ## Send requests with large effects to full containers; wants Docker
+bench-memory-limit: ## Write five times their capacity to containers; wants Docker
+$(IMAGE_BENCHES): bench-%: image
+	@exec python3 -B benches/$(subst -,_,$*).py --image "$(IMAGE)" $(BENCH_FLAGS)
+
+bench-large-values: ## Measure RENAME, COPY and RESTORE of a large sorted set
+bench-overload: ## Measure 1,000 bulk loaders, and each protocol while the other overloads its node
+$(COMPARE_BENCHES): bench-%:
+	@$(SERVER)
+	exec python3 -B -m benches.compare.$(subst -,_,$*) --binary "$$binary" $(BENCH_FLAGS)
+
+bench-gathering: ## Measure a job queue while its slots gather and spread
+bench-more-nodes: ## Compare five nodes with three
+$(SHAPE_BENCHES): bench-%:
+	@$(SERVER)
+	exec tests/libraries/python.sh -m benches.compare.shapes.$(subst -,_,$*) --binary "$$binary" $(BENCH_FLAGS)
+
+bench-moves: ## Measure latency while slots move, after `make start-cluster SHARDS=16 DURABILITY=memory`
+	@$(PROGRAMS)
+	BINARY="$$binary" JEPSEN="$$jepsen" exec benches/moves.sh
 
 bench-instructions: ## Count the instructions of GET, SET and HGET, in parts and from socket to socket; wants valgrind
 	CARGO_INCREMENTAL=1 $(CARGO) test --workspace --locked --bench instructions
