@@ -8,6 +8,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Get, Query, ShardAnswer, ShardOp};
 use raftcache_raft::metrics::RaftMetrics;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use raftcache_service::{Operation, Response};
 
 use crate::cluster::Cluster;

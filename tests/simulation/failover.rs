@@ -11,6 +11,7 @@ use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::text::units::time::ms;
 use raftcache_core::types::{GroupId, Level, NodeId};
 use raftcache_raft::metrics::RaftMetrics;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use raftcache_raft::settings::RaftSettings;
 use tokio::time::{sleep, timeout};
 

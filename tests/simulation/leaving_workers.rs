@@ -13,6 +13,7 @@ use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_service::Request;
 use raftcache_service::metrics::ServiceMetrics;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_controller::safeguards::ControllerSafeguards as _;
 use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::text::units::time::ms;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
+use raftcache_front::safeguards::FrontSafeguards as _;
 use tokio::time::{interval, sleep, sleep_until};
 
 use crate::cluster::Cluster;

@@ -10,6 +10,7 @@ use raftcache_core::cluster::hot_key_config::{HotKeyConfig, Mitigation};
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, NodeId};
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 

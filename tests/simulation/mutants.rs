@@ -8,6 +8,7 @@
 use std::sync::Mutex;
 
 use raftcache_core::testing::mutant::Safeguard;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 
 use crate::plan::Plan;
 use crate::run::run;

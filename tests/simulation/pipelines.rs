@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::hot_key_config::Mitigation;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Get, GetRange, Query, ShardAnswer, TransactionStep};
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use raftcache_service::{Multi, Operation, Response};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -5,6 +5,7 @@
 
 use raftcache_core::testing::mutant::{Safeguard, disable, is_disabled};
 use raftcache_raft::election::promises::Promises;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const OLD_TERM: u64 = 1;

@@ -16,6 +16,7 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{Command, Error, GroupId, Level, NodeId, ShardId};
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::Response;
 use tokio::sync::oneshot;

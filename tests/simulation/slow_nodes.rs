@@ -10,6 +10,8 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::testing::tiny;
 use raftcache_core::text::units::time::ms;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
+use raftcache_node::safeguards::NodeSafeguards as _;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use tokio::time::{sleep, timeout};
 
 use self::Sickness::{FullDisk, HungDisk, NoCpu, SlowDisk};

@@ -27,6 +27,7 @@ mod propose;
 pub mod quotas;
 mod recovery;
 pub mod replicas;
+pub mod safeguards;
 mod script_calls;
 pub mod settings;
 pub mod shard_count;

@@ -41,6 +41,7 @@ pub use self::progress::MoveProgress;
 pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
 use crate::handle::{Controller, internal};
+use crate::safeguards::ControllerSafeguards as _;
 use crate::shard_reconciler::led_shards;
 use crate::timing::REPORT_TIMEOUT;
 

@@ -7,6 +7,7 @@ use raftcache_service::{Operation, ShardSpan};
 
 use crate::front_end::FrontEnd;
 use crate::resp::resp_options::CrossShardMode;
+use crate::safeguards::FrontSafeguards as _;
 
 impl FrontEnd {
     /// The operations on all keys follow the setting in every protocol. So does a batch of gRPC or HTTP that writes.

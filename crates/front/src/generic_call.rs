@@ -31,6 +31,7 @@ use raftcache_service::{Multi, MultiKind, Operation, Response, admit_waiter};
 use crate::access::Authorization;
 use crate::cross_shard::has_several_slots;
 use crate::front_end::{Checked, FrontEnd, RequestContext};
+use crate::safeguards::FrontSafeguards as _;
 use crate::validate::{invalid, over_limit};
 use crate::{acl_commands, publishing, script_commands};
 

@@ -25,6 +25,7 @@ mod publishing;
 mod request_subject;
 pub mod resp;
 mod retry_hint;
+pub mod safeguards;
 pub mod script_commands;
 pub mod socket;
 #[cfg(any(test, feature = "testing"))]

@@ -24,6 +24,7 @@ mod node_control;
 pub mod open_files;
 mod process_load;
 pub mod protected_mode;
+pub mod safeguards;
 pub mod serve;
 mod shard_tasks;
 mod status_source;

@@ -67,6 +67,7 @@ use crate::metrics::RaftMetrics;
 use crate::reads::touches::Touches;
 use crate::replica::{Replica, WriteResult};
 use crate::round_pacer::{NextRound, RoundPacer};
+use crate::safeguards::RaftSafeguards as _;
 use crate::scripts::runner::ScriptRunner;
 
 /// Most touches in an entry that carries nothing else.

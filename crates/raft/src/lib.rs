@@ -29,6 +29,7 @@ pub mod replica;
 pub mod replication;
 mod round_pacer;
 pub mod runtime;
+pub mod safeguards;
 pub mod scripts;
 pub mod settings;
 pub mod shard_group;

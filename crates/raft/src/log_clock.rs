@@ -17,6 +17,7 @@ use raftcache_core::types::{ClockUpdate, ReplicaId};
 use tokio::sync::Notify;
 
 use crate::formats::frame_codec::{AnswerExtras, LeaderLogTime};
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::TypeConfig;
 
 /// Microseconds of a millisecond.

@@ -48,6 +48,7 @@ use crate::replication::digests::Digests;
 use crate::replication::follower_pacing::FollowerPacing;
 use crate::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use crate::replication::send_rate::SendRate;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, stored_file};
 use crate::snapshot::send::send_snapshot;

@@ -65,6 +65,7 @@ use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::lost_replicas::LostReplicas;
 use crate::replication::send_rate::SendRate;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::snapshot::build::BuildStatus;
 use crate::snapshot::data::snapshot_on_disk;

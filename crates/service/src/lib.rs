@@ -37,6 +37,7 @@ pub mod replica_counts;
 mod request;
 mod retries;
 pub mod routing;
+pub mod safeguards;
 mod service_options;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use model::{ATOMIC, COMMITTED, Commits, Overlap, PASSED, RETRIED, SERIAL};
 use raftcache_core::testing::mutant::Safeguard;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use stateright::{Checker, HasDiscoveries, Model};
 
 /// Holds are taken in the order of the participants, so these two cross.

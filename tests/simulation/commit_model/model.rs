@@ -9,6 +9,7 @@ use raftcache_core::types::batch_commit::{
     CommitDecision, CommitId, CommitVote, NoCause, OverdueBatches, Participant, ShardMask,
 };
 use raftcache_core::types::{Generation, ShardId, SlotSet};
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use stateright::{Model, Property};
 
 pub const ATOMIC: &str = "a batch commits on all surviving shards or on none";

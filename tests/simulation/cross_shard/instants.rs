@@ -8,6 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
+use raftcache_controller::safeguards::ControllerSafeguards as _;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::{Lookup, Machine};
 use raftcache_core::shard::snapshot::restore::MachineRestorer;
@@ -20,6 +21,7 @@ use raftcache_core::types::{Generation, GroupId, NodeId, ShardId};
 use raftcache_raft::cross_shard::{HoldRequest, Message, Response};
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::Request;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::{sleep, sleep_until};
 
 use super::requests::{pipeline, transaction, values};

@@ -6,6 +6,7 @@ use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::{NodeId, ShardId};
 use raftcache_front::resp::resp_options::CrossShardMode;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::sleep;
 
 use super::redis_client::{RedisClient, RedisPort, multi};

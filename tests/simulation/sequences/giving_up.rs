@@ -4,6 +4,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::ShardId;
 use raftcache_service::AdmissionLimits;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::sleep;
 
 use super::redis_client::{RedisClient, multi};

@@ -2,6 +2,7 @@
 
 use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::{GroupId, ShardId};
+use raftcache_service::safeguards::ServiceSafeguards as _;
 
 use super::redis_client::{RedisClient, is_error, multi};
 use super::waiting::needs;

@@ -3,6 +3,8 @@
 use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::NodeId;
+use raftcache_front::safeguards::FrontSafeguards as _;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::sleep;
 
 use super::checker::{Excused, violations};

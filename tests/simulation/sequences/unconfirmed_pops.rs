@@ -9,7 +9,10 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{NodeId, ShardId};
+use raftcache_front::safeguards::FrontSafeguards as _;
 use raftcache_raft::metrics::RaftMetrics;
+use raftcache_raft::safeguards::RaftSafeguards as _;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::sleep;
 
 use super::redis_client::{RedisClient, RedisPort, multi};

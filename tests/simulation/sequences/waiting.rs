@@ -12,8 +12,10 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{GroupId, ShardId};
 use raftcache_front::metrics::FrontMetrics;
+use raftcache_front::safeguards::FrontSafeguards as _;
 use raftcache_service::AdmissionLimits;
 use raftcache_service::metrics::ServiceMetrics;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::{sleep, timeout};
 
 use super::redis_client::{RedisClient, RedisPort, is_error, multi};

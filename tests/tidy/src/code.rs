@@ -37,6 +37,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
     (
         "service",
         &[
+            &["safeguards"],
             &["metrics", "retries", "routing"],
             &["admission", "control", "key_census", "request"],
             &["blocking", "cross_shard", "feed", "hot_keys", "replica_counts"],

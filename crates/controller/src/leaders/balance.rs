@@ -157,6 +157,7 @@ mod tests {
     use raftcache_service::hot_keys::NodeActivity;
 
     use super::*;
+    use crate::safeguards::ControllerSafeguards as _;
 
     fn key(shard: u16, replica: u64) -> LogKey {
         LogKey { group: GroupId::of_shard(ShardId(shard)), replica: ReplicaId(replica) }

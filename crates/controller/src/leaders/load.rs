@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
 use crate::leaders::gathering::{LeaderGatherer, through_coordinator};
+use crate::safeguards::ControllerSafeguards as _;
 use crate::timing::REPORT_TIMEOUT;
 
 /// The time that the rates of a `HotView` cover.

@@ -14,6 +14,7 @@ use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use raftcache_service::hot_keys::HotView;
 
 use crate::leaders::gathering::{OVERLOADED_PERCENT, main_node};
+use crate::safeguards::ControllerSafeguards as _;
 
 /// A pause of the clients releases no leader before this time.
 const HOLD: Duration = Duration::from_secs(30);

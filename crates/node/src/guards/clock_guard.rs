@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::log_time::Deviation;
+use raftcache_raft::safeguards::RaftSafeguards as _;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::guards::lag::{LagHistory, LagSample, LastingLag, SAMPLE_INTERVAL};
 use crate::host::Host;
+use crate::safeguards::NodeSafeguards as _;
 
 /// A peer that answers later is not fast.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -24,6 +24,8 @@ fn stamped_by_own_clock(mut entry: ShardEntry) -> ShardEntry {
     use raftcache_base::runtime::clock::{Instant, now};
     use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
+    use crate::safeguards::RaftSafeguards as _;
+
     thread_local!(static BEGAN: Instant = now());
     if is_disabled(Safeguard::LoggedTime)
         && let ShardEntry::Batch(batch) = &mut entry

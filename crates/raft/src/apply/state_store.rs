@@ -36,6 +36,7 @@ use crate::log::store::LogStore;
 use crate::long_work::LongWork;
 use crate::metrics::RaftMetrics;
 use crate::replication::digests::Digests;
+use crate::safeguards::RaftSafeguards as _;
 use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
 use crate::snapshot::data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use crate::snapshot::install::{check_install, restore_file};

@@ -4,6 +4,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
 use super::Batcher;
 use crate::round_pacer::NextRound;
+use crate::safeguards::RaftSafeguards as _;
 
 impl Batcher {
     /// Clears `is_paced` once the backlog may be proposed. Returns when a new write could start an entry; after

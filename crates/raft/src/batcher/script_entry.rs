@@ -23,6 +23,7 @@ use super::limit::Decision;
 use super::part_writer::limits_with_parts;
 use super::{Batcher, Callers, EntryForm, QueuedUnit};
 use crate::log_clock::Stamp;
+use crate::safeguards::RaftSafeguards as _;
 
 /// A kill spares a script that is not yet busy, so it is repeated.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);

@@ -21,6 +21,7 @@ use super::limit::{Decision, LimitGate};
 use super::{EntryForm, QueuedUnit};
 use crate::cross_shard::Response;
 use crate::cross_shard::link::{BatchLink, LOCK_WAIT_MAX, LockedCommit};
+use crate::safeguards::RaftSafeguards as _;
 
 /// A repeated `Hold` of so many recent batches is refused.
 const HELD_BATCHES_MAX: usize = 16;

@@ -21,6 +21,7 @@ use tokio::time::{sleep, sleep_until};
 use super::link::{BatchLink, LockedCommit};
 use super::{Message, Response};
 use crate::replica::Replica;
+use crate::safeguards::RaftSafeguards as _;
 
 /// The timeout of a round doubles, so that a slow participant is heard at last. The pause is an eighth of it.
 const ROUND_MIN: Duration = Duration::from_millis(500);

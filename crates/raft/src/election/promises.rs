@@ -5,6 +5,8 @@
 
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
+use crate::safeguards::RaftSafeguards as _;
+
 /// What one replica has promised since its start. `T` is a time of its own clock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Promises<T> {

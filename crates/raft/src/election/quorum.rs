@@ -21,6 +21,8 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::ReplicaId;
 use tokio::sync::Notify;
 
+use crate::safeguards::RaftSafeguards as _;
+
 /// Voters remembered, above those of any group (5, and 5 more while they are replaced).
 const VOTERS_MAX: usize = 32;
 /// Interval of checks while there is no quorum, or no leader.

@@ -13,6 +13,7 @@ use raftcache_core::types::{ReplicaId, wire};
 
 use crate::election::quorum::is_majority;
 use crate::log::entry_codec::{get_log_id_option, put_log_id_option};
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::LogId;
 
 /// A voter's view of one leader. Tags go over the wire, append only.

@@ -9,6 +9,8 @@ use raftcache_base::runtime::watch;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_storage::wal;
 
+use crate::safeguards::RaftSafeguards as _;
+
 /// Far above a healthy flush. A false alarm costs the callers of a former leader one retry.
 const STALLED_AFTER: Duration = Duration::from_millis(300);
 

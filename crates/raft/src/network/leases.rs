@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::NetworkContext;
 use crate::election::quorum::is_majority;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::lease;
 
 /// The promise on a link without delay. A failover under lease reads takes up to this long.

@@ -31,6 +31,7 @@ use crate::local_shares::LocalShares;
 use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
 use crate::round_pacer::{NextRound, RoundPacer};
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 
 /// A barrier is slow this long after its first read was queued.

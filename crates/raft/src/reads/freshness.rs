@@ -23,6 +23,7 @@ use raftcache_core::time::clock_rate::{RateMeter, age_bound_ms};
 
 use crate::formats::frame_codec::{AppendExtras, LifeClock};
 use crate::runtime::random_u64;
+use crate::safeguards::RaftSafeguards as _;
 
 /// When an append arrived, by the follower's own clock, microseconds since its start.
 #[derive(Clone, Copy, Debug)]

@@ -35,6 +35,7 @@ use super::{Replica, StateMachine};
 use crate::election::quorum::is_majority;
 use crate::formats::frame_codec::addressed;
 use crate::log::entry_codec::encode_vote;
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::Vote;
 
 /// The answers of a voter.

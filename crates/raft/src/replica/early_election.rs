@@ -26,6 +26,7 @@ use crate::formats::frame_codec::{addressed, encode};
 use crate::log::entry_codec::encode_vote;
 use crate::messages::RequestVote;
 use crate::metrics::RaftMetrics;
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::Vote;
 
 /// Pauses between polls. The voters' redials are a few milliseconds apart.

@@ -20,6 +20,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
 use super::{Inner, Replica, StateMachine};
 use crate::election::heartbeat::Beat as _;
+use crate::safeguards::RaftSafeguards as _;
 
 /// No term is above it: there is no lease.
 const ALL_TERMS: u64 = u64::MAX;

@@ -21,6 +21,7 @@ use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{LogKey, Outcome, ReplicaId};
 
 use super::{Replica, StateMachine};
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::{LogId, ReplicaNode, StoredMembership, TypeConfig, term_of};
 
 /// Entries that a replica may lack when it becomes a voter: those written during its round trip.

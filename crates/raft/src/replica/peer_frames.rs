@@ -23,6 +23,7 @@ use crate::messages::{AppendResponse, RequestVote};
 use crate::metrics::RaftMetrics;
 use crate::replication::applied_by_all;
 use crate::replication::digests::Mismatch;
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::{TypeConfig, first_log_id, term_of};
 
 impl<M: StateMachine> Replica<M> {

@@ -14,6 +14,7 @@ use raftcache_core::testing::probe::{Probe, reached};
 
 use super::{Replica, StateMachine};
 use crate::replication::lost_replicas::{LostReplica, WHAT_SHORTENED};
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::{LogId, Vote};
 
 impl<M: StateMachine> Replica<M> {

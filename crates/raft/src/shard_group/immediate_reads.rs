@@ -11,6 +11,7 @@ use raftcache_core::types::{Answer, Freshness, Query};
 use super::ShardGroup;
 use crate::metrics::RaftMetrics;
 use crate::reads::late_answers::LateAnswers;
+use crate::safeguards::RaftSafeguards as _;
 
 /// The series of `RaftMetrics::lease_reads`, which spares each read the look-up of its label.
 #[derive(Debug)]

@@ -18,6 +18,7 @@ use crate::cross_shard::{
     Held, LocalOverlay, LockedCommit, Message, Participants, Response, recovery,
 };
 use crate::replica::Chunks;
+use crate::safeguards::RaftSafeguards as _;
 
 /// How long batches use the leader's overlay after one has asked a follower for an idle time.
 const LEADER_OVERLAY_TIME: Duration = Duration::from_secs(10);

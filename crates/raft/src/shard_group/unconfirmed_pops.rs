@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ShardGroup;
 use crate::metrics::RaftMetrics;
+use crate::safeguards::RaftSafeguards as _;
 
 /// The shortest time between two calls of `ShardGroup::check_pops`.
 pub const POP_CHECK_INTERVAL: Duration = Duration::from_secs(1);

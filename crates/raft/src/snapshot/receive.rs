@@ -28,6 +28,7 @@ use crate::log::store::LogStore;
 use crate::network::NetworkContext;
 use crate::replica::ReplicaDeps;
 use crate::replication::copies::Copies;
+use crate::safeguards::RaftSafeguards as _;
 use crate::snapshot::data::{SnapshotData, SnapshotOf};
 use crate::snapshot::install::{follows, log_time_grows};
 use crate::snapshot::meta::encode_meta;

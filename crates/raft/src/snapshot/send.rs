@@ -22,6 +22,7 @@ use crate::formats::frame_codec::{addressed, decode};
 use crate::network::NetworkContext;
 use crate::replication::copies::CopyProgress;
 use crate::runtime::random_u64;
+use crate::safeguards::RaftSafeguards as _;
 use crate::snapshot::meta::encode_meta;
 use crate::types::{SnapshotMeta, TypeConfig, Vote};
 

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::lua_scripts::eval;
 use crate::cross_shard::{self, Held, HoldRequest, Message, Participants, Response};
+use crate::safeguards::RaftSafeguards as _;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, GROUP, Options, get, put, set, soon};
 

@@ -7,6 +7,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Error, Expiry, Outcome};
 
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, get, put, set};

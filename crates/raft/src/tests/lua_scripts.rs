@@ -17,6 +17,7 @@ use raftcache_core::types::{
 };
 
 use crate::metrics::RaftMetrics;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, Options, get, set, soon};

@@ -9,6 +9,7 @@ use raftcache_core::types::{Consistency, NodeId, Reply};
 use tokio::time::sleep;
 
 use super::lua_scripts::eval;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, Options, get, put, soon};

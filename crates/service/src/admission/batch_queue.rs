@@ -13,6 +13,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use tokio::sync::Semaphore;
 
 use super::AdmissionLimits;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// A window always has room for this many batches.
 const BATCHES_MIN: usize = 4;

@@ -30,6 +30,8 @@ use raftcache_raft::delay::{self, DelayWatch};
 use raftcache_raft::metrics::RaftMetrics;
 use tokio::sync::Notify;
 
+use crate::safeguards::ServiceSafeguards as _;
+
 /// An operation then costs 100 ns, so rounding to nanoseconds changes a rate by at most 1 %.
 const RATE_MAX: u32 = 10_000_000;
 

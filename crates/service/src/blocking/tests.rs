@@ -25,6 +25,7 @@ use super::waiters::renewals::POOLED_WAITERS_MIN;
 use crate::Execute as _;
 use crate::metrics::ServiceMetrics;
 use crate::routing::local_group::LocalGroup as _;
+use crate::safeguards::ServiceSafeguards as _;
 use crate::testing::run_blocking;
 use crate::tests::machine_fake::Pair;
 

@@ -27,6 +27,7 @@ use super::wait_list::PLACE_TTL_US;
 use super::waiters::renewals::{ShardPlaces, WantedPlaces};
 use super::waiters::{FRAME_TIMEOUT, Waiters, Wakeup};
 use crate::request::{Multi, Operation, Response};
+use crate::safeguards::ServiceSafeguards as _;
 
 /// For a waiter whose node does not renew its places.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

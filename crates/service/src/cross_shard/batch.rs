@@ -21,6 +21,7 @@ use super::coordinator::{BatchCaller, Coordinator, QueuedRequest};
 use super::holds::BatchHolds;
 use super::runner_thread::RunnerThread;
 use super::transfers::{BatchTransfers, await_transfer};
+use crate::safeguards::ServiceSafeguards as _;
 
 /// Runs one batch after the other, until it is dropped.
 pub(super) async fn run_batches(coordinator: Arc<Coordinator>, is_simulated: bool) {

@@ -24,6 +24,7 @@ use super::coordinator::QueuedRequest;
 use super::cuts::BatchFlush;
 use super::holds::BatchHolds;
 use crate::retries::attempts::lacks_space;
+use crate::safeguards::ServiceSafeguards as _;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(64));
 

@@ -35,6 +35,7 @@ use super::losses::AnchorLosses;
 use super::transfers::{RequestTransfers, Transfers};
 use crate::metrics::ServiceMetrics;
 use crate::metrics::cross_shard_metrics::CrossShardMetrics;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// Admission bounds the requests that wait. This also bounds those whose callers have left.
 const QUEUED_MAX: usize = 16 * 1024;

@@ -9,6 +9,8 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Generation, RoutingEpoch, ShardId, Slot, SlotSet};
 
+use crate::safeguards::ServiceSafeguards as _;
+
 /// The last loss of each shard. It outlives the shard, whose slots move on.
 #[derive(Default)]
 pub(super) struct AnchorLosses(BTreeMap<ShardId, AnchorLoss>);

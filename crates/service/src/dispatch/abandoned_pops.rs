@@ -45,6 +45,7 @@ use crate::request::Caller;
 use crate::retries::attempts::Attempts;
 use crate::retries::request_ids::IssuedId;
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// A frame that gets no answer must not use up the whole time of a put-back.
 const RUN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -36,6 +36,7 @@ use crate::dispatch::multi::{is_too_much_work, queries_of, refuse_behind_first, 
 use crate::request::{Caller, ShardSpan, StepResult};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// Rounds before the reads join a batch.
 pub(super) const ROUNDS_MAX: usize = 3;

@@ -45,6 +45,7 @@ use crate::routing::busy_shards::BusyShards;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, Router, Target};
 use crate::routing::status::StatusSource;
+use crate::safeguards::ServiceSafeguards as _;
 use crate::service_options::Options;
 
 /// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to

@@ -19,6 +19,7 @@ use crate::hot_keys::mitigator::is_shared;
 use crate::hot_keys::read_rounds::RoundRole;
 use crate::request::{Caller, StepResult};
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// Longest wait for a copy on this node's disk tier. Two loads promote it.
 const COPY_WAIT_MAX: Duration = Duration::from_millis(10);

@@ -32,6 +32,7 @@ use crate::hot_keys::mitigator::is_shared;
 use crate::request::{Caller, Multi, MultiKind, Response, ShardSpan, StepResult};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
+use crate::safeguards::ServiceSafeguards as _;
 
 impl<G: LocalGroup> Dispatcher<G> {
     pub(crate) async fn multi(

@@ -36,6 +36,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::pop_ledger::{LEASE, PopLedger, RENEWAL_INTERVAL};
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// A notice that gets no answer in this time goes to the next peer.
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(200);

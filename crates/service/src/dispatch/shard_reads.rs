@@ -29,6 +29,7 @@ use crate::request::{Caller, StepResult};
 use crate::retries::attempts::{Attempts, RetryDecision};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Route, Target};
+use crate::safeguards::ServiceSafeguards as _;
 
 /// Queries in a further round at the local replica. Those beyond the work limit are looked up again.
 const ROUND_QUERIES_MAX: usize = 1_024;

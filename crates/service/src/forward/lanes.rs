@@ -38,6 +38,7 @@ use crate::request::reply_sizes::Reservation;
 use crate::retries::attempts::lacks_space;
 use crate::routing::breakers::PeerBreakers;
 use crate::routing::busy_shards::BusyShards;
+use crate::safeguards::ServiceSafeguards as _;
 use crate::service_options::ForwardLimits;
 
 /// What the forwarding tasks share.

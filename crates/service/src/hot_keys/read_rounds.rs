@@ -15,6 +15,8 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Consistency, NodeId, ShardAnswer};
 use tokio::time::timeout_at;
 
+use crate::safeguards::ServiceSafeguards as _;
+
 /// Nobody waits for an older round. It runs in its first caller's task, which a slow client can hold up.
 const AGE_MAX: Duration = Duration::from_millis(500);
 

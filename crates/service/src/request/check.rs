@@ -13,6 +13,7 @@ use raftcache_core::types::{
 };
 
 use crate::request::{Multi, Operation};
+use crate::safeguards::ServiceSafeguards as _;
 
 /// `stamp` and `check`, with the node's settings lowered to the cluster's limits.
 #[inline]

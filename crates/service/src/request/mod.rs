@@ -15,6 +15,8 @@ pub use raftcache_core::types::request::{
 };
 use raftcache_core::types::{CallerRequestId, Error, Reason, Resource, RetryRule, ShardAnswer};
 
+use crate::safeguards::ServiceSafeguards as _;
+
 pub(crate) type StepResult = Result<ShardAnswer, Error>;
 
 /// One operation of a client.

@@ -14,6 +14,7 @@ use raftcache_service::{BatchCost, BatchPermit};
 use super::RespConnection;
 use super::ending::Exit;
 use crate::resp::shared::Resp;
+use crate::safeguards::FrontSafeguards as _;
 
 impl RespConnection {
     /// The cost of the batch that begins with `requests`.

@@ -5,6 +5,7 @@ use std::io;
 use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
+use crate::safeguards::FrontSafeguards as _;
 use crate::socket::unsent_pops::lapse_error;
 
 /// Requests with unwritten pops from which on a connection starts no further one.

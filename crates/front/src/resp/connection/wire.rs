@@ -28,6 +28,7 @@ use super::reset_probe::ResetProbe;
 use super::unwritten_pops::UnwrittenPops;
 use crate::resp::clients::{Client, Clients};
 use crate::resp::pipeline::reply_sink::ReplySink;
+use crate::safeguards::FrontSafeguards as _;
 use crate::socket::connection::Connection;
 
 /// How much a connection is read on after the last answer.

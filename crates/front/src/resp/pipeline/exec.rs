@@ -16,6 +16,7 @@ use super::reply_sink::ReplySink;
 use super::sequence::ItemKind;
 use crate::heavy_polls;
 use crate::resp::transaction::{self, Exec, LateCommand};
+use crate::safeguards::FrontSafeguards as _;
 
 /// Whether a queued command may join a sequence, and its planning neither changes nor shows the connection or the node.
 fn may_be_deferred(row: &Row) -> bool {

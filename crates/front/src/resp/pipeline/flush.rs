@@ -19,6 +19,7 @@ use super::{Pipeline, QueuedReply};
 use crate::resp::pipeline::parts::{Part, StepBatch};
 use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::redirect::is_cluster_client;
+use crate::safeguards::FrontSafeguards as _;
 
 impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batch and encodes the replies.

@@ -12,6 +12,7 @@ use raftcache_core::types::{Command, ShardOp, Write};
 use raftcache_service::Operation;
 
 use crate::resp::pipeline::reply_sink::ReplySink;
+use crate::safeguards::FrontSafeguards as _;
 
 /// A client that half-closes does so at once, and still wants its pops. One whose input ends later than this into a
 /// request has given up.

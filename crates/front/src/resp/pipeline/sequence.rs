@@ -27,6 +27,7 @@ use self::backlog::{Backlog, as_script};
 pub(super) use self::backlog::{Item, ItemKind};
 use super::Pipeline;
 use super::reply_sink::ReplySink;
+use crate::safeguards::FrontSafeguards as _;
 
 type StepResult = Result<ShardAnswer, Error>;
 

@@ -10,6 +10,8 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::safeguards::FrontSafeguards as _;
+
 pub(in crate::resp) type HostPort = (String, u16);
 
 /// How well a node can serve clients, the worst first. The numbers go over the wire.

@@ -29,6 +29,7 @@ use crate::log::recovery::{restore, restore_spilling};
 use crate::log::spill::LogSpill;
 use crate::log::stall::{CoreStall, watch_write};
 use crate::log::state::MemoryLog;
+use crate::safeguards::RaftSafeguards as _;
 use crate::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 
 mod budgets;

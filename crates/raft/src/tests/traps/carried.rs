@@ -18,6 +18,7 @@ use crate::formats::frame_codec::{
 };
 use crate::reads::late_answers::LateAnswers;
 use crate::replica::Replica;
+use crate::safeguards::RaftSafeguards as _;
 use crate::testing::kit::{Cluster, Options, Tapped, get, put, set, soon};
 use crate::types::{TypeConfig, Vote};
 

@@ -7,6 +7,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::NodeId;
 
+use crate::safeguards::RaftSafeguards as _;
 use crate::testing::kit::{Cluster, Options, Tapped, put, soon};
 
 const SEEDS: std::ops::Range<u64> = 1..7;

@@ -6,6 +6,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Reason};
 
+use crate::safeguards::RaftSafeguards as _;
 use crate::testing::kit::{Cluster, Options, get, put};
 
 /// A follower hears its leader for a minute, restarts under its old id, hears it again, and is cut

@@ -10,6 +10,7 @@ use raftcache_core::types::{LogKey, NodeId, ReplicaId};
 use raftcache_storage::snapshot::files::SnapshotFiles;
 
 use crate::replica::StartError;
+use crate::safeguards::RaftSafeguards as _;
 use crate::testing::kit::{Cluster, GROUP, Options, put, soon};
 
 /// How long a flush takes: long enough to lose power in it.

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::formats::frame_codec::{AppendExtras, addressed, encode_append};
 use crate::replica::Replica;
+use crate::safeguards::RaftSafeguards as _;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, encode_frame};
 use crate::testing::kit::{Cluster, Options};

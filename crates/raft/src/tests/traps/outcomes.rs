@@ -9,6 +9,7 @@ use raftcache_core::types::{
     Command, Consistency, Error, Expiry, Outcome, Reason, Reply, SetLimit, Write,
 };
 
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::testing::kit::{Cluster, Options, get, put, set, soon};
 

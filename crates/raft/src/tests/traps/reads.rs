@@ -13,6 +13,7 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Batch, Command, Consistency, Level};
 
 use crate::formats::frame_codec::decode_append;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::{RaftSettings, lease};
 use crate::testing::kit::*;
 

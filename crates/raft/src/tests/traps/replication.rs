@@ -39,6 +39,7 @@ use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::lost_replicas::LostReplicas;
 use crate::replication::send_rate::SendRate;
+use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::testing::kit::{Cluster, GROUP, Options, put};
 use crate::types::{Entry, LogId, ReplicaNode, TypeConfig, Vote, log_id};

@@ -10,6 +10,7 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Batch, Consistency, Error, Expiry, Level, NodeId};
 
 use crate::replica::StartError;
+use crate::safeguards::RaftSafeguards as _;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, Options, get, put, set, soon};
 

@@ -11,6 +11,7 @@ use raftcache_storage::wal::sim_wal::DiskCopy;
 
 use crate::formats::frame_codec::{addressed, encode};
 use crate::messages::RequestVote;
+use crate::safeguards::RaftSafeguards as _;
 use crate::testing::kit::{Cluster, GROUP, Options, get, put, soon};
 use crate::types::{Vote, log_id};
 

@@ -13,6 +13,7 @@ use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
 use crate::formats::frame_codec::{addressed, decode};
 use crate::metrics::RaftMetrics;
+use crate::safeguards::RaftSafeguards as _;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{RESUME_WITHIN, SnapshotFrame, decode_frame, encode_frame};
 use crate::testing::kit::{Cluster, Options, Tapped, put, set, soon};

@@ -13,6 +13,7 @@ use raftcache_core::types::{Error, Reason, ShardId, ShardOp};
 
 use super::{Dispatcher, RetryState};
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// A check has two such pauses. On a busy node, the first may end before the socket's task has run. Together they exceed
 /// Linux's delayed acknowledgement of a retransmitted command, before which the client does not send its close again.

@@ -20,6 +20,7 @@ use crate::retries::attempts::{RetryDecision, lacks_space};
 use crate::retries::room_wait::{RoomWait, SpaceShortage};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, RoutingVersion};
+use crate::safeguards::ServiceSafeguards as _;
 
 /// How often an attempt that has outlasted its deadline checks that the deadline may still grow.
 const OVERTIME_CHECK_INTERVAL: Duration = Duration::from_millis(500);

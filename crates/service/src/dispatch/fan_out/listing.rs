@@ -22,6 +22,7 @@ use crate::dispatch::baseline_reads::{ROUNDS_MAX, ReadBaseline};
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::request::{Caller, KeysRequest, Response, ScanRequest, ShardSpan};
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// What a listed key counts for besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 32;

@@ -13,6 +13,7 @@ use crate::dispatch::script_routing::route_keyless;
 use crate::request::{Caller, Response};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::Route;
+use crate::safeguards::ServiceSafeguards as _;
 
 impl<G: LocalGroup> Dispatcher<G> {
     pub(super) async fn atomic(

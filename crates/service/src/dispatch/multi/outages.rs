@@ -21,6 +21,7 @@ use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::indexed::Indexed;
 use crate::request::Caller;
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 /// Whether a request has had no effect, perhaps because one of its shards or slots is unavailable.
 pub(super) fn is_outage(error: &Error) -> bool {

@@ -17,6 +17,7 @@ use crate::dispatch::indexed::Indexed;
 use crate::dispatch::shard_reads::ReadOrder;
 use crate::request::{Caller, Multi, MultiKind, ShardSpan, StepResult};
 use crate::routing::local_group::LocalGroup;
+use crate::safeguards::ServiceSafeguards as _;
 
 impl<G: LocalGroup> Dispatcher<G> {
     /// Whether a transaction or a sequence tries `read_only`. The reply to a caller's request id must be remembered (INV-6).

@@ -24,6 +24,7 @@ use crate::resp::redirect::is_cluster_client;
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 use crate::resp::transaction::Exec;
+use crate::safeguards::FrontSafeguards as _;
 
 /// Most runs that go in turn, where the coordinator could take them.
 const RUNS_MAX: usize = 4;
