@@ -266,6 +266,8 @@ impl Client {
             extension_s: 0,
             span: self.shard_span,
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget: ReplyBudget::default(),
         };
         let execute = life

@@ -332,6 +332,8 @@ fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
                     extension_s: 0,
                     span: Default::default(),
                     trace: 0,
+                    is_redis: false,
+                    recipient: None,
                     budget: Default::default(),
                 };
                 let reason = service.execute(request).await.err().map(|error| error.reason);

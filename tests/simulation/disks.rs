@@ -73,6 +73,8 @@ pub async fn ask_extensible(
         extension_s,
         span: Default::default(),
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     };
     service.execute(request).await

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::reply_budget::ReplyBudget;
-use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
@@ -51,7 +51,7 @@ async fn pop(client: &mut Client) -> Option<Vec<i64>> {
         [["brpop Q 0", "bzpopmin Q 0"], ["lpop Q 2", "zpopmax Q 2"]][client.below(2) as usize];
     let step = redis_step(&line(client.below(QUEUES as u64) as i64, commands));
     let life = client.choose_node().and_then(|id| client.cluster.life(id))?;
-    let (delivery, budget) = Delivery::new(&ReplyBudget::default());
+    let (delivery, recipient) = Delivery::new();
     let (operation, arrived) = (step.write()?.clone().into(), now());
     let deadline = arrived + Duration::from_secs([2, 60][client.below(2) as usize]);
     let request = Request {
@@ -62,7 +62,9 @@ async fn pop(client: &mut Client) -> Option<Vec<i64>> {
         extension_s: 0,
         span: Default::default(),
         trace: 0,
-        budget,
+        is_redis: false,
+        recipient: Some(recipient),
+        budget: ReplyBudget::default(),
     };
     let mut running = pin!(life.serve(life.service.execute(request)));
     let patience_ms = [client.below(10), 5_000][client.below(2) as usize];

@@ -50,6 +50,8 @@ async fn by_default(cluster: &Cluster, id: u64, operation: Operation) -> Result<
         extension_s: 55,
         span: Default::default(),
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     };
     let service = cluster.life(id).unwrap().service.clone();

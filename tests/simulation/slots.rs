@@ -131,6 +131,8 @@ async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Resu
         extension_s: 0,
         span: Default::default(),
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     };
     cluster.life(1).expect("it runs").service.execute(request).await.map(drop)

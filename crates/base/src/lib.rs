@@ -10,6 +10,7 @@
 //! spare_memory              the memory for large requests and replies
 //! script_memory             the memory for scripts
 //! script_calls              the way from a script to the Redis front end
+//! caller                    whether a client still waits, and whether it got its pops
 //! byte_budget               counts the bytes of buffers against their limits
 //! runtime                   clocks, tasks, watches
 //! ```
@@ -19,6 +20,7 @@
 
 pub mod auth;
 pub mod byte_budget;
+pub mod caller;
 pub mod diagnostics;
 pub mod log_backup;
 pub mod metrics;

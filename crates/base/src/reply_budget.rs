@@ -5,8 +5,6 @@
 //! or another. A value that does not fit is not read into the reply. Reserved bytes also count against the connection
 //! and the node ([`NodeReplyBudget`]).
 
-pub mod delivery;
-pub mod presence;
 mod queue;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
@@ -18,10 +16,9 @@ use raftcache_core::types::Resource;
 use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
-use self::delivery::Recipient;
-use self::presence::ClientPresence;
 use self::queue::ReplyGrant;
 use super::byte_budget::{BudgetQueue, ByteBudget};
+use super::caller::presence::ClientPresence;
 use super::metrics::Metrics;
 
 /// Estimated size of a reply without its values: names, numbers and containers.
@@ -48,6 +45,7 @@ pub struct ConnectionReplyBudget {
     replies: Arc<NodeReplyBudget>,
     /// Invariant: the sum over the live `HeldReplyBytes`.
     held: AtomicUsize,
+    /// Kept here because every request already holds its connection. A handle of its own would cost each request two atomics.
     pub client: Arc<ClientPresence>,
 }
 
@@ -69,8 +67,6 @@ pub struct ReplyBudget {
     /// Copies of each value that are in memory until the reply is sent.
     copies: usize,
     when_full: WhenFull,
-    /// Set if the reply may hold popped elements.
-    recipient: Option<Arc<Recipient>>,
 }
 
 /// What becomes of a request whose reply does not fit.
@@ -125,7 +121,7 @@ impl ConnectionReplyBudget {
     /// Creates the budget for one reply of at most `bytes_max` on this connection.
     pub fn budget(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
         let held = Some(Arc::new(self.hold(REPLY_OVERHEAD_BYTES)));
-        ReplyBudget { held, bytes_max, copies: 1, when_full: WhenFull::Refuse, recipient: None }
+        ReplyBudget { held, bytes_max, copies: 1, when_full: WhenFull::Refuse }
     }
 
     /// Counts bytes without checking the limits.
@@ -216,26 +212,15 @@ impl Drop for HeldReplyBytes {
 impl Default for ReplyBudget {
     /// An unlimited budget, for the node's own requests.
     fn default() -> Self {
-        ReplyBudget {
-            held: None,
-            bytes_max: usize::MAX,
-            copies: 1,
-            when_full: WhenFull::Refuse,
-            recipient: None,
-        }
+        ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, when_full: WhenFull::Refuse }
     }
 }
 
 impl ReplyBudget {
+    /// The connection that is charged; `None` for an unlimited budget.
     #[inline]
-    pub fn recipient(&self) -> Option<&Recipient> {
-        self.recipient.as_deref()
-    }
-
-    /// `None` for the node's own requests.
-    #[inline]
-    pub fn client(&self) -> Option<&ClientPresence> {
-        Some(&self.held.as_ref()?.share.client)
+    pub fn connection(&self) -> Option<&ConnectionReplyBudget> {
+        Some(&self.held.as_ref()?.share)
     }
 
     /// Returns this budget for a caller that retries when there is capacity: failures do not count as refusals.
@@ -256,7 +241,7 @@ impl ReplyBudget {
 
     /// Whether the caller retries what did not fit.
     #[inline]
-    pub fn is_waiting(&self) -> bool {
+    fn is_waiting(&self) -> bool {
         self.when_full != WhenFull::Refuse
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_base::auth::User;
+use raftcache_base::caller::delivery::Recipient;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::metrics::time_ledger::{ClientLabel, Effort, TimeLedger};
@@ -79,6 +80,8 @@ pub struct RequestContext<'a> {
     /// The Redis command, where the caller sent one. Spans and the slow log show it instead of the kind of operation.
     pub command: Option<&'static str>,
     pub client: Option<&'a dyn NamedClient>,
+    /// Set if the reply may hold popped elements.
+    pub recipient: Option<&'a Arc<Recipient>>,
     /// See `Demand::continues`.
     pub continues: bool,
     pub span: ShardSpan,
@@ -361,6 +364,23 @@ impl FrontEnd {
         shedder.admit(Demand { operation, user, address, continues: call.continues }, now())
     }
 
+    #[inline]
+    fn is_redis_client(&self, call: &RequestContext<'_>) -> bool {
+        self.is_resp && call.activity.is_some()
+    }
+
+    #[inline]
+    fn extension_s(&self, call: &RequestContext<'_>) -> u16 {
+        if call.is_default_deadline { self.limits.extension_s() } else { 0 }
+    }
+
+    /// Whether a deadline that has passed may still grow. An earlier part of the command may have waited for room, or for
+    /// long work.
+    fn may_extend(&self, call: &RequestContext<'_>) -> bool {
+        let is_busy = || self.service.busy_shards().explains(None, call.deadline);
+        self.extension_s(call) > 0 && (self.is_redis_client(call) || is_busy())
+    }
+
     async fn execute(
         &self,
         kind: OperationKind,
@@ -388,12 +408,8 @@ impl FrontEnd {
         }
         let mut epilogue = Epilogue::of(&operation, auth, user, activity);
         budget.admit().map_err(|error| Epilogue::fail(&mut epilogue, error))?;
-        let extension_s = if call.is_default_deadline { self.limits.extension_s() } else { 0 };
-        // An earlier part of the command may have waited for room, or for long work.
-        let has_cause =
-            || budget.is_waiting() || self.service.busy_shards().explains(None, deadline);
         // The service checks again, so the time of a login need not count here.
-        if deadline <= started && !(extension_s > 0 && has_cause()) {
+        if deadline <= started && !self.may_extend(call) {
             return Err(Epilogue::fail(&mut epilogue, Reason::DeadlineBeforePropose.into()));
         }
         self.shed(&operation, user, call).map_err(|error| Epilogue::fail(&mut epilogue, error))?;
@@ -402,9 +418,18 @@ impl FrontEnd {
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
         let _spare = (bytes > MESSAGE_BYTES_MAX).then(|| Box::new(self.spare.hold(bytes)));
         let span = self.span_of(&operation, call.span, request_id.is_some());
-        let (charged, budget) = (budget, budget.clone());
-        let request =
-            Request { operation, request_id, arrived, deadline, extension_s, span, trace, budget };
+        let request = Request {
+            operation,
+            request_id,
+            arrived,
+            deadline,
+            extension_s: self.extension_s(call),
+            span,
+            trace,
+            is_redis: self.is_redis_client(call),
+            recipient: call.recipient.cloned(),
+            budget: budget.clone(),
+        };
         let mut response = if log_span.is_disabled() {
             match self.service.execute(request).await {
                 Ok(response) => response,
@@ -416,7 +441,7 @@ impl FrontEnd {
             log_span.in_scope(|| tracing::debug!(error, "answered"));
             result.map_err(|error| Epilogue::fail(&mut epilogue, error))?
         };
-        if charged.bytes() > MESSAGE_BYTES_MAX {
+        if budget.bytes() > MESSAGE_BYTES_MAX {
             heavy_polls::enter().await;
         }
         if let Some(mut epilogue) = epilogue {

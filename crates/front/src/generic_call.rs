@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use raftcache_base::auth::User;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::reply_budget::ReplyBudget;
-use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_core::acl::{Denial, Rights};
 use raftcache_core::redis::blocking_command::BlockingCommand;
@@ -179,8 +179,8 @@ async fn deliver(
     budget: &ReplyBudget,
     unsent: &mut Option<Delivery>,
 ) -> Result<Response, Error> {
-    let (delivery, own) = delivers_elements(&checked.0).then(|| Delivery::new(budget)).unzip();
-    let budget = own.as_ref().unwrap_or(budget);
+    let (delivery, recipient) = delivers_elements(&checked.0).then(Delivery::new).unzip();
+    let call = RequestContext { recipient: recipient.as_ref(), ..call };
     let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
     let Some(delivery) = delivery else { return result };
     delivery.begin_leases().await;

@@ -52,6 +52,8 @@ async fn execute(cluster: &Cluster, operation: Operation) -> Response {
         extension_s: 0,
         span: ShardSpan::Whole,
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     };
     let life = cluster.life(coordinator(cluster)).unwrap();

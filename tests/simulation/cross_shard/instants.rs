@@ -73,6 +73,8 @@ async fn read_lines(cluster: &Cluster, node: u64, lines: &str, is_transaction: b
         extension_s: 0,
         span: if is_transaction { ShardSpan::Needed } else { ShardSpan::Whole },
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: Default::default(),
     };
     values(&cluster.life(node).unwrap().service.execute(request).await.unwrap()).concat()

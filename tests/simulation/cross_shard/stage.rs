@@ -155,6 +155,8 @@ impl Stage {
             extension_s: 0,
             span: ShardSpan::Whole,
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget: ReplyBudget::default(),
         };
         let life = self.cluster.life(self.node(through)).unwrap();

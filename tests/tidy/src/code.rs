@@ -25,7 +25,7 @@ const LAYERS: [(&str, &[&[&str]]); 5] = [
         "base",
         &[
             &["runtime"],
-            &["byte_budget"],
+            &["byte_budget", "caller"],
             &["spare_memory", "script_memory", "script_calls", "log_backup"],
             &["metrics"],
             &["reply_budget", "tls", "auth", "diagnostics", "trace"],

@@ -284,6 +284,7 @@ async fn answer(
         authorization,
         command: None,
         client: None,
+        recipient: None,
         continues: false,
         is_default_deadline: timeout.is_none() && stream_deadline.is_none(),
         span: Default::default(),

@@ -4,8 +4,8 @@
 //! but the same user's reply to the request id that comes with it.
 
 use prost::Message as _;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::reply_budget::ReplyBudget;
-use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_client::pb;
 use raftcache_core::redis::{command_table, pops};
 use raftcache_core::types::reply::packed_resp::INLINE_BYTES_MAX;

@@ -137,6 +137,7 @@ impl CacheGrpc {
             trace: traceparent(metadata),
             command: None,
             client: None,
+            recipient: None,
             continues: false,
             is_default_deadline: info.timeout.is_none(),
             span: Default::default(),

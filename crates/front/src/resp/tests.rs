@@ -182,7 +182,7 @@ impl ReplySink for Output {
         std::future::pending().await
     }
 
-    fn confirm_unless_reset(&mut self, delivery: raftcache_base::reply_budget::delivery::Delivery) {
+    fn confirm_unless_reset(&mut self, delivery: raftcache_base::caller::delivery::Delivery) {
         delivery.confirm();
     }
 

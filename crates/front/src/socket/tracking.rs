@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use http_body::{Body, Frame, SizeHint};
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::reply_budget::{HeldReplyBytes, ReplyBudget};
 use tower_layer::Layer;
 use tower_service::Service;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 
 /// Ends a connection that must not write a reply, because its elements may go to another client.
 #[cold]

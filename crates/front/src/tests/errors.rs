@@ -231,6 +231,7 @@ async fn failed(front: &FrontEnd, checked: Checked, timeout: Duration) -> Error 
         trace: None,
         command: None,
         client: None,
+        recipient: None,
         continues: false,
         is_default_deadline: false,
         span: Default::default(),

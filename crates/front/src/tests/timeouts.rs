@@ -179,6 +179,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             trace: None,
             command: None,
             client: None,
+            recipient: None,
             continues: false,
             is_default_deadline: false,
             span: Default::default(),

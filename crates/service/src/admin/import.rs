@@ -410,6 +410,8 @@ impl<G: LocalGroup> Inner<G> {
             extension_s: 0,
             span: Default::default(),
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget,
         };
         self.execute_with(request, (&limits, &cache), None, reaches_closed).await

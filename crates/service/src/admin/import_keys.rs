@@ -140,6 +140,8 @@ impl<G: LocalGroup> Inner<G> {
             extension_s: 0,
             span: Default::default(),
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget: Default::default(),
         };
         let Response::Multi(answers) =

@@ -24,7 +24,7 @@
 //!    another client was faster or the push failed, [`Waiter::finish`] resumes the wait. Under a caller's request id it
 //!    replies nil instead, because an id has only one reply.
 //! 6. **Deliver.** The front end confirms the delivery of the reply (`front/resp/pipeline/pop_delivery.rs`,
-//!    `base/reply_budget/delivery.rs`). The node then lets the shard forget the reply
+//!    `base/caller/delivery.rs`). The node then lets the shard forget the reply
 //!    (`service/dispatch/acknowledger.rs`). A gRPC caller with a request id acknowledges the reply with a receipt
 //!    (`front/grpc/receipts.rs`).
 //!

@@ -13,9 +13,8 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
+use raftcache_base::caller::delivery::{Recipient, UndeliveredPop};
 use raftcache_base::metrics::Metrics;
-use raftcache_base::reply_budget::ReplyBudget;
-use raftcache_base::reply_budget::delivery::{Recipient, UndeliveredPop};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
@@ -125,7 +124,7 @@ impl AbandonedPops {
 /// Whether the shard request may pop for a client that has left, so that no attempt may start.
 #[inline]
 pub(crate) fn is_unwanted(request: &ShardRequest) -> bool {
-    request.caller.budget.recipient().is_some_and(Recipient::has_left)
+    request.caller.recipient.as_deref().is_some_and(Recipient::has_left)
         && matches!(&request.operation, ShardOp::Write(write) if needs_client(&write.command))
         && !is_disabled(Safeguard::AbandonedPops)
 }
@@ -179,7 +178,7 @@ impl<G: LocalGroup> OpenPop<G> {
         request: &'a ShardRequest,
     ) -> Result<Option<(Box<Self>, &'a Recipient)>, Error> {
         let (Some(recipient), None, ShardOp::Write(write)) =
-            (request.caller.budget.recipient(), request.caller.request_id, &request.operation)
+            (request.caller.recipient.as_deref(), request.caller.request_id, &request.operation)
         else {
             return Ok(None);
         };
@@ -212,7 +211,7 @@ impl<G: LocalGroup> OpenPop<G> {
     /// The pop had no effect, and is over the reply budget: its connection must write the earlier replies, and send it again.
     pub(crate) fn on_failure(
         &mut self,
-        (recipient, budget): (&Recipient, &ReplyBudget),
+        (recipient, caller): (&Recipient, &Caller),
         error: &Error,
         earlier: &Attempts,
     ) -> Result<(), Error> {
@@ -225,7 +224,7 @@ impl<G: LocalGroup> OpenPop<G> {
         if error.reason.awaits_acknowledgement()
             && !(recipient.has_left() && needs_client(&self.command))
         {
-            if recipient.awaits_write() && budget.is_waiting() && !self.may_be_applied {
+            if recipient.awaits_write() && caller.is_redis && !self.may_be_applied {
                 return Err(Error::exhausted(
                     Resource::ConnectionReplyBytes,
                     POP_REPLIES_BYTES_MAX,

@@ -8,7 +8,7 @@ mod waiting;
 
 use std::sync::Arc;
 
-use raftcache_base::reply_budget::delivery::Recipient;
+use raftcache_base::caller::delivery::Recipient;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::LargeRequestMemory;
 use raftcache_base::trace::{self, Stage, Tracer};
@@ -489,7 +489,7 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
     fn on_failure(&mut self, error: &Error) -> Result<(), Error> {
         self.note_outage(&error.reason);
         if let Some((pop, client)) = &mut self.pop {
-            pop.on_failure((*client, &self.request.caller.budget), error, &self.attempts)?;
+            pop.on_failure((*client, &self.request.caller), error, &self.attempts)?;
         }
         if is_disabled(Safeguard::SequenceKeepsId)
             && matches!(&self.request.operation, ShardOp::Write(write) if write.command.as_sequence().is_some())

@@ -156,7 +156,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             }
             None => self.shard_reads(shard, queries, consistency, order, caller).await,
         };
-        if caller.budget.is_waiting() {
+        if caller.is_redis {
             refuse_from_command(&mut items, &part.indices, commands);
         }
         Indexed { indices: part.indices, items }
@@ -366,7 +366,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 while may_stop && matches!(all.last(), Some(Reply::Refused(Refusal::EntryFull))) {
                     all.pop();
                 }
-                if request.caller.budget.is_waiting() {
+                if request.caller.is_redis {
                     let end = first_read_to_repeat(&steps, &all);
                     let stops_at_read =
                         steps.get(end).is_some_and(reads_one_key) && self.can_coordinate();
@@ -516,7 +516,7 @@ fn refuse_from_command(
 
 /// A retried read would show a newer state than the reads behind it, so those are retried too.
 pub(crate) fn refuse_behind_first(items: &mut [StepResult], caller: &Caller) {
-    if caller.budget.is_waiting()
+    if caller.is_redis
         && let Some(at) = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))
     {
         let refusal = items[at].clone();

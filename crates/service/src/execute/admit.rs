@@ -14,9 +14,9 @@ impl<G: LocalGroup> Inner<G> {
     /// Also returns the bytes of the request's payload.
     #[inline]
     pub(super) fn admit(&self, request: &Request) -> Result<(Permit<'_>, usize), Error> {
-        let Request { operation, arrived, budget, .. } = request;
+        let Request { operation, arrived, is_redis, .. } = request;
         let bytes = operation.payload_bytes();
-        let permit = match budget.is_waiting() {
+        let permit = match *is_redis {
             true => self.admission.admit_unlimited()?,
             false => self.admission.admit_arrived(operation.weight(), bytes, *arrived)?,
         };
@@ -38,7 +38,7 @@ impl<G: LocalGroup> Inner<G> {
     /// Admits a write that adds data while the process exceeds its memory limit.
     pub(super) async fn admit_growth(&self, request: &mut Request) -> Result<(), Error> {
         let shortage = &self.dispatcher.shortage;
-        if !request.budget.is_waiting() || !shortage.is_new() {
+        if !request.is_redis || !shortage.is_new() {
             return self.admission.admit_growth();
         }
         let began = now();

@@ -26,9 +26,19 @@ pub(crate) fn split_request(
     limits: &Limits,
     reaches_closed: bool,
 ) -> (Operation, Caller) {
-    let Request { operation, request_id, deadline, extension_s, span, trace, budget, .. } = request;
-    let mut caller =
-        Caller { request_id, part: 0, deadline, extension_s, span, trace, budget, reaches_closed };
+    let operation = request.operation;
+    let mut caller = Caller {
+        request_id: request.request_id,
+        part: 0,
+        deadline: request.deadline,
+        extension_s: request.extension_s,
+        span: request.span,
+        trace: request.trace,
+        is_redis: request.is_redis,
+        recipient: request.recipient,
+        budget: request.budget,
+        reaches_closed,
+    };
     let seconds = allowance_s(&operation, bytes, limits);
     if seconds > 0 {
         caller.extend_by(seconds);
@@ -82,7 +92,7 @@ impl Caller {
 
     pub(crate) fn with_last_deadline(&self) -> Caller {
         let mut caller = self.clone();
-        if let Some(client) = self.budget.client() {
+        if let Some(client) = self.presence() {
             // An earlier part of the request may have waited for room, with only its own deadline standing still.
             caller.deadline = caller.deadline.max(client.waited_until());
         }

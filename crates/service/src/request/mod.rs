@@ -7,6 +7,10 @@ pub(crate) mod check;
 pub(crate) mod deadlines;
 pub(crate) mod reply_sizes;
 
+use std::sync::Arc;
+
+use raftcache_base::caller::delivery::Recipient;
+use raftcache_base::caller::presence::ClientPresence;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -34,8 +38,11 @@ pub struct Request {
     pub span: ShardSpan,
     /// The trace id that logs carry on every node; 0 if the request is not traced.
     pub trace: u128,
-    /// The budget that the response is charged to. A `waiting` budget marks a Redis client, which waits where other
-    /// callers are refused (INV-10).
+    /// A Redis client waits where other callers are refused (INV-10).
+    pub is_redis: bool,
+    /// Set if the reply may hold popped elements.
+    pub recipient: Option<Arc<Recipient>>,
+    /// The budget that the response is charged to.
     pub budget: ReplyBudget,
 }
 
@@ -52,6 +59,10 @@ pub(crate) struct Caller {
     pub(crate) extension_s: u16,
     pub(crate) span: ShardSpan,
     pub(crate) trace: u128,
+    /// See `Request::is_redis`.
+    pub(crate) is_redis: bool,
+    /// Set if the answer may hold popped elements.
+    pub(crate) recipient: Option<Arc<Recipient>>,
     /// The budget that the answer is charged to.
     pub(crate) budget: ReplyBudget,
     /// A recovery and the node's own commands reach a shard that is closed to clients.
@@ -69,9 +80,17 @@ impl Caller {
             extension_s: 0,
             span,
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget,
             reaches_closed: true,
         }
+    }
+
+    /// Whether the client still waits; `None` for the node's own operations.
+    #[inline]
+    pub(crate) fn presence(&self) -> Option<&ClientPresence> {
+        Some(&self.budget.connection()?.client)
     }
 
     /// The resource for which this caller waits, instead of getting `error`.
@@ -79,7 +98,7 @@ impl Caller {
         let Reason::ResourceExhausted { what, .. } = error.reason else { return None };
         let waits = match what.retry_rule() {
             RetryRule::AfterPause | RetryRule::WithoutGrowth => {
-                self.budget.is_waiting() && !is_disabled(Safeguard::RefusalsRetried)
+                self.is_redis && !is_disabled(Safeguard::RefusalsRetried)
             }
             RetryRule::WithReplyBudget => {
                 self.budget.is_queueing() && !is_disabled(Safeguard::RepliesWait)

@@ -42,6 +42,8 @@ pub async fn run_blocking(
             extension_s: 0,
             span: Default::default(),
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget,
         };
         if let Some(reply) = waiter.finish(Box::pin(service.execute(request)).await)? {

@@ -382,6 +382,8 @@ pub(crate) fn set(key: &str, ms: u64) -> Request {
         extension_s: 0,
         span: Default::default(),
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     }
 }
@@ -399,6 +401,8 @@ pub(crate) fn get(key: &str, consistency: Consistency, ms: u64) -> Request {
         extension_s: 0,
         span: Default::default(),
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     }
 }

@@ -124,14 +124,16 @@ async fn no_read_passes_one_that_its_caller_will_retry() {
     }
     let share = NodeReplyBudget::new(1 << 20, 1 << 20, &Metrics::new()).share();
     for node in [0, 1] {
-        for budget in [share.budget(1_000), share.budget(1_000).waiting()] {
-            let Ok(Response::Multi(results)) = pair.ask_in(node, get_all(&keys), &budget).await
-            else {
+        for (budget, is_redis) in
+            [(share.budget(1_000), false), (share.budget(1_000).waiting(), true)]
+        {
+            let request = Request { operation: get_all(&keys), is_redis, budget, ..set("", 5_000) };
+            let Ok(Response::Multi(results)) = pair.nodes[node].execute(request).await else {
                 panic!("several were asked")
             };
             let left_out =
                 Vec::from_iter(results.iter().map(|it| it.as_ref().is_err_and(is_over_budget)));
-            assert_eq!(left_out, [false, true, budget.is_waiting()]);
+            assert_eq!(left_out, [false, true, is_redis]);
         }
     }
 }

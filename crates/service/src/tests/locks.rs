@@ -23,6 +23,8 @@ fn request(operation: Operation, ms: u64) -> Request {
         extension_s: 0,
         span: Default::default(),
         trace: 0,
+        is_redis: false,
+        recipient: None,
         budget: ReplyBudget::default(),
     }
 }

@@ -211,6 +211,8 @@ impl Pair {
             extension_s: 0,
             span: Default::default(),
             trace: 0,
+            is_redis: false,
+            recipient: None,
             budget,
         };
         self.nodes[node].execute(request).await

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::reply_budget::delivery::Delivery;
-use raftcache_base::reply_budget::{
-    ConnectionReplyBudget, NodeReplyBudget, ReplyBudget, is_over_budget,
-};
+use raftcache_base::reply_budget::{ConnectionReplyBudget, NodeReplyBudget, is_over_budget};
 use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
@@ -145,10 +143,16 @@ async fn a_pop_without_room_is_left_out_and_earlier_pops_stay_unconfirmed() {
         pair.groups[1].state.lock().apply(vec![push.clone().into()]);
         pair.groups[1].state.lock().apply(vec![pop]);
     }
-    let (delivery, budget) = Delivery::new(&ReplyBudget::default().waiting());
+    let (delivery, recipient) = Delivery::new();
     let steps = ["lpop b", "lpop a"].map(|line| TransactionStep::Write(redis_write(line)));
     let pipeline = Operation::Multi(Multi { steps: steps.to_vec(), ..Multi::default() });
-    let Ok(Response::Multi(done)) = pair.ask_in(0, pipeline, &budget).await else {
+    let request = Request {
+        operation: pipeline,
+        is_redis: true,
+        recipient: Some(recipient),
+        ..crate::tests::fake::set("", 5_000)
+    };
+    let Ok(Response::Multi(done)) = pair.nodes[0].execute(request).await else {
         panic!("several were asked")
     };
     assert!(done[0].is_ok() && done[1].as_ref().is_err_and(is_over_budget), "{done:?}");

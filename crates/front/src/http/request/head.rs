@@ -83,6 +83,7 @@ impl RequestHead {
             trace: self.text("traceparent"),
             command: None,
             client: None,
+            recipient: None,
             continues: false,
             is_default_deadline: timeout.is_none(),
             span: Default::default(),

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
-use raftcache_base::reply_budget::presence::ClientPresence;
+use raftcache_base::caller::presence::ClientPresence;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_core::codec::resp::encode::{Output, SLICES_MAX};
 use tokio::io::AsyncWrite;
 use tokio::time::Sleep;

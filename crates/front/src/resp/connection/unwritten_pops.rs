@@ -2,7 +2,7 @@
 
 use std::io;
 
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
 use crate::safeguards::FrontSafeguards as _;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::types::{Consistency, RespValue};

@@ -3,7 +3,7 @@
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::blocking_command::may_wait;
 use raftcache_core::redis::command_table::row_of;

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::time::Duration;
 
-use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::caller::delivery::Delivery;
 use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::pops::delivers_elements;
@@ -124,17 +124,18 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         let (kind, length) = (operation.kind(), RequestLength::of(&operation));
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
+        let (delivery, recipient) = pops.then(Delivery::new).unzip();
+        let recipient = recipient.as_ref();
         let started = now();
-        let mut call = RequestContext { authorization, client, continues, ..self.call_at(started) };
+        let mut call =
+            RequestContext { authorization, client, recipient, continues, ..self.call_at(started) };
         call.deadline = *deadline.get_or_insert(call.deadline);
         self.session.written.record(&operation, call.span);
         if let Some(tracking) = &mut self.session.tracking {
             tracking.on_request(&operation, self.resp.front.table());
         }
         let is_blocking = pops && self.queue.is_empty() && is_blocking(&operation);
-        let (delivery, own) = pops.then(|| Delivery::new(budget)).unzip();
         let result = {
-            let budget = own.as_ref().unwrap_or(budget);
             // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
             let mut run =
                 pin!(self.resp.front.run_from(started, kind, Ok((operation, None)), call, budget));
@@ -203,6 +204,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             trace: None,
             command: Some(self.command_name()),
             client: None,
+            recipient: None,
             continues: false,
             is_default_deadline: true,
             span: if is_cluster_client(self.resp, self.session) {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use raftcache_base::reply_budget::presence::ClientPresence;
+use raftcache_base::caller::presence::ClientPresence;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::interruptions::{CLIENT_PATIENCE, Interruption};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -46,7 +46,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         retry: &RetryState<'_, G>,
         time: Instant,
     ) -> Option<Interruption> {
-        let client = retry.request.caller.budget.client()?;
+        let client = retry.request.caller.presence()?;
         let unchecked = client.unchecked(&self.measures.interruptions, retry.began, time);
         unchecked.filter(|_| !is_disabled(Safeguard::ClientCheckAfterStall))
     }
@@ -54,7 +54,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     /// A read only starts the check, for the writes behind it.
     pub(super) async fn check_client(&self, retry: &mut RetryState<'_, G>) {
         retry.check = ClientCheck::Done;
-        let Some(client) = retry.request.caller.budget.client() else { return };
+        let Some(client) = retry.request.caller.presence() else { return };
         client.set_in_doubt(true);
         if !retry.is_write() {
             return;
@@ -65,8 +65,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             tokio::time::sleep(CHECK_PAUSE).await;
             client.on_checked(interruption.unwrap_or_default());
             // A Redis connection goes on watching its socket.
-            if retry.request.caller.budget.is_waiting()
-                || self.unchecked_interruption(retry, now()).is_none()
+            if retry.request.caller.is_redis || self.unchecked_interruption(retry, now()).is_none()
             {
                 break;
             }
@@ -82,7 +81,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     /// Whether the request is a write that gets no further attempt. Counts it if its client has left.
     #[inline]
     pub(super) fn drops_write(&self, retry: &RetryState<'_, G>) -> bool {
-        let client = || retry.request.caller.budget.client();
+        let client = || retry.request.caller.presence();
         let is_abandoned = retry.is_write() && client().is_some_and(ClientPresence::has_left);
         if is_abandoned {
             self.measures.abandoned_writes.inc();
@@ -118,7 +117,7 @@ impl<G: LocalGroup> RetryState<'_, G> {
         };
         if is_outage
             && self.check == ClientCheck::Needless
-            && self.request.caller.budget.is_waiting()
+            && self.request.caller.is_redis
             && !is_disabled(Safeguard::ClientCheckAfterOutage)
         {
             self.check = ClientCheck::Due;

@@ -210,7 +210,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
         let reservation = Reservation::new(&caller.budget, bytes)?;
         // The coordinator's queue refuses nothing. A request that is sent again loses its place there, and perhaps its reply.
-        let stays_queued = caller.budget.is_waiting() && caller.extension_s > 0;
+        let stays_queued = caller.is_redis && caller.extension_s > 0;
         let last = stays_queued.then(|| caller.with_last_deadline());
         let sent = self.send_to(&at, target, write, first_epoch, last.as_ref().unwrap_or(caller));
         let reply = tokio::select! {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raftcache_base::reply_budget::delivery::Recipient;
+use raftcache_base::caller::delivery::Recipient;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::trace::{self, Stage};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -95,7 +95,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         if what != Resource::SpareMemory && !is_disabled(Safeguard::DeadlineStandsStill) {
             let moved = retry.extended.get_or_insert_with(|| Box::new(caller.clone()));
             moved.deadline += retry.began - attempted;
-            caller.budget.client().inspect(|client| client.on_waited());
+            caller.presence().inspect(|client| client.on_waited());
         }
         true
     }
@@ -158,7 +158,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         if self.busy.explains(group, caller.deadline) {
             return Some(ExtensionCause::LongWork);
         }
-        let waits = caller.budget.is_waiting() && !is_disabled(Safeguard::Overtime);
+        let waits = caller.is_redis && !is_disabled(Safeguard::Overtime);
         (waits && self.has_all_quorums()).then_some(ExtensionCause::SlowCluster)
     }
 
@@ -178,7 +178,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// Whether the caller waits although this node has no quorum, because it is about to reach its peers again.
     pub(super) fn awaits_reconnect(&self, caller: &Caller) -> bool {
-        caller.budget.is_waiting() && self.measures.interruptions.is_reconnecting()
+        caller.is_redis && self.measures.interruptions.is_reconnecting()
     }
 
     /// Turns a lost quorum into a missing leader while the caller `awaits_reconnect`.

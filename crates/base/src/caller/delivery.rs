@@ -7,8 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-use super::ReplyBudget;
-
 /// An applied pop. Dropping it puts its elements back.
 pub trait UndeliveredPop: Debug + Send {
     /// The elements stay popped.
@@ -62,13 +60,10 @@ impl Recipient {
 pub struct Delivery(Arc<Recipient>);
 
 impl Delivery {
-    /// Also returns the budget to run the request with.
-    pub fn new(budget: &ReplyBudget) -> (Self, ReplyBudget) {
+    /// Also returns the service's side, which goes with the request.
+    pub fn new() -> (Self, Arc<Recipient>) {
         let recipient = Arc::<Recipient>::default();
-        (
-            Delivery(Arc::clone(&recipient)),
-            ReplyBudget { recipient: Some(recipient), ..budget.clone() },
-        )
+        (Delivery(Arc::clone(&recipient)), recipient)
     }
 
     /// No further attempt of a pop starts.
@@ -111,7 +106,7 @@ impl Delivery {
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        // A clone of the budget may keep the recipient alive.
+        // Work that outlives the request may keep the recipient alive.
         self.0.take().into_iter().rev().for_each(drop);
     }
 }
