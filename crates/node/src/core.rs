@@ -38,7 +38,7 @@ use crate::doctor::Checkup;
 use crate::environment::Environment;
 use crate::guards::memory_guard::MemoryGuard;
 use crate::guards::{
-    clock_guard, leader_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
+    clock_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
 };
 use crate::handler::PeerHandler;
 use crate::host::roles::ControlHost;
@@ -127,7 +127,7 @@ impl Node {
         let guard = guard.run(environment.memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&host, &controller, &service, move_alarm, &driver_cancel));
-        guards.push(watch_delays(&host, &controller, &service, &driver_cancel));
+        guards.extend(watch_delays(&host, &controller, &service, &driver_cancel));
         guards.extend(held_replicas::spawn(&host, &service, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));
@@ -318,7 +318,6 @@ fn spawn_guards(
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
-        task::spawn("leader guard", leader_guard::run(host(), cancel())),
         task::spawn("memory check", check),
         task::spawn("replica shares", shares),
     ];

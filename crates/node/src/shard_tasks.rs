@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use raftcache_base::runtime::task;
+use raftcache_base::runtime::{task, watchdog};
 use raftcache_base::transport::SharedTransport;
 use raftcache_controller::leaders::load;
 use raftcache_controller::splits::auto_split;
@@ -13,25 +13,30 @@ use raftcache_service::metrics::ServiceMetrics;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::guards::leader_guard;
 use crate::host::Host;
 use crate::process_load;
 
-/// Tells all nodes which local shards are doing long work, and notes when this node stalls or hears no peer.
+/// Tells all nodes which local shards are doing long work, notes when this node stalls or hears no peer, and hands its
+/// leaderships over while it lags.
 pub(crate) fn watch_delays(
-    host: &Host,
+    host: &Arc<Host>,
     controller: &Controller,
     service: &SharedService,
     cancel: &CancellationToken,
-) -> JoinHandle<Option<()>> {
+) -> [JoinHandle<Option<()>>; 2] {
+    let sampler = watchdog::sampler();
+    let guard = leader_guard::run(Arc::clone(host), Arc::clone(&sampler), cancel.clone());
     let (node, work, busy) = (host.node, host.long_work.clone(), service.busy_shards());
     let (table, cancel) = (controller.table(), cancel.clone());
     let transport: SharedTransport = host.relay.clone();
     let interruptions = Arc::clone(&host.metrics.interruptions);
-    task::spawn("delays", async move {
+    let delays = async move {
         let long_work = busy.announce((node, &work), &transport, &table);
-        let interruptions = interruptions.watch(|| table.borrow().nodes.len());
+        let interruptions = interruptions.watch(&sampler, || table.borrow().nodes.len());
         cancel.run_until_cancelled(join(long_work, interruptions)).await;
-    })
+    };
+    [task::spawn("leader guard", guard), task::spawn("delays", delays)]
 }
 
 /// Splits shards, moves slots and memory between them, raises their levels, finds their hot keys, and places their leaders.

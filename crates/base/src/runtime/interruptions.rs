@@ -9,11 +9,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::clock::{Instant, now};
+use super::sampler::{self, Sampler};
 
 /// A client may give up on a request that is held up for this long.
 pub const CLIENT_PATIENCE: Duration = Duration::from_millis(250);
 const STALL_MS: u64 = CLIENT_PATIENCE.as_millis() as u64;
-const BEAT_MS: u64 = 50;
+const SAMPLE_MS: u64 = sampler::INTERVAL.as_millis() as u64;
 /// After a stall, the node has this long to accept and read what has arrived meanwhile.
 const CATCH_UP_MS: u64 = 500;
 /// After the node fell silent, a client's kernel may deliver old commands for this long. A longer loss of the link closes the
@@ -40,7 +41,7 @@ pub struct Interruptions {
     stall_ended_ms: AtomicU64,
     recovers_until_ms: AtomicU64,
     reconnects_until_ms: AtomicU64,
-    /// How much longer all peers may stay silent. It counts beats, so that a stall of this node is no silence.
+    /// How much longer all peers may stay silent. It counts samples, so that a stall of this node is no silence.
     silence_left_ms: AtomicU64,
     fell_silent_ms: AtomicU64,
     /// The `fell_silent_ms` of the last silence in which a client connected.
@@ -67,21 +68,21 @@ impl Default for Interruptions {
 impl Interruptions {
     /// Watches the node until it is dropped. `nodes` counts the cluster's members: the clients of a single node have no
     /// other to turn to, and the silence of an only peer says nothing about this node.
-    pub async fn watch(&self, nodes: impl Fn() -> usize) {
+    pub async fn watch(&self, sampler: &Sampler, nodes: impl Fn() -> usize) {
         let _unwatch = Unwatch(self);
         loop {
             let at_ms = self.ms(now());
             self.observe(at_ms);
             self.alive_ms.store(if nodes() > 1 { at_ms } else { NEVER }, SeqCst);
-            let count_down = |left: u64| (left > 0).then(|| left.saturating_sub(BEAT_MS));
+            let count_down = |left: u64| (left > 0).then(|| left.saturating_sub(SAMPLE_MS));
             let left = self.silence_left_ms.fetch_update(Relaxed, Relaxed, count_down);
             if nodes() <= 2 {
                 self.fell_silent_ms.store(0, Relaxed);
-            } else if left.is_ok_and(|left| left <= BEAT_MS) {
+            } else if left.is_ok_and(|left| left <= SAMPLE_MS) {
                 self.fell_silent_ms.store(at_ms, Relaxed);
                 self.reconnects_until_ms.fetch_max(at_ms + CLOSE_MS, SeqCst);
             }
-            tokio::time::sleep(Duration::from_millis(BEAT_MS)).await;
+            sampler.next().await;
         }
     }
 
@@ -172,7 +173,7 @@ impl Interruptions {
             }
         }
         // A busy node that runs `watch` late has not stalled.
-        if unseen_ms >= BEAT_MS {
+        if unseen_ms >= SAMPLE_MS {
             self.alive_ms.fetch_max(at_ms, SeqCst);
         }
         self.stall_ended_ms.load(SeqCst)
@@ -204,9 +205,10 @@ mod tests {
 
     async fn watched(nodes: usize, story: impl AsyncFn(&Interruptions)) {
         let node = Interruptions::default();
+        let sampler = Sampler::start();
         tokio::select! {
             biased;
-            () = node.watch(|| nodes) => {}
+            () = node.watch(&sampler, || nodes) => {}
             () = story(&node) => {}
         }
     }

@@ -5,6 +5,7 @@ pub mod clock;
 pub mod heavy;
 pub mod interruptions;
 pub mod log_limit;
+pub mod sampler;
 pub mod secret;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim_clock;

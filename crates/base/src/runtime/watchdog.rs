@@ -1,6 +1,6 @@
 //! Watches whether the runtime makes progress, from a thread of its own.
 //!
-//! A task on the runtime sends heartbeats, and the thread counts its polls that found no new one. So time in which
+//! The runtime's [`Sampler`] takes samples, and the thread counts its polls that found no new one. So time in which
 //! the whole process was stopped or suspended does not count. After `stall` the thread logs an error and the
 //! liveness check fails. After `abort` it aborts the process, so that a supervisor can restart it: a stalled
 //! runtime answers no health check, so nothing outside can detect the stall.
@@ -10,23 +10,25 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use tokio::runtime::{self, Handle};
 
+use super::sampler::Sampler;
 use super::task;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Time without a heartbeat after which the liveness check fails.
+    /// Time without a sample after which the liveness check fails.
     pub stall: Duration,
-    /// Time without a heartbeat after which the process aborts; `None`: never.
+    /// Time without a sample after which the process aborts; `None`: never.
     pub abort: Option<Duration>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Watchdog {
-    beats: AtomicU64,
+    runtime: runtime::Id,
+    sampler: Arc<Sampler>,
     /// Duration of the current stall; 0 while it is shorter than `Options::stall`.
     stalled_ms: AtomicU64,
 }
@@ -37,6 +39,14 @@ static PROCESS: RwLock<Vec<Arc<Watchdog>>> = RwLock::new(Vec::new());
 /// The longest current stall among this process's runtimes, if one has reached `Options::stall`.
 pub fn current_stall() -> Option<Duration> {
     PROCESS.read().iter().filter_map(|watchdog| watchdog.current_stall()).max()
+}
+
+/// The sampler for a node that starts on the current runtime: that of its watchdog. Tests and simulations have no
+/// watchdog, and each of their nodes gets its own, which pauses with it.
+pub fn sampler() -> Arc<Sampler> {
+    let (process, runtime) = (PROCESS.read(), Handle::current().id());
+    let watchdog = process.iter().find(|watchdog| watchdog.runtime == runtime);
+    watchdog.map_or_else(Sampler::start, |watchdog| Arc::clone(&watchdog.sampler))
 }
 
 /// Watches the current runtime until the process exits.
@@ -52,14 +62,10 @@ pub fn watch_process(options: Options) -> std::io::Result<()> {
 impl Watchdog {
     /// Watches the current runtime until the last handle is dropped.
     fn start(options: Options, end: impl FnOnce() + Send + 'static) -> std::io::Result<Arc<Self>> {
-        let watchdog = Arc::new(Watchdog::default());
-        let beating = Arc::downgrade(&watchdog);
-        task::spawn("watchdog beat", async move {
-            while let Some(watchdog) = beating.upgrade() {
-                watchdog.beats.fetch_add(1, Ordering::Relaxed);
-                drop(watchdog);
-                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            }
+        let watchdog = Arc::new(Watchdog {
+            runtime: Handle::current().id(),
+            sampler: Sampler::start(),
+            stalled_ms: AtomicU64::new(0),
         });
         let watched = Arc::downgrade(&watchdog);
         let watch = task::inherit(move || watch(&watched, options, end));
@@ -78,10 +84,10 @@ fn watch(watched: &Weak<Watchdog>, options: Options, end: impl FnOnce()) {
     loop {
         std::thread::sleep(POLL_INTERVAL);
         let Some(watchdog) = watched.upgrade() else { return };
-        let beats = watchdog.beats.load(Ordering::Relaxed);
+        let samples = watchdog.sampler.count();
         let before = still;
-        still = if beats == seen { still + POLL_INTERVAL } else { Duration::ZERO };
-        seen = beats;
+        still = if samples == seen { still + POLL_INTERVAL } else { Duration::ZERO };
+        seen = samples;
         let stalled = still >= options.stall;
         let stalled_ms = if stalled { still.as_millis() } else { 0 };
         watchdog.stalled_ms.store(u64::try_from(stalled_ms).unwrap_or(u64::MAX), Ordering::Relaxed);

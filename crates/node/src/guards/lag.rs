@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raftcache_admin_model::FaultKind;
+use raftcache_base::runtime::sampler;
 
-pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = sampler::INTERVAL.saturating_mul(2);
 /// Samples of 2 s, and of 10 s.
 const RECENT_SAMPLES: usize = 20;
 const KEPT_SAMPLES: usize = 100;
@@ -26,7 +27,7 @@ const BUSY_CPUS: f64 = 0.2;
 pub(super) struct LagSample {
     /// Age of the oldest unacknowledged write to a log.
     pub(super) disk: Duration,
-    /// How late the sample's timer fired.
+    /// How late the sampler's timer fired, at worst, since the last sample.
     pub(super) timer: Duration,
     /// CPUs that the process has used since the last sample.
     pub(super) cpus: f64,
@@ -53,7 +54,7 @@ pub(super) struct LagHistory(VecDeque<LagSample>);
 
 impl LagHistory {
     pub(super) fn record(&mut self, sample: LagSample) {
-        let missed = (sample.timer + SAMPLE_INTERVAL / 2).as_millis() / SAMPLE_INTERVAL.as_millis();
+        let missed = sample.timer.as_millis() / SAMPLE_INTERVAL.as_millis();
         for _ in 0..REPEATS_MAX.min(1 + missed) {
             self.0.push_front(sample);
         }

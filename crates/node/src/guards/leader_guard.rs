@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use raftcache_admin_model::{Fault, FaultKind};
 use raftcache_base::metrics::process::cpu_seconds;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::sampler::{self, Sampler};
 use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
@@ -18,10 +19,9 @@ use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::apply::state_machine::StateMachine;
 use raftcache_raft::replica::Replica;
 use tokio::sync::Notify;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::guards::lag::{LagHistory, LagSample, LastingLag, SAMPLE_INTERVAL};
+use crate::guards::lag::{LagHistory, LagSample, LastingLag};
 use crate::host::Host;
 use crate::safeguards::NodeSafeguards as _;
 
@@ -93,23 +93,29 @@ impl Host {
 }
 
 /// Runs until cancelled.
-pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
+pub(crate) async fn run(host: Arc<Host>, sampler: Arc<Sampler>, cancel: CancellationToken) {
     let sampled = Notify::new();
-    let both = async { tokio::join!(sample(&host, &sampled), Box::pin(act(&host, &sampled))) };
+    let both = async {
+        tokio::join!(record_lag(&host, &sampler, &sampled), Box::pin(act(&host, &sampled)))
+    };
     cancel.run_until_cancelled(both).await;
 }
 
-async fn sample(host: &Host, sampled: &Notify) {
+async fn record_lag(host: &Host, sampler: &Sampler, sampled: &Notify) {
     // A seed must replay.
     let used_seconds = || if host.storage.disk.simulated() { 0.0 } else { cpu_seconds() };
     loop {
         let began = now();
         let used_before = used_seconds();
-        sleep(SAMPLE_INTERVAL).await;
+        // A lag sample spans two intervals of the sampler, or one that has lasted as long.
+        let mut timer = sampler.next().await;
+        if timer < sampler::INTERVAL {
+            timer = timer.max(sampler.next().await);
+        }
         let elapsed = began.elapsed();
         let sample = LagSample {
             disk: host.disk_wait(),
-            timer: elapsed.saturating_sub(SAMPLE_INTERVAL),
+            timer,
             cpus: (used_seconds() - used_before) / elapsed.as_secs_f64(),
         };
         host.lag.history.lock().record(sample);
