@@ -374,11 +374,15 @@ impl FrontEnd {
         if call.is_default_deadline { self.limits.extension_s() } else { 0 }
     }
 
-    /// Whether a deadline that has passed may still grow. An earlier part of the command may have waited for room, or for
-    /// long work.
-    fn may_extend(&self, call: &RequestContext<'_>) -> bool {
-        let is_busy = || self.service.busy_shards().explains(None, call.deadline);
-        self.extension_s(call) > 0 && (self.is_redis_client(call) || is_busy())
+    /// Whether the deadline had passed when the request `started`, and cannot grow. The service checks again, so the time
+    /// of a login need not count here.
+    #[inline]
+    fn has_expired(&self, call: &RequestContext<'_>, started: Instant) -> bool {
+        // An earlier part of the command may have waited for room, or for long work.
+        let has_cause = || {
+            self.is_redis_client(call) || self.service.busy_shards().explains(None, call.deadline)
+        };
+        call.deadline <= started && !(self.extension_s(call) > 0 && has_cause())
     }
 
     async fn execute(
@@ -408,8 +412,7 @@ impl FrontEnd {
         }
         let mut epilogue = Epilogue::of(&operation, auth, user, activity);
         budget.admit().map_err(|error| Epilogue::fail(&mut epilogue, error))?;
-        // The service checks again, so the time of a login need not count here.
-        if deadline <= started && !self.may_extend(call) {
+        if self.has_expired(call, started) {
             return Err(Epilogue::fail(&mut epilogue, Reason::DeadlineBeforePropose.into()));
         }
         self.shed(&operation, user, call).map_err(|error| Epilogue::fail(&mut epilogue, error))?;
