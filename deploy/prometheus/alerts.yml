@@ -604,10 +604,10 @@ groups:
           description: 'The backup of {{ $labels.job }} lacks the writes of the last {{ $value | humanizeDuration }}.'
           runbook_url: docs/operate/runbook.md#raftcachebackuplags
 
-      # Below level 3, a cluster does not record its backups. The ranges keep a restart from resetting the wait.
+      # The ranges keep a restart from resetting the wait.
       - alert: RaftcacheBackupMissing
         expr: |
-          max by (job) (max_over_time(raftcache_cluster_level{job=~".*raftcache.*"}[15m])) >= 3
+          max by (job) (max_over_time(raftcache_cluster_level{job=~".*raftcache.*"}[15m]))
           unless on (job) max_over_time(raftcache_backup_age_seconds{job=~".*raftcache.*"}[15m])
         for: 26h
         labels:

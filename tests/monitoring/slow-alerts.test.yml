@@ -37,15 +37,14 @@ tests:
         eval_time: 29h
         exp_samples: []
 
-  - name: a late first backup, beside a cluster that has one and a cluster at level 2
+  - name: a late first backup, beside a cluster that has one
     interval: 1h
     input_series:
-      - {series: 'raftcache_cluster_level{job="raftcache-a", instance="a1"}', values: 3x27}
-      - {series: 'raftcache_cluster_level{job="raftcache-a", instance="a2"}', values: 3x27}
+      - {series: 'raftcache_cluster_level{job="raftcache-a", instance="a1"}', values: 6x27}
+      - {series: 'raftcache_cluster_level{job="raftcache-a", instance="a2"}', values: 6x27}
       - {series: 'raftcache_backup_age_seconds{job="raftcache-a", instance="a1"}', values: _x27 60}
-      - {series: 'raftcache_cluster_level{job="raftcache-b", instance="b1"}', values: 3x27}
+      - {series: 'raftcache_cluster_level{job="raftcache-b", instance="b1"}', values: 6x27}
       - {series: 'raftcache_backup_age_seconds{job="raftcache-b", instance="b1"}', values: 60x27}
-      - {series: 'raftcache_cluster_level{job="raftcache-c", instance="c1"}', values: 2x27}
     promql_expr_test:
       - expr: *firing
         eval_time: 25h

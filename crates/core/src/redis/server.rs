@@ -151,7 +151,7 @@ pub(super) const ROWS: &[Row] = &[
             cluster](../operate/follower.md#what-a-follower-serves). The offset is 0."),
     Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
         .about("connection", "Change the selected database for the current connection")
-        .note("As in Redis, there are 16 databases with common memory limits. All but 0 need cluster level 2. gRPC \
+        .note("As in Redis, there are 16 databases with common memory limits. gRPC \
             and `/cache` see database 0."),
     Row::server("sentinel", -2, Sentinel)
         .about("connection", "A container for the commands of Sentinel clients")
@@ -182,8 +182,8 @@ pub(super) const ROWS: &[Row] = &[
         .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
             deleted again. `EXEC` can return nil although a key stayed absent: after a move of its slot, after a flush of its \
             database that follows a write there, or after some 30,000 other keys of its shard were both written and removed, \
-            because shards keep no list of watchers. Below level 5, any flush and a few removals can suffice. \
-            From level 4 on, it can also return nil if a deposed leader answered the `WATCH`. \
+            because shards keep no list of watchers. \
+            It can also return nil if a deposed leader answered the `WATCH`. \
             If `WATCH` fails with a rate limit, \
             overload or time-out, the next `EXEC` answers `EXECABORT`. `UNWATCH`, `DISCARD` or a successful \
             `WATCH` of the same keys clears this state."),
@@ -250,7 +250,7 @@ const CLIENT: &[Row] = &[
             clients."),
     Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
-        .note("As in Redis 7.2, from level 3 on. A read in a log entry still counts as a use, because the entry does \
+        .note("As in Redis 7.2. A read in a log entry still counts as a use, because the entry does \
             not carry this mode: in a script, in a transaction that writes or watches, or in an `MGET`, `EXISTS` or \
             transaction that writes interrupt. Reads are confirmed by a quorum, also after `READONLY`."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
@@ -397,7 +397,7 @@ const MODULE: &[Row] = &[
         .about("server", "List the subcommands"),
     Row::server("module|list", 2, Module).flags(&["admin", "noscript"])
         .about("server", "List the built-in families that are modules in Redis")
-        .note("Lists `bf` and `ReJSON` from level 4 on. `bf` has only Bloom filters."),
+        .note("Lists `bf` and `ReJSON`. `bf` has only Bloom filters."),
 ];
 
 #[rustfmt::skip]

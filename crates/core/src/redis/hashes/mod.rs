@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("hscan", -3, 115, Level::TWO, hscan).flags(&["readonly"]).key(&[READ])
         .about("hash", "Read a hash page by page").level_of_options(|args| ScanOptions::level(args, "novalues"))
         .note("Has other cursors and other pages. `COUNT` is capped at 4,096, and a pattern has at most 1,024 bytes. \
-            Both bound the wait of the shard's other clients. A small collection is one page. `NOVALUES` needs level 3."),
+            Both bound the wait of the shard's other clients. A small collection is one page."),
     Row::write("hgetdel", -5, 116, Level::THREE, hgetdel).flags(&["write", "fast"]).key(&[POP])
         .about("hash", "Get fields of a hash and remove them")
         .effect(Pops).cause(Cause::HDEL)

@@ -37,7 +37,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("delex", -2, del_ex).flags(&["write", "fast"])
         .key(&[&["RW", "delete", "variable_flags"]]).access_of_call(key_flags_of_delex)
         .about("string", "Delete a key, if its value is this one or another")
-        .note("As in Redis 8.4, with `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`. The last two need level 2 and a digest of \
+        .note("As in Redis 8.4, with `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`. The last two need a digest of \
             16 hexadecimal digits. An invalid condition is an error even if the key is absent."),
     Row::typed("delifeq", 3, del_if_eq).flags(&["write", "fast"]).key(&[&["RM", "access", "delete"]])
         .about("string", "Delete a key if its value is this one").note("As in Valkey 9.0."),
@@ -105,7 +105,7 @@ const OBJECT: &[Row] = &[
         .about("generic", "Show helpful text about the different subcommands"),
     Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]]).not_in_sequence()
         .about("generic", "Get the time since a Redis object was last accessed")
-        .note("A [lower bound](../guide/eviction.md#find-idle-keys) of the idle time, from level 4 on. It restarts at 0 \
+        .note("A [lower bound](../guide/eviction.md#find-idle-keys) of the idle time. It restarts at 0 \
             with a new leader, because reads are not replicated."),
     Row::typed("object|refcount", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
         .about("generic", "Get the number of references to the value of the key").note("The result is always 1: keys share no objects."),

@@ -28,7 +28,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .about("server", "Remove all keys from the current database")
         .categories(&["@keyspace", "@dangerous"])
         .note("Atomic by setting. Beside other databases, the requests of a shard wait for a time in proportion to the flushed \
-            keys or to the others, whichever are fewer. Below level 5, it is always the flushed keys. \
+            keys or to the others, whichever are fewer. \
             `ASYNC` and `SYNC` are equal."),
     Row::typed("keys", 2, keys).flags(&["readonly"])
         .about("generic", "Find all keys matching the given pattern")

@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zrank", -3, 422, Level::TWO, |view, keys, args| rank(view, keys, args, Ascending))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the rank of a member, from the lowest score")
-        .level_of_options(rank_level).note("`WITHSCORE` needs level 3."),
+        .level_of_options(rank_level),
     Row::write("zrem", -3, 423, Level::TWO, remove)
         .flags(&["write", "fast"]).key(&[DELETE])
         .about(GROUP, "Remove members").bounded(Level::FOUR)
@@ -177,7 +177,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zrevrank", -3, 430, Level::TWO, |view, keys, args| rank(view, keys, args, Descending))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the rank of a member, from the highest score")
-        .level_of_options(rank_level).note("`WITHSCORE` needs level 3."),
+        .level_of_options(rank_level),
     Row::read("zscan", -3, 431, Level::TWO, scan)
         .flags(&["readonly"]).key(&[READ])
         .about(GROUP, "Iterate over members and their scores").level_of_options(|args| ScanOptions::level(args, "noscores"))

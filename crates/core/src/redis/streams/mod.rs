@@ -57,7 +57,7 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Adds).cause(Cause::XADD).level_of_options(StreamWrite::level).makes_length(producer_bytes)
         .note("The id `*` takes its time from the log entry. Ids grow even if a clock goes back. It trims as `XTRIM` \
             does. If `ms-*` has no sequence number left, the error says that the id is too small; Redis 7.0 says \
-            that the elements are too large. `IDMP` and `IDMPAUTO` need level 5, and take names of up to 4,096 bytes."),
+            that the elements are too large. `IDMP` and `IDMPAUTO` take names of up to 4,096 bytes."),
     Row::write("xdel", -3, 501, Level::TWO, delete).flags(&["write", "fast"]).key(&[DELETE])
         .about("stream", "Remove entries by their ids")
         .effect(Removes).cause(Cause::XDEL),
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Row] = &[
         .stream_keys(&[READ]).keys_error(read_keys_error)
         .about("stream", "Get the entries after an id from several streams, or wait for one")
         .blocking(blocking_read).level_of_options(level_of_read)
-        .note("See [blocking commands](blocking.md). The id `+` needs level 3."),
+        .note("See [blocking commands](blocking.md)."),
     Row::read("xrevrange", -4, 505, Level::TWO, |view, keys, args| range(view, keys, args, true))
         .flags(&["readonly"]).key(&[READ])
         .about("stream", "Get the entries in a range of ids, newest first"),
@@ -83,8 +83,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("stream", "Remove the oldest entries")
         .effect(Removes).cause(Cause::XTRIM).level_of_options(StreamWrite::level)
         .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more, \
-            by the layout of its memory. \
-            `KEEPREF`, `DELREF` and `ACKED` need level 5."),
+            by the layout of its memory."),
 ];
 
 fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {

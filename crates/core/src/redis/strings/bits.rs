@@ -37,7 +37,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
     Row::read("bitcount", -2, 3, Level::TWO, bit_count).flags(&["readonly"]).key(&[READ])
         .about("bitmap", "Count the set bits of a string")
         .effect(Strings).level_of_options(|args| if args.len() == 1 { Level::THREE } else { Level::TWO })
-        .note("From level 3 on, the end is optional, as in Valkey 8.0."),
+        .note("The end is optional, as in Valkey 8.0."),
     Row::read("bitpos", -3, 4, Level::TWO, bit_pos).flags(&["readonly"]).key(&[READ])
         .about("bitmap", "Find the first set or clear bit of a string")
         .effect(Strings),
@@ -45,8 +45,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result")
         .effect(Strings).cause(Cause::SET).level_of_options(level_of_operation)
-        .note("[Large bitmaps](../guide/collections.md#keep-large-bitmaps) need a common hash tag. `DIFF`, `DIFF1`, \
-            `ANDOR` and `ONE` need level 5."),
+        .note("[Large bitmaps](../guide/collections.md#keep-large-bitmaps) need a common hash tag."),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")

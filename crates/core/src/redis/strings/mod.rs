@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Row] = &[
         .note("Supports `NX XX GET EX PX EXAT PXAT KEEPTTL`. It adds `IFEQ` (Valkey 8.1, Redis 8.4) and `IFNE` (Redis \
             8.4), which compare bytes. The comparison value has the size limit of a value. Key, value and \
             comparison value together must fit `limits.request_max`. `IFDEQ` and `IFDNE` (Redis 8.4) compare the value's \
-            `DIGEST`, and need level 2. A digest must have exactly 16 hexadecimal digits, even if the key is \
+            `DIGEST`. A digest must have exactly 16 hexadecimal digits, even if the key is \
             absent."),
     Row::typed("setex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
         .about("string", "Set the value and expiration of a key")

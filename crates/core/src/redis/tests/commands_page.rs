@@ -9,8 +9,7 @@ use crate::types::Level;
 const INTRODUCTION: &str = "# Redis commands
 
 Each command takes the options of Redis 7.4 and returns the bytes of Redis 7.0, except for the differences below and
-[those of all commands](redis.md#differences-for-all-commands). The cluster must have the command's
-[level](../operate/upgrade.md#levels). [JSON](json.md) and [Bloom filters](bloom.md) follow Redis 8.
+[those of all commands](redis.md#differences-for-all-commands). [JSON](json.md) and [Bloom filters](bloom.md) follow Redis 8.
 
 The keys of a command may belong to any shards. Only a cluster client needs one slot, and otherwise gets `CROSSSLOT`.
 *Atomic by setting* means over all shards, or within each shard if [`resp.cross_shard`](configuration.md#resp) is `per-shard`.
@@ -54,29 +53,32 @@ fn listed(names: &[&str]) -> String {
 }
 
 fn difference(row: &Row) -> String {
-    match (row.note, row.in_multi) {
-        ("", true) => "None".to_owned(),
-        (note, true) => note.to_owned(),
-        (note, false) => format!("{note} Not allowed in `MULTI`.").trim_start().to_owned(),
+    let mut text = row.note.to_owned();
+    if !row.in_multi {
+        text += " Not allowed in `MULTI`.";
     }
+    if row.level > Level::FLOOR {
+        text += &format!(" Needs [level](../operate/upgrade.md#levels) {}.", row.level.0);
+    }
+    if text.is_empty() { "None".to_owned() } else { text.trim_start().to_owned() }
 }
 
-/// Commands with the same level and difference share a line.
+/// Commands with the same difference share a line.
 fn section(heading: &str, rows: &[&Row]) -> String {
-    let mut lines: Vec<((Level, String), Vec<&str>)> = Vec::new();
+    let mut lines: Vec<(String, Vec<&str>)> = Vec::new();
     for row in rows {
-        let cells = (row.level, difference(row));
-        match lines.iter_mut().find(|(other, _)| *other == cells) {
+        let cell = difference(row);
+        match lines.iter_mut().find(|(other, _)| *other == cell) {
             Some((_, names)) => names.push(row.name),
-            None => lines.push((cells, vec![row.name])),
+            None => lines.push((cell, vec![row.name])),
         }
     }
     let version = if rows.iter().any(|row| module_of(row.name).is_some()) { "8" } else { "7.0" };
     let mut text = format!(
-        "\n## {heading}\n\n| command | level | difference from Redis {version} |\n| --- | --- | --- |\n"
+        "\n## {heading}\n\n| command | difference from Redis {version} |\n| --- | --- |\n"
     );
-    for ((Level(level), difference), names) in lines {
-        text += &format!("| {} | {level} | {difference} |\n", listed(&names));
+    for (difference, names) in lines {
+        text += &format!("| {} | {difference} |\n", listed(&names));
     }
     text
 }

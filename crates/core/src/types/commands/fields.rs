@@ -87,7 +87,7 @@ section! {
     /// Limits on client requests: section `limits`. `Limits::within` gives those in force.
     #[derive(Copy)]
     pub struct Limits {
-        /// Largest key. Below level 4, a key has 1 byte to 4 KiB.
+        /// Largest key.
         #[serde(with = "size")]
         key_max: usize = KEY_BYTES_MAX, 1..=KEY_BYTES_MAX;
         /// Largest string, element or published message. One that is sent whole must also fit `limits.request_max`. A small
@@ -112,7 +112,7 @@ section! {
         reads_reply_size_max: usize = 320 << 20, 1..=1 << 30;
         /// Keys that one scan call examines per shard.
         scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
-        /// Locks per shard, or from level 4 on per sixth of the slots if a shard has more. Locks are also limited to a
+        /// Locks per shard, or per sixth of the slots if a shard has more. Locks are also limited to a
         /// quarter of the shard's memory limit. The node that receives the request applies its own setting. Locks are
         /// never evicted.
         locks_max: u32 = LOCKS_MAX, 0..=1 << 20;

@@ -409,7 +409,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The keys of an atomic request belong to several shards, for a cluster client or below level 3.
+    /// The keys of a cluster client's atomic request belong to several shards.
     /// Give them one `{hash tag}`, or send a non-atomic
     /// request.
     #[error(
@@ -457,7 +457,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// A script of a cluster client, or below level 3, used a key of another shard, and had no effect.
+    /// A script of a cluster client used a key of another shard, and had no effect.
     /// Declare its keys, and give them one `{hash tag}`.
     #[error("the script used a key of {slot}, which belongs to another shard; it had no effect; use a {{hash tag}}")]
     ForeignKey {
