@@ -74,9 +74,8 @@ fn section(heading: &str, rows: &[&Row]) -> String {
         }
     }
     let version = if rows.iter().any(|row| module_of(row.name).is_some()) { "8" } else { "7.0" };
-    let mut text = format!(
-        "\n## {heading}\n\n| command | difference from Redis {version} |\n| --- | --- |\n"
-    );
+    let mut text =
+        format!("\n## {heading}\n\n| command | difference from Redis {version} |\n| --- | --- |\n");
     for (difference, names) in lines {
         text += &format!("| {} | {difference} |\n", listed(&names));
     }
