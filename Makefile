@@ -63,8 +63,8 @@ IMAGE ?= raftcache:local
 BINARY ?=
 # The raftcache-jepsen of test-partition, test-campaign, test-upgrade, demo-membership and bench-moves (empty: build one).
 JEPSEN ?=
-# The releases that make test-upgrade starts from, or their servers (empty: build each once, into a cache).
-OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264 ef9af1f4 1e58ee6b
+# The release that make test-upgrade starts from, or its server (empty: build it once, into a cache).
+OLD_COMMIT ?= 1e58ee6b
 OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
@@ -216,9 +216,9 @@ test-soak: ## An hour of mixed load and kills on a full cache; memory, files, th
 	exec python3 -B -m tests.soak --binary "$$binary" --phases $(SOAK_PHASES) --seconds "$(SOAK_S)" --run-dir "$(RUN_DIR)"
 
 test-upgrade: PROFILE = dev
-test-upgrade: ## Upgrade a cluster of each release while clients work and nodes fail: docs/internals/testing.md
+test-upgrade: ## Upgrade a cluster of the release before while clients work and nodes fail: docs/internals/testing.md
 	@$(PROGRAMS)
-	BINARY="$$binary" JEPSEN="$$jepsen" $(call with,CARGO OLD_COMMIT RUN_DIR) jepsen-like/upgrade-releases.sh $(OLD_BINARY)
+	BINARY="$$binary" JEPSEN="$$jepsen" $(call with,CARGO OLD_COMMIT OLD_BINARY RUN_DIR) jepsen-like/upgrade.sh
 
 test-pops: ## Kill the node of 20 BRPOP workers 30 times, and compare the lost and doubled jobs with Valkey's: docs/internals/testing.md
 	@REQUIRE_PROGRAMS=1 $(call with,CARGO) tests/run.sh --profile $(PROFILE) --test cluster -- --ignored --nocapture pop_delivery::

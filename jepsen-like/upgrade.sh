@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Upgrades a cluster under faults, and compares the clients' waits with those of a plain rolling restart:
-# `make test-upgrade`, docs/internals/testing.md. Arguments: the durabilities; none means wal and memory.
+# `make test-upgrade`: upgrades a cluster of the release before under faults, and compares the clients' waits with those
+# of a plain rolling restart (docs/internals/testing.md). The Makefile describes and sets the variables.
+# Arguments: the durabilities; none means wal and memory.
 set -euo pipefail
 
-: "${BINARY:?the new server}" "${OLD_BINARY:?the old server}" "${JEPSEN:?raftcache-jepsen}"
-out=${OUT:-run/upgrade}
+: "${BINARY:?the new server}" "${JEPSEN:?raftcache-jepsen}"
+if [[ -z "${OLD_BINARY:-}" ]]; then OLD_BINARY=$(tests/build-release.sh "${OLD_COMMIT:?}"); fi
+out=${RUN_DIR:-run}/upgrade
 (( $# > 0 )) || set -- wal memory
 
 # run NAME FLAG...: a run that must be valid.
@@ -19,21 +21,18 @@ longest_wait() {
   sed -nE 's/^longest wait of a client: ([0-9.]+) s$/\1/p' "$out/$durability-$1/log" | grep .
 }
 
-# The long deadline keeps a time-out from hiding a wait. Level 1 has no scripts, so no measured run gets them.
-measured=(--workload "register,counter" --deadline 30s --no-scripts)
-faults=(--nemesis "upgrade,kill,partition" --old-binary "$OLD_BINARY" --fault 2s)
-old_level=1
-if [[ "$("$OLD_BINARY" --version)" =~ \(level\ ([0-9]+) ]]; then old_level=${BASH_REMATCH[1]}; fi
-# Requests span shards from level 3 on, and the shards of one request reach the new level one by one.
-if (( old_level >= 3 )); then faults+=(--workload "all,cross"); fi
+# The long deadline keeps a time-out from hiding a wait.
+measured=(--workload "register,counter" --deadline 30s)
+faults=(--nemesis "upgrade,kill,partition" --old-binary "$OLD_BINARY" --fault 2s --workload "all,cross")
 figures=() status=0
 for durability in "$@"; do
   run faults "${faults[@]}"
   if [[ $durability == memory ]]; then
     run snapshots "${faults[@]}" --default-log-size
-  fi
-  if [[ $durability == wal ]] && (( old_level >= 5 )); then
+  else
     run password "${faults[@]}" --with-password
+    echo "== $durability: below the floor"
+    jepsen-like/upgrade-below-floor.sh "$OLD_BINARY" "$BINARY" "$out/below-floor"
   fi
   run upgrade --nemesis upgrade --old-binary "$OLD_BINARY" --fault 1ms "${measured[@]}"
   run restart --nemesis restart --time 15s --fault 1ms "${measured[@]}"

@@ -69,10 +69,11 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The releases are built from the history.
+          # The release before is built from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools
       - run: make test-upgrade
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -78,8 +78,8 @@ struct RunArgs {
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
-    /// that is started here. Nor are `workers` and `consumers` (level 3), or `follower`, which starts a second cluster. `cross` means
-    /// `cross-*` but `cross-full`, which goes alone, as `full-order` does. They need level 6, or an upgrade from level 3 or later.
+    /// that is started here. Nor are `workers` and `consumers`, or `follower`, which starts a second cluster. `cross` means
+    /// `cross-*` but `cross-full`, which goes alone, as `full-order` does.
     /// `all,cross` means both sets. `give-up` is in neither.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
@@ -121,9 +121,6 @@ struct RunArgs {
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
-    /// No Lua scripts, and no workloads `list`, `queue` and `watch`: for a cluster at level 1. An upgrade from level 1 implies it.
-    #[arg(long)]
-    no_scripts: bool,
     /// Turns this strategy on for all busy keys of the new processes. The run fails if it is never used.
     #[arg(long, value_name = "STRATEGY", value_parser = STRATEGIES.map(|(name, _)| name))]
     #[arg(conflicts_with_all = ["addr", "compose_project", "old_binary"])]
@@ -168,7 +165,7 @@ struct ClusterArgs {
     /// The server to start; by default the one beside this program, or what cargo builds.
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// The server of an earlier release, for the nemesis `upgrade`: the nodes start on it.
+    /// The server of the release before, for the nemesis `upgrade`: the nodes start on it.
     #[arg(long)]
     old_binary: Option<PathBuf>,
     /// Keeps the default log size in an upgrade in memory durability, so that snapshots pass between the builds.
@@ -352,26 +349,10 @@ impl RunArgs {
         if let Some(kind) = self.workload.0.iter().find(|kind| kind.fills_cluster()) {
             self.check_capacity(*kind, &nemeses)?;
         }
-        let upgrades = nemeses.contains(&Nemesis::Upgrade);
-        let time = if upgrades { UPGRADE_TIME } else { TIME };
-        let old_binary = self.cluster.old_binary.as_deref();
-        let at_level_one =
-            self.no_scripts || old_binary.map_or(Ok(false), upgrade::is_level_one)?;
-        let mut workloads = self.workload.0.clone();
-        workloads.retain(|kind| !(at_level_one && kind.needs_level_two()));
-        // Released builds reorder pipelined reads, so that workload runs only if it is asked for alone.
-        if upgrades && workloads.len() > 1 {
-            workloads.retain(|kind| *kind != Kind::Pipeline);
-        }
-        if workloads.is_empty() && !self.workload.0.is_empty() {
-            return Err(
-                "--workload: list, queue, order, watch and cross go with neither --no-scripts nor an upgrade from level 1"
-                    .to_owned(),
-            );
-        }
+        let time = if nemeses.contains(&Nemesis::Upgrade) { UPGRADE_TIME } else { TIME };
         Ok(Plan {
             time: self.time.unwrap_or(time),
-            workloads,
+            workloads: self.workload.0.clone(),
             nemeses,
             fault: (self.fault, self.calm),
             at_once: usize::from(self.at_once),
@@ -381,7 +362,6 @@ impl RunArgs {
             deadline: self.deadline,
             outage_max: self.outage_max,
             retries: !self.no_retries,
-            scripts: !at_level_one,
             hot_keys: self.hot_keys.clone(),
             tier: self.tier,
             foreign: [(self.redis_py, Library::RedisPy), (self.grpcio, Library::Grpcio)]
@@ -432,8 +412,7 @@ impl ClusterArgs {
             return Ok(Cluster::Addresses(nodes));
         }
         let adds = nemeses.contains(&Nemesis::Nodes) || nemeses.contains(&Nemesis::Upgrade);
-        let upgrades = self.old_binary.is_some();
-        let capacity = workloads.iter().find_map(|kind| kind.limits(upgrades));
+        let capacity = workloads.iter().find_map(|kind| kind.limits());
         let reads = self.lease_reads.then(|| "linearizable_reads = \"lease\"\n".to_owned());
         // Such a run takes every election for a failure.
         let steady = (*nemeses == [Nemesis::Reset]).then(|| "spread_by_load = false\n".to_owned());
@@ -595,11 +574,6 @@ mod tests {
         };
         assert_eq!(plan("--nemesis upgrade,kill --old-binary OLD").unwrap().time, UPGRADE_TIME);
         assert!(!plan("--nemesis all").unwrap().nemeses.contains(&Nemesis::Upgrade));
-        assert!(!plan("--nemesis upgrade --old-binary OLD").unwrap().scripts);
-        let has_queue = |flags| plan(flags).unwrap().workloads.contains(&Kind::Queue);
-        assert!(has_queue("--nemesis all") && !has_queue("--nemesis upgrade --old-binary OLD"));
-        assert!(plan("--no-scripts --workload list").is_err());
-        assert!(plan("--nemesis all").unwrap().scripts && !plan("--no-scripts").unwrap().scripts);
         for (args, why) in [
             ("--nemesis upgrade", "needs --old-binary"),
             ("--nemesis upgrade --old-binary no/such", "no file no/such"),

@@ -58,8 +58,6 @@ pub struct Plan {
     pub outage_max: Option<Duration>,
     /// Whether clients try again under their request ids.
     pub retries: bool,
-    /// Whether Redis clients send some operations as Lua scripts. The cluster must be at level 2.
-    pub scripts: bool,
     /// The strategy for hot keys that is turned on.
     pub hot_keys: Option<String>,
     /// The nodes have compression and a disk tier, and the workloads must use both.
@@ -168,7 +166,7 @@ fn facts(plan: &Plan, cluster: &Cluster) -> Facts {
 /// The workloads in which a script must succeed. Only Redis clients send scripts.
 fn script_workloads(plan: &Plan, nodes: &[Node], client: &Client) -> Vec<String> {
     let is_resp = |number| wire(plan, nodes, client, number).protocol() == Protocol::Resp;
-    let is_sent = plan.scripts && (0..plan.processes).any(is_resp);
+    let is_sent = (0..plan.processes).any(is_resp);
     let workloads = plan.workloads.iter().filter(|kind| is_sent && kind.has_scripts());
     workloads.map(ToString::to_string).collect()
 }
@@ -200,9 +198,9 @@ async fn work(
     let processes = (plan.workloads.len() * plan.processes).max(1);
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
     let together = plan.hot_keys.is_some();
-    let Plan { staleness, scripts, tier: large_values, .. } = *plan;
+    let Plan { staleness, tier: large_values, .. } = *plan;
     let ordered_pipelines = !plan.nemeses.contains(&Nemesis::Upgrade);
-    let pace = Pace { ends, pause, together, staleness, scripts, ordered_pipelines, large_values };
+    let pace = Pace { ends, pause, together, staleness, ordered_pipelines, large_values };
     let healed = watch::Sender::new(false);
     let mut working = Vec::new();
     let mut process = 0;
@@ -269,7 +267,6 @@ async fn work_near_limit(
         pause: Duration::ZERO,
         together: false,
         staleness: plan.staleness,
-        scripts: false,
         ordered_pipelines: true,
         large_values: false,
     };
@@ -317,7 +314,6 @@ async fn work_with_follower(
         pause: recopying::PAUSE,
         together: false,
         staleness: plan.staleness,
-        scripts: false,
         ordered_pipelines: true,
         large_values: false,
     };

@@ -176,7 +176,7 @@ fn no_script_succeeded(history: &History, kind: Kind) -> Violation {
     let failed = operations.filter(|(_, one)| one.workload == kind && one.script);
     Violation {
         key: "scripts".to_owned(),
-        problem: "no script succeeded; a cluster at level 1 needs --no-scripts".to_owned(),
+        problem: "no script succeeded".to_owned(),
         shown: failed.map(|(at, _)| at).take(SCRIPTS_SHOWN_MAX).collect(),
     }
 }

@@ -1,4 +1,4 @@
-//! Raises the cluster's level, and checks the level and commands of levels 2 and 4 before and after.
+//! Raises the cluster's level, and checks the level and the stored documents and filters before and after.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,6 @@ use super::{ANSWERS, Progress, SETTLES, wait_for};
 use crate::cluster::{Node, Processes, Table};
 use crate::wire::{order, page};
 
-/// What the refusal of a command of a higher level must name.
-const FINISH: &str = "raftcache upgrade finish";
-/// The level of JSON documents and Bloom filters.
-pub(super) const MODULES_LEVEL: u64 = 4;
-/// XXH3-64 of no bytes.
-const DIGEST_OF_EMPTY: &str = "2d06800538d394c2";
 /// Keys that are tried to find one for each shard: four for each slot.
 const KEYS_TRIED: u32 = 65_536;
 
@@ -32,29 +26,21 @@ pub(super) fn key_of_each_shard(table: &Table) -> Vec<String> {
     keys.into_values().collect()
 }
 
-/// The cluster's level, as this node knows it. A build of level 1 reports none.
+/// The cluster's level, as this node knows it.
 pub(super) async fn of_cluster(node: &Node) -> anyhow::Result<u64> {
     let (status, page) = page(node, "/status", ANSWERS).await?;
     ensure!(status == 200, "the status of {}: {page}", node.name);
-    Ok(page["status"]["level"].as_u64().unwrap_or(1))
+    page["status"]["level"].as_u64().with_context(|| format!("{} reports no level", node.name))
 }
 
-/// Before `finish`, every node is at the old level and offers what that level has.
+/// Before `finish`, every node is at the old level and has what the old build wrote.
 pub(super) async fn is_kept(nodes: &[Node], keys: &[String], old_level: u64) -> anyhow::Result<()> {
     for node in nodes {
         let level = of_cluster(node).await?;
         ensure!(level == old_level, "{} is at level {level} before finish", node.name);
     }
-    if old_level < MODULES_LEVEL {
-        modules_are_refused(nodes, keys).await?;
-    } else {
-        modules_are_kept(nodes, keys).await?;
-        modules_work(nodes, keys).await?;
-    }
-    match old_level {
-        1 => command_is_refused(nodes, keys).await,
-        _ => command_works(nodes, keys).await,
-    }
+    modules_are_kept(nodes, keys).await?;
+    modules_work(nodes, keys).await
 }
 
 fn finish_command(processes: &Processes, node: &Node) -> anyhow::Result<String> {
@@ -65,7 +51,7 @@ fn finish_command(processes: &Processes, node: &Node) -> anyhow::Result<String> 
 /// While a node runs the old build, the command exits with 2.
 pub(super) fn finish_is_refused(processes: &Processes, node: &Node) -> anyhow::Result<()> {
     match finish_command(processes, node) {
-        Ok(said) => bail!("`{FINISH}` succeeds although a node runs the old build: {said}"),
+        Ok(said) => bail!("finish succeeds although a node runs the old build: {said}"),
         Err(error) if error.to_string().contains("exit status: 2:") => Ok(()),
         Err(error) => Err(error.context("finish must be refused while a node runs the old build")),
     }
@@ -121,70 +107,12 @@ pub(super) fn exchange_as<T>(
     }))
 }
 
-/// Whether the key was empty, and has `value` now.
-fn set_if_empty(connection: &mut Connection, key: &str, value: &str) -> RedisResult<bool> {
-    let command = cmd("SET").arg(key).arg(value).arg("IFDEQ").arg(DIGEST_OF_EMPTY).take();
-    Ok(command.query::<Option<String>>(connection)?.is_some())
-}
-
-/// Every node refuses the command for every shard, and names the way out.
-async fn command_is_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
-    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
-        let look = async || match exchange(node, |open| set_if_empty(open, key, "early"))? {
-            Ok(_) => bail!("{} runs SET {key} IFDEQ before finish", node.name),
-            Err(error) if error.to_string().contains(FINISH) => Ok(Progress::Reached),
-            Err(error) => Ok(Progress::NotYet(error.to_string())),
-        };
-        wait_for(&format!("an error of {} that names `{FINISH}`", node.name), look).await?;
-    }
-    Ok(())
-}
-
-/// Every node runs the command for every shard: it writes if the digest matches, and only then.
-pub(super) async fn command_works(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
-    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
-        let commands = |open: &mut Connection| {
-            cmd("SET").arg(key).arg("").exec(open)?;
-            let set = (set_if_empty(open, key, "first")?, set_if_empty(open, key, "second")?);
-            Ok((set, cmd("GET").arg(key).query::<Option<String>>(open)?))
-        };
-        let look = async || match exchange(node, commands)? {
-            Ok((set, value)) => {
-                let right = set == (true, false) && value.as_deref() == Some("first");
-                ensure!(right, "{}: SET {key} IFDEQ twice gives {set:?} and {value:?}", node.name);
-                Ok(Progress::Reached)
-            }
-            Err(error) if error.to_string().contains(FINISH) => {
-                bail!("{} refuses SET {key} IFDEQ above level 1: {error}", node.name)
-            }
-            Err(error) => Ok(Progress::NotYet(error.to_string())),
-        };
-        wait_for(&format!("SET IFDEQ at {}", node.name), look).await?;
-    }
-    Ok(())
-}
-
 /// Commands that create a document and a filter in the slot of `key`. Both may be repeated.
 fn module_writes(key: &str) -> [redis::Cmd; 2] {
     [
         cmd("JSON.SET").arg(format!("{{{key}}}json")).arg("$").arg("[1,2]").take(),
         cmd("BF.ADD").arg(format!("{{{key}}}bloom")).arg("item").take(),
     ]
-}
-
-/// No node creates a document or a filter in any shard, and each names the way out.
-async fn modules_are_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
-    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
-        for write in module_writes(key) {
-            let look = async || match exchange(node, |open| write.exec(open))? {
-                Ok(()) => bail!("{} creates a document or a filter before finish", node.name),
-                Err(error) if error.to_string().contains(FINISH) => Ok(Progress::Reached),
-                Err(error) => Ok(Progress::NotYet(error.to_string())),
-            };
-            wait_for(&format!("an error of {} that names `{FINISH}`", node.name), look).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Every node writes and reads a document and a filter in every shard.
@@ -211,9 +139,6 @@ async fn read_modules_after(
         let look = async || match exchange(node, commands)? {
             Ok((Some(element), true)) if element == "[2]" => Ok(Progress::Reached),
             Ok(found) => bail!("{}: JSON.GET and BF.EXISTS give {found:?}", node.name),
-            Err(error) if error.to_string().contains(FINISH) => {
-                bail!("{} refuses a document or a filter above level 3: {error}", node.name)
-            }
             Err(error) => Ok(Progress::NotYet(error.to_string())),
         };
         wait_for(&format!("a document and a filter at {}", node.name), look).await?;

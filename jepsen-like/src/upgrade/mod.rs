@@ -1,4 +1,4 @@
-//! The nemesis `upgrade`: a cluster of an old release goes to the new build and its level while clients work.
+//! The nemesis `upgrade`: a cluster of the release before goes to the new build and its level while clients work.
 //!
 //! Nodes go forward one by one, all go back and forward again, and `finish` raises the level. The other nemeses strike
 //! between the steps and during `finish`. Any step that does not happen fails the run.
@@ -11,7 +11,6 @@ mod settings;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-pub use old_build::is_level_one;
 use raftcache_client::shared::clock::now;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -104,10 +103,7 @@ impl Upgrade<'_> {
         let (first, last) = (order[0], order[nodes.len() - 1]);
         self.rest().await?;
         let old_level = level::of_cluster(&nodes[first]).await?;
-        let has_modules = old_level >= level::MODULES_LEVEL;
-        if has_modules {
-            level::modules_work(&nodes, &keys).await?;
-        }
+        level::modules_work(&nodes, &keys).await?;
         for &at in &order {
             if at == last {
                 // That the nodes go back later shows that this refusal has changed no directory.
@@ -120,17 +116,14 @@ impl Upgrade<'_> {
             for &at in &order {
                 self.roll(at, build).await?;
             }
-            settings::are_old(&nodes, &shape, old_level).await?;
+            settings::are_old(&nodes, &shape).await?;
         }
         level::is_kept(&nodes, &keys, old_level).await?;
         let keeps_old_entries = shape.keeps_old_entries();
         let old_entries = replica_states::applied(&nodes[first]).await?;
         self.finish().await?;
         settings::are_new(&nodes, &shape).await?;
-        if has_modules {
-            level::modules_are_kept(&nodes, &keys).await?;
-        }
-        level::command_works(&nodes, &keys).await?;
+        level::modules_are_kept(&nodes, &keys).await?;
         level::modules_work(&nodes, &keys).await?;
         self.rest().await?;
         self.book.fact(UPGRADED_US, self.book.now_us());
@@ -153,8 +146,7 @@ impl Upgrade<'_> {
             replica_states::replayed(&nodes[nodes.len() - 1], &old_entries).await?;
         }
         settings::are_new(&nodes, &shape).await?;
-        level::modules_work(&nodes, &keys).await?;
-        level::command_works(&nodes, &keys).await
+        level::modules_work(&nodes, &keys).await
     }
 
     /// Prints that a step begins; when it does.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -19,17 +18,6 @@ const NEWER_DIRECTORY: &str = "format 22";
 const NEWER_CLUSTER: &str = "the cluster is at level 6";
 /// How long it is watched after that, if it keeps trying.
 const WATCHED: Duration = Duration::from_secs(3);
-
-/// Whether the server is a build of level 1, which has no command `upgrade`.
-///
-/// # Errors
-/// If the program does not start.
-pub fn is_level_one(binary: &Path) -> Result<bool, String> {
-    let help =
-        std::path::absolute(binary).and_then(|path| Command::new(path).arg("--help").output());
-    let help = help.map_err(|error| format!("--old-binary: {}: {error}", binary.display()))?;
-    Ok(!String::from_utf8_lossy(&help.stdout).contains("\n  upgrade "))
-}
 
 /// Tries the old build on the directory of the node at `at`, then with an empty one under that node's id and under a new
 /// id. Afterwards the node runs the new build on its own directory again.

@@ -7,17 +7,11 @@ use super::level::{exchange, exchange_as};
 use super::{Progress, wait_for};
 use crate::cluster::{Node, Shape};
 
-/// The first level that has `pop-delivery`.
-const POP_DELIVERY_LEVEL: u64 = 5;
-
 /// A parameter of `CONFIG GET`, and its value.
 type Setting = (&'static str, &'static str);
 
 /// Before `finish`, a new build leaves the defaults of the old one.
-pub(super) async fn are_old(nodes: &[Node], shape: &Shape, level: u64) -> anyhow::Result<()> {
-    if level < POP_DELIVERY_LEVEL {
-        return Ok(());
-    }
+pub(super) async fn are_old(nodes: &[Node], shape: &Shape) -> anyhow::Result<()> {
     let mut expected = vec![("pop-delivery", "at-most-once")];
     if !shape.names_policy() {
         expected.push(("maxmemory-policy", "allkeys-lru"));

@@ -117,8 +117,6 @@ pub struct Pace {
     pub together: bool,
     /// How old a bounded read may be; at least what the nodes have for `READONLY`.
     pub staleness: Duration,
-    /// Whether Redis clients send some operations as Lua scripts.
-    pub scripts: bool,
     /// The cluster is at level 6 from the start, so every pipeline keeps its order.
     pub ordered_pipelines: bool,
     /// Whether values are large enough to be compressed and spilled.
@@ -235,7 +233,7 @@ impl Caller {
 
     /// Whether the next operation is a script: so often of 100 times, if this process sends any.
     pub fn chooses_script(&mut self, percent: u32) -> bool {
-        self.pace.scripts && matches!(self.wire, Wire::Resp(_)) && self.chance(percent)
+        matches!(self.wire, Wire::Resp(_)) && self.chance(percent)
     }
 
     /// See `Pace::ordered_pipelines`.

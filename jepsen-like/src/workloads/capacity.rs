@@ -87,15 +87,12 @@ fn unpadded(text: &str) -> i64 {
 }
 
 /// The limits of the cluster, as lines of its section `cluster`. One tag fits a shard's part of the entries and its shard
-/// memory, and two tags do not. A run that upgrades has only the size: released levels evict by the others in a move.
-pub fn settings(upgrades: bool) -> String {
+/// memory, and two tags do not.
+pub fn settings() -> String {
     let entries = KEYS_OF_TAG * 3 / 2 * usize::from(SHARDS);
-    let size = format!("shard_size_max = \"{SHARD_BYTES}B\"\n");
-    if upgrades {
-        size
-    } else {
-        format!("{size}entries_max = {entries}\nshard_memory_max = \"256KiB\"\n")
-    }
+    format!(
+        "shard_size_max = \"{SHARD_BYTES}B\"\nentries_max = {entries}\nshard_memory_max = \"256KiB\"\n"
+    )
 }
 
 /// One hash tag of the first shard and one of the second. The ring gives both to the ninth shard, which the nemesis

@@ -80,9 +80,9 @@ pub enum Kind {
     Queue,
     /// Scripts, transactions and pops in one pipeline: in order, and each once.
     Order,
-    /// Job queues whose workers time out and leave. Needs level 3.
+    /// Job queues whose workers time out and leave.
     Workers,
-    /// Consumer groups whose consumers die. Needs level 3.
+    /// Consumer groups whose consumers die.
     Consumers,
     /// Watchers of transactions: every change in order, or a resync.
     Watch,
@@ -90,7 +90,7 @@ pub enum Kind {
     Capacity,
     /// Clients give up on a write, repeat it and delete the key: it does not return.
     GiveUp,
-    /// As `append` and `list`, over several shards. Needs level 3, as the next six do.
+    /// As `append` and `list`, over several shards.
     CrossList,
     /// As `bank`, over several shards, also with `WATCH` and `MGET`.
     CrossBank,
@@ -186,8 +186,8 @@ impl Kind {
         (usual || cross).then(|| Kind::ALL.into_iter().filter(is_meant).collect())
     }
 
-    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, `follower` starts a second
-    /// one, `give-up` fails on earlier releases, and the others need level 3.
+    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, and `follower` starts a
+    /// second one. The others that are left out run only if they are named.
     pub fn is_usual(self) -> bool {
         !matches!(self, Kind::Capacity | Kind::Workers | Kind::Consumers | Kind::Follower)
             && self != Kind::GiveUp
@@ -201,13 +201,13 @@ impl Kind {
     }
 
     pub fn fills_cluster(self) -> bool {
-        self.limits(false).is_some()
+        self.limits().is_some()
     }
 
     /// Lines of the section `cluster`, if it needs a small cluster of its own.
-    pub fn limits(self, upgrades: bool) -> Option<String> {
+    pub fn limits(self) -> Option<String> {
         match self {
-            Kind::Capacity => Some(capacity::settings(upgrades)),
+            Kind::Capacity => Some(capacity::settings()),
             Kind::CrossFull | Kind::FullOrder => Some(full_shards::SETTINGS.to_owned()),
             _ => None,
         }
@@ -220,13 +220,6 @@ impl Kind {
         } else {
             format!("{{{group}}}:{member}")
         }
-    }
-
-    /// Whether it needs a cluster at level 2.
-    pub fn needs_level_two(self) -> bool {
-        matches!(self, Kind::List | Kind::Queue | Kind::Workers | Kind::Consumers | Kind::Watch)
-            || self == Kind::Order
-            || self.spans_shards()
     }
 
     /// Whether its Redis clients send some operations as Lua scripts.

@@ -1,7 +1,7 @@
 //! Workers with a socket time-out: Redis clients send `BRPOP`, and leave if the reply is late. The other clients push.
 //!
 //! Every acknowledged job is delivered or still queued, once. Only the failure of a node excuses a double
-//! ([`doubles`]). Nothing excuses a loss, except before an upgrade is finished: older levels have `at-most-once`.
+//! ([`doubles`]). Nothing excuses a loss, except before an upgrade is finished: level 5 has `at-most-once`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
