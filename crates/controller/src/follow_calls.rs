@@ -9,7 +9,7 @@ use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, FollowCommand};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::ids::names;
-use raftcache_core::types::{Error, GroupId, Level, NodeId, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, GroupId, NodeId, Reason, RoutingEpoch};
 use tokio::time::timeout_at;
 
 use crate::handle::Controller;
@@ -30,7 +30,6 @@ impl Controller {
         if tables.borrow().shards.is_empty() {
             return Err(Reason::NotReady.into());
         }
-        tables.borrow().level.allows(Level::FOLLOWER_CLUSTERS)?;
         // The highest version epoch after a declined start. A promotion passes it.
         let mut declined_max = None;
         let wanted = match &order {

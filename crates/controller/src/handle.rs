@@ -105,6 +105,10 @@ pub(crate) struct Inner {
     pub(crate) fetch_failure: Mutex<Option<(Instant, String)>>,
     /// When last asked, every node had the highest level of this build.
     pub(crate) all_upgraded: AtomicBool,
+    /// Why the last attempt to raise the cluster to the floor failed. Held briefly.
+    pub(crate) floor_obstacle: Mutex<Option<String>>,
+    /// See `Controller::has_older_builds`. True until the nodes were asked.
+    pub(crate) has_older_builds: AtomicBool,
     /// On the leader: `SCRIPT_WRITES_MAX` permits. Few callers wait, because each node bounds its own calls.
     pub(crate) script_writes: Semaphore,
     /// On the leader: `SCRIPT_READS_MAX` permits.
@@ -173,6 +177,8 @@ impl Controller {
             gather_advice: Mutex::default(),
             fetch_failure: Mutex::default(),
             all_upgraded: AtomicBool::new(false),
+            floor_obstacle: Mutex::default(),
+            has_older_builds: AtomicBool::new(true),
             script_writes: Semaphore::new(SCRIPT_WRITES_MAX),
             script_reads: Semaphore::new(SCRIPT_READS_MAX),
             user_change: tokio::sync::Mutex::default(),

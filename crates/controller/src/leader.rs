@@ -100,10 +100,8 @@ impl Controller {
     ) -> Result<Bytes, Error> {
         let permit = timeout_at(until, self.inner.script_writes.acquire()).await;
         let _permit = permit.ok().and_then(Result::ok).ok_or(Reason::DeadlineBeforePropose)?;
-        // An older build could not read the entry. The sender has seen level 2, so a new leader is about to apply it.
-        let level = replica.with_machine(|machine| machine.table().level);
         // Followers with a full log would take no entries at all. The sender retries while a snapshot is written.
-        if !level.has_scripts() || !replica.log_has_capacity() {
+        if !replica.log_has_capacity() {
             return Err(Reason::NotReady.into());
         }
         self.propose_here(replica, command, until).await

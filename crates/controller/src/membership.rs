@@ -46,6 +46,7 @@ impl Controller {
                     self.log_ignored_settings(),
                     self.log_alarms(),
                     self.repair_empty_shards(),
+                    self.raise_to_floor(),
                     self.watch_builds(),
                     self.confirm_users(),
                     self.import_users(),
@@ -185,12 +186,19 @@ impl Controller {
     async fn propose_form(&self) -> bool {
         let settled = self.inner.formation.lock().settled().cloned();
         let Some(founders) = settled else { return true };
-        let form = self.form(&founders, self.raise_founders(founders.members()).await);
+        let form = match self.raise_founders(founders.members()).await {
+            Ok(level) => self.form(&founders, level),
+            // Another leader has formed it meanwhile.
+            Err(_) if self.inner.table.borrow().cluster_id != 0 => return true,
+            Err(error) => {
+                tracing::warn!(%error, "cannot form the cluster; will retry");
+                return true;
+            }
+        };
         if !form.eviction.may_form_at(form.level) {
             let needed = form.eviction.policy.level();
-            let error = format!(
-                "cluster.eviction needs {needed}, but a founder is silent or has an older build"
-            );
+            let error =
+                format!("cluster.eviction needs {needed}, but a founder has an older build");
             tracing::warn!(error, "cannot form the cluster; will retry");
             sleep(PROPOSE_TIMEOUT).await;
             return true;

@@ -104,8 +104,7 @@ impl Migrations {
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut peers = Box::pin(self.alarm.progress().follow_peers(&self.controller));
-            let mut stalls =
-                StallWatch::new(self.alarm.clone(), self.service.status().snapshot_rate_max);
+            let mut stalls = StallWatch::new(self.alarm.clone());
             let mut tables = self.controller.table();
             let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
             let (mut last, mut since) = (None, now());
@@ -448,9 +447,8 @@ impl Migrations {
                     .await?;
             }
             self.give_up_bytes(entry.from, moved_bytes, group).await?;
-            let is_emptied = group.replica().with_machine(|machine| {
-                machine.level().has_cross_shard_commits() && machine.ownership().owned().is_empty()
-            });
+            let is_emptied =
+                group.replica().with_machine(|machine| machine.ownership().owned().is_empty());
             if is_emptied && !is_disabled(Safeguard::RemovalWaits) {
                 self.await_prepared_batches(epoch).await?;
             }

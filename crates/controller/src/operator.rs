@@ -4,12 +4,22 @@ use std::sync::Arc;
 
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
-use raftcache_core::cluster::machine::{ChangeNode, ClusterCommand, NodeChange, Order, ReportLost};
+use raftcache_core::cluster::machine::{
+    ChangeNode, ChangeShards, ClusterCommand, NodeChange, Order, ReportLost,
+};
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
-use raftcache_core::types::{Error, Level, Reason, ReplicaId};
+use raftcache_core::types::{Error, Reason, ReplicaId};
 
 use crate::handle::Controller;
 use crate::propose::epoch_of;
+
+/// Whether the order can remove what keeps a cluster below the floor.
+fn runs_below_floor(order: Order) -> bool {
+    matches!(
+        order,
+        Order::ChangeNode(_) | Order::RestartShard(_) | Order::ChangeShards(ChangeShards::Stop)
+    )
+}
 
 impl Controller {
     /// Acknowledges alarms. Returns those that are still active, once the local table reflects the change.
@@ -42,12 +52,18 @@ impl Controller {
     /// Executes an operator's order. Returns the table that reflects it.
     ///
     /// # Errors
-    /// Fails as `propose` does. `InvalidArgument` if the order is invalid, and then nothing is changed.
+    /// Fails as `propose` does. `InvalidArgument` if the order is invalid, and `UpgradeWaits` if it needs the floor:
+    /// nothing is changed then.
     pub async fn order(
         &self,
         mut order: Order,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
+        if !runs_below_floor(order)
+            && let Some(detail) = self.below_floor()
+        {
+            return Err(Reason::UpgradeWaits { detail }.into());
+        }
         if let Order::ChangeNode(ChangeNode { node, change }) = &mut order
             && let NodeChange::Replace { store_id, .. } = change
             && *store_id == NO_STORE
@@ -66,15 +82,9 @@ impl Controller {
             return self.create_shards(order, deadline).await;
         }
         let table = Arc::clone(&self.inner.table.borrow());
-        if matches!(order, Order::SetEviction(_) | Order::SetHotKeys(_)) {
-            if table.shards.is_empty() {
-                return Err(Reason::NotReady.into());
-            }
-            table.level.allows(Level::RECONFIGURATION)?;
-        }
-        if matches!(order, Order::SetReplicas(_)) {
-            // An older build could not read the entry.
-            table.level.allows(Level::REPLICA_COUNT_CHANGES)?;
+        if matches!(order, Order::SetEviction(_) | Order::SetHotKeys(_)) && table.shards.is_empty()
+        {
+            return Err(Reason::NotReady.into());
         }
         if let Order::SetEviction(change) = order {
             // An older build could not read the policy's name.

@@ -86,7 +86,7 @@ impl Controller {
     }
 
     /// A table with every change that was acknowledged before this call. Unlike `current_table`, it logs nothing: the
-    /// answer to any read of a script has the leader's epoch. So it needs level 2.
+    /// answer to any read of a script has the leader's epoch.
     ///
     /// # Errors
     /// Fails as `current_table` does.

@@ -1,6 +1,7 @@
 //! Makes the shards that this node leads match the routing table: it logs a setting in the shard, then reports that to
 //! the controller. `Quotas` does so for the eviction settings, which must be in force before it evicts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -141,9 +142,6 @@ impl LedShard<'_> {
 
     async fn set_role(self) -> Result<(), Error> {
         let LedShard { controller, table, shard, placement, group } = self;
-        if !placement.level.has_follower_clusters() {
-            return Ok(());
-        }
         let read = |machine: &Machine| RoleReport {
             shard,
             generation: placement.generation,
@@ -185,7 +183,7 @@ async fn restore_level(controller: &Controller, table: &RoutingTable, service: &
     // The table has also forgotten which defaults the upgrade took. The shards remember the eviction policy.
     let order = FinishOrder { keep: vec![LevelSetting::Eviction] };
     let changes = order.plan(table, level, &statuses).map(|plan| plan.changes);
-    if let Err(error) = controller.raise_cluster(level, changes, deadline).await {
+    if let Err(error) = controller.raise_cluster(level, changes, &BTreeSet::new(), deadline).await {
         tracing::info!(target: LEVELS, %error, "cannot finish the upgrade again; will retry");
         sleep(REPORT_TIMEOUT).await;
     }

@@ -126,8 +126,6 @@ struct World {
     stores: BTreeMap<u64, Store>,
     up: BTreeMap<u64, (Controller, CancellationToken, tokio::task::JoinHandle<Option<()>>)>,
     seeds: Vec<String>,
-    /// The highest level of the nodes' builds.
-    level_max: Level,
 }
 
 impl World {
@@ -139,7 +137,6 @@ impl World {
             stores: (1..=nodes).map(store).collect(),
             up: BTreeMap::new(),
             seeds: (1..=nodes).map(|node| format!("n{node}")).collect(),
-            level_max: Level::ONE,
         }
     }
 
@@ -189,7 +186,7 @@ impl World {
                 shard_size_max: 1 << 20,
                 ..Cluster::default()
             },
-            level_max: self.level_max,
+            level_max: Level::MAX,
             directory: Arc::new(MemoryLevel::default()),
             seed: 5,
             clock: SimClock::new(1_700_000_000_000),
@@ -358,29 +355,33 @@ async fn commands_find_the_next_leader_and_replicas_agree() {
         info: moved,
         incarnation: 1,
         lost: Vec::new(),
-        level: Level::ONE,
+        level: Level::MAX,
     });
     let controller = world.controller(other);
     let reply = controller.propose(&command, now() + Duration::from_secs(30)).await.unwrap();
     let ClusterReply::Done { epoch } = reply else { panic!("{reply:?}") };
 
     world.start(leader);
-    let mut digests = Vec::new();
+    world.registered(leader).await;
     for id in 1..=3 {
         let mut tables = world.controller(id).table();
         let caught_up = tables.wait_for(|table| table.epoch >= epoch);
         let caught_up = tokio::time::timeout(Duration::from_secs(60), caught_up).await;
         assert!(caught_up.expect("caught up within a minute").unwrap().nodes.len() == 4);
-        digests.push(world.controller(id).replica().unwrap().with_machine(|m| m.digest()));
     }
-    assert!(digests.windows(2).all(|pair| pair[0] == pair[1]), "INV-3: {digests:?}");
+    let digest = |id: u64| world.controller(id).replica().unwrap().with_machine(|m| m.digest());
+    let until = now() + Duration::from_secs(60);
+    while digest(1) != digest(2) || digest(2) != digest(3) {
+        assert!(now() < until, "INV-3: {:?}", [1, 2, 3].map(digest));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     world.end().await;
 }
 
 /// Node 4 has no replica of the controller.
 #[tokio::test(start_paused = true)]
 async fn every_node_finds_a_loaded_script_across_a_change_of_leader() {
-    let mut world = World { level_max: Level::MAX, ..World::new(3) };
+    let mut world = World::new(3);
     (1..=3).for_each(|id| world.start(id));
     assert_eq!(world.formed().await.level, Level::MAX);
     world.stores.insert(4, Store::new(400, 4));
@@ -414,7 +415,7 @@ async fn every_node_finds_a_loaded_script_across_a_change_of_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_load_and_a_read_of_the_table_log_nothing_but_need_a_majority() {
-    let mut world = World { level_max: Level::MAX, ..World::new(3) };
+    let mut world = World::new(3);
     (1..=3).for_each(|id| world.start(id));
     world.formed().await;
     let soon = || now() + Duration::from_secs(30);

@@ -1,14 +1,17 @@
 //! Raises the level of the data directories, and then the cluster's (docs/adr/0018-levels.md). `shard_reconciler` raises
 //! the groups.
+//!
+//! An operator orders the raise to the highest level. A cluster below `Level::FLOOR` serves no client, so each node
+//! raises it to the floor by itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::transport::{self, FrameKind, PeerRefusal, UNKNOWN_KIND};
+use raftcache_base::transport::{self, FrameKind, PeerRefusal};
 use raftcache_core::cluster::defaults::Choices;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Founder, SetClusterLevel};
 use raftcache_core::cluster::table::RoutingTable;
@@ -20,15 +23,21 @@ use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
 use crate::messages::{LevelAnswer, LevelRequest, decode, encode};
 use crate::propose::{NO_OP, epoch_of};
-use crate::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
+use crate::timing::{ATTEMPT_TIMEOUT, POLL_INTERVAL, REPORT_TIMEOUT, RETRY_PAUSE, WARN_EVERY};
 
-/// How long a new cluster waits for a founder's level. It then forms at level 1.
+/// How long a new cluster asks for its founders' levels before it logs the wait.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The raise to the floor leaves out a node that has been silent for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A shorter wait for the floor is not logged: the other nodes may start a moment later.
+const WARN_AFTER: Duration = Duration::from_secs(5);
 /// How often a node that is newer than its cluster asks the others for their levels.
 const WATCH_EVERY: Duration = Duration::from_secs(2);
 
+/// The data directory of each node.
+type Stores = BTreeMap<NodeId, u128>;
 /// The highest level of each node, or why it is not known.
-type Builds = BTreeMap<NodeId, Result<Level, String>>;
+type Builds = BTreeMap<NodeId, Result<Level, transport::Error>>;
 
 fn waits(detail: String) -> Error {
     Reason::UpgradeWaits { detail }.into()
@@ -36,8 +45,26 @@ fn waits(detail: String) -> Error {
 
 /// The lowest level of all builds; the error names a node that did not answer.
 fn lowest(builds: &Builds) -> Result<Level, String> {
-    let levels: Result<Vec<Level>, String> = builds.values().cloned().collect();
-    Ok(levels?.into_iter().min().unwrap_or_default())
+    let levels: Result<Vec<&Level>, _> = builds.values().map(Result::as_ref).collect();
+    let levels = levels.map_err(|error| error.to_string())?;
+    Ok(levels.into_iter().min().copied().unwrap_or_default())
+}
+
+/// The node runs, but has another data directory, or a build that cannot answer.
+fn is_refusal(build: &Result<Level, transport::Error>) -> bool {
+    matches!(build, Err(transport::Error::Refused { .. }))
+}
+
+/// Names the nodes whose builds are known to lack `level`.
+fn refuse_older(builds: &Builds, level: Level) -> Result<(), Error> {
+    let older = builds.iter().filter(|(_, build)| build.as_ref().is_ok_and(|max| *max < level));
+    let older: Vec<String> = older.map(|(node, _)| node.0.to_string()).collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    let problem =
+        format!("the build of node {} does not have {level}: upgrade it first", older.join(", "));
+    Err(Reason::InvalidArgument { field: "nodes", problem }.into())
 }
 
 impl Controller {
@@ -53,14 +80,16 @@ impl Controller {
         defaults: Option<Choices>,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        self.raise_cluster(self.inner.settings.level_max, defaults, deadline).await
+        self.raise_cluster(self.inner.settings.level_max, defaults, &BTreeSet::new(), deadline)
+            .await
     }
 
-    /// Raises the cluster to `level`. Waits and fails as `finish_upgrade` does.
+    /// Raises the cluster to `level`, without asking the nodes in `left_out`. Waits and fails as `finish_upgrade` does.
     pub(crate) async fn raise_cluster(
         &self,
         level: Level,
         defaults: Option<Choices>,
+        left_out: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         // A no-op gives a current table, and shows that the controller has a quorum before any directory is raised.
@@ -69,11 +98,16 @@ impl Controller {
             read.map_err(|error| waits(format!("the controller does not answer ({error})")))?;
         if table.level < level {
             let set = SetClusterLevel::new(level, table.stores());
-            self.check_builds(&set, deadline).await?;
+            let mut asked = table.stores();
+            asked.retain(|node, _| !left_out.contains(node));
+            let builds = self.ask_levels(&asked, Level::ONE, deadline).await;
+            refuse_older(&builds, level)?;
+            lowest(&builds)
+                .map_err(|why| waits(format!("{why}; start the node, or replace or remove it")))?;
             set.check(&table).map_err(waits)?;
             let unknown = || waits("a node has not reported its settings; try again".to_owned());
             let set = SetClusterLevel { defaults: defaults.ok_or_else(unknown)?, ..set };
-            self.set_level(set, deadline).await.map_err(|error| match error.outcome() {
+            self.set_level(set, &asked, deadline).await.map_err(|error| match error.outcome() {
                 Outcome::Unknown => error,
                 Outcome::Rejected => Reason::Lost { detail: error.to_string() }.into(),
             })?;
@@ -88,30 +122,15 @@ impl Controller {
         Ok(Arc::clone(&tables.borrow()))
     }
 
-    async fn check_builds(&self, set: &SetClusterLevel, deadline: Instant) -> Result<(), Error> {
-        let builds = self.ask_levels(&set.stores, Level::ONE, deadline).await;
-        let older =
-            builds.iter().filter(|(_, build)| build.as_ref().is_ok_and(|max| *max < set.level));
-        let older: Vec<String> = older.map(|(node, _)| node.0.to_string()).collect();
-        if !older.is_empty() {
-            let problem = format!(
-                "the build of node {} does not have {}: upgrade it first",
-                older.join(", "),
-                set.level
-            );
-            return Err(Reason::InvalidArgument { field: "nodes", problem }.into());
-        }
-        lowest(&builds)
-            .map(drop)
-            .map_err(|why| waits(format!("{why}; start the node, or replace or remove it")))
-    }
-
-    async fn set_level(&self, set: SetClusterLevel, deadline: Instant) -> Result<(), Error> {
-        // Persist everywhere, then log: a node that answered may have been rolled back since.
+    async fn set_level(
+        &self,
+        set: SetClusterLevel,
+        asked: &Stores,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        // Persist everywhere, then log.
         let level = set.level;
-        if lowest(&self.ask_levels(&set.stores, level, deadline).await).map_err(waits)? < level {
-            return Err(waits("a node was rolled back meanwhile".to_owned()));
-        }
+        self.raise_directories(asked, level, deadline).await?;
         match self.propose(&ClusterCommand::SetLevel(set), deadline).await? {
             ClusterReply::Invalid { problem } => Err(waits(problem)),
             reply => {
@@ -122,29 +141,140 @@ impl Controller {
         }
     }
 
+    async fn raise_directories(
+        &self,
+        stores: &Stores,
+        level: Level,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        // A node that has answered before may have been rolled back since.
+        if lowest(&self.ask_levels(stores, level, deadline).await).map_err(waits)? < level {
+            return Err(waits("a node was rolled back meanwhile".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Raises a cluster that is below the floor, and then this node's directory if the raise has left it out.
+    pub(crate) async fn raise_to_floor(&self) {
+        self.wait_registered().await;
+        let mut silent_since = BTreeMap::new();
+        let mut warn_at = now() + WARN_AFTER;
+        loop {
+            let table = Arc::clone(&self.inner.table.borrow());
+            let attempt = if !table.reaches_floor() {
+                Box::pin(self.try_raise_to_floor(&table, &mut silent_since)).await
+            } else if self.inner.settings.directory.level() < Level::FLOOR {
+                self.raise_directory(Level::FLOOR).await.map_err(waits)
+            } else {
+                return;
+            };
+            let Err(error) = attempt else { continue };
+            if now() >= warn_at {
+                tracing::warn!(%error, "cannot raise the level to the floor; will retry");
+                warn_at = now() + WARN_EVERY;
+            }
+            *self.inner.floor_obstacle.lock() = Some(error.to_string());
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn try_raise_to_floor(
+        &self,
+        table: &RoutingTable,
+        silent_since: &mut BTreeMap<NodeId, Instant>,
+    ) -> Result<(), Error> {
+        let began = now();
+        let mut builds =
+            self.ask_levels(&table.stores(), Level::ONE, began + ATTEMPT_TIMEOUT).await;
+        let has_older_builds = builds.values().flatten().any(|max| *max <= Level::FLOOR);
+        self.inner.has_older_builds.store(has_older_builds, Ordering::Relaxed);
+
+        let before = std::mem::take(silent_since);
+        for (node, build) in &builds {
+            if build.is_err() && !is_refusal(build) {
+                silent_since.insert(*node, before.get(node).copied().unwrap_or(began));
+            }
+        }
+        let overdue = silent_since.iter().filter(|(_, since)| began >= **since + SILENCE_MAX);
+        let left_out: BTreeSet<NodeId> = overdue.map(|(node, _)| *node).collect();
+        builds.retain(|node, _| !left_out.contains(node));
+
+        // `raise_cluster` checks this again, but logs an entry with each attempt.
+        refuse_older(&builds, Level::FLOOR)?;
+        let seconds = SILENCE_MAX.as_secs();
+        lowest(&builds)
+            .map_err(|why| waits(format!("{why}; a silent node is left out after {seconds} s")))?;
+        if let Some(obstacle) = table.upgrade_obstacle() {
+            return Err(waits(obstacle));
+        }
+        // Only an operator's `finish` changes a setting.
+        let defaults = Some(Choices::default());
+        self.raise_cluster(Level::FLOOR, defaults, &left_out, now() + REPORT_TIMEOUT).await?;
+        for node in left_out {
+            tracing::info!(peer = node.0, "the raise to the floor has left out a silent node");
+        }
+        Ok(())
+    }
+
+    /// Waits for a table that reaches the floor.
+    pub(crate) async fn wait_for_floor(&self) {
+        let mut tables = self.table();
+        let is_reached = tables.wait_for(|table| table.reaches_floor()).await.is_ok();
+        assert!(is_reached, "this holds the sender");
+    }
+
+    /// Why this node serves no client, if its cluster is below the floor.
+    pub fn below_floor(&self) -> Option<String> {
+        let table = Arc::clone(&self.inner.table.borrow());
+        if table.cluster_id == 0 || table.reaches_floor() {
+            return None;
+        }
+        let obstacle = self.inner.floor_obstacle.lock().clone();
+        Some(format!(
+            "the cluster is at {}, and this build serves clients from {} on: {}",
+            table.level,
+            Level::FLOOR,
+            obstacle.as_deref().unwrap_or("the node raises the level")
+        ))
+    }
+
+    /// Below the floor: whether a node may run an earlier release, which serves clients at this level.
+    pub fn has_older_builds(&self) -> bool {
+        self.inner.has_older_builds.load(Ordering::Relaxed)
+    }
+
     /// Raises the founders' directories to the highest level that all their builds have, and returns that level.
-    pub(crate) async fn raise_founders(&self, founders: &[Founder]) -> Level {
-        let stores = founders.iter().map(|founder| (founder.node, founder.store_id)).collect();
-        let deadline = now() + FOUNDERS_TIMEOUT;
-        while now() < deadline {
-            if let Ok(level) = lowest(&self.ask_levels(&stores, Level::ONE, deadline).await)
-                && lowest(&self.ask_levels(&stores, level, deadline).await)
-                    .is_ok_and(|max| max >= level)
-            {
-                return level;
+    ///
+    /// # Errors
+    /// A founder is silent, or its build is below the floor.
+    pub(crate) async fn raise_founders(&self, founders: &[Founder]) -> Result<Level, Error> {
+        let mut stores: Stores =
+            founders.iter().map(|founder| (founder.node, founder.store_id)).collect();
+        let patient_until = now() + FOUNDERS_TIMEOUT;
+        loop {
+            let mut builds = self.ask_levels(&stores, Level::ONE, now() + ATTEMPT_TIMEOUT).await;
+            let is_last = now() >= patient_until;
+            if is_last {
+                // A founder that has lost its directory refuses for ever. Its new one rises when it registers.
+                builds.retain(|_, build| !is_refusal(build));
+                stores.retain(|node, _| builds.contains_key(node));
+            }
+            let attempt = async {
+                refuse_older(&builds, Level::FLOOR)?;
+                let level = lowest(&builds).map_err(waits)?;
+                let raised = self.raise_directories(&stores, level, now() + ATTEMPT_TIMEOUT).await;
+                raised.map(|()| level)
+            };
+            let attempt: Result<Level, Error> = attempt.await;
+            if attempt.is_ok() || is_last {
+                return attempt;
             }
             sleep(RETRY_PAUSE).await;
         }
-        Level::ONE
     }
 
     /// Asks each node for its highest level. Every node that has `raise_to` first raises its directory to it.
-    async fn ask_levels(
-        &self,
-        stores: &BTreeMap<NodeId, u128>,
-        raise_to: Level,
-        deadline: Instant,
-    ) -> Builds {
+    async fn ask_levels(&self, stores: &Stores, raise_to: Level, deadline: Instant) -> Builds {
         let until = deadline.min(now() + ATTEMPT_TIMEOUT);
         let asked = stores.iter().map(async |(node, store_id)| {
             (
@@ -160,25 +290,16 @@ impl Controller {
         node: NodeId,
         request: LevelRequest,
         until: Instant,
-    ) -> Result<Level, String> {
+    ) -> Result<Level, transport::Error> {
         let answer = if node == self.node() {
             self.on_level(request).await
         } else {
-            let transport = &self.inner.transport;
-            match transport
-                .call(node, GroupId::CONTROLLER, FrameKind::Level, encode(&request), until)
-                .await
-            {
-                Ok(answer) => decode(&answer, "level answer"),
-                Err(transport::Error::Refused { detail, .. })
-                    if detail.starts_with(UNKNOWN_KIND) =>
-                {
-                    return Ok(Level::ONE);
-                }
-                Err(error) => return Err(error.to_string()),
-            }
+            let (transport, frame) = (&self.inner.transport, encode(&request));
+            let call = transport.call(node, GroupId::CONTROLLER, FrameKind::Level, frame, until);
+            decode(&call.await?, "level answer")
         };
-        answer.map(|answer| answer.level_max).map_err(|refusal| format!("{node}: {refusal}"))
+        let refused = |PeerRefusal(detail)| transport::Error::Refused { peer: node, detail };
+        answer.map(|answer| answer.level_max).map_err(refused)
     }
 
     pub(crate) async fn on_level(&self, request: LevelRequest) -> Result<LevelAnswer, PeerRefusal> {

@@ -38,7 +38,8 @@ use crate::doctor::Checkup;
 use crate::environment::Environment;
 use crate::guards::memory_guard::MemoryGuard;
 use crate::guards::{
-    clock_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
+    clock_guard, floor_guard, low_disk, memory_check, memory_guard, quorum_guard,
+    storage_guard,
 };
 use crate::handler::PeerHandler;
 use crate::host::roles::ControlHost;
@@ -318,6 +319,7 @@ fn spawn_guards(
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
+        task::spawn("floor guard", floor_guard::run(host(), controller.clone(), cancel())),
         task::spawn("memory check", check),
         task::spawn("replica shares", shares),
     ];

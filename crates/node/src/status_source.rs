@@ -49,6 +49,7 @@ impl StatusSource for NodeStatusSource {
         if self.host.is_registered() {
             reasons.extend(self.controller.users_not_ready().map(str::to_owned));
         }
+        reasons.extend(self.controller.below_floor());
         reasons.extend(self.controller.stale_table());
         reasons.extend(self.host.start_progress().map(|start| start.text));
         if self.stops() != ShutdownPhase::No {

@@ -279,16 +279,18 @@ impl ShardGroup {
         Ok(replies)
     }
 
-    /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be
-    /// raised, and the caller retries.
+    /// Keeps commands above the group's level out of its log, and below the floor those of clients. The cluster has their
+    /// level, so the group's is about to be raised, and the caller retries.
     fn check_level(&self, writes: &[Write]) -> Result<(), Error> {
         let seen = Level(self.inner.seen_level.load(Ordering::Relaxed));
         if seen == Level::MAX {
             return Ok(());
         }
-        self.require_level(
-            writes.iter().map(|write| write.command.level()).max().unwrap_or_default(),
-        )
+        let needed = |write: &Write| match write.command.kind().runs_below_floor() {
+            true => write.command.level(),
+            false => write.command.level().max(Level::FLOOR),
+        };
+        self.require_level(writes.iter().map(needed).max().unwrap_or_default())
     }
 
     fn require_level(&self, needed: Level) -> Result<(), Error> {

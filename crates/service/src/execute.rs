@@ -25,7 +25,7 @@ use raftcache_admin_model::{Fault, FaultKind, NodeStatus};
 use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::pubsub::Broker;
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::watch;
 use raftcache_base::trace::Tracer;
 use raftcache_base::transport::cluster_clock::ClusterClock;
@@ -404,7 +404,7 @@ impl<G: LocalGroup> AccessControl for Service<G> {
     }
 
     fn has_current_users(&self) -> bool {
-        self.inner.users.is_confirmed()
+        self.inner.users.is_confirmed() && self.inner.dispatcher.router.reaches_floor()
     }
 
     fn check_users_version(&self, checked: u64) -> Result<(), Error> {
@@ -413,7 +413,7 @@ impl<G: LocalGroup> AccessControl for Service<G> {
 
     async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error> {
         let _permit = self.inner.admission.admit_unlimited()?;
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.control.change_users(change, deadline).await
     }
 }
@@ -461,7 +461,7 @@ impl<G: LocalGroup> Scripting for Service<G> {
 
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admit_code(source.text.len())?;
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.scripts.load(source, deadline).await
     }
 
@@ -471,13 +471,13 @@ impl<G: LocalGroup> Scripting for Service<G> {
         deadline: Instant,
     ) -> Result<Option<ScriptSource>, Error> {
         let _permit = self.inner.admission.admit_unlimited()?;
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.scripts.find(sha, deadline).await
     }
 
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit_unlimited()?;
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.scripts.flush(deadline).await
     }
 }
@@ -494,9 +494,10 @@ impl<G: LocalGroup> Inner<G> {
         if level() == Level::MAX {
             return Level::MAX;
         }
-        let possible = self.dispatcher.status.possible_level().unwrap_or(Level::FLOOR);
-        // The table is read last: it may just have caught up. A cluster below the floor rises to it.
-        possible.max(level()).max(Level::FLOOR)
+        // The table is read last: it may just have caught up.
+        let possible = self.dispatcher.status.possible_level().unwrap_or_default().max(level());
+        // A request below the floor waits for it, so no front end may refuse the request for its level.
+        possible.max(Level::FLOOR)
     }
 
     fn execute(&self, mut request: Request) -> impl Future<Output = Result<Response, Error>> {
@@ -515,6 +516,9 @@ impl<G: LocalGroup> Inner<G> {
         reaches_closed: bool,
     ) -> Result<Response, Error> {
         let (_permit, bytes) = self.admit(&request)?;
+        if !self.dispatcher.router.reaches_floor() {
+            Box::pin(self.wait_for_floor(request.deadline)).await?;
+        }
         let dispatcher = &self.dispatcher;
         let (reads, level) = dispatcher.router.reads_and_level();
         choose_read_mode(reads, &mut request.operation);

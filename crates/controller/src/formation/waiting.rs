@@ -78,8 +78,7 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
         0 => formed.bytes_max.saturating_mul(own.replicas_per_node()),
         bytes => bytes,
     };
-    let is_auto =
-        own.has_auto_shards() && table.level.has_slot_gathering() && table.is_sized_by_nodes();
+    let is_auto = own.has_auto_shards() && table.is_sized_by_nodes();
     let fits = is_auto || own.replaces_auto_shards || own.first_shards() == formed.shards;
     let shards = if fits { formed.shards } else { own.shards };
     // A cluster that was resized has outgrown its founders.

@@ -267,6 +267,8 @@ fn formed(to: NodeId, kind: FrameKind, payload: &[u8], register: &ClusterReply) 
             let newer = (request.epoch < RoutingEpoch(8)).then(|| table(8));
             newer.map(|table| Ok(encode(&TableAnswer { newer: Some(table) })))
         }
+        // These tables are below the floor, so the node asks for the levels.
+        (_, FrameKind::Level) => None,
         _ => panic!("{kind:?}"),
     }
 }

@@ -335,8 +335,7 @@ mod tests {
 
     #[test]
     fn operators_overload_and_routing_clients_send_a_stand_in_back() {
-        let obstacles: [fn(&mut Failover); 6] = [
-            |it| it.table.level = Level::FOUR,
+        let obstacles: [fn(&mut Failover); 5] = [
             |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
             |it| it.table.balancing.keeps_leaders_spread = true,
             |it| it.view.nodes.values_mut().for_each(|of| of.process.cpu_percent = 90),

@@ -68,18 +68,17 @@ impl LeaderGatherer {
         may_move: impl Fn(ShardId) -> bool,
     ) -> Option<(ShardId, NodeId, NodeId)> {
         let nodes = view.nodes.iter().map(|(node, of)| (*node, of));
-        let main = main_node(table, view);
+        let main = main_node(view);
         let willing =
             Vec::from_iter(nodes.filter(|(node, of)| wants_leaders(table, main, *node, of)));
-        // Below that level, the peers report no counts.
-        let is_quiet = table.level.has_slot_gathering() && all_operations(view) < MAIN_RATE_MIN;
+        let is_quiet = all_operations(view) < MAIN_RATE_MIN;
         let is_pause = is_quiet && willing.is_empty();
         self.paused = if is_pause { self.paused.saturating_add(1) } else { 0 };
         if is_pause && self.paused <= PAUSE_READINGS_MAX {
             return None;
         }
         let (earlier, mut due) = (std::mem::take(&mut self.attracted), None);
-        let master = master.filter(|_| master == main && table.level.has_lasting_master());
+        let master = master.filter(|_| master == main);
         let main = willing.iter().find(|(node, _)| Some(*node) == main);
         for (&shard, placement) in &table.shards {
             let sampled = willing.iter().find(|(_, of)| share(view, of, shard) >= ATTRACTING_SHARE);
@@ -135,12 +134,12 @@ pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Optio
     let coordinated =
         view.nodes.values().map(|of| of.spans.coordinated).fold(0, u64::saturating_add);
     let is_rare = coordinated as f64 <= all_operations(view) as f64 * COORDINATED_SHARE;
-    if is_rare || !table.level.has_slot_gathering() || table.layout.home.is_some() {
+    if is_rare || table.layout.home.is_some() {
         return None;
     }
     let (&lowest, placement) = table.shards.first_key_value()?;
     let leader = placement.replicas.first()?.node;
-    let main = main_node(table, view);
+    let main = main_node(view);
     // Leaders that went to a coordinator that is about to move would stay behind until they have cooled down.
     let attracts = |(node, of): &(&NodeId, &NodeActivity)| {
         wants_leaders(table, main, **node, of)
@@ -169,14 +168,11 @@ pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Optio
 }
 
 /// The node that receives two thirds of all operations, unless they are very few.
-pub(super) fn main_node(table: &RoutingTable, view: &HotView) -> Option<NodeId> {
+pub(super) fn main_node(view: &HotView) -> Option<NodeId> {
     let all = all_operations(view);
     let (node, of) = view.nodes.iter().max_by_key(|(_, of)| of.spans.operations)?;
     let own = of.spans.operations;
-    // Below that level, the peers report no counts.
-    let is_counted = table.level.has_slot_gathering();
-    (is_counted && own >= MAIN_RATE_MIN && own as f64 / all as f64 >= ATTRACTING_SHARE)
-        .then_some(*node)
+    (own >= MAIN_RATE_MIN && own as f64 / all as f64 >= ATTRACTING_SHARE).then_some(*node)
 }
 
 fn all_operations(view: &HotView) -> u64 {

@@ -129,10 +129,7 @@ impl LoadSpreader {
         view: &HotView,
         master: Option<NodeId>,
     ) -> Option<LeaderMove> {
-        if !table.level.has_leader_balancing()
-            || !is_settled(table)
-            || !view.missing_nodes.is_empty()
-        {
+        if !table.reaches_floor() || !is_settled(table) || !view.missing_nodes.is_empty() {
             self.forget_load();
             return None;
         }
@@ -278,7 +275,7 @@ mod tests {
 
     impl Scene {
         fn new(shards: u16) -> Self {
-            let mut table = RoutingTable { level: Level::TWO, ..RoutingTable::default() };
+            let mut table = RoutingTable { level: Level::MAX, ..RoutingTable::default() };
             let [peer_addr, grpc_addr, http_addr, zone, resp_addr] = [""; 5].map(str::to_owned);
             let info = NodeInfo {
                 store_id: 1,
@@ -326,7 +323,6 @@ mod tests {
     /// Six shards whose clients all use node 0, beside some that route by themselves.
     fn with_plain_clients() -> Scene {
         let mut scene = Scene::new(6);
-        scene.table.level = Level::THREE;
         let entry = entry_node(&mut scene);
         entry.shards = (0..6).map(|shard| (ShardId(shard), 1_000)).collect();
         entry.process.has_routing_clients = true;
@@ -356,8 +352,7 @@ mod tests {
 
     #[test]
     fn operators_busy_nodes_and_other_clients_prevent_gathering() {
-        let obstacles: [fn(&mut Scene); 6] = [
-            |it| it.table.level = Level::TWO,
+        let obstacles: [fn(&mut Scene); 5] = [
             |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
             |it| it.table.balancing.keeps_leaders_spread = true,
             |it| entry_node(it).process.cpu_percent = 80,
@@ -373,7 +368,6 @@ mod tests {
 
     /// Nodes 0 to 2 get so many operations a second. Only every fourth reading has a sample: one of shard 0, at `sampled`.
     fn run_quietly(scene: &mut Scene, seconds: u64, counts: [u64; 3], sampled: u64) -> usize {
-        scene.table.level = Level::MAX;
         let mut moves = 0;
         for reading in 0..seconds / READING_INTERVAL.as_secs() {
             let rate = if reading.is_multiple_of(4) { 21 } else { 0 };
@@ -434,7 +428,6 @@ mod tests {
     /// Each of `nodes` sends as many operations, and all of them span shards. Shard 5 has only undeclared keys.
     fn leaders_under_transactions(nodes: &[u64]) -> Vec<(u16, u64)> {
         let mut scene = Scene::new(6);
-        scene.table.level = Level::FOUR;
         scene.view.nodes.extend((0..3).map(|id| (NodeId(id), NodeActivity::default())));
         for id in nodes {
             let of = scene.view.nodes.entry(NodeId(*id)).or_default();
@@ -509,9 +502,9 @@ mod tests {
     }
 
     #[test]
-    fn operators_faults_and_level_one_prevent_shifts() {
+    fn operators_faults_and_a_level_below_the_floor_prevent_shifts() {
         let obstacles: [fn(&mut Scene); 7] = [
-            |it| it.table.level = Level::ONE,
+            |it| it.table.level = Level::FOUR,
             |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
             |it| it.table.maintenance.extend([NodeId(2)]),
             |it| it.table.draining.extend([NodeId(2)]),

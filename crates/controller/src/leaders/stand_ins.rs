@@ -41,8 +41,7 @@ impl StandIns {
         view: &HotView,
         master: Option<NodeId>,
     ) {
-        // An older build would pass the leader back.
-        let is_allowed = table.level.has_lasting_master() && !table.balancing.keeps_leaders_spread;
+        let is_allowed = !table.balancing.keeps_leaders_spread;
         // Clients that route by themselves follow any leader, and want several leaders spread.
         let are_plain = table.has_one_active_shard()
             || view.nodes.values().all(|of| !of.process.has_routing_clients);
@@ -51,7 +50,7 @@ impl StandIns {
             is_allowed && are_plain && cpu_percent < OVERLOADED_PERCENT
         };
         self.master = master.filter(attracts);
-        let main = main_node(table, view).filter(attracts).map(|node| (node, now));
+        let main = main_node(view).filter(attracts).map(|node| (node, now));
         self.main = main.or(self.main).filter(|(_, seen)| now < *seen + HOLD);
         self.cooling_until.retain(|_, until| now < *until);
     }

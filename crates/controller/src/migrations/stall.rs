@@ -7,16 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::{Phase, RoutingTable};
-use raftcache_core::types::MigrationId;
 
 use super::MoveProgress;
 
 /// Time without progress before the alarm: enough for some elections and some aborted migrations.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// A migration that has run this long is sending data: one whose target does not answer is aborted earlier.
-const SENDS_AFTER: Duration = Duration::from_secs(12);
-/// How many times a migration may have to send the source's data.
-const PASSES_MAX: u64 = 6;
 
 /// Why slots do not move, while that is so. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -49,17 +44,13 @@ fn unowned(table: &RoutingTable) -> usize {
 #[derive(Debug)]
 pub(super) struct StallWatch {
     alarm: MoveAlarm,
-    /// Bytes a second at which a node sends slots.
-    rate: u64,
     /// The number of slots left to move, and when it last changed or a migration advanced.
     left: (usize, Instant),
-    /// The oldest migration that runs, and since when.
-    running: Option<(MigrationId, Instant)>,
 }
 
 impl StallWatch {
-    pub(super) fn new(alarm: MoveAlarm, rate: u64) -> Self {
-        StallWatch { alarm, rate: rate.max(1), left: (0, now()), running: None }
+    pub(super) fn new(alarm: MoveAlarm) -> Self {
+        StallWatch { alarm, left: (0, now()) }
     }
 
     /// Raises or ends the alarm.
@@ -80,18 +71,7 @@ impl StallWatch {
                 tracing::info!(left, "slots move again");
             }
         }
-        let running = table.migrations.iter().find(|(_, entry)| entry.phase == Phase::Running);
-        self.running = running
-            .map(|(id, _)| self.running.filter(|(entry, _)| entry == id).unwrap_or((*id, now())));
-        // An older build reports no progress. So one large slot gets extra time, in proportion to the source's quota.
-        let sends = running
-            .filter(|_| self.running.is_some_and(|(_, since)| since.elapsed() >= SENDS_AFTER));
-        let bytes = sends
-            .and_then(|(_, entry)| table.shards.get(&entry.from))
-            .map_or(0, |of| of.quota.bytes_max);
-        let allowed =
-            STALLED_AFTER + Duration::from_secs(PASSES_MAX.saturating_mul(bytes) / self.rate);
-        if self.left.1.elapsed() < allowed || self.alarm.text.lock().is_some() {
+        if self.left.1.elapsed() < STALLED_AFTER || self.alarm.text.lock().is_some() {
             return;
         }
         let seconds = self.left.1.elapsed().as_secs();
@@ -106,7 +86,7 @@ impl StallWatch {
 #[cfg(test)]
 mod tests {
     use raftcache_core::cluster::table::{Migration, ShardPlacement};
-    use raftcache_core::types::{Generation, ShardId, SlotSet};
+    use raftcache_core::types::{Generation, MigrationId, ShardId, SlotSet};
     use tokio::time::advance;
 
     use super::*;
@@ -141,7 +121,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_migration_is_no_stall_unless_it_always_starts_again() {
-        let watch = &mut StallWatch::new(MoveAlarm::default(), u64::MAX);
+        let watch = &mut StallWatch::new(MoveAlarm::default());
         let (source, observer) = (MoveProgress::default(), watch.alarm.clone());
         let send = |second: u64, attempt_s: u64| {
             if second.is_multiple_of(attempt_s) {
@@ -160,7 +140,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_alarm_is_raised_without_progress_and_ends_with_it() {
-        let watch = &mut StallWatch::new(MoveAlarm::default(), SOURCE_BYTES / 10);
+        let watch = &mut StallWatch::new(MoveAlarm::default());
         assert_eq!(raised_at(watch, |_| table(0, None)).await, None);
         assert_eq!(raised_at(watch, |_| table(9, None)).await, Some(30), "none begins");
         assert!(
@@ -175,7 +155,7 @@ mod tests {
             Some(30),
             "each is given up"
         );
-        assert_eq!(raised_at(watch, |_| table(7, Some(1))).await, Some(90), "one never ends");
+        assert_eq!(raised_at(watch, |_| table(7, Some(1))).await, Some(30), "one never advances");
         let mut given = table(0, Some(2));
         given.migrations.values_mut().for_each(|entry| entry.phase = Phase::Committed);
         assert_eq!(

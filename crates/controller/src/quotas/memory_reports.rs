@@ -1,4 +1,4 @@
-//! Keeps the controller informed of this node's memory, from level 3 on.
+//! Keeps the controller informed of this node's memory.
 
 use std::sync::Arc;
 
@@ -38,6 +38,7 @@ impl Controller {
             };
             let is_member =
                 table.nodes.get(&node).is_some_and(|info| info.store_id == settings.info.store_id);
+            // Quotas also run below the floor, where a level may have no such reports.
             if is_due && is_member && table.level.has_node_sizes() {
                 let report =
                     Reconfigure::NodeMemory { node, incarnation: settings.incarnation, memory };

@@ -9,7 +9,7 @@
 //!
 //! A path starts with its crate and leaves out `src/`. A bare file name is in this folder.
 //!
-//! 1. **Size.** All shards start with the same quota. From level 3 on, the nodes report their memory
+//! 1. **Size.** All shards start with the same quota. The nodes report their memory
 //!    (`memory_reports.rs`), and the controller derives that quota from `maxmemory`
 //!    (`core/cluster/machine/node_sizes.rs`). An operator can change the size later (`eviction_changes.rs`).
 //! 2. **Plan.** For each new table, [`Quotas`] tells a shard's batcher its quota, and whether that quota can grow.
@@ -30,7 +30,7 @@
 //! - **No quota is expected, or none arrives for 3 s.** The write proceeds. The shard evicts or refuses it, as the
 //!   policy says (`core/shard/machine/capacity/mod.rs`). A shard that evicts can take even a used step from a much
 //!   larger quota.
-//! - **One key or write needs several steps.** From level 3 on, the leader claims them at once
+//! - **One key or write needs several steps.** The leader claims them at once
 //!   (`core/cluster/machine/claims.rs`). A shard that evicts raises its own limit for a large key before that
 //!   (`core/shard/machine/capacity/key_limits.rs`).
 //! - **Kept keys grow.** Under `volatile-cache-lru` the claim covers them too, a step ahead, and other shards evict their
@@ -143,7 +143,7 @@ impl LeaderState {
     /// the next writes fill. If full shards offered their gaps, each write would move quota among all of them.
     fn with_gap(&self, table: &RoutingTable, quota: u64, used: u64, group: &ShardGroup) -> u64 {
         let (filled, at) = self.filled;
-        if !table.level.has_large_keys() || !table.evicts_any_key() || at.elapsed() >= FULL_FOR {
+        if !table.evicts_any_key() || at.elapsed() >= FULL_FOR {
             return used;
         }
         let gap_max = group.replica().with_machine(Machine::largest_key_quota);
@@ -160,6 +160,7 @@ impl LeaderState {
     ) -> bool {
         let needed = group.replica().with_machine(|machine| machine.claimed_quota(0));
         let is_open = needed > table.quota_floor(shard) || now() < self.claimed_until;
+        // Quotas also run below the floor, where a level may have no claims.
         table.level.has_large_keys() && bytes_max < needed && is_open
     }
 
@@ -432,10 +433,7 @@ impl Quotas {
         let polled = polled.filter(|(table, _)| table.eviction.epoch <= state.eviction.epoch);
         let Some((table, usage)) = polled else { return Ok(()) };
         let evicting = usage.evicted_since(&state.usage).into_keys().collect();
-        let confirmed = match table.level.has_confirmed_trims() {
-            true => usage.confirmed_by(&state.usage),
-            false => usage.clone(),
-        };
+        let confirmed = usage.confirmed_by(&state.usage);
         if confirmed.bytes().is_empty() {
             state.trim_at = now() + CHECK_EVERY;
         }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::handle::Controller;
 use crate::propose::decode_reply;
 use crate::splits::layout_policy::{LayoutPolicy, ShardDecision};
-use crate::splits::policy::{PlannedSplit, can_split};
+use crate::splits::policy::PlannedSplit;
 use crate::timing::REPORT_TIMEOUT;
 
 const READING_INTERVAL_MAX: Duration = Duration::from_secs(3);
@@ -43,7 +43,8 @@ pub fn run(
                 // A restore has reserved memory for these shards.
                 let restores =
                     table.backups.reservation(controller.inner.settings.clock.wall_ms()).is_some();
-                if !leads || restores || !LayoutPolicy::needs_reading(&table, &view) {
+                let may_decide = leads && !restores && table.reaches_floor();
+                if !may_decide || !LayoutPolicy::needs_reading(&table, &view) {
                     policy.forget();
                     continue;
                 }
@@ -86,7 +87,8 @@ fn report(
 impl Controller {
     /// Whether this node asks for automatic splits, and the cluster can have them.
     pub fn has_auto_shards(&self) -> bool {
-        self.inner.settings.cluster.has_auto_shards() && can_split(&self.inner.table.borrow())
+        self.inner.settings.cluster.has_auto_shards()
+            && self.inner.table.borrow().is_sized_by_nodes()
     }
 
     /// See `Cluster::allows_gathering`.

@@ -22,9 +22,6 @@ use crate::splits::policy::{
 /// The share of the logged writes that spanning requests must cause, and their number a minute.
 const WRITES_PERCENT_MIN: u64 = 20;
 const REQUESTS_PER_MINUTE_MIN: u64 = 120;
-/// At level 4, nodes report no writes. Then this share of the operations, and so many a second, must span shards.
-const OPERATIONS_PERCENT_MIN: u64 = 10;
-const OPERATIONS_RATE_MIN: u64 = 20;
 /// Of one core, for the work that the shards do in parallel.
 const PARALLEL_PERCENT_MAX: u64 = 50;
 const GATHER_AFTER: Duration = Duration::from_secs(30);
@@ -247,24 +244,17 @@ fn would_overload_leader(view: &HotView) -> bool {
         && sum(view, |of| of.process.cpu_percent.into()) >= u64::from(BUSY_PERCENT)
 }
 
-/// The share of the logged writes that spanning requests cause; at level 4, their share of the operations. `None` if it
-/// is no reason to gather, or a node's report is incomplete.
+/// The share of the logged writes that spanning requests cause. `None` if it is no reason to gather, or a node's
+/// report is incomplete.
 fn spanning_percent(table: &RoutingTable, view: &HotView) -> Option<u64> {
-    let is_known = table.level.has_slot_gathering()
-        && view.nodes.values().all(|of| of.process.allows_gathering.is_some());
+    let is_known = view.nodes.values().all(|of| of.process.allows_gathering.is_some());
     if !is_known || table.shards.len() < 2 {
         return None;
     }
-    if table.level.has_gathering_by_cost() {
-        let spanning = sum(view, |of| of.writes.spanning);
-        let percent =
-            percent_of(spanning, spanning.saturating_add(sum(view, |of| of.writes.local)));
-        let is_frequent = sum(view, |of| of.writes.spanning_requests) >= REQUESTS_PER_MINUTE_MIN;
-        return (is_frequent && percent >= WRITES_PERCENT_MIN).then_some(percent);
-    }
-    let coordinated = sum(view, |of| of.spans.coordinated);
-    let percent = percent_of(coordinated, sum(view, |of| of.spans.operations));
-    (coordinated >= OPERATIONS_RATE_MIN && percent >= OPERATIONS_PERCENT_MIN).then_some(percent)
+    let spanning = sum(view, |of| of.writes.spanning);
+    let percent = percent_of(spanning, spanning.saturating_add(sum(view, |of| of.writes.local)));
+    let is_frequent = sum(view, |of| of.writes.spanning_requests) >= REQUESTS_PER_MINUTE_MIN;
+    (is_frequent && percent >= WRITES_PERCENT_MIN).then_some(percent)
 }
 
 /// Keys without a hash tag follow the number of slots, so a shard's excess over the sparsest shard may all be in one slot.

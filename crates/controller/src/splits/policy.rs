@@ -65,14 +65,6 @@ pub(crate) struct SplitPolicy {
     evidence: BTreeMap<SplitReason, SplitEvidence>,
 }
 
-/// Whether the cluster has cross-shard transactions, and no limit that grows with each shard. Below level 4, it must have
-/// begun with one shard.
-pub(crate) fn can_split(table: &RoutingTable) -> bool {
-    (table.formed.shards == 1 || table.level.has_slot_gathering())
-        && table.level.has_cross_shard_commits()
-        && table.is_sized_by_nodes()
-}
-
 /// Whether nothing moves, and all nodes and replicas have reported.
 pub(crate) fn is_steady(table: &RoutingTable, usage: &ShardUsage, view: &HotView) -> bool {
     let is_heard = |node: &NodeId| view.nodes.contains_key(node) || !table.takes_replicas(*node);
@@ -102,7 +94,8 @@ impl SplitPolicy {
         usage: &ShardUsage,
         view: &HotView,
     ) -> Option<PlannedSplit> {
-        if !can_split(table) {
+        // A limit of each shard would grow with their number.
+        if !table.is_sized_by_nodes() {
             self.forget();
             return None;
         }

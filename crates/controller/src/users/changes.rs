@@ -10,7 +10,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
 use raftcache_core::cluster::stored_users::StoredUsers;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, Level, Reason};
+use raftcache_core::types::{Error, Reason};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::handle::Controller;
@@ -26,7 +26,7 @@ impl Controller {
     /// Changes the users, and returns how many were set or removed.
     ///
     /// # Errors
-    /// `InvalidArgument`, `LevelTooLow`, and those of `propose`. `Lost` if another change hides the outcome.
+    /// `InvalidArgument`, and those of `propose`. `Lost` if another change hides the outcome.
     pub async fn change_users(
         &self,
         change: &UserChange,
@@ -66,7 +66,6 @@ impl Controller {
     ) -> Result<(Option<StoredUsers>, usize), Error> {
         let known = &self.inner.settings.users;
         let table = self.current_table(deadline).await?;
-        table.level.allows(Level::STORED_USERS)?;
         let newest = known.newest();
         known.drop_imported(&newest.imported).await?;
         let users = known.before_change(&newest, change);
@@ -104,13 +103,14 @@ impl Controller {
         let known = &self.inner.settings.users;
         let epoch = known.newest().epoch;
         let were_missed = table.users.epoch < epoch && epoch <= table.epoch;
-        table.level.has_stored_users() && (were_missed || !known.pending().is_empty())
+        were_missed || !known.pending().is_empty()
     }
 
     /// Gives the controller the users that only this node has.
     pub(crate) async fn import_users(&self) {
         let known = &self.inner.settings.users;
         self.wait_registered().await;
+        self.wait_for_floor().await;
         known.wait_confirmed().await;
         let (mut tables, mut users) = (self.table(), known.subscribe());
         let mut backoff = Backoff::new(RETRY_PAUSE, WARN_EVERY);
@@ -151,9 +151,11 @@ impl Controller {
         }
     }
 
-    /// Waits until this node is registered, and the cluster has users or has had the time to import some.
+    /// Waits until this node is registered, and the cluster has users or has had the time to import some. It imports none
+    /// below the floor.
     async fn wait_for_first_users(&self) {
         self.wait_registered().await;
+        self.wait_for_floor().await;
         let mut users = self.inner.settings.users.subscribe();
         let any = users.wait_for(|saved| !saved.users.records.is_empty());
         // A cluster may have none.

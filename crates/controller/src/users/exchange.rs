@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::transport::{self, FrameKind, PeerRefusal, UNKNOWN_KIND};
+use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::cluster::stored_users::StoredUsers;
-use raftcache_core::types::{GroupId, Level, NodeId};
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::formation::join_state::JoinState;
@@ -86,11 +86,6 @@ impl Controller {
             .await
         {
             Ok(answer) => self.take_users(&answer).map_err(|refusal| refusal.to_string()),
-            // A cluster with a member of level 1 has no users.
-            Err(transport::Error::Refused { detail, .. }) if detail.starts_with(UNKNOWN_KIND) => {
-                let levels = self.levels();
-                Ok(levels.level.max(levels.directory_level) == Level::ONE)
-            }
             Err(error) => Err(error.to_string()),
         };
         answer.inspect_err(|error| tracing::debug!(%peer, error, "no users")).unwrap_or(false)

@@ -200,6 +200,7 @@ rules! {
 
     /// A string can be kept, and the policy `volatile-cache-lru` evicts only the other strings.
     KEPT_KEYS = SIX, has_kept_keys;
+    /// With `wait`, a shard closes as soon as it loses its majority, whatever survives, and keeps its quota. A recovery begins with
     /// an empty generation, and takes only a replica of the lost one.
     CLOSING_AT_LOSS = SIX, has_closing_at_loss;
     /// The reply of a pop does not become overdue while the pop is unconfirmed.

@@ -167,7 +167,7 @@ async fn step_aside<M: StateMachine>(replicas: &[&Replica<M>], faster: &BTreeSet
     join_all(transfers).await;
 }
 
-/// The peers whose lag is far below `own`. An older build reports none, and is not among them.
+/// The peers whose lag is far below `own`.
 async fn faster_peers(host: &Host, own: LastingLag) -> BTreeSet<NodeId> {
     let Some(table) = host.current_table() else { return BTreeSet::new() };
     let until = now() + ANSWER_TIMEOUT;

@@ -56,8 +56,7 @@ async fn report_space(host: &Host) {
 }
 
 async fn tell_peers(host: &Host, low: LowSpace) {
-    let Some(table) = host.current_table().filter(|table| table.level.has_low_disk_notices())
-    else {
+    let Some(table) = host.current_table() else {
         return;
     };
     let is_stalled = host.storage.health.stall().is_some();

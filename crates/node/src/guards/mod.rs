@@ -8,13 +8,14 @@
 //!   disk fails. `low_disk.rs` frees space, and `peer_space.rs` tells the leaders on other nodes that it is low.
 //! - **Clocks.** `clock_guard.rs` tells the replicas while the node's clocks deviate from those of a majority.
 //! - **Leaderships.** `leader_guard.rs` transfers them for low space, a wrong clock, or a lag (`lag.rs`) far above that of
-//!   a majority.
+//!   a majority. `floor_guard.rs` leaves them to older builds while the cluster is below the floor.
 //! - **Quorum.** `quorum_guard.rs` logs when groups lose and regain their quorum. `leader_log.rs` logs leader changes.
 
 pub(crate) mod clock_guard;
 pub(crate) mod cpu_guard;
 pub(crate) mod cpu_meter;
 mod defragmenter;
+pub(crate) mod floor_guard;
 mod fragmentation;
 mod lag;
 pub(crate) mod leader_guard;

@@ -38,7 +38,7 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
 pub(crate) async fn find_routes(host: Arc<Host>, cancel: CancellationToken) {
     let nodes = || {
         let table = host.table.get().map(|table| Arc::clone(&table.borrow()));
-        let table = table.filter(|table| table.level.has_relay_routes());
+        let table = table.filter(|table| table.reaches_floor());
         table.map_or_else(Vec::new, |table| table.nodes.keys().copied().collect())
     };
     cancel.run_until_cancelled(host.relay.find_routes(nodes)).await;

@@ -1,5 +1,4 @@
-//! Copies events and history between nodes. They travel in status frames, because an older build answers those whatever
-//! their payload is.
+//! Copies events and history between nodes. They travel in status frames.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,7 +58,6 @@ pub(super) async fn copy_from_peers(host: &Host) {
         for peer in &peers::connected(host) - &answered {
             let Some(answer) = call(host, peer, &[], COPY_TIMEOUT).await else { continue };
             answered.insert(peer);
-            // An older build answers with its status.
             let Ok(copy) = serde_json::from_slice::<TimelineCopy>(&answer) else { continue };
             host.metrics.events.merge(copy.events);
             host.metrics.history.prepend(copy.history, host.clock.wall_ms());

@@ -73,10 +73,13 @@ impl PartWriter {
             .expect(NEVER_CLOSED))
     }
 
-    /// The shard's request limits; `None` if its level has no parts.
+    /// The shard's request limits; `None` if its level has no parts. Migrations also run at such a level.
     pub(super) async fn limits(&self) -> Option<RequestLimits> {
         self.replica.machine_free().await;
-        self.replica.with_machine(limits_with_parts)
+        let limits = |machine: &Machine| {
+            machine.level().has_large_requests().then(|| machine.request_limits())
+        };
+        self.replica.with_machine(limits)
     }
 
     /// Logs the commands of `writes`, which take about `bytes`, and waits until the parts are applied. The assembly must
@@ -214,9 +217,4 @@ impl PartWriter {
             tracing::debug!(replica = %self.replica.key(), %error, "parts were not cancelled");
         }
     }
-}
-
-/// The shard's request limits; `None` if its level has no parts.
-pub(super) fn limits_with_parts(machine: &Machine) -> Option<RequestLimits> {
-    machine.level().has_large_requests().then(|| machine.request_limits())
 }

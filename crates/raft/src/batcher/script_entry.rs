@@ -10,7 +10,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::codec::forward_timing::RunTimes;
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::codec::part_record::needs_parts;
-use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
+use raftcache_core::shard::machine::{Machine, ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::{
@@ -20,7 +20,6 @@ use raftcache_core::types::{
 use tokio::time::timeout;
 
 use super::limit::Decision;
-use super::part_writer::limits_with_parts;
 use super::{Batcher, Callers, EntryForm, QueuedUnit};
 use crate::log_clock::Stamp;
 use crate::safeguards::RaftSafeguards as _;
@@ -143,7 +142,8 @@ impl Batcher {
         let logged_bytes: usize = writes.iter().map(write_bytes).sum();
         let is_large = needs_parts(logged_bytes, positions(&writes))
             && (form.has_assembly() || writes.iter().any(is_large_result));
-        if is_large && let Some(limits) = self.replica.with_machine(limits_with_parts) {
+        if is_large {
+            let limits = self.replica.with_machine(Machine::request_limits);
             let reserved = self.parts.try_reserve();
             if reserved.is_some() || form.has_assembly() {
                 return self

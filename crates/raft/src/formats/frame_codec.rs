@@ -54,7 +54,7 @@ pub struct AppendExtras {
     pub acknowledged: Option<LogId>,
     /// Digest of the leader's machine at an applied index (INV-3), if it has one to compare.
     pub checkpoint: Option<(u64, u64)>,
-    /// The promise that the leader wants, milliseconds. `None` below level 3, where every append gets the longest.
+    /// The promise that the leader wants, milliseconds. `None` below the floor, where every append gets the longest.
     pub promise_ms: Option<u32>,
 }
 

@@ -20,7 +20,7 @@ const PROMISE_ROUND_TRIPS: u64 = 3;
 /// Whether a leader needs promises. No guarantee rests on these flags: only reported promises count.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseDemand {
-    /// The group is at level 3, where an append states the promise that it wants.
+    /// The group has reached the floor, where an append states the promise that it wants.
     pub(crate) is_stated: AtomicBool,
     /// Lease reads arrived lately.
     pub(crate) is_active: AtomicBool,

@@ -1,4 +1,5 @@
-//! A replica is reluctant to lead while its node is slow or stops, its disk or tier is full, or its clock is wrong.
+//! A replica is reluctant to lead while its node is slow or stops, its disk or tier is full, or its clock is wrong. So
+//! it is while its node is below the floor, and an older build serves clients.
 //!
 //! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
 //! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
@@ -64,6 +65,8 @@ pub(super) struct DiskPressure {
     is_slow: AtomicBool,
     /// Memory for values is full, and the tier takes no writes.
     full_tier: AtomicBool,
+    /// The node serves no client at the cluster's level, but a peer does.
+    is_below_floor: AtomicBool,
     /// The node stops.
     leaves: AtomicBool,
     /// The replica leads under disk pressure and has no successor, so it refuses writes.
@@ -81,7 +84,7 @@ pub(super) struct DiskPressure {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Tells the replica whether the disk has less space than this reserve. Call this and the next three at least about
+    /// Tells the replica whether the disk has less space than this reserve. Call this and the next four at least about
     /// once a second: they also let a reluctant replica campaign if nobody leads.
     pub fn see_disk_pressure(&self, reserve_bytes: Option<u64>) {
         let pressure = &self.inner.pressure;
@@ -101,6 +104,10 @@ impl<M: StateMachine> Replica<M> {
 
     pub fn set_slow(&self, is_slow: bool) {
         self.set_reason(&self.inner.pressure.is_slow, is_slow);
+    }
+
+    pub fn set_below_floor(&self, is_below: bool) {
+        self.set_reason(&self.inner.pressure.is_below_floor, is_below);
     }
 
     pub fn see_tier_pressure(&self) {
@@ -141,7 +148,10 @@ impl<M: StateMachine> Replica<M> {
     /// on the `faster` nodes, because its own vote may never be written.
     pub async fn step_aside(&self, faster: &BTreeSet<NodeId>, deadline: Instant) {
         let pressure = &self.inner.pressure;
-        let successor = if self.lacks_space() || pressure.wrong_clock.load(Ordering::Acquire) {
+        let is_unfit = self.lacks_space()
+            || pressure.wrong_clock.load(Ordering::Acquire)
+            || pressure.is_below_floor.load(Ordering::Acquire);
+        let successor = if is_unfit {
             self.successor_among(|id| !self.inner.context.missed_heartbeat(id))
         } else {
             let majority = self.majority_on(faster).filter(|_| self.is_slow());
@@ -174,6 +184,7 @@ impl<M: StateMachine> Replica<M> {
         self.lacks_space()
             || self.is_slow()
             || pressure.wrong_clock.load(Ordering::Acquire)
+            || pressure.is_below_floor.load(Ordering::Acquire)
             || pressure.leaves.load(Ordering::Acquire)
     }
 
@@ -223,7 +234,7 @@ impl<M: StateMachine> Replica<M> {
         let refuses = self.is_reluctant() && !self.inner.pressure.leaves.load(Ordering::Acquire);
         if refuses && *request.to_node_id() == self.inner.key.replica {
             return Err(PeerRefusal(
-                "it is slow, lacks space or has a wrong clock: it does not take over".to_owned(),
+                "it is slow, lacks space, has a wrong clock or is below the floor: it does not take over".to_owned(),
             ));
         }
         Ok(())

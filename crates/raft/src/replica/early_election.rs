@@ -17,7 +17,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
-use raftcache_core::types::{NodeId, ReplicaId};
+use raftcache_core::types::{Level, NodeId, ReplicaId};
 use tokio::time::{sleep, sleep_until};
 
 use super::{Inner, Replica, StateMachine};
@@ -32,7 +32,7 @@ use crate::types::Vote;
 /// Pauses between polls. The voters' redials are a few milliseconds apart.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 
-/// The last append that a follower accepted from a leader at level 3.
+/// The last append that a follower accepted from a leader that states its promises.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastAppend {
     pub(super) vote: Vote,
@@ -52,12 +52,12 @@ pub(super) async fn watch_refusals<M: StateMachine>(this: Weak<Inner<M>>) {
 }
 
 impl<M: StateMachine> Inner<M> {
-    /// From level 3 on, this replica's appends state the promise that they want. Only such a leader is suspected.
+    /// From the floor on, this replica's appends state the promise that they want. Only such a leader is suspected.
     pub(super) fn enable_early_elections(&self) {
         let is_stated = &self.context.lease_demand.is_stated;
         let level =
             || self.machine.figure(|state| state.machine.level(), |summary, _| summary.level);
-        if !is_stated.load(Ordering::Relaxed) && level().has_early_elections() {
+        if !is_stated.load(Ordering::Relaxed) && level() >= Level::FLOOR {
             is_stated.store(true, Ordering::Relaxed);
         }
     }

@@ -7,7 +7,7 @@
 //! term; one that does not vote any more has none, because openraft hands over by itself then. A voter that restarted
 //! has forgotten its promise and does not vote for longer than any lease (`RaftSettings::restart_guard`).
 //!
-//! A promise delays an early election. So from level 3 on, a leader requests promises only while lease reads arrive.
+//! A promise delays an early election. So a leader requests promises only while lease reads arrive.
 //!
 //! A process cannot detect that its machine was paused with all its clocks. So the lease is checked after the read: a
 //! value read before a pause was current when it was read.

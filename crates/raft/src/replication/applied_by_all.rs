@@ -2,7 +2,7 @@
 //!
 //! No member needs such an entry again, whichever of them leads next. Each replica asks the others itself. An applied
 //! index only grows in `memory` durability, so a late answer is still true and no term is needed. A member that is
-//! down, or of level 1, gives no answer: the log then grows to its budget.
+//! down gives no answer: the log then grows to its budget.
 
 use std::time::Duration;
 

@@ -59,7 +59,9 @@ impl ShardGroup {
         Box::pin(async move {
             group.check_leader()?;
             let generation = group.check_generation(group.addressee(&message)?)?;
-            group.require_level(Level::CROSS_SHARD_COMMITS)?;
+            // Below the floor no batch begins, but the prepared ones are recovered.
+            let begins = matches!(message, Message::Hold(_));
+            group.require_level(if begins { Level::FLOOR } else { Level::CROSS_SHARD_COMMITS })?;
             match &message {
                 Message::Hold(request) => {
                     group.pass_batch_throttle(deadline).await?;

@@ -1,4 +1,4 @@
-//! Writes of level 2 that the leader must handle itself: scripts, and `SCRIPT KILL`.
+//! Writes that the leader must handle itself: scripts, and `SCRIPT KILL`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Sends a snapshot file in chunks, a few in flight: the receiver's answers are the back-pressure.
 //!
 //! A frame without an answer is sent again, so a transfer outlasts a pause or a lost connection. A refusal ends the
-//! transfer, and openraft begins another. Builds below level 5 refuse a frame that they already have.
+//! transfer, and openraft begins another.
 
 use std::collections::VecDeque;
 use std::io;

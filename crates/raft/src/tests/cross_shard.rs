@@ -14,8 +14,8 @@ use raftcache_core::types::commands::{Prepare, PrepareBody, PreparedRequest, Pre
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::wire::hex;
 use raftcache_core::types::{
-    Answer, Consistency, Error, Expiry, FillAnswer, Generation, Get, GetOrFill, Level, NodeId,
-    Query, Reason, Refusal, Reply, RoutingEpoch, ShardId, Size, SlotSet,
+    Answer, Consistency, Error, Expiry, FillAnswer, Generation, Get, GetOrFill, NodeId, Query,
+    Reason, Refusal, Reply, RoutingEpoch, ShardId, Size, SlotSet,
 };
 use tokio::time::{sleep, timeout};
 
@@ -85,12 +85,7 @@ fn inquiry(generation: Generation) -> Message {
 
 impl Shard {
     async fn start() -> Self {
-        Shard::at(Level::MAX).await
-    }
-
-    async fn at(level: Level) -> Self {
-        let cluster =
-            Cluster::with(Options { level, bytes_max: 64 << 20, ..Options::default() }).await;
+        let cluster = Cluster::with(Options { bytes_max: 64 << 20, ..Options::default() }).await;
         let groups = cluster.groups.values().cloned().collect();
         let peers = Arc::new(Peers { groups, other_vote: Mutex::default() });
         let weak = Arc::downgrade(&peers);
@@ -145,11 +140,7 @@ impl Shard {
     }
 
     async fn prepared() -> Self {
-        Shard::prepared_at(Level::MAX).await
-    }
-
-    async fn prepared_at(level: Level) -> Self {
-        let shard = Shard::at(level).await;
+        let shard = Shard::start().await;
         let prepare = shard.run("new").await;
         assert_eq!(shard.vote(prepare).await, CommitVote::Prepared { lost: Vec::new() });
         shard
@@ -248,13 +239,7 @@ async fn an_inquiry_does_not_overtake_a_slow_prepare_in_parts() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_participant_blocks_only_the_locked_slots_until_it_votes() {
-    for level in [Level::THREE, Level::MAX] {
-        Box::pin(wait_for_silent_participant(level)).await;
-    }
-}
-
-async fn wait_for_silent_participant(level: Level) {
-    let mut shard = Shard::prepared_at(level).await;
+    let mut shard = Shard::prepared().await;
     shard.cluster.crash(shard.node).await;
     (shard.node, shard.leader) = shard.cluster.leader(&[]).await;
     let writes = ["a", "b"].map(|key| set(key, "v", Expiry::Never)).to_vec();
@@ -267,10 +252,7 @@ async fn wait_for_silent_participant(level: Level) {
     let (answers, _) = shard.leader.read(queries, Consistency::Lease, soon()).await.unwrap();
     assert!(matches!(answers[..], [Answer::NotOwner(_), Answer::Value(Some(_))]), "{answers:?}");
     let hold = shard.send(hold_of(2, shard.node)).await;
-    match level.has_several_prepares() {
-        true => assert!(matches!(hold, Ok(Response::HeldBeside(..))), "{hold:?}"),
-        false => assert!(matches!(hold, Ok(Response::Blocked)), "{hold:?}"),
-    }
+    assert!(matches!(hold, Ok(Response::HeldBeside(..))), "{hold:?}");
     assert_eq!(shard.leader.locked_batches()[0].silent, [OTHER]);
     *shard.peers.other_vote.lock() = Some(CommitVote::Committed);
     shard.cluster.until("recovery", |_| shard.leader.locked_batches().is_empty()).await;

@@ -70,42 +70,42 @@ async fn units_that_are_large_by_bytes_or_steps_take_turns() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flush_of_many_keys_beside_many_leaves_the_runtime_free() {
-    for level in [Level::FOUR, Level::MAX] {
-        let _tiny = tiny::enable();
-        let (cluster, _, leader) = start(level).await;
-        let flushed = Database::new(1).unwrap();
-        for n in 0..5 {
-            let key = n.to_string();
-            put(&leader, &key, "kept").await.unwrap();
-            let mut write = set("", "flushed", Expiry::Never);
-            let Command::Set(set) = &mut write.command else { panic!("{write:?}") };
-            set.key = flushed.stored_key(key.into());
-            leader.write(vec![write], soon()).await.unwrap();
-        }
-        cluster.groups.values().for_each(|group| group.replica().slow_long_entries(1_000));
-        let flush = Flush { slots: SlotSet::all(), target: FlushTarget::Database(flushed) };
-        let are_busy =
-            |cluster: &Cluster| cluster.groups.values().all(|group| group.replica().is_busy());
-        let (replies, ()) = tokio::join!(
-            leader.write(vec![Command::Flush(flush).into()], soon()),
-            cluster.until("all replicas flush outside the runtime", are_busy),
-        );
-        assert_eq!(replies.unwrap(), [Reply::Done]);
-        cluster
-            .until("all have flushed", |all| !all.groups.values().any(|of| of.replica().is_busy()))
-            .await;
-        cluster.wait_equal().await;
-        assert_eq!(leader.replica().with_machine(Machine::keys), 5);
-        assert!(cluster.groups.values().all(|group| group.replica().blocked_callers() == 0));
-        cluster.shutdown().await;
+    let _tiny = tiny::enable();
+    let (cluster, _, leader) = start(Level::MAX).await;
+    let flushed = Database::new(1).unwrap();
+    for n in 0..5 {
+        let key = n.to_string();
+        put(&leader, &key, "kept").await.unwrap();
+        let mut write = set("", "flushed", Expiry::Never);
+        let Command::Set(set) = &mut write.command else { panic!("{write:?}") };
+        set.key = flushed.stored_key(key.into());
+        leader.write(vec![write], soon()).await.unwrap();
     }
+    cluster.groups.values().for_each(|group| group.replica().slow_long_entries(1_000));
+    let flush = Flush { slots: SlotSet::all(), target: FlushTarget::Database(flushed) };
+    let are_busy =
+        |cluster: &Cluster| cluster.groups.values().all(|group| group.replica().is_busy());
+    let (replies, ()) = tokio::join!(
+        leader.write(vec![Command::Flush(flush).into()], soon()),
+        cluster.until("all replicas flush outside the runtime", are_busy),
+    );
+    assert_eq!(replies.unwrap(), [Reply::Done]);
+    cluster
+        .until("all have flushed", |all| !all.groups.values().any(|of| of.replica().is_busy()))
+        .await;
+    cluster.wait_equal().await;
+    assert_eq!(leader.replica().with_machine(Machine::keys), 5);
+    assert!(cluster.groups.values().all(|group| group.replica().blocked_callers() == 0));
+    cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn level_2_logs_no_parts() {
-    let (_cluster, _, leader) = start(Level::TWO).await;
-    let error = leader.write(many_steps(), soon()).await.unwrap_err();
-    assert!(matches!(error.reason, Reason::UpgradeWaits { .. }), "{error}");
+async fn a_shard_below_the_floor_logs_no_write_of_a_client() {
+    let (_cluster, _, leader) = start(Level::FOUR).await;
+    for writes in [many_steps(), vec![set("k", "v", Expiry::Never)]] {
+        let error = leader.write(writes, soon()).await.unwrap_err();
+        assert!(matches!(error.reason, Reason::UpgradeWaits { .. }), "{error}");
+    }
     assert_eq!(assembled(&leader), 0);
 }
 

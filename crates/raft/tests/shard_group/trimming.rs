@@ -51,7 +51,6 @@ async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapsh
     cluster.shutdown().await;
 }
 
-/// A build of level 1 reports none.
 #[tokio::test(start_paused = true)]
 async fn the_budget_bounds_the_log_if_members_report_no_applied_index() {
     let settings = RaftSettings { snapshot_log_size: MIB, ..RaftSettings::default() };

@@ -18,7 +18,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
-use raftcache_core::types::{Error, Level, NodeId, ShardId, Version};
+use raftcache_core::types::{Error, Level, NodeId, Reason, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
 use crate::admin::admin_api::Admin;
@@ -77,7 +77,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.begin_backup(deadline).await
     }
 
@@ -87,11 +87,12 @@ impl<G: LocalGroup> Admin for Service<G> {
         backup: Option<u64>,
         deadline: Instant,
     ) -> Result<Chunks, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.back_up(shard, backup, deadline).await
     }
 
     async fn cut(&self, snapshots: bool, deadline: Instant) -> Result<(u64, Cut), Error> {
+        self.inner.wait_for_floor(deadline).await?;
         // A plain cut shows no data, and must not need the controller.
         if snapshots {
             self.inner.confirm_users(now(), deadline).await?;
@@ -113,7 +114,7 @@ impl<G: LocalGroup> Admin for Service<G> {
         after: Option<u64>,
         deadline: Instant,
     ) -> Result<Chunks, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.log_chunks(log, after)
     }
 
@@ -122,17 +123,17 @@ impl<G: LocalGroup> Admin for Service<G> {
         stale_ok: bool,
         deadline: Instant,
     ) -> Result<ControllerContents, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.control.contents(stale_ok, deadline).await
     }
 
     async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.raise_versions(above, deadline).await
     }
 
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         Ok(self.inner.import(import, deadline).await)
     }
 
@@ -153,7 +154,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     async fn exist(&self, keys: &[Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.exist(keys, deadline).await
     }
 
@@ -167,16 +168,19 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     fn replicate(&self, request: Bytes) -> Result<Replication, Error> {
+        if !self.inner.dispatcher.router.reaches_floor() {
+            return Err(Reason::NotReady.into());
+        }
         follow::replicate(Arc::new(self.clone()), request)
     }
 
     async fn start_following(&self, start: StartFollowing, deadline: Instant) -> Result<(), Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.start_following(start, deadline).await
     }
 
     async fn change_follow(&self, order: FollowOrder, deadline: Instant) -> Result<(), Error> {
-        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_until_serving(deadline).await?;
         self.inner.control.change_follow(order, deadline).await
     }
 
@@ -248,6 +252,7 @@ impl<G: LocalGroup> Configure for Service<G> {
         change: EvictionChange,
         deadline: Instant,
     ) -> Result<EvictionChanged, Error> {
+        self.inner.wait_for_floor(deadline).await?;
         let (checked, usage) =
             tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
         checked?;
@@ -256,6 +261,7 @@ impl<G: LocalGroup> Configure for Service<G> {
     }
 
     async fn set_setting(&self, order: Order, needed: Level, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_floor(until).await?;
         self.inner.wait_for_level(needed, until).await?;
         self.order(order, until).await.map(drop)
     }

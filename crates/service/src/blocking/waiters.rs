@@ -230,6 +230,9 @@ impl Waiters {
         deadline: Instant,
     ) -> Result<(NodeId, Vec<KeyReadiness>), Error> {
         let group = GroupId::of_shard(shard);
+        if !self.shards.routing_table().reaches_floor() {
+            return Err(Reason::NotReady.into());
+        }
         self.shards.routing_table().check_open(shard)?;
         let mut node = match self.shards.seek_leader(shard, failures) {
             Target::Local => self.node,

@@ -128,6 +128,9 @@ async fn submit<G: LocalGroup>(
     first_epoch: RoutingEpoch,
     deadline: Instant,
 ) -> Result<Results, Error> {
+    if !dispatcher.router.reaches_floor() {
+        return Err(absent(dispatcher, group).into());
+    }
     let write = match operations {
         Operations::Writes(mut writes) if writes.len() == 1 => writes.remove(0),
         _ => {
@@ -173,6 +176,10 @@ async fn serve<G: LocalGroup>(
         }
         return Err(absent(dispatcher, group).into());
     };
+    // As at a starting node, so that the origin looks for another replica.
+    if !dispatcher.router.reaches_floor() && !runs_below_floor(&operations) {
+        return Err(absent(dispatcher, group).into());
+    }
     if received >= deadline {
         return Err(Reason::DeadlineBeforePropose.into());
     }
@@ -208,6 +215,18 @@ async fn serve<G: LocalGroup>(
             dispatcher.measures.fill_answer(&fill_answer);
             Ok(Results::Fill(Box::new(fill_answer)))
         }
+    }
+}
+
+fn runs_below_floor(operations: &Operations) -> bool {
+    match operations {
+        Operations::Writes(writes) => {
+            writes.iter().all(|write| write.command.kind().runs_below_floor())
+        }
+        Operations::Reads { queries, .. } => {
+            queries.iter().all(|query| query.kind().runs_below_floor())
+        }
+        Operations::GetOrFill(_) => false,
     }
 }
 

@@ -53,6 +53,29 @@ impl<G: LocalGroup> Inner<G> {
         }
     }
 
+    /// Holds a request until the routing table reaches the floor.
+    pub(crate) async fn wait_for_floor(&self, deadline: Instant) -> Result<(), Error> {
+        let router = &self.dispatcher.router;
+        loop {
+            let seen = router.seen();
+            if router.reaches_floor() {
+                return Ok(());
+            }
+            if now() >= deadline {
+                return Err(Reason::NotReady.into());
+            }
+            router.changed(None, None, seen, deadline).await;
+        }
+    }
+
+    /// Holds a call that needs the floor and the cluster's users. Calls for nodes, migrations and recovery need only the
+    /// users.
+    pub(crate) async fn wait_until_serving(&self, deadline: Instant) -> Result<(), Error> {
+        let arrived = now();
+        self.wait_for_floor(deadline).await?;
+        self.confirm_users(arrived, deadline).await
+    }
+
     /// Holds a request until this node has caught up with the cluster's users, and refuses it if they differ from those
     /// that it was checked against.
     pub(crate) async fn confirm_users(
@@ -94,6 +117,7 @@ impl<G: LocalGroup> Inner<G> {
             Some(bytes) => self.admission.admit_arrived(1, bytes, arrived)?,
             None => self.admission.admit_unlimited()?,
         };
+        self.wait_for_floor(deadline).await?;
         self.confirm_users(arrived, deadline).await.map(|()| permit)
     }
 }

@@ -70,7 +70,9 @@ impl Feeders {
             let mut tables = self.tables.clone();
             loop {
                 let table = Arc::clone(&tables.borrow_and_update());
-                self.reconcile(&table.follow);
+                if table.reaches_floor() {
+                    self.reconcile(&table.follow);
+                }
                 tokio::select! {
                     biased;
                     () = cancel.cancelled() => break,

@@ -108,6 +108,11 @@ impl<G: LocalGroup> Router<G> {
         Arc::clone(&self.table.borrow())
     }
 
+    /// See `RoutingTable::reaches_floor`.
+    pub(crate) fn reaches_floor(&self) -> bool {
+        self.table.borrow().reaches_floor()
+    }
+
     /// How leaders confirm the linearizable reads that begin at this node.
     pub(crate) fn reads(&self) -> LinearizableReads {
         self.own_reads.unwrap_or(self.table.borrow().formed.reads)

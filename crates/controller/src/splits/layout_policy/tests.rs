@@ -124,8 +124,7 @@ fn a_fifth_of_the_writes_gathers_the_slots_beside_any_number_of_reads() {
     assert_eq!((table.gathered_in(), table.shards.len()), (Some(ShardId(0)), 6));
     assert!(table.slots.iter().all(|owner| *owner == ShardId(0)));
 
-    let reasons_to_stay: [fn(&mut SplitScene); 5] = [
-        |it| *it = spanning_at(Level::THREE),
+    let reasons_to_stay: [fn(&mut SplitScene); 4] = [
         |it| it.leader().writes.local += 1,
         |it| it.leader().writes = WriteRates { spanning_requests: 119, spanning: 476, local: 0 },
         |it| it.leader().process.allows_gathering = None,
@@ -135,15 +134,6 @@ fn a_fifth_of_the_writes_gathers_the_slots_beside_any_number_of_reads() {
         let mut scene = spanning();
         change(&mut scene);
         assert_eq!(decisions(&mut scene, 0), [], "{at}");
-    }
-}
-
-#[test]
-fn at_level_4_a_tenth_of_the_operations_gathers_the_slots() {
-    for (operations, coordinated, changes) in [(10_000, 1_000, 1), (10_000, 999, 0), (19, 19, 0)] {
-        let mut scene = spanning_at(Level::FOUR);
-        scene.leader().spans = SpanRates { operations, coordinated, multi_slot_scripts: 0 };
-        assert_eq!(decisions(&mut scene, 0).len(), changes, "{coordinated} of {operations}");
     }
 }
 
@@ -187,7 +177,7 @@ fn each_obstacle_is_named() {
     while migrate(&mut scene) {}
     assert_eq!(scene.machine.table().layout, Default::default());
     let stores = scene.machine.table().stores();
-    assert!(scene.apply(ClusterCommand::SetLevel(SetClusterLevel::new(Level::FOUR, stores))));
+    assert!(scene.apply(ClusterCommand::SetLevel(SetClusterLevel::new(Level::FLOOR, stores))));
     assert_eq!(obstacle(&scene, 0, 0), Some(GatherObstacle::Operator));
 }
 

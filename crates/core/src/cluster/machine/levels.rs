@@ -11,7 +11,8 @@ use crate::types::{Generation, Level, NodeId, RoutingEpoch, ShardId};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetClusterLevel {
     pub level: Level,
-    /// The data directories that have durably reached the level, so that no older build starts on them.
+    /// The data directories of all nodes. They have durably reached the level, so that no older build starts on them. Only
+    /// a raise to the floor leaves out silent nodes, whose directories rise later.
     pub stores: BTreeMap<NodeId, u128>,
     /// The new defaults that the cluster takes in the same entry, so that an interrupted upgrade cannot omit them.
     pub defaults: Choices,
@@ -87,6 +88,12 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
+    /// Whether a node with this table serves clients. Below the floor it only keeps the data, and raises the cluster.
+    #[inline]
+    pub fn reaches_floor(&self) -> bool {
+        self.level >= Level::FLOOR
+    }
+
     /// Changes the settings that still have the default of the level `before`: an operator may just have chosen a value.
     fn take_defaults(&mut self, new: Choices, before: Level) {
         if let Some(policy) = new.eviction

@@ -76,6 +76,12 @@ impl OperationKind {
     #[allow(non_upper_case_globals, reason = "`commands!` names a kind by its variant")]
     pub(super) const Length: Self = Self::Inspect;
 
+    /// Whether a shard below `Level::FLOOR` takes the operation: migrations, quotas and the raise need it.
+    pub fn runs_below_floor(self) -> bool {
+        use OperationKind::{Migrate, SetEviction, SetLevel, SetLimit, SetRole, Size, Tick};
+        matches!(self, Tick | SetLimit | SetEviction | SetLevel | SetRole | Migrate | Size)
+    }
+
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{

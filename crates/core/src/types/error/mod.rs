@@ -222,7 +222,7 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// The cluster has not formed, or the node has just stalled. Wait for `/ready`.
+    /// The cluster has not formed, still raises its level after an upgrade, or the node has just stalled. Wait for `/ready`.
     #[error("the cluster has not formed yet")]
     NotReady => {
         tag: 5, name: "not_ready", outcome: Rejected, retryable: true,

@@ -130,7 +130,9 @@ impl SentinelMonitor {
             let is_idle = !report.is_frequent() && report.fitness == Fitness::Ready;
             let next = now() + if is_idle { IDLE_INTERVAL } else { INTERVAL };
             let pause = async {
-                self.send(&resp, &table, &report, next).await;
+                if table.reaches_floor() {
+                    self.send(&resp, &table, &report, next).await;
+                }
                 tokio::time::sleep_until(next).await;
             };
             tokio::select! {

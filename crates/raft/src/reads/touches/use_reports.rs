@@ -24,14 +24,9 @@ pub struct UseReports {
 impl UseReports {
     /// Notes the keys that this follower has served.
     pub fn note(&self, machine: &Machine, queries: &[Query], answers: &[Answer]) {
-        if machine.level().has_idle_times() {
-            let reads = queries.iter().zip(answers);
-            let hits = reads.filter(|(query, answer)| query.is_use() && answer.hit() == Some(true));
-            self.add(
-                hits.flat_map(|(query, _)| query.keys()).map(|key| machine.hash_of(key)),
-                false,
-            );
-        }
+        let reads = queries.iter().zip(answers);
+        let hits = reads.filter(|(query, answer)| query.is_use() && answer.hit() == Some(true));
+        self.add(hits.flat_map(|(query, _)| query.keys()).map(|key| machine.hash_of(key)), false);
     }
 
     fn add(&self, hashes: impl Iterator<Item = u32>, is_all: bool) {

@@ -106,9 +106,9 @@ async fn without_an_end_at_the_hand_over_a_lease_is_stale() {
 #[tokio::test(start_paused = true)]
 async fn an_append_that_nobody_got_prolongs_no_lease() {
     for seed in SEEDS {
-        // Below level 3, every append gets a promise of the same length.
+        // Below the floor, every append gets a promise of the same length.
         let cluster =
-            Cluster::with(Options { seed, level: Level::TWO, ..Options::default() }).await;
+            Cluster::with(Options { seed, level: Level::FOUR, ..Options::default() }).await;
         let (old, group) = cluster.leader(&[]).await;
         cluster.wait_equal().await;
         let away = cluster.others(old)[0];

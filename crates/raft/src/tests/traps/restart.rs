@@ -95,13 +95,13 @@ fn value(group: &ShardGroup) -> Option<Bytes> {
 /// The old leader is cut off and a voter restarts within its lease. Returns a stale lease read and
 /// how long after the restart it was seen.
 async fn restart_inside_the_lease(seed: u64) -> Option<Duration> {
-    // From level 3 on, a lease over such fast links ends before any election.
-    let mut options = Options { seed, level: Level::TWO, wal: true, ..Options::default() };
+    // From the floor on, a lease over such fast links ends before any election.
+    let mut options = Options { seed, level: Level::FOUR, wal: true, ..Options::default() };
     // A longer lease than by default, so that an election and a write fit into it.
     options.settings.election_max = Duration::from_millis(1_500);
     let mut cluster = Cluster::with(options).await;
     let (old, old_group) = cluster.leader(&[]).await;
-    put(&old_group, "k", "old").await.unwrap();
+    propose(&old_group, "old").await.unwrap();
     cluster.wait_equal().await;
     // Both voters restart at the very moment the leader is cut off: neither knows of the lease.
     let voters = cluster.others(old);
