@@ -9,18 +9,18 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache_client::{CallReply, GetOptions, Locked};
+use raftcache_admin_model::UpgradePage;
+use raftcache_client::{GetOptions, Locked};
 use raftcache_core::types::Level;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::{YEAR_2100_MS, connect, verify};
+use crate::half_a_turn;
 use crate::moves::moving;
 use crate::orders::{ask, raftcache};
 use crate::pages::total;
-use crate::{following, half_a_turn};
 
 pub const RELEASED: [u8; 5] = [1, 2, 3, 4, 5];
 /// From level 2 on, a release wrote its data before the snapshot, and again in the log's tail.
@@ -41,7 +41,7 @@ fn unpack(level: u8, name: &str, to: &Path) {
     assert!(status.success(), "tar of {archive}: {status}");
 }
 
-/// Starts on a copy of a stored directory, and waits for the end of its interrupted migration.
+/// Starts on a copy of a stored directory, and waits for the end of its interrupted migration and of its raise to the floor.
 pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
     let flags = match name {
         "sled" => &["--set", "wal.engine=sled"][..],
@@ -73,7 +73,21 @@ pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
     })
     .await;
     until("the slots have moved", FORMS, async || (!moving(&cluster).1).then_some(())).await;
+    await_floor(&cluster).await;
     cluster
+}
+
+/// A ready node's shards may still be rising. The directories must stay open to the previous release.
+async fn await_floor(cluster: &ProcessCluster) {
+    let page = until("the shards are at the floor", FORMS, async || {
+        let page = raftcache(cluster, 0, &["upgrade", "status", "--json"]);
+        let page: UpgradePage = serde_json::from_str(&page).unwrap();
+        page.missing.iter().all(|what| what.ends_with("does not answer")).then_some(page)
+    })
+    .await;
+    assert_eq!(page.level, Level::FLOOR);
+    let mut directories = page.nodes.iter().filter_map(|node| node.directory_level);
+    assert!(directories.all(|level| level == Level::FLOOR), "{page:?}");
 }
 
 fn redis<T: redis::FromRedisValue>(
@@ -281,27 +295,6 @@ async fn directories_of_sled_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn level_2_answers_newer_options_as_its_release_did() {
-    let _turn = half_a_turn().await;
-    let cluster = start_on(2, "sled").await;
-    for (lines, replies) in [
-        ("BITCOUNT absent 0", ":0"),
-        ("BITCOUNT key1 0", "-ERR syntax error"),
-        ("HSCAN absent 0 NOVALUES", "*2 $1 0 *0"),
-        ("ZSCAN absent 0 NOSCORES", "*2 $1 0 *0"),
-        ("MULTI\nDEL absent\nBITCOUNT absent 0\nEXEC", "+OK +QUEUED +QUEUED *2 :0 :0"),
-        ("EVAL \"return redis.call('BITCOUNT', KEYS[1], 0)\" 1 absent", ":0"),
-    ] {
-        assert_eq!(following::redis(&cluster, lines), format!("{replies} +OK "));
-    }
-    assert_eq!(
-        connect(&cluster).await.call(["BITCOUNT", "absent", "0"]).await.unwrap(),
-        CallReply::Integer(0)
-    );
-    assert!(following::redis(&cluster, "PFCOUNT absent").contains("level 3"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_restores() {
     let _turn = half_a_turn().await;
     for level in RELEASED {
@@ -316,35 +309,31 @@ async fn a_backup_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
+async fn a_log_of_all_levels_is_replayed_after_the_upgrade() {
     let _turn = half_a_turn().await;
     let mut cluster = start_on(1, "raft-engine").await;
-    redis::<()>(&cluster, &["SET", "upgraded", "no"]).unwrap();
-    let digest = format!("{:016x}", xxh3_64(b"no"));
-    assert_eq!(redis::<String>(&cluster, &["DIGEST", "upgraded"]).unwrap(), digest);
-    let set = ["SET", "upgraded", "yes", "IFDEQ", &digest];
-    let refused = redis::<String>(&cluster, &set).unwrap_err().to_string();
-    assert!(refused.contains("raftcache upgrade finish"), "{refused}");
-    let mut stream = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();
-    stream.set_read_timeout(Some(FORMS)).unwrap();
-    let pipeline = format!("{}\r\nGET upgraded\r\nQUIT\r\n", set.join(" "));
-    stream.write_all(pipeline.as_bytes()).unwrap();
-    let mut replies = String::new();
-    stream.read_to_string(&mut replies).unwrap();
-    assert!(
-        replies.ends_with("finish\r\n$2\r\nno\r\n+OK\r\n"),
-        "only one command fails: {replies}"
-    );
-    finish_and_replay(1, &mut cluster, &set).await;
+    for (name, value) in [
+        ("maxmemory-policy", "allkeys-lru"),
+        ("on-majority-loss", "empty"),
+        ("pop-delivery", "at-most-once"),
+    ] {
+        let setting: Vec<String> = redis(&cluster, &["CONFIG", "GET", name]).unwrap();
+        assert_eq!(setting[1], value, "only finish takes new defaults");
+    }
+    finish_and_replay(1, &mut cluster, &["SET", "upgraded", "yes"]).await;
 }
 
-/// Starts on a stored directory, raises the level, and restarts.
-async fn upgraded(level: u8, name: &str) -> ProcessCluster {
-    let mut cluster = start_on(level, name).await;
-    raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
+/// Raises the level from the floor, and restarts.
+async fn finish_and_restart(cluster: &mut ProcessCluster) {
+    raftcache(cluster, 0, &["upgrade", "finish", "--yes"]);
     cluster.kill(0);
     cluster.launch(0);
     cluster.ready(0).await;
+}
+
+async fn upgraded(level: u8, name: &str) -> ProcessCluster {
+    let mut cluster = start_on(level, name).await;
+    finish_and_restart(&mut cluster).await;
     cluster
 }
 
@@ -352,14 +341,20 @@ async fn upgraded(level: u8, name: &str) -> ProcessCluster {
 async fn a_prepared_batch_commits_and_shards_stay_automatic() {
     let _turn = half_a_turn().await;
     for level in [3, 4, 5] {
-        let cluster = upgraded(level, "prepared").await;
-        for n in 1..=16 {
-            assert_eq!(redis::<u8>(&cluster, &["GET", &format!("key{n}")]).unwrap(), n);
-        }
-        assert_eq!(redis::<usize>(&cluster, &["STRLEN", "large"]).unwrap(), 6_000_000);
-        assert!(key_counts(&cluster).await.iter().all(|keys| *keys > 1));
-        assert!(cluster.status(0).await.status.auto_shards);
+        let mut cluster = start_on(level, "prepared").await;
+        check_batch(&cluster).await;
+        finish_and_restart(&mut cluster).await;
+        check_batch(&cluster).await;
     }
+}
+
+async fn check_batch(cluster: &ProcessCluster) {
+    for n in 1..=16 {
+        assert_eq!(redis::<u8>(cluster, &["GET", &format!("key{n}")]).unwrap(), n);
+    }
+    assert_eq!(redis::<usize>(cluster, &["STRLEN", "large"]).unwrap(), 6_000_000);
+    assert!(key_counts(cluster).await.iter().all(|keys| *keys > 1));
+    assert!(cluster.status(0).await.status.auto_shards);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -392,17 +387,20 @@ async fn spread_gathered_slots(level: u8) {
 async fn a_transfer_is_replayed_and_an_interrupted_one_changes_nothing() {
     let _turn = half_a_turn().await;
     for level in [4, 5] {
-        check_transfer(&upgraded(level, "transfer").await);
+        let mut cluster = start_on(level, "transfer").await;
+        check_lists(&cluster, "{a}source", "{c}renamed");
+        finish_and_restart(&mut cluster).await;
+        check_lists(&cluster, "{a}source", "{c}renamed");
+        redis::<()>(&cluster, &["RENAME", "{a}source", "{c}renamed"]).unwrap();
+        check_lists(&cluster, "{c}renamed", "{a}source");
     }
 }
 
-fn check_transfer(cluster: &ProcessCluster) {
+fn check_lists(cluster: &ProcessCluster, present: &str, absent: &str) {
     let whole = Vec::from_iter((1..=16).map(|n| format!("{n}{}", "x".repeat(100_000))));
     let list = |key: &str| redis::<Vec<String>>(cluster, &["LRANGE", key, "0", "-1"]).unwrap();
     assert!(list("{c}copied") == whole);
-    assert!(list("{a}source") == whole && list("{c}renamed").is_empty());
-    redis::<()>(cluster, &["RENAME", "{a}source", "{c}renamed"]).unwrap();
-    assert!(list("{a}source").is_empty() && list("{c}renamed") == whole);
+    assert!(list(present) == whole && list(absent).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -447,10 +445,11 @@ async fn resume_at_upgraded_source(level: u8) {
     check_keys(level, &follower).await;
 }
 
-/// Raises the level, runs `set`, and restarts on a log that has entries of both levels.
+/// Raises the level, runs `set`, and restarts on a log that has entries of the stored level and of the new ones.
 async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]) {
     let status = raftcache(cluster, 0, &["upgrade", "status"]);
-    let due = format!("at level {level}\nready for {}: run raftcache upgrade finish\n", Level::MAX);
+    let due =
+        format!("at {}\nready for {}: run raftcache upgrade finish\n", Level::FLOOR, Level::MAX);
     assert!(status.ends_with(&due), "{status}");
     let build = cluster.status(0).await.status.build;
     assert_eq!(build.is_some(), cfg!(target_os = "linux"), "only Linux has build ids");

@@ -18,7 +18,9 @@ use raftcache_base::runtime::task;
 use raftcache_base::transport::sim::SimNetwork;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_controller as controller;
-use raftcache_controller::formation::founders::MemoryFounders;
+use raftcache_controller::formation::founders::{FoundersStore as _, MemoryFounders};
+use raftcache_core::cluster::defaults;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable, ShardPlacement};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId, Write};
@@ -39,6 +41,7 @@ use raftcache_storage::wal::wal_slot::WalSlot;
 use tokio_util::sync::CancellationToken;
 
 use crate::capacity::pressure;
+use crate::disks::until;
 use crate::fills::Leading;
 use crate::life_files::LifeFiles;
 use crate::plan::{Bug, Plan};
@@ -224,6 +227,36 @@ impl Cluster {
     /// The node runs a build of this level from its next start on, if its directory allows it.
     pub fn install(&self, id: u64, build: Level) {
         self.stores.lock().get_mut(&id).expect("a node of this cluster").build = build;
+    }
+
+    /// Forms the cluster as an old release did. The running builds lack the floor, so they would never form it.
+    pub async fn form_at(&self, level: Level) {
+        let saved = || self.stores.lock()[&1].founders.load().unwrap();
+        until("the founders are known", || saved().is_some()).await;
+        let (founders, settings) = (saved().unwrap(), self.config(1).cluster);
+        let form = Form {
+            cluster_id: founders.cluster_id(),
+            founders: founders.members().to_vec(),
+            nodes_min: settings.expected_nodes,
+            shards: settings.first_shards(),
+            replicas: settings.replicas,
+            bytes_max: settings.shard_bytes(),
+            reads: settings.linearizable_reads,
+            on_majority_loss: defaults::on_majority_loss(level, self.plan.durable),
+            pop_delivery: defaults::pop_delivery(level),
+            seed: self.plan.seed,
+            eviction: settings.eviction_config(0, level),
+            level,
+        };
+        self.propose(ClusterCommand::Form(form)).await;
+    }
+
+    /// Has the controller apply a command, without the checks of an operator's order.
+    pub async fn propose(&self, command: ClusterCommand) {
+        let life = self.life(1).expect("it runs");
+        let controller = life.node.lock().as_ref().expect("it runs").controller().clone();
+        let reply = controller.propose(&command, now() + Duration::from_secs(60)).await;
+        assert!(matches!(reply, Ok(ClusterReply::Done { .. })), "{reply:?}");
     }
 
     /// Sets the node's kind of reads in its configuration, and like `CONFIG SET` if it runs.

@@ -317,7 +317,7 @@ fn no_shard_is_created_with_too_few_replicas() {
 
 #[test]
 fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
-    for first_build in (Level::ONE.0..=Level::MAX.0).map(Level) {
+    for first_build in [Level::FLOOR, Level::MAX] {
         simulate(Plan { first_build, ..plan(1, 1) }, async |cluster| {
             for id in [1, 4] {
                 cluster.crash(id);
@@ -337,11 +337,9 @@ fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
                     budget: Default::default(),
                 };
                 let reason = service.execute(request).await.err().map(|error| error.reason);
-                assert_eq!(
-                    matches!(reason, Some(Reason::LevelTooLow { .. })),
-                    first_build == Level::ONE,
-                    "{reason:?}"
-                );
+                let is_refused =
+                    matches!(reason, Some(Reason::LevelTooLow { .. } | Reason::NotReady));
+                assert!(!is_refused, "{reason:?}");
                 assert_eq!(service.level(), first_build);
             }
         });

@@ -9,7 +9,7 @@ use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::text::units::time::ms;
-use raftcache_core::types::{GroupId, Level, NodeId};
+use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::safeguards::RaftSafeguards as _;
 use raftcache_raft::settings::RaftSettings;
@@ -47,8 +47,7 @@ fn simulate<T>(plan: Plan, test: impl AsyncFnOnce(&Cluster, u64) -> T) -> T {
         .await;
         put(&cluster, 1, "k", "old").await.unwrap();
         caught_up(&cluster, &cluster.replicas()).await.unwrap();
-        let is_early = timeout(ms(5_000), cluster.await_successors()).await.is_ok();
-        assert_eq!(is_early, cluster.plan.first_build >= Level::THREE);
+        timeout(ms(5_000), cluster.await_successors()).await.expect("followers can succeed early");
         test(&cluster, cluster.leading(b"k").unwrap().1).await
     })
 }
@@ -86,7 +85,7 @@ fn failover(plan: Plan, has_leases: bool) -> Duration {
             let (group, labels) = metrics.of::<RaftMetrics>().group(GroupId::CONTROLLER);
             group.early_elections.with_label_values(&labels).get()
         });
-        assert_eq!(early, u64::from(cluster.plan.first_build >= Level::THREE));
+        assert_eq!(early, 1);
         began.elapsed()
     })
 }
@@ -101,12 +100,6 @@ fn every_node_writes_soon_after_a_kill() {
             assert!(took[0] <= ms(100) && took[1] <= ms(150), "{took:?}");
         }
     }
-}
-
-#[test]
-fn level_2_waits_for_the_timer() {
-    let took = failover(Plan { first_build: Level::TWO, ..plan(1, 6) }, false);
-    assert!(took >= ms(750), "{took:?}");
 }
 
 /// Resets all connections of a leader again and again. One peer is also refused, and misses some heartbeats.

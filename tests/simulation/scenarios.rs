@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::disks::{get, put};
+use crate::floor::simulate_old;
 use crate::nemesis::MARGIN_PPM;
 use crate::plan::{Bug, Plan};
 use crate::run::{self, Clients, equal, formed, heals, settled};
@@ -425,19 +426,23 @@ async fn frames_come_late_and_twice_until_the_network_is_healed() {
 }
 
 /// For how long a leader has its lease, in true time after the last write that its voters heard of, as a share of
-/// their promise. At level 2 the length of that promise is fixed.
+/// their promise. Below the floor, the length of that promise is fixed.
 fn lease_at(rate_ppm: u64) -> f64 {
-    simulate_plan(Plan { first_build: Level::TWO, ..Plan::new(5, Bug::None) }, async |cluster| {
-        let (id, group) = leader(&cluster);
-        cluster.set_clock_rate(id, rate_ppm);
-        put(&cluster, id, "k", "v").await.unwrap();
-        cluster.isolate(id);
-        let cut = now();
-        while group.replica().leased_term().is_some() {
-            sleep(ms(1)).await;
-        }
-        (now() - cut).div_duration_f64(group.replica().settings().promise())
-    })
+    let plan = Plan { first_build: Level::FOUR, ..Plan::new(5, Bug::None) };
+    simulate_old(
+        Plan { shards: 1, durable: true, drop_probability: 0.0, ..plan },
+        async |cluster| {
+            let (id, group) = leader(&cluster);
+            cluster.set_clock_rate(id, rate_ppm);
+            group.write(vec![Command::Tick.into()], now() + ms(500)).await.unwrap();
+            cluster.isolate(id);
+            let cut = now();
+            while group.replica().leased_term().is_some() {
+                sleep(ms(1)).await;
+            }
+            (now() - cut).div_duration_f64(group.replica().settings().promise())
+        },
+    )
 }
 
 #[test]

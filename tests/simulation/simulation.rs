@@ -27,6 +27,7 @@ mod failover;
 mod feed_model;
 mod field_lifetimes;
 mod fills;
+mod floor;
 mod follower_cluster;
 mod function_changes;
 mod history;

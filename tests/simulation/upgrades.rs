@@ -11,25 +11,22 @@ use raftcache_base::transport::FrameKind;
 use raftcache_controller::messages::{ControlRequest, decode};
 use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::codec::{cluster_record, forward};
+use raftcache_core::codec::cluster_record;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Error, Level, NodeId, Reason, RespValue};
+use raftcache_core::types::{Error, Level, NodeId, Reason};
 use raftcache_front::admin::orders::Perform as _;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
-use crate::client::{Client, Tried};
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
 use crate::run::{
     beside_faults, equal, first_seeds, formed, in_virtual_time, simulate, started, tables_arrive,
     try_all, with_seeded_sizes,
 };
-use crate::scripts::{Scripted, reply};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const RELEASED: [Level; 5] = [Level::ONE, Level::TWO, Level::THREE, Level::FOUR, Level::FIVE];
 
 fn quiet(first_build: Level) -> Plan {
     Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(2, Bug::None) }
@@ -37,23 +34,13 @@ fn quiet(first_build: Level) -> Plan {
 
 /// A simulated old build has today's decoders. This fails where the released one could not read the frame.
 pub fn assert_readable(build: Level, kind: FrameKind, payload: &Bytes) {
-    match (build, kind) {
-        (Level::ONE, FrameKind::Forward) => {
-            let frame = forward::Request::decode(payload.clone());
-            assert!(!frame.is_ok_and(|frame| frame.timing.is_some()), "level 1 has no timing");
-        }
-        (Level::ONE | Level::TWO, FrameKind::Suspicion | FrameKind::EarlyVote) => {
-            panic!("a build of {build} gets {kind:?}")
-        }
-        (_, FrameKind::Control) => {
-            let request: ControlRequest = decode(payload, "control").unwrap();
-            if let Ok(ClusterCommand::RegisterNode(node)) =
-                cluster_record::decode_command(request.command)
-            {
-                assert!(node.level <= build, "a build of {build} gets {node:?}");
-            }
-        }
-        _ => {}
+    if kind != FrameKind::Control {
+        return;
+    }
+    let request: ControlRequest = decode(payload, "control").unwrap();
+    if let Ok(ClusterCommand::RegisterNode(node)) = cluster_record::decode_command(request.command)
+    {
+        assert!(node.level <= build, "a build of {build} gets {node:?}");
     }
 }
 
@@ -110,11 +97,10 @@ async fn keep_finishing(cluster: &Cluster, book: &Book, stop: &CancellationToken
 }
 
 async fn upgrade_under_faults(seed: u64) -> (Vec<String>, bool) {
-    let first_build = RELEASED[(seed / 2) as usize % RELEASED.len()];
-    let plan = Plan { first_build, ..Plan::new(seed, Bug::None) };
+    let plan = Plan { first_build: Level::FLOOR, ..Plan::new(seed, Bug::None) };
     let (cluster, book) = (started(plan).await.unwrap(), Book::new());
     roll(&cluster, &cluster.ids(), Level::MAX).await;
-    assert_eq!(cluster.table().unwrap().level, first_build);
+    assert_eq!(cluster.table().unwrap().level, Level::FLOOR);
     let work = async |stop: &CancellationToken| keep_finishing(&cluster, &book, stop).await;
     let (mut violations, early) = beside_faults(&cluster, &book, work).await;
     let table = finish(&cluster, 1).await.unwrap();
@@ -141,61 +127,28 @@ fn the_level_rises_under_faults() {
 
 #[test]
 fn finish_changes_nothing_while_a_node_is_older_or_down() {
-    for (level, old_build) in [
-        (Level::ONE, Level::ONE),
-        (Level::ONE, Level::TWO),
-        (Level::TWO, Level::TWO),
-        (Level::THREE, Level::THREE),
-        (Level::FOUR, Level::FOUR),
-        (Level::FIVE, Level::FIVE),
-    ] {
-        simulate(quiet(level), async |cluster| {
-            roll(&cluster, &[3], old_build).await;
-            let pending =
-                || cluster.statuses().iter().filter(|of| of.levels.upgrade_pending).count();
-            roll(&cluster, &[1, 2], Level::MAX).await;
-            let older = finish(&cluster, 1).await.unwrap_err().to_string();
-            assert!(older.contains(&format!("node 3 does not have {}", Level::MAX)), "{older}");
-            sleep(TIMEOUT).await;
-            let is_due = |id| cluster.life(id).unwrap().service.status().levels.upgrade_pending;
-            assert!(!is_due(1) && !is_due(2));
-
-            cluster.install(3, Level::MAX);
-            cluster.crash(3);
-            sleep(TIMEOUT).await;
-            assert_eq!(finish(&cluster, 1).await.unwrap_err().reason.name(), "upgrade_waits");
-            assert!(cluster.statuses().iter().all(|of| of.levels.directory_level == level));
-
-            cluster.start(3).await;
-            formed(&cluster).await.unwrap();
-            sleep(TIMEOUT).await;
-            assert_eq!(pending(), 3);
-            assert_eq!(finish(&cluster, 2).await.unwrap().level, Level::MAX);
-            tables_arrive(&cluster).await.unwrap();
-            assert_eq!(pending(), 0);
-        });
-    }
-}
-
-#[test]
-fn a_script_is_refused_before_finish_and_runs_after_it() {
-    simulate(quiet(Level::ONE), async |cluster| {
-        roll(&cluster, &cluster.ids(), Level::MAX).await;
+    simulate(quiet(Level::FLOOR), async |cluster| {
+        let pending = || cluster.statuses().iter().filter(|of| of.levels.upgrade_pending).count();
+        roll(&cluster, &[1, 2], Level::MAX).await;
+        let older = finish(&cluster, 1).await.unwrap_err().to_string();
+        assert!(older.contains(&format!("node 3 does not have {}", Level::MAX)), "{older}");
         sleep(TIMEOUT).await;
-        let mut client = Client::new(1, Arc::clone(&cluster), Book::new());
-        let add = || Scripted::Add.operation(1, "count-0");
-        let Tried::Failed(refusal) = client.execute(add(), None).await else {
-            panic!("a script is not refused at level 1");
-        };
-        assert_eq!(refusal.reason.name(), "level_too_low");
+        let is_due = |id| cluster.life(id).unwrap().service.status().levels.upgrade_pending;
+        assert!(!is_due(1) && !is_due(2));
 
-        finish(&cluster, 1).await.unwrap();
+        cluster.install(3, Level::MAX);
+        cluster.crash(3);
+        sleep(TIMEOUT).await;
+        assert_eq!(finish(&cluster, 1).await.unwrap_err().reason.name(), "upgrade_waits");
+        assert!(cluster.statuses().iter().all(|of| of.levels.directory_level == Level::FLOOR));
+
+        cluster.start(3).await;
+        formed(&cluster).await.unwrap();
+        sleep(TIMEOUT).await;
+        assert_eq!(pending(), 3);
+        assert_eq!(finish(&cluster, 2).await.unwrap().level, Level::MAX);
         tables_arrive(&cluster).await.unwrap();
-        match client.execute(add(), None).await {
-            Tried::Answered(_, response) => assert_eq!(reply(&response), RespValue::Integer(1)),
-            Tried::Failed(error) => panic!("a script fails after finish: {error}"),
-            Tried::Gone => panic!("no node was stopped"),
-        }
+        assert_eq!(pending(), 0);
     });
 }
 
@@ -205,19 +158,17 @@ fn a_new_directory_is_raised_when_it_joins_and_an_older_build_stays_out() {
         assert_eq!(cluster.table().unwrap().level, Level::MAX, "the level of all founders");
         cluster.crash(3);
         cluster.replace_disks(3, &mut Random::new(1));
-        for build in RELEASED {
-            restart(&cluster, 3, build).await;
-            sleep(4 * TIMEOUT).await;
-            let status = cluster.life(3).unwrap().service.status();
-            assert!(
-                status
-                    .not_ready_because
-                    .join(";")
-                    .contains(&format!("the cluster is at {}", Level::MAX)),
-                "{status:?}"
-            );
-            assert!(status.replicas.is_empty());
-        }
+        restart(&cluster, 3, Level::FLOOR).await;
+        sleep(4 * TIMEOUT).await;
+        let status = cluster.life(3).unwrap().service.status();
+        assert!(
+            status
+                .not_ready_because
+                .join(";")
+                .contains(&format!("the cluster is at {}", Level::MAX)),
+            "{status:?}"
+        );
+        assert!(status.replicas.is_empty());
 
         roll(&cluster, &[3], Level::MAX).await;
         assert_eq!(cluster.life(3).unwrap().service.status().levels.directory_level, Level::MAX);
@@ -227,61 +178,57 @@ fn a_new_directory_is_raised_when_it_joins_and_an_older_build_stays_out() {
 
 #[test]
 fn founders_of_several_builds_form_at_the_lowest_level() {
-    for build in RELEASED {
-        let run = async {
-            let cluster = Cluster::new(quiet(Level::MAX));
-            cluster.install(3, build);
-            for id in cluster.ids() {
-                cluster.start(id).await;
-            }
-            formed(&cluster).await.unwrap();
-            for status in cluster.statuses() {
-                assert_eq!((status.levels.level, status.levels.directory_level), (build, build));
-            }
-        };
-        assert_eq!(in_virtual_time(2, Box::pin(run)).1, [""; 0]);
-    }
+    let build = Level::FLOOR;
+    let run = async {
+        let cluster = Cluster::new(quiet(Level::MAX));
+        cluster.install(3, build);
+        for id in cluster.ids() {
+            cluster.start(id).await;
+        }
+        formed(&cluster).await.unwrap();
+        for status in cluster.statuses() {
+            assert_eq!((status.levels.level, status.levels.directory_level), (build, build));
+        }
+    };
+    assert_eq!(in_virtual_time(2, Box::pin(run)).1, [""; 0]);
 }
 
 #[test]
 fn a_directory_that_an_interrupted_finish_raised_registers_with_older_builds() {
-    simulate(Plan { nodes: 4, founders_max: 3, ..quiet(Level::TWO) }, async |cluster| {
+    simulate(Plan { nodes: 4, founders_max: 3, ..quiet(Level::FLOOR) }, async |cluster| {
         cluster.raise_directory(4, Level::MAX).await;
         roll(&cluster, &[4], Level::MAX).await;
         let levels = cluster.life(4).unwrap().service.status().levels;
-        assert_eq!((levels.level, levels.directory_level), (Level::TWO, Level::MAX));
+        assert_eq!((levels.level, levels.directory_level), (Level::FLOOR, Level::MAX));
     });
 }
 
 #[test]
-fn a_forced_controller_returns_to_the_level_of_the_shards_and_no_further() {
-    for from in RELEASED {
-        let to = Level(from.0 + 1);
-        simulate(Plan { nodes: 6, founders_max: 3, shards: 6, ..quiet(from) }, async |cluster| {
-            roll(&cluster, &cluster.ids(), to).await;
-            // Node 1 raises its directory, but its table misses the upgrade.
-            cluster.network.set_filter(Box::new(|from, to, kind| {
-                matches!(kind, FrameKind::Level | FrameKind::Status) || (from.0 != 1 && to.0 != 1)
-            }));
-            sleep(TIMEOUT).await;
-            finish(&cluster, 2).await.unwrap();
-            for id in cluster.ids() {
-                cluster.crash(id);
-                cluster.install(id, Level::MAX);
-            }
-            cluster.network.set_filter(Box::new(|_, _, _| true));
-            cluster.start(1).await;
-            sleep(TIMEOUT).await;
-            let (life, gone) = (cluster.life(1).unwrap(), [2, 3].map(NodeId).into());
-            let forced = life.service.recover(gone, true, now() + 4 * TIMEOUT).await.unwrap();
-            assert_eq!(forced.level, from);
-            for id in [4, 5, 6] {
-                cluster.start(id).await;
-            }
-            sleep(6 * TIMEOUT).await;
-            for status in cluster.statuses() {
-                assert_eq!((status.levels.level, status.levels.directory_level), (to, to));
-            }
-        });
-    }
+fn a_forced_controller_returns_to_the_level_of_the_shards() {
+    let (from, to) = (Level::FLOOR, Level::MAX);
+    simulate(Plan { nodes: 6, founders_max: 3, shards: 6, ..quiet(from) }, async |cluster| {
+        roll(&cluster, &cluster.ids(), to).await;
+        // Node 1 raises its directory, but its table misses the upgrade.
+        cluster.network.set_filter(Box::new(|from, to, kind| {
+            matches!(kind, FrameKind::Level | FrameKind::Status) || (from.0 != 1 && to.0 != 1)
+        }));
+        sleep(TIMEOUT).await;
+        finish(&cluster, 2).await.unwrap();
+        for id in cluster.ids() {
+            cluster.crash(id);
+        }
+        cluster.network.set_filter(Box::new(|_, _, _| true));
+        cluster.start(1).await;
+        sleep(TIMEOUT).await;
+        let (life, gone) = (cluster.life(1).unwrap(), [2, 3].map(NodeId).into());
+        let forced = life.service.recover(gone, true, now() + 4 * TIMEOUT).await.unwrap();
+        assert_eq!(forced.level, from);
+        for id in [4, 5, 6] {
+            cluster.start(id).await;
+        }
+        sleep(6 * TIMEOUT).await;
+        for status in cluster.statuses() {
+            assert_eq!((status.levels.level, status.levels.directory_level), (to, to));
+        }
+    });
 }

@@ -9,7 +9,7 @@ use raftcache_base::auth::UserChange;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_base::transport::FrameKind;
-use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
+use raftcache_core::types::{Error, NodeId, Outcome, Reason};
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
@@ -20,9 +20,8 @@ use crate::run;
 const SETTLES: Duration = Duration::from_secs(15);
 
 /// Nodes 1 to 3 hold the controller; 4 and 5 do not.
-fn simulate(seed: u64, first_build: Level, test: impl AsyncFnOnce(Arc<Cluster>)) {
-    let plan =
-        Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(seed, Bug::None) };
+fn simulate(seed: u64, test: impl AsyncFnOnce(Arc<Cluster>)) {
+    let plan = Plan { durable: true, drop_probability: 0.0, ..Plan::new(seed, Bug::None) };
     let plan = Plan { nodes: 5, founders_max: 3, shards: 1, ..plan };
     run::simulate(plan, test);
 }
@@ -51,7 +50,7 @@ async fn restart(cluster: &Cluster, id: u64) {
 #[test]
 fn concurrent_changes_under_faults_converge_with_honest_outcomes_and_never_go_back() {
     for seed in 0..2 {
-        simulate(seed, Level::MAX, async |cluster| {
+        simulate(seed, async |cluster| {
             let (mut random, mut outcomes) = (Random::new(seed), Vec::new());
             let mut seen = BTreeMap::new();
             for round in 0..10 {
@@ -93,7 +92,7 @@ fn concurrent_changes_under_faults_converge_with_honest_outcomes_and_never_go_ba
 
 #[test]
 fn a_controller_that_is_forced_on_a_lagging_node_gets_the_users_of_every_survivor() {
-    simulate(5, Level::MAX, async |cluster| {
+    simulate(5, async |cluster| {
         cluster.crash(1);
         grant(&cluster, 2, "~a").await.unwrap();
         cluster.crash(4);
@@ -119,16 +118,14 @@ fn a_controller_that_is_forced_on_a_lagging_node_gets_the_users_of_every_survivo
 
 #[test]
 fn a_node_that_cannot_register_still_forwards_in_a_cluster_without_users() {
-    for level in [Level::ONE, Level::MAX] {
-        simulate(5, level, async |cluster| {
-            cluster
-                .network
-                .set_filter(Box::new(|from, _, kind| from.0 != 5 || kind != FrameKind::Control));
-            restart(&cluster, 5).await;
-            sleep(Duration::from_secs(1)).await;
-            put(&cluster, 5, "k", "v").await.unwrap();
-            assert!(get(&cluster, 5, "k").await.unwrap().is_some());
-            assert_eq!(grant(&cluster, 1, "~a").await.is_ok(), level > Level::ONE);
-        });
-    }
+    simulate(5, async |cluster| {
+        cluster
+            .network
+            .set_filter(Box::new(|from, _, kind| from.0 != 5 || kind != FrameKind::Control));
+        restart(&cluster, 5).await;
+        sleep(Duration::from_secs(1)).await;
+        put(&cluster, 5, "k", "v").await.unwrap();
+        assert!(get(&cluster, 5, "k").await.unwrap().is_some());
+        grant(&cluster, 1, "~a").await.unwrap();
+    });
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
-use super::{check_directory, redis, unpack};
+use super::{await_floor, check_directory, check_keys, redis, unpack};
 use crate::half_a_turn;
 use crate::orders::raftcache;
 
@@ -53,13 +53,14 @@ fn check_counters(cluster: &ProcessCluster) {
     assert!((0..4).all(is_whole), "{stored:?} after {acknowledged:?}");
 }
 
-/// Node 1 has a snapshot, node 2 has the whole log, and node 3 is far behind.
-async fn open_after_kill(level: u8) {
+/// Node 1 has a snapshot, node 2 has the whole log, and node 3 is far behind. The nodes in `late` start when the others serve.
+async fn open_after_kill(level: u8, first: &[usize], late: &[usize]) {
     let _turn = half_a_turn().await;
     let mut stored = StoredCluster::unpack(level, "cluster");
-    stored.start(&[0, 1]).await;
+    stored.start(first).await;
     check_counters(&stored.cluster);
-    stored.start(&[2]).await;
+    stored.start(late).await;
+    await_floor(&stored.cluster).await;
     stored.cluster.converged().await;
     raftcache(&stored.cluster, 0, &["upgrade", "finish", "--yes"]);
     check_directory(level, &stored.cluster).await;
@@ -68,8 +69,34 @@ async fn open_after_kill(level: u8) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn unequal_nodes_of_level_1_become_equal() {
+    open_after_kill(1, &[0, 1, 2], &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn unequal_nodes_of_level_4_become_equal() {
+    open_after_kill(4, &[0, 1, 2], &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn unequal_nodes_of_level_5_become_equal() {
-    open_after_kill(5).await;
+    open_after_kill(5, &[0, 1], &[2]).await;
+}
+
+/// The raise to the floor waits a minute for the third node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn two_of_three_old_directories_open_and_the_third_joins_later() {
+    let _turn = half_a_turn().await;
+    let mut stored = StoredCluster::unpack(4, "cluster");
+    stored.start(&[0, 1]).await;
+    check_counters(&stored.cluster);
+    check_keys(4, &stored.cluster).await;
+    stored.start(&[2]).await;
+    await_floor(&stored.cluster).await;
+    stored.cluster.converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
