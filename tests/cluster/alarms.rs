@@ -4,6 +4,7 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 use crate::half_a_turn;
 
-const SHARDS: usize = 4;
+const SHARDS: usize = SHARDS_DEFAULT as usize;
 
 fn raftcache(args: &[&str]) -> Output {
     Command::new(raftcache_test_support::binary()).args(args).env_clear().output().unwrap()
@@ -72,8 +73,7 @@ async fn healthy(cluster: &ProcessCluster, at: usize) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_majority_is_told_on_every_node_until_it_is_acknowledged() {
     let _turn = half_a_turn().await;
-    let shape = Shape { shards: SHARDS as u16, ..Shape::new("memory") };
-    let mut cluster = ProcessCluster::start(shape).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     let mut writer = client(&cluster.members[2].grpc);
     writer.set(within(set("key", "value"), FORMS)).await.unwrap();
     until("a healthy cluster", FORMS, async || healthy(&cluster, 2).await.then_some(())).await;
@@ -128,7 +128,8 @@ async fn everybody_is_told(cluster: &mut ProcessCluster) {
             assert!(alarm["first_unix_ms"].as_u64().unwrap() > 1_700_000_000_000, "{alarm}");
         }
         let (_, metrics) = cluster.page(at, "/metrics").await;
-        assert!(metrics.contains("raftcache_alarms_active{kind=\"majority_lost\"} 4"), "{metrics}");
+        let active = format!("raftcache_alarms_active{{kind=\"majority_lost\"}} {SHARDS}");
+        assert!(metrics.contains(&active), "{metrics}");
         assert!(metrics.contains("raftcache_shard_generation{shard=\"0\"} 2"), "{metrics}");
 
         let log = cluster.process(at).err();
@@ -159,7 +160,7 @@ fn copies_name_the_loss(addr: &str) {
         assert_eq!(said.matches("lost its majority").count(), SHARDS, "{said}");
         said
     };
-    assert!(run(&export, 1).contains("4 shards LOST THEIR KEYS") && file.exists());
+    assert!(run(&export, 1).contains(&format!("{SHARDS} shards LOST THEIR KEYS")) && file.exists());
     std::fs::write(&file, "earlier").unwrap();
     run(&export, 1);
     assert_eq!(std::fs::read(&file).unwrap(), b"earlier");

@@ -234,7 +234,7 @@ pub async fn check_special_keys(client: &Client) {
 }
 
 fn one_node(flags: &'static [&'static str]) -> Shape {
-    Shape { nodes: 1, shards: SHARDS.0, flags, ..Shape::new("memory") }
+    Shape { nodes: 1, flags, ..Shape::new("memory") }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -280,7 +280,7 @@ async fn keys_that_moved_during_a_backup_are_counted_once() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
     let create = ["backup", "create", "--per-shard", dir.path().to_str().unwrap()];
-    let cluster = ProcessCluster::start(one_node(&[])).await;
+    let cluster = ProcessCluster::start(Shape { shards: SHARDS.0, ..one_node(&[]) }).await;
     fill(&connect(&cluster).await, 600).await;
     raftcache(&cluster, 0, &create);
     interrupt(dir.path());
@@ -297,7 +297,7 @@ async fn an_incomplete_backup_restores_nothing_and_reading_deletes_nothing() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
     let (path, notes) = (dir.path().to_str().unwrap(), dir.path().join("notes.tmp"));
-    let cluster = ProcessCluster::start(one_node(&[])).await;
+    let cluster = ProcessCluster::start(Shape { shards: SHARDS.0, ..one_node(&[]) }).await;
     let client = connect(&cluster).await;
     fill(&client, 100).await;
     raftcache(&cluster, 0, &["backup", "create", path]);
@@ -432,6 +432,7 @@ async fn keys_come_back_in_their_databases() {
 async fn nothing_is_pruned_until_a_loss_is_acknowledged() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
+    // With one shard, the loss is one alarm.
     let mut cluster = ProcessCluster::start(Shape { shards: 1, ..one_node(&[]) }).await;
     let backups_after_create = |cluster: &ProcessCluster| {
         raftcache(cluster, 0, &["backup", "create", "--keep", "1", dir.path().to_str().unwrap()]);

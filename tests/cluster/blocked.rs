@@ -90,7 +90,7 @@ async fn waiters_outlive_their_leader_and_a_stopping_node_tells_its_own() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_pops_nothing_while_paused_or_without_its_rights() {
     let _turn = half_a_turn().await;
-    let cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape::new("memory")).await;
     let (here, there) = (&mut connect(&cluster, 0), &mut connect(&cluster, 1));
     let mut paused = block(&cluster, 0, &["BLPOP q 0"]).await;
     let mut younger = block(&cluster, 1, &["BLPOP q 0"]).await;
@@ -161,8 +161,7 @@ async fn a_waiter_on_several_shards_outlives_their_leaders() {
 async fn a_wait_is_neither_idle_nor_slow() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "clients.idle_timeout=3s", "--set", "slowlog.threshold=3s"];
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, flags, ..Shape::new("memory") }).await;
     let mut waiter = block(&cluster, 0, &["BLPOP q 0"]).await;
     // The end of a younger connection shows that the wait has outlasted both settings.
     let mut idle = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();

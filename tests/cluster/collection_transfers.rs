@@ -72,6 +72,7 @@ async fn collections_come_back_from_a_backup_in_another_cluster() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
+    // The target has another number of shards.
     let source = ProcessCluster::start(Shape { nodes: 1, shards: 2, ..Shape::new("memory") }).await;
     let client = connect(&source).await;
     write_collections(&client).await;
@@ -80,8 +81,7 @@ async fn collections_come_back_from_a_backup_in_another_cluster() {
     assert!(made.starts_with("16 keys") && verify(dir.path()).status.success(), "{made}");
     drop(source);
 
-    let target =
-        ProcessCluster::start(Shape { shards: 3, flags: DEFAULT_TTL, ..Shape::new("wal") }).await;
+    let target = ProcessCluster::start(Shape { flags: DEFAULT_TTL, ..Shape::new("wal") }).await;
     let restore = || raftcache(&target, 0, &["backup", "restore", path]);
     assert_eq!(restore(), "restored 16 keys\n");
     let client = connect(&target).await;

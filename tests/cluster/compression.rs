@@ -37,6 +37,7 @@ async fn check(cluster: &ProcessCluster, value: &str) {
 async fn values_read_plain_and_stay_compressed_in_a_restore() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "cache.compression=zstd"];
+    // The target has another number of shards.
     let source = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
     let (client, value) = (connect(&source).await, "document".repeat(1_000));
     let mut watch = client.watch(WatchOptions::key("set").with_values()).await.unwrap();
@@ -56,7 +57,7 @@ async fn values_read_plain_and_stay_compressed_in_a_restore() {
     let path = dir.path().to_str().unwrap();
     raftcache(&source, 0, &["backup", "create", path]);
     drop(source);
-    let target = ProcessCluster::start(Shape { nodes: 1, shards: 2, ..Shape::new("memory") }).await;
+    let target = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     assert_eq!(raftcache(&target, 0, &["backup", "restore", path]), "restored 6 keys\n");
     check(&target, &value).await;
 }

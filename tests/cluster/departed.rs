@@ -130,8 +130,7 @@ async fn a_node_that_was_paused_or_cut_off_runs_no_write_that_a_client_gave_up()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_only_script_stops_when_its_client_has_gone() {
     let _turn = half_a_turn().await;
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     // On a busy machine, the script may not have begun at the close, or may reach its time limit first.
     until("a script is stopped before its time limit", FORMS, async || {
         let script = "PING\r\nEVAL_RO 'while true do end' 1 q\r\n";

@@ -97,6 +97,7 @@ async fn with_tls_the_printed_commands_work_in_a_shell_also_after_a_restart() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("it's $my data");
+    // With one shard, a successful write shows that the status is healthy.
     let flags = ["--tls", "--shards=1", "--data-dir", data.to_str().unwrap()];
     let expected = [
         ("grpcurl", "\"applied\": true"),

@@ -35,6 +35,7 @@ async fn one_profile_runs_at_a_time_and_ends_with_its_client() {
     const SHORT: &str = "/debug/pprof/profile?seconds=0.3&format=svg";
     let _turn = half_a_turn().await;
     let flags = &["--set", "debug.profiling=true"];
+    // With one shard, the node also runs within the memory limit of the last step.
     let mut cluster =
         ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("wal") }).await;
     let scratch = cluster.data_dir(0).join("profiler.tmp");
@@ -79,7 +80,7 @@ async fn the_log_level_changes_while_a_node_runs() {
     let _turn = half_a_turn().await;
     let flags = &["--log-level", "WARNING"];
     let mut cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") }).await;
+        ProcessCluster::start(Shape { nodes: 1, flags, ..Shape::new("memory") }).await;
     let (code, text) = cluster.page(0, "/debug/pprof/heap").await;
     assert!(code == 404 && text.contains("debug.profiling"), "{text}");
     expect(&cluster, "log-level degub", 2, &["the levels are"]);
@@ -109,6 +110,7 @@ async fn the_log_level_changes_while_a_node_runs() {
 #[tokio::test]
 async fn the_doctor_finds_mistakes_before_and_after_the_start() {
     let _turn = half_a_turn().await;
+    // With one shard, no election in another adds a finding.
     let mut cluster = ProcessCluster::prepare(Shape { shards: 1, ..Shape::new("wal") });
     expect(&cluster, "cert create --dir .", 0, &[]);
     for (variables, code, part) in [

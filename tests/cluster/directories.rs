@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -15,7 +16,9 @@ use crate::half_a_turn;
 
 const SOON: Duration = Duration::from_secs(60);
 const KEYS: usize = 12;
+const SHARDS: usize = SHARDS_DEFAULT as usize;
 
+/// For tests that name each shard, or their number.
 fn small(durability: &'static str) -> Shape {
     Shape { shards: 4, ..Shape::new(durability) }
 }
@@ -67,14 +70,14 @@ async fn refuses(cluster: &mut ProcessCluster, at: usize) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_memory_nodes_that_come_back_one_by_one_all_serve_again() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("memory")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     (0..3).for_each(|at| cluster.kill(at));
     cluster.launch(0);
     cluster.launch(1);
     // The two that are back have lost the majority of every shard, and place replicas on the third.
     until("a new generation", SOON, async || {
         let placed = |table: &raftcache_admin_model::TableSummary| {
-            table.shards.len() == 4 && table.shards.iter().all(|shard| shard.generation.0 == 2)
+            table.shards.len() == SHARDS && table.shards.iter().all(|shard| shard.generation.0 == 2)
         };
         let (code, _) = cluster.page(1, "/status").await;
         (code == 200 && placed(&cluster.status(1).await.table)).then_some(())
@@ -85,7 +88,7 @@ async fn three_memory_nodes_that_come_back_one_by_one_all_serve_again() {
     cluster.all_ready().await;
     println!("ready {:?} after the third was back", now() - started);
     for at in 0..3 {
-        assert_eq!(replicas(&cluster, at).await, 4, "node {}", at + 1);
+        assert_eq!(replicas(&cluster, at).await, SHARDS, "node {}", at + 1);
     }
     write(&cluster).await;
     cluster.converged().await;
@@ -96,7 +99,7 @@ async fn three_memory_nodes_that_come_back_one_by_one_all_serve_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_nodes_that_restart_one_after_the_other_keep_all_data() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("memory")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     write(&cluster).await;
     for at in 0..3 {
         match at {
@@ -107,7 +110,7 @@ async fn memory_nodes_that_restart_one_after_the_other_keep_all_data() {
         let started = now();
         cluster.all_ready().await;
         println!("node {} has its replicas again after {:?}", at + 1, now() - started);
-        assert_eq!(replicas(&cluster, at).await, 4);
+        assert_eq!(replicas(&cluster, at).await, SHARDS);
     }
     let table = cluster.status(0).await.table;
     assert!(table.shards.iter().all(|shard| shard.generation.0 == 1), "nothing began again empty");
@@ -119,16 +122,17 @@ async fn memory_nodes_that_restart_one_after_the_other_keep_all_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_are_not_dropped_without_the_flag_and_are_kept_with_it() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     write(&cluster).await;
     for at in 0..3 {
         cluster.stop(at).await;
     }
+    let replicas = format!("{SHARDS} replicas");
     for at in 0..3 {
         cluster.launch_with(at, &["--durability", "memory"]);
         let said = refuses(&mut cluster, at).await;
         assert_eq!(said.len(), 1, "one line: {said:?}");
-        for named in ["--discard-logs", "wal.discard_logs", "4 replicas", "node.data_dir"] {
+        for named in ["--discard-logs", "wal.discard_logs", replicas.as_str(), "node.data_dir"] {
             assert!(said[0].contains(named), "{named} in {said:?}");
         }
     }
@@ -149,7 +153,7 @@ async fn logs_are_not_dropped_without_the_flag_and_are_kept_with_it() {
     // The others go on, and count its replicas as lost.
     until("its replicas are lost", SOON, async || {
         let lost = listed(&dir)["lost"].as_array().unwrap().len();
-        (lost == 4).then_some(())
+        (lost == SHARDS).then_some(())
     })
     .await;
     // That is known before its ports are open.
@@ -271,8 +275,8 @@ async fn in_memory_a_shard_waits_for_an_operator_and_gets_back_what_survived() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_directory_of_another_cluster_or_node_is_refused_in_one_line() {
     let _turn = half_a_turn().await;
-    let mut first = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
-    let mut second = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let mut first = ProcessCluster::start(Shape::new("wal")).await;
+    let mut second = ProcessCluster::start(Shape::new("wal")).await;
     first.stop(2).await;
     second.stop(2).await;
     let other = second.data_dir(2);
@@ -319,7 +323,7 @@ async fn settings_that_the_cluster_does_not_use_are_told_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_waits_says_for_what() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     for at in 0..3 {
         cluster.stop(at).await;
     }

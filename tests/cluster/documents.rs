@@ -109,8 +109,7 @@ async fn false_positives_keep_their_rate_at_ten_times_the_first_capacity() {
     const ABSENT: Range<u64> = 1_000_000..1_100_000;
     const RATE: f64 = 0.01;
     let _turn = half_a_turn().await;
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     let client = connect(&cluster).await;
     let (added, absent) = (Vec::from_iter(0..10 * CAPACITY), Vec::from_iter(ABSENT));
     call(&client, &format!("BF.RESERVE seen {RATE} {CAPACITY}")).await;
@@ -137,8 +136,7 @@ async fn expect_lines(socket: &mut BufReader<TcpStream>, commands: &str, expecte
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edits_invalidate_caches_and_notify_subscribers() {
     let _turn = half_a_turn().await;
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 2, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     let client = connect(&cluster).await;
     let open = async || BufReader::new(TcpStream::connect(&cluster.members[0].resp).await.unwrap());
     let (mut cache, mut subscriber) = (open().await, open().await);

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
 use crate::half_a_turn;
 use crate::load::{Load, PATIENT, Seen};
 
-const SHARDS: u16 = 6;
 const TO_WAL: &[&str] = &["--durability", "wal"];
 const TO_MEMORY: &[&str] = &["--durability", "memory", "--discard-logs"];
 
 async fn roll(cluster: &mut ProcessCluster, prefix: &str, flags: &[&str]) -> Seen {
-    let load = Load::start(cluster, prefix, 48, (SHARDS, PATIENT)).await;
+    let load = Load::start(cluster, prefix, 48, (SHARDS_DEFAULT, PATIENT)).await;
     for at in 0..3 {
         cluster.stop(at).await;
         cluster.launch_with(at, flags);
@@ -58,8 +58,8 @@ async fn nodes_that_leave_memory_together_serve_empty_and_close_later_losses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_changes_the_durability_both_ways_and_loses_nothing() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(Shape { shards: SHARDS, ..Shape::new("memory") }).await;
-    let before = Load::start(&cluster, "before", 48, (SHARDS, PATIENT)).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
+    let before = Load::start(&cluster, "before", 48, (SHARDS_DEFAULT, PATIENT)).await;
     let mut written = vec![before.finish(&cluster).await];
     // The third roll must not bring back the logs of the first.
     for (prefix, flags) in [("first", TO_WAL), ("second", TO_MEMORY), ("third", TO_WAL)] {

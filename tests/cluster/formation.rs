@@ -10,10 +10,6 @@ use raftcache_test_support::process::until;
 
 use crate::half_a_turn;
 
-fn small(durability: &'static str) -> Shape {
-    Shape { shards: 4, ..Shape::new(durability) }
-}
-
 /// Why a node is not ready, as its page says.
 async fn reasons(cluster: &ProcessCluster, at: usize) -> Option<String> {
     let (code, body) = cluster.page(at, "/ready").await;
@@ -44,7 +40,7 @@ async fn serves(cluster: &ProcessCluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_whose_controller_log_is_gone_gets_another_replica() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     let before = controller(&cluster).await.unwrap();
     cluster.kill(0);
     let log = cluster.data_dir(0).join("controller");
@@ -69,7 +65,7 @@ async fn controller(cluster: &ProcessCluster) -> Option<ReplicaId> {
 async fn nodes_may_start_in_any_order() {
     let _turn = half_a_turn().await;
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let mut cluster = ProcessCluster::prepare(small("memory"));
+        let mut cluster = ProcessCluster::prepare(Shape::new("memory"));
         for at in order {
             // The nodes before this one are up and say that they wait.
             for earlier in cluster.up() {
@@ -92,7 +88,7 @@ async fn a_node_killed_while_the_cluster_forms_only_delays_it() {
     let _turn = half_a_turn().await;
     // After how many milliseconds which node dies: before, while and after founders are told.
     for (after_ms, victim) in [(150, 0), (400, 1), (700, 0), (1_100, 2)] {
-        let mut cluster = ProcessCluster::prepare(small("wal"));
+        let mut cluster = ProcessCluster::prepare(Shape::new("wal"));
         (0..3).for_each(|at| cluster.launch(at));
         tokio::time::sleep(Duration::from_millis(after_ms)).await;
         cluster.kill(victim);
@@ -112,7 +108,7 @@ async fn a_node_killed_while_the_cluster_forms_only_delays_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_is_a_cluster_and_keeps_its_data() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(Shape { nodes: 1, ..small("wal") }).await;
+    let mut cluster = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("wal") }).await;
     serves(&cluster).await;
     cluster.kill(0);
     cluster.launch(0);
@@ -125,7 +121,7 @@ async fn one_node_is_a_cluster_and_keeps_its_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_whole_cluster_killed_comes_back_with_its_data() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     serves(&cluster).await;
     (0..3).for_each(|at| cluster.kill(at));
     (0..3).for_each(|at| cluster.launch(at));

@@ -71,7 +71,7 @@ async fn a_change_of_libraries_holds_at_once_at_every_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn libraries_come_back_from_a_backup_and_reach_a_follower() {
     let _turn = half_a_turn().await;
-    let start = || ProcessCluster::start(Shape { nodes: 1, shards: 2, ..Shape::new("wal") });
+    let start = || ProcessCluster::start(Shape { nodes: 1, ..Shape::new("wal") });
     let (east, mut west) = tokio::join!(start(), start());
     for (cluster, name, n) in [(&east, "a", 1), (&east, "b", 2), (&west, "b", 3), (&west, "c", 4)] {
         load(cluster, 0, name, n).await;

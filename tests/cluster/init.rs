@@ -326,7 +326,7 @@ async fn a_start_turns_on_what_is_off_and_keeps_the_choice_of_an_application() {
     let _turn = half_a_turn().await;
     let flags =
         &["--set=cluster.pop_delivery=at-least-once", "--set=cluster.notify_keyspace_events=Ex"];
-    let mut cluster = ProcessCluster::prepare(Shape { shards: 1, ..Shape::new("wal") });
+    let mut cluster = ProcessCluster::prepare(Shape::new("wal"));
     cluster.launch(0);
     cluster.launch(1);
     cluster.launch_with(2, flags);

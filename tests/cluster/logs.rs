@@ -91,7 +91,7 @@ impl Drop for Killed {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_node_whose_log_cannot_be_written_goes_on() {
     let _turn = half_a_turn().await;
-    let cluster = ProcessCluster::prepare(Shape { nodes: 1, shards: 1, ..Shape::new("wal") });
+    let cluster = ProcessCluster::prepare(Shape { nodes: 1, ..Shape::new("wal") });
     let full = || File::options().write(true).open("/dev/full").unwrap();
     let mut command = Command::new(raftcache_test_support::binary());
     command.args(["serve", "--config"]).arg(cluster.config(0)).env_clear();

@@ -29,6 +29,7 @@ fn said(output: &Output) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_lists_the_alarm_of_one() {
     let _turn = half_a_turn().await;
+    // With one shard, only one leader refuses writes.
     let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
     let (client, mut batch) = (connect(&cluster).await, Batch::default());
     (0..100).for_each(|n| _ = batch.set(format!("k{n}"), "v"));
@@ -98,6 +99,7 @@ async fn verdict_after(cluster: &ProcessCluster, at: usize, change: &str) -> Opt
 async fn the_console_tells_a_stopped_script_from_a_dead_node() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "limits.script_time_max=100ms"];
+    // With one shard, no other election changes the verdict.
     let mut cluster =
         ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
     let mut script = redis::cmd("EVAL");

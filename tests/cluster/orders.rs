@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use raftcache_cli::connection::http_client::http_call;
 use raftcache_core::types::GroupId;
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
@@ -83,8 +84,8 @@ async fn leaders_are_chosen_and_a_node_is_worked_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_memory_nodes_that_restart_in_a_hurry_lose_nothing() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(Shape { shards: SHARDS, ..Shape::new("memory") }).await;
-    let load = Load::start(&cluster, "hurry", 48, (SHARDS, PATIENT)).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
+    let load = Load::start(&cluster, "hurry", 48, (SHARDS_DEFAULT, PATIENT)).await;
     for at in [0, 1, 2, 0] {
         let took = cluster.stop(at).await;
         println!("node {} stopped in {took:?}", at + 1);

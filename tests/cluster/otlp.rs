@@ -98,6 +98,7 @@ fn traceparent(trace: u128) -> String {
 }
 
 async fn start(durability: &'static str, settings: &[&str]) -> ProcessCluster {
+    // With one shard, two nodes forward every request.
     let mut cluster = ProcessCluster::prepare(Shape { shards: 1, ..Shape::new(durability) });
     let common = ["tracing.headers=Authorization=Basic%20a=", "clients.deadline_default=1m"];
     let flags: Vec<&str> = settings.iter().chain(&common).flat_map(|it| ["--set", it]).collect();

@@ -161,7 +161,7 @@ fn file_round_trip(file: &Path, run: impl Fn(usize, &[&str]) -> (i32, String)) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_page_does_not_depend_on_advertised_http_addresses() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::prepare(Shape { shards: 2, ..Shape::new("memory") });
+    let mut cluster = ProcessCluster::prepare(Shape::new("memory"));
     let unreachable =
         format!("advertise.http=127.0.0.1:{}", raftcache_test_support::ports::free_ports(1, 1)[0]);
     (0..3).for_each(|at| cluster.launch_with(at, &["--set", &unreachable]));
@@ -178,6 +178,7 @@ async fn the_cluster_page_does_not_depend_on_advertised_http_addresses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_and_the_console_count_each_operation_of_a_pipeline() {
     let _turn = half_a_turn().await;
+    // The pipeline spans shards, and the slots stay spread.
     let mut cluster = ProcessCluster::prepare(Shape { shards: 6, ..Shape::new("memory") });
     (0..3).for_each(|at| cluster.launch_with(at, &["--set", "clients.deadline_default=1m"]));
     cluster.all_ready().await;

@@ -12,7 +12,7 @@ use crate::half_a_turn;
 const ENDS: Duration = Duration::from_secs(10);
 
 fn one_node() -> Shape {
-    Shape { nodes: 1, shards: 1, ..Shape::new("memory") }
+    Shape { nodes: 1, ..Shape::new("memory") }
 }
 
 /// Runs `serve` with these flags after those of a valid node; it must end badly and say all `said`.
@@ -86,11 +86,8 @@ async fn a_data_directory_has_one_user() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_with_one_id_do_not_form_a_cluster() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::prepare(Shape {
-        flags: &["--node-id", "1"],
-        shards: 1,
-        ..Shape::new("memory")
-    });
+    let mut cluster =
+        ProcessCluster::prepare(Shape { flags: &["--node-id", "1"], ..Shape::new("memory") });
     (0..3).for_each(|at| cluster.launch(at));
     until("a page that names the id", Duration::from_secs(20), async || {
         let mut told = 0;

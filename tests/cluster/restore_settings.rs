@@ -168,7 +168,7 @@ async fn a_restore_passes_no_right_and_locks_nobody_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_needs_only_its_preset_and_refuses_a_restore() {
     let _turn = half_a_turn().await;
-    let shape = Shape { nodes: 1, shards: 2, ..Shape::new("memory") };
+    let shape = Shape { nodes: 1, ..Shape::new("memory") };
     let (source, follower) =
         tokio::join!(ProcessCluster::start(shape), ProcessCluster::start(shape));
     let add = ["user", "add", "link", "--preset", "follower", "--generate"];
@@ -323,7 +323,8 @@ async fn a_full_stream_fits_with_the_reserve_that_its_consumers_took() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_groups_geo_and_hyperloglog_work_after_a_restore() {
     let _turn = half_a_turn().await;
-    let (source, target) = tokio::join!(start(1, FULL_AUTO), start(6, &[]));
+    let (source, target) =
+        tokio::join!(start(1, FULL_AUTO), ProcessCluster::start(Shape::new("memory")));
     let (mut redis, path) = (connect(&source), path_in(&source, "backup"));
     let mut writes = redis::pipe();
     for n in 1..=3_000 {
@@ -385,7 +386,7 @@ async fn last_backup(cluster: &ProcessCluster, at: usize) -> Option<(u64, u64)> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_age_of_the_last_backup_survives_a_new_leader_and_a_restart() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     expect(&ask(&cluster, 0, &["backup", "create", &path_in(&cluster, "")]), 2, &["not empty"]);
     assert_eq!(last_backup(&cluster, 0).await, None);
     raftcache(&cluster, 0, &["backup", "create", &path_in(&cluster, "first")]);

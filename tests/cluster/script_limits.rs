@@ -118,6 +118,7 @@ async fn parallel_scripts_share_the_memory_of_their_node() {
 async fn a_busy_script_blocks_no_read_and_is_killed_from_any_node() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "limits.script_time_max=60s", "--set", "clients.deadline_default=60s"];
+    // With fewer shards than nodes, the busy leader has no reason to move.
     let cluster = ProcessCluster::start(Shape { shards: 2, flags, ..Shape::new("memory") }).await;
     for at in 0..2 {
         let (busy, other) = (connect(&cluster, 0).await, connect(&cluster, at).await);

@@ -45,7 +45,7 @@ async fn run(cluster: &ProcessCluster, at: usize, sha: &str) -> Option<i64> {
 async fn a_loaded_script_runs_at_every_node_until_it_is_flushed_or_evicted() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "limits.scripts_cached_max=4"];
-    let mut cluster = ProcessCluster::start(Shape { shards: 2, flags, ..Shape::new("wal") }).await;
+    let mut cluster = ProcessCluster::start(Shape { flags, ..Shape::new("wal") }).await;
 
     // Each command is the first use of its script at its node, so it asks the controller.
     let (one, two) = (load(&cluster, 0, 1).await, load(&cluster, 1, 2).await);

@@ -69,7 +69,7 @@ async fn export_and_restore(engine: &str, data_dirs: &str) {
     assert_eq!(checksums(dir.path()), before);
     assert!(run(&dir, &["backup", "verify", backup]).status.success());
 
-    let cluster = ProcessCluster::start(Shape { shards: 3, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape::new("memory")).await;
     raftcache(&cluster, 0, &["backup", "restore", backup]);
     let (client, mut batch) = (connect(&cluster).await, Batch::new());
     expected.iter().for_each(|(key, ..)| _ = batch.get(key.clone()));

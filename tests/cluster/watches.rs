@@ -18,8 +18,17 @@ fn options(cluster: &ProcessCluster) -> Options {
     Options { deadline: Duration::from_secs(60), attempts_max: 1_000, ..Options::new(seeds) }
 }
 
-async fn start(nodes: usize, shards: u16) -> (ProcessCluster, Client) {
-    let cluster = ProcessCluster::start(Shape { nodes, shards, ..Shape::new("memory") }).await;
+fn one_node() -> Shape {
+    Shape { nodes: 1, ..Shape::new("memory") }
+}
+
+/// For tests that need all events in one order.
+fn one_shard() -> Shape {
+    Shape { shards: 1, ..one_node() }
+}
+
+async fn start(shape: Shape) -> (ProcessCluster, Client) {
+    let cluster = ProcessCluster::start(shape).await;
     let client = Client::connect(options(&cluster)).await.unwrap();
     (cluster, client)
 }
@@ -67,7 +76,7 @@ pub async fn expect(watch: &mut WatchStream, expected: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_kinds_of_change_are_told_apart() {
     let _turn = half_a_turn().await;
-    let (cluster, client) = start(1, 1).await;
+    let (cluster, client) = start(one_shard()).await;
     let mut all = client.watch(WatchOptions::all().with_values()).await.unwrap();
     let mut one = client.watch(WatchOptions::key("a")).await.unwrap();
     call(&client, "MSET a 1 ab 2").await;
@@ -93,7 +102,7 @@ async fn the_kinds_of_change_are_told_apart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cursor_of_another_cluster_gets_one_resync_and_a_listing() {
     let _turn = half_a_turn().await;
-    let ((_old, of_old), (_new, client)) = tokio::join!(start(1, 1), start(1, 2));
+    let ((_old, of_old), (_new, client)) = tokio::join!(start(one_shard()), start(one_node()));
     let old = of_old.watch(WatchOptions::all()).await.unwrap();
     client.set("k", "v").await.unwrap();
     let mut watch =
@@ -104,7 +113,7 @@ async fn a_cursor_of_another_cluster_gets_one_resync_and_a_listing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_listing_is_synced_only_after_the_missed_changes_of_all_shards() {
     let _turn = half_a_turn().await;
-    let (_cluster, client) = start(3, 6).await;
+    let (_cluster, client) = start(Shape::new("memory")).await;
     let listing = WatchOptions::all().with_values().with_listing();
     let mut first = client.watch(listing.clone()).await.unwrap();
     expect(&mut first, "Synced").await;
@@ -126,7 +135,7 @@ async fn a_resumed_listing_is_synced_only_after_the_missed_changes_of_all_shards
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listing_that_resumes_without_a_quorum_is_silent() {
     let _turn = half_a_turn().await;
-    let (mut cluster, client) = start(3, 6).await;
+    let (mut cluster, client) = start(Shape::new("memory")).await;
     let listing = WatchOptions::all().with_listing();
     let mut first = client.watch(listing.clone()).await.unwrap();
     expect(&mut first, "Synced").await;
@@ -142,7 +151,7 @@ async fn a_listing_that_resumes_without_a_quorum_is_silent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_resumes_without_a_gap_when_its_node_is_killed() {
     let _turn = half_a_turn().await;
-    let (mut cluster, client) = start(3, 3).await;
+    let (mut cluster, client) = start(Shape::new("memory")).await;
     let mut watch = client.watch(WatchOptions::prefix("n").with_values()).await.unwrap();
     let serving = until("a node has the watcher", FORMS, async || {
         for at in cluster.up() {
@@ -178,7 +187,7 @@ async fn a_stream_resumes_without_a_gap_when_its_node_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_follows_the_rights_of_its_user() {
     let _turn = half_a_turn().await;
-    let (cluster, admin) = start(1, 1).await;
+    let (cluster, admin) = start(one_shard()).await;
     call(&admin, "ACL SETUSER app on >secret %R~a* +get +scan").await;
     call(&admin, "MSET a 1 b 1").await;
     let security = Security::builder().user("app").password("secret").build().unwrap();
@@ -208,7 +217,7 @@ async fn a_watch_follows_the_rights_of_its_user() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_prints_events_and_resumes_from_its_cursor() {
     let _turn = half_a_turn().await;
-    let (cluster, client) = start(1, 2).await;
+    let (cluster, client) = start(one_node()).await;
     let watch = |name, more: &[&str]| {
         let args = [
             "watch",
@@ -252,7 +261,7 @@ async fn serves(cache: &LocalCache, expected: Option<&str>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_local_cache_sees_changes_and_empties_when_the_cluster_is_silent() {
     let _turn = half_a_turn().await;
-    let (mut cluster, client) = start(1, 2).await;
+    let (mut cluster, client) = start(one_node()).await;
     let too_strict = LocalCacheOptions::default().max_staleness(Duration::ZERO);
     assert_eq!(client.local_cache(too_strict).await.unwrap_err().field, "max_staleness");
     let cache = client.local_cache(LocalCacheOptions::default()).await.unwrap();

@@ -37,7 +37,7 @@ fn shell(dir: &Path, lines: &str) -> String {
 async fn node(dir: &Path) -> (Process, String) {
     let ports = free_ports(5, 1).into_iter().map(|port| port.to_string()).collect::<Vec<_>>();
     let [grpc, http, resp, cluster, peer] = &ports[..] else { unreachable!("five ports") };
-    let args = ["dev", "--nodes", "1", "--shards", "1", "--grpc-port", grpc, "--http-port", http];
+    let args = ["dev", "--nodes", "1", "--grpc-port", grpc, "--http-port", http];
     let node = Process::start(
         "dev",
         dir,

@@ -177,7 +177,7 @@ async fn locks(client: &mut Client) {
     assert_eq!(client.renew(renew).await.unwrap().into_inner().token, held.token);
     let unlock =
         |token| message!(UnlockRequest, unlock_request, "l", owner: owner.clone(), token: token);
-    let kept = client.unlock(unlock(1)).await.unwrap().into_inner();
+    let kept = client.unlock(unlock(held.token + 1)).await.unwrap().into_inner();
     assert!(!kept.unlocked && kept.current_token == held.token, "{kept:?}");
     assert!(client.unlock(unlock(held.token)).await.unwrap().into_inner().unlocked);
     for bad in [
@@ -227,7 +227,7 @@ async fn pipeline(client: &mut Client) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_rpc_does_what_it_says() {
     let _turn = half_a_turn().await;
-    let shape = Shape { nodes: 1, shards: 4, ..Shape::new("memory") };
+    let shape = Shape { nodes: 1, ..Shape::new("memory") };
     let cluster = ProcessCluster::start(shape).await;
     let mut client = client(&cluster.members[0].grpc);
     values(&mut client).await;

@@ -29,6 +29,7 @@ fn lock(key: &str, owner: &str) -> pb::LockRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_set_while_the_followers_stand_still_lives_for_its_time() {
     let _turn = turn().await;
+    // The pauses must not cause elections in other shards, after which leaders would move.
     let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
     for (round, paused_ms) in [300, 300, 380, 380].into_iter().enumerate() {
         let (key, is_lock) = (format!("key-{round}"), round % 2 == 0);

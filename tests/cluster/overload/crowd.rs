@@ -37,7 +37,7 @@ async fn ten_thousand_idle_connections_harm_nobody() {
         "--set",
         "clients.connections_per_address_max=10100",
     ];
-    let shape = Shape { shards: 4, flags, patient: true, ..Shape::new("memory") };
+    let shape = Shape { flags, patient: true, ..Shape::new("memory") };
     let mut cluster = ProcessCluster::start(shape).await;
     let addr = cluster.members[0].grpc.clone();
     let calm = Polite::calm(&cluster).await;
@@ -135,7 +135,7 @@ async fn rude_clients_are_dropped_and_harm_nobody() {
         "--set",
         "clients.keepalive_timeout=1s",
     ];
-    let shape = Shape { shards: 4, flags, patient: true, ..Shape::new("memory") };
+    let shape = Shape { flags, patient: true, ..Shape::new("memory") };
     let mut cluster = ProcessCluster::start(shape).await;
     let addrs: Vec<String> = cluster.members.iter().map(|m| m.grpc.clone()).collect();
     let large = set("large", vec![7u8; 512 * 1024]);

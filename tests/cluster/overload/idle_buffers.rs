@@ -115,8 +115,7 @@ async fn an_idle_redis_connection_holds_less_than_6_kib() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_goes_on_after_its_buffer_was_freed() {
     let _turn = half_a_turn().await;
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     let plain = client(&cluster.members[0].grpc);
     for mut client in [plain.clone(), plain.send_compressed(CompressionEncoding::Gzip)] {
         let (requests, mut queue) = tokio::sync::mpsc::channel::<pb::PipelineRequest>(1);

@@ -59,7 +59,7 @@ fn run_instead(words: &mut Vec<String>, script: &str) {
 async fn each_key_is_copied_once_through_a_cut_link_and_a_killed_node() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start("no").await else { return };
-    let mut cluster = ProcessCluster::start(Shape { shards: 6, ..Shape::new("memory") }).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     lua(
         &mut connect(&source.url).unwrap(),
         "for n = 1, 2500 do r('SET', n, n) r('RPUSH', 'l' .. n, n) end",

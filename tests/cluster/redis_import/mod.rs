@@ -72,7 +72,11 @@ fn lua(connection: &mut Connection, script: &str) {
 }
 
 async fn target(flags: &'static [&'static str]) -> (ProcessCluster, Connection) {
-    let cluster = ProcessCluster::start(Shape { shards: 3, flags, ..Shape::new("memory") }).await;
+    start_target(Shape { flags, ..Shape::new("memory") }).await
+}
+
+async fn start_target(shape: Shape) -> (ProcessCluster, Connection) {
+    let cluster = ProcessCluster::start(shape).await;
     let connection = connect(&format!("redis://{}", cluster.members[0].resp)).unwrap();
     (cluster, connection)
 }
@@ -319,7 +323,10 @@ async fn all_masters_of_a_cluster_are_copied_and_eviction_fails_the_import() {
     ask::<()>(&mut masters[1], "CLUSTER ADDSLOTSRANGE 8192 16383");
     let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", second.ports[0], second.ports[1]);
     ask::<()>(&mut masters[0], &meet);
-    let (cluster, mut ours) = target(&["--set", "cluster.shard_size_max=4MiB"]).await;
+    // The 15 MB at the end exceed all three shards together.
+    let flags = &["--set", "cluster.shard_size_max=4MiB"];
+    let shape = Shape { shards: 3, flags, ..Shape::new("memory") };
+    let (cluster, mut ours) = start_target(shape).await;
     for (master, key) in masters.iter_mut().zip(["bar", "foo"]) {
         until("the source has formed", FORMS, async || {
             ask::<String>(master, "CLUSTER INFO").contains("cluster_state:ok").then_some(())

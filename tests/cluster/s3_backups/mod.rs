@@ -35,7 +35,7 @@ async fn filled_cluster() -> ProcessCluster {
 
 /// Restores into a new node, and checks the large values.
 async fn restored(s3: &S3Server, location: &str) -> ProcessCluster {
-    let target = ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
+    let target = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     exits(0, &mut s3.backup(&format!("restore {location} --addr {}", target.members[0].grpc)));
     let client = connect(&target).await;
     for n in 0..LARGE_VALUES {

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::user_rights::{PASSWORD, Redis, grpc, http};
 use crate::half_a_turn;
 
-/// Six shards, with the users `ann`, an admin, and `bob`.
+/// A cluster with the users `ann`, an admin, and `bob`.
 async fn start() -> (ProcessCluster, Redis) {
     let flags = &["--set", "auth.password=correct-horse"];
-    let cluster = ProcessCluster::start(Shape { shards: 6, flags, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { flags, ..Shape::new("memory") }).await;
     let mut admin = Redis::connect(&cluster.members[0], "default").await;
     for user in ["ann ~* +@all", "bob %R~bob:* +@read +info"] {
         admin.expect(&format!("ACL SETUSER {user} on >{PASSWORD} => OK")).await;

@@ -68,7 +68,7 @@ async fn walk_routes(node: &Member, user: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_presets_for_copies_allow_nothing_else() {
     let _turn = half_a_turn().await;
-    let cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape::new("memory")).await;
     let (node, file) = (&cluster.members[1], cluster.dir.path().join("password"));
     std::fs::write(&file, PASSWORD).unwrap();
     let file = file.to_str().unwrap();

@@ -35,8 +35,7 @@ struct Secured(ProcessCluster);
 
 impl Secured {
     async fn start(nodes: usize, settings: &str) -> Secured {
-        let mut this =
-            Secured(ProcessCluster::prepare(Shape { nodes, shards: 3, ..Shape::new("memory") }));
+        let mut this = Secured(ProcessCluster::prepare(Shape { nodes, ..Shape::new("memory") }));
         this.expect(
             r#"$BINARY cert create --dir . --client app,robot => 0 node.crt
             $BINARY cert create --dir other --client app => 0 ca.crt
@@ -355,7 +354,7 @@ async fn a_failure_of_tls_is_named_and_not_retried_until_the_deadline() {
 async fn a_follower_needs_the_ca_and_a_user_of_its_source_and_shows_no_secret() {
     let _turn = half_a_turn().await;
     let source = Secured::start(1, "").await;
-    let mut follower = ProcessCluster::start(Shape { shards: 3, ..Shape::new("memory") }).await;
+    let mut follower = ProcessCluster::start(Shape::new("memory")).await;
     let addr = follower.members[0].grpc.clone();
     let start = format!("$BINARY follow start --addr {addr} --timeout-ms 50s --from $GRPC");
     let login = "--source-cacert ca.crt --source-password-file password --source-user";

@@ -99,7 +99,7 @@ pub(super) async fn ask(address: &str, security: &Security, command: &str) -> St
 }
 
 fn lone_node() -> ProcessCluster {
-    ProcessCluster::prepare(Shape { nodes: 1, shards: 1, ..Shape::new("memory") })
+    ProcessCluster::prepare(Shape { nodes: 1, ..Shape::new("memory") })
 }
 
 #[test]

@@ -133,6 +133,7 @@ pub(super) async fn grpc(
 /// Three nodes with one more user, and a connection of the admin to the first.
 pub(super) async fn start(user: &str, rules: &str) -> (ProcessCluster, Redis) {
     let flags = &["--set", "auth.password=correct-horse"];
+    // With one shard, one node leads all keys, and one page of `SCAN` has them all.
     let cluster = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
     let mut admin = Redis::connect(&cluster.members[0], "default").await;
     admin
@@ -381,8 +382,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
 async fn a_stranger_that_reads_no_replies_holds_little_memory() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "auth.password=correct-horse", "--set", "clients.stall_timeout=1s"];
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, flags, ..Shape::new("memory") }).await;
     let mut stranger = Redis::connect(&cluster.members[0], STRANGER).await;
     // Ends when the node closes the stalled connection.
     stranger.0.write_all(&b"PING\r\n".repeat(16 << 20)).await.unwrap_err();

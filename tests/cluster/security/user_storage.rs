@@ -114,8 +114,7 @@ pub(super) async fn refusal(cluster: &mut ProcessCluster, flags: &[&str]) -> Str
 async fn settings_are_imported_when_they_change_and_never_again() {
     let _turn = half_a_turn().await;
     let flags = &["--set", "auth.required=true"];
-    let mut cluster =
-        ProcessCluster::prepare(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") });
+    let mut cluster = ProcessCluster::prepare(Shape { nodes: 1, flags, ..Shape::new("memory") });
     assert!(
         refusal(&mut cluster, &[]).await.contains("auth.required is set, but there are no users")
     );

@@ -24,7 +24,7 @@ fn start(dir: &Path, ports: &[u16], mut command: Command, env: &[(&str, &str)]) 
 
 fn serve(dir: &Path, ports: &[u16], env: &[(&str, &str)]) -> Node {
     let mut command = Command::new(raftcache_test_support::binary());
-    command.args(["serve", "--node-id", "1", "--shards", "1"]).args(LONE);
+    command.args(["serve", "--node-id", "1"]).args(LONE);
     for (flag, port) in ["--grpc", "--http", "--resp", "--peer"].iter().zip(ports) {
         command.args([*flag, format!("127.0.0.1:{port}").as_str()]);
     }
@@ -76,7 +76,7 @@ fn redis_clients_are_not_sent_to_a_wildcard() {
 fn dev_takes_the_same_spellings_and_warns_of_variables() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
     let mut command = Command::new(raftcache_test_support::binary());
-    command.args("dev --nodes 1 --shards 1 --data-dir nodes --durability WAL_ASYNC".split(' '));
+    command.args("dev --nodes 1 --data-dir nodes --durability WAL_ASYNC".split(' '));
     command.args(["--shard-size-max", "128Mi", "--log-filter", "notice"]);
     for (name, port) in ["grpc", "http", "resp", "peer"].iter().zip(&ports) {
         command.arg(format!("--{name}-port={port}"));

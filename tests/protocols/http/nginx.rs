@@ -75,7 +75,7 @@ impl Drop for Nginx {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nginx_balances_and_sends_again_only_what_is_safe() {
-    let mut cluster = ProcessCluster::start(Shape { shards: 4, ..Shape::new("memory") }).await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     let Some(nginx) = Nginx::start(&cluster) else { return };
     let http = Caller::of_proxy(nginx.addr.clone());
     until("nginx listens", Duration::from_secs(10), async || {

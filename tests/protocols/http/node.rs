@@ -40,6 +40,7 @@ impl OneNode {
         config.cluster.seeds = vec![addr(2).to_string()];
         config.cluster.expected_nodes = 1;
         config.cluster.replicas = 1;
+        // The tests of the admin pages count the shards.
         (config.cluster.shards, config.cluster.maxmemory) = (4, 640 << 20);
         config.durability = Durability::Memory;
         config.debug.profiling = true;

@@ -35,7 +35,7 @@ async fn redis_cli_finds_the_biggest_key_of_each_type() {
         raftcache_test_support::skip::missing(format!("redis-cli: {error}"));
         return;
     }
-    let nodes = Nodes::start(1, |config| config.cluster.shards = 3).await;
+    let nodes = Nodes::one().await;
     let mut client = nodes.client(0).await;
     for (name, _, add) in TYPES {
         for (size, length) in [("small", 1), ("big", 20)] {

@@ -5,7 +5,7 @@ use crate::resp::nodes::Nodes;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn config_set_turns_lease_reads_on_and_off() {
-    let nodes = Nodes::start(1, |config| config.cluster.shards = 1).await;
+    let nodes = Nodes::one().await;
     let mut client = nodes.client(0).await;
     for (value, is_valid, then) in
         [("fast", false, "quorum"), ("LEASE", true, "lease"), ("quorum", true, "quorum")]

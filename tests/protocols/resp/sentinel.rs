@@ -59,11 +59,7 @@ async fn agreed_master(nodes: &Nodes) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_moved_off_a_master_that_stops_or_loses_its_quorum() {
-    let mut nodes = Nodes::start(3, |config| {
-        config.cluster.shards = 6;
-        config.listen.resp_cluster = cluster_port();
-    })
-    .await;
+    let mut nodes = Nodes::start(3, |config| config.listen.resp_cluster = cluster_port()).await;
     let mut listeners = Vec::new();
     for at in 0..3 {
         let mut client = nodes.client(at).await;

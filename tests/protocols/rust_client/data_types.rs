@@ -13,8 +13,7 @@ fn bytes(text: &'static str) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn collections_have_typed_calls() {
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 2, ..Shape::new("memory") }).await;
+    let cluster = ProcessCluster::start(Shape { nodes: 1, ..Shape::new("memory") }).await;
     let client = Client::connect(Options::new([cluster.members[0].grpc.clone()])).await.unwrap();
     Box::pin(hashes(&client)).await.unwrap();
     Box::pin(lists(&client)).await.unwrap();
