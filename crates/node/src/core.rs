@@ -38,8 +38,7 @@ use crate::doctor::Checkup;
 use crate::environment::Environment;
 use crate::guards::memory_guard::MemoryGuard;
 use crate::guards::{
-    clock_guard, floor_guard, low_disk, memory_check, memory_guard, quorum_guard,
-    storage_guard,
+    clock_guard, floor_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
 };
 use crate::handler::PeerHandler;
 use crate::host::roles::ControlHost;
