@@ -10,6 +10,8 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::batch_commit::{CommitDecision, CommitId};
 use raftcache_core::types::{Error, NodeId, Outcome, ShardId};
 use raftcache_raft::cross_shard::{HoldRequest, Message};
+use raftcache_raft::safeguards::RaftSafeguards as _;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::{sleep, sleep_until};
 
 use super::requests::{pipeline, script, transaction};

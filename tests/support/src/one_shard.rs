@@ -75,7 +75,6 @@ fn table() -> RoutingTable {
     RoutingTable {
         epoch: RoutingEpoch(1),
         cluster_id: 1,
-        level: Level::FLOOR,
         slots: vec![SHARD; usize::from(SLOTS)],
         shards: BTreeMap::from([(SHARD, placement)]),
         nodes: BTreeMap::<NodeId, NodeInfo>::new(),
