@@ -17,10 +17,11 @@ use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::text::units::time::{ms, secs};
 use raftcache_core::types::{
-    Batch, Command, Condition, EvictionPolicy, Expiry, Level, Reason, Set, Value, ValueKind, Write,
+    Batch, Command, Condition, EvictionPolicy, Expiry, Level, Reason, Set, ShardId, Value,
+    ValueKind, Write,
 };
 use raftcache_front::admin::upgrade_page::upgrade_page;
-use raftcache_service::NodeStatus;
+use raftcache_service::{NodeStatus, RecoverShard};
 use tokio::time::{sleep, timeout};
 
 use crate::book::Book;
@@ -152,6 +153,10 @@ fn an_older_build_blocks_the_raise_and_is_named() {
         assert_eq!(put(&cluster, 1, "k0", "v").await.unwrap_err().reason, Reason::NotReady);
         let refused = service.order(Order::AddShards(1), now() + secs(5)).await.unwrap_err();
         assert!(matches!(refused.reason, Reason::UpgradeWaits { .. }), "{refused}");
+        let recover =
+            RecoverShard { shard: ShardId(0), replica: None, next: 0, allow_eviction: false };
+        let refused = service.recover_shard(recover, now() + secs(5)).await.unwrap_err();
+        assert!(refused.to_string().contains("raftcache migrations --cancel"), "{refused}");
         let stop = Order::ChangeShards(ChangeShards::Stop);
         service.order(stop, now() + secs(5)).await.unwrap();
         let groups = cluster.groups();

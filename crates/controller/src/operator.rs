@@ -14,11 +14,13 @@ use crate::handle::Controller;
 use crate::propose::epoch_of;
 
 /// Whether the order can remove what keeps a cluster below the floor.
-fn runs_below_floor(order: Order) -> bool {
-    matches!(
-        order,
-        Order::ChangeNode(_) | Order::RestartShard(_) | Order::ChangeShards(ChangeShards::Stop)
-    )
+fn runs_below_floor(order: Order, table: &RoutingTable) -> bool {
+    match order {
+        Order::ChangeNode(_) | Order::ChangeShards(ChangeShards::Stop) => true,
+        // Planned moves end before the raise, and so before any recovery. They may remove the shard that it needs.
+        Order::RestartShard(_) => table.target.is_empty(),
+        _ => false,
+    }
 }
 
 impl Controller {
@@ -59,9 +61,8 @@ impl Controller {
         mut order: Order,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        if !runs_below_floor(order)
-            && let Some(detail) = self.below_floor()
-        {
+        let needs_floor = !runs_below_floor(order, &self.inner.table.borrow());
+        if needs_floor && let Some(detail) = self.below_floor() {
             return Err(Reason::UpgradeWaits { detail }.into());
         }
         if let Order::ChangeNode(ChangeNode { node, change }) = &mut order
@@ -100,5 +101,21 @@ impl Controller {
             Err(error) if is_doubtful => Err(Reason::Lost { detail: error.to_string() }.into()),
             Err(error) => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::ShardId;
+
+    use super::*;
+
+    #[test]
+    fn below_the_floor_a_shard_restarts_only_when_no_move_is_planned() {
+        let restart = Order::RestartShard(ShardId(1));
+        let moving = RoutingTable { target: vec![ShardId(0)], ..RoutingTable::default() };
+        assert!(!runs_below_floor(restart, &moving));
+        assert!(runs_below_floor(Order::ChangeShards(ChangeShards::Stop), &moving));
+        assert!(runs_below_floor(restart, &RoutingTable::default()));
     }
 }

@@ -103,6 +103,12 @@ impl<G: LocalGroup> Inner<G> {
             Some(_) => self.dispatcher.router.table(),
         };
         let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no", shard))?;
+        // Only now: a shard that has stopped in a migration blocks the raise until it is given up.
+        if !table.reaches_floor() {
+            let detail = "keys are recovered after the cluster has raised its level; if slots are moving, run \
+                          raftcache migrations --cancel";
+            return Err(Reason::UpgradeWaits { detail: detail.to_owned() }.into());
+        }
         let begin = Order::Recovery(shard, placement.generation, RecoveryStep::Begin);
         if placement.waits && next == 0 {
             table = self.control.order(begin, deadline).await?;
