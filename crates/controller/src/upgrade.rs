@@ -201,6 +201,9 @@ impl Controller {
 
         // `raise_cluster` checks this again, but logs an entry with each attempt.
         refuse_older(&builds, Level::FLOOR)?;
+        if let Some(Err(refusal)) = builds.values().find(|build| is_refusal(build)) {
+            return Err(waits(format!("{refusal}; upgrade the node, or replace or remove it")));
+        }
         let seconds = SILENCE_MAX.as_secs();
         lowest(&builds)
             .map_err(|why| waits(format!("{why}; a silent node is left out after {seconds} s")))?;
