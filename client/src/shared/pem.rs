@@ -17,11 +17,18 @@ pub enum Error {
     Damaged,
 }
 
-/// The text with each marker at the start of a line. The parser silently skips a block that begins elsewhere, as in
-/// files that were indented or joined.
+/// The text with each marker on a line of its own, which files lack that were indented, joined or folded. The parser
+/// silently skips a block that begins elsewhere, or has OpenSSL's label `X509 CERTIFICATE`.
 fn normalized(file: &[u8]) -> String {
     let (text, ..) = encoding_rs::UTF_8.decode(file);
-    text.replace("-----BEGIN ", "\n-----BEGIN ").replace("-----END ", "\n-----END ")
+    let on_own_line = |part: &str| {
+        if part.starts_with("BEGIN ") || part.starts_with("END ") {
+            format!("\n-----{}-----\n", part.replace("X509 CERTIFICATE", "CERTIFICATE"))
+        } else {
+            part.to_owned()
+        }
+    };
+    text.split("-----").map(on_own_line).collect()
 }
 
 /// All certificates, in their order; at least one.
@@ -67,6 +74,9 @@ mod tests {
             chain.replace("\r\n", "\n").into_bytes(),
             chain.replace("\r\n", "\r").into_bytes(),
             chain.replace('\n', "\n\t ").into_bytes(),
+            chain.replace("\r\n", " ").into_bytes(),
+            chain.replace("\r\n", "\t\n").into_bytes(),
+            chain.replacen("CERTIFICATE", "X509 CERTIFICATE", 2).into_bytes(),
             format!("\u{feff}{leaf}\r\n\u{feff}{issuer}").into_bytes(),
             [&b"Z\xfcrich\n"[..], chain.as_bytes()].concat(),
         ] {
