@@ -9,7 +9,7 @@ use super::server::ServerCommand::{Help, PubSub, Publish, Subscribe, Unsubscribe
 use crate::types::commands::fields::Limits;
 use crate::types::limits::CHANNEL_BYTES_MAX;
 use crate::types::validate::{invalid, too_long};
-use crate::types::{Level, PackedResp, Reply, RespValue};
+use crate::types::{PackedResp, Reply, RespValue};
 
 /// The three separate name spaces of subscriptions. Tags go over the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,9 +35,9 @@ const NOT_KEY: &[KeyAccess] = &[&["not_key"]];
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::server("psubscribe", -2, Subscribe(ChannelKind::Pattern)).flags(SUBSCRIBES)
-        .about("pubsub", "Receive the messages of channels that match patterns").needs(Level::TWO),
+        .about("pubsub", "Receive the messages of channels that match patterns"),
     Row::server("publish", 3, Publish(ChannelKind::Plain)).flags(PUBLISHES)
-        .about("pubsub", "Send a message to the subscribers of a channel").needs(Level::TWO)
+        .about("pubsub", "Send a message to the subscribers of a channel")
         .note("A [message](../guide/pubsub.md) reaches the subscribers of the whole cluster, at most once."),
     Row::server("pubsub", -2, PubSub)
         .about("pubsub", "A container for commands that inspect subscriptions")
@@ -45,12 +45,12 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("punsubscribe", -1, Unsubscribe(ChannelKind::Pattern)).flags(SUBSCRIBES)
         .about("pubsub", "End subscriptions to patterns"),
     Row::server("spublish", 3, Publish(ChannelKind::Sharded)).flags(PUBLISHES).key(NOT_KEY)
-        .about("pubsub", "Send a message to the subscribers of a sharded channel").needs(Level::TWO)
+        .about("pubsub", "Send a message to the subscribers of a sharded channel")
         .note("A [message](../guide/pubsub.md) reaches the subscribers of the whole cluster, at most once."),
     Row::server("ssubscribe", -2, Subscribe(ChannelKind::Sharded)).flags(SUBSCRIBES).keys(1, -1, 1, NOT_KEY)
-        .about("pubsub", "Receive the messages of sharded channels").needs(Level::TWO),
+        .about("pubsub", "Receive the messages of sharded channels"),
     Row::server("subscribe", -2, Subscribe(ChannelKind::Plain)).flags(SUBSCRIBES)
-        .about("pubsub", "Receive the messages of channels").needs(Level::TWO),
+        .about("pubsub", "Receive the messages of channels"),
     Row::server("sunsubscribe", -1, Unsubscribe(ChannelKind::Sharded)).flags(SUBSCRIBES).keys(1, -1, 1, NOT_KEY)
         .about("pubsub", "End subscriptions to sharded channels"),
     Row::server("unsubscribe", -1, Unsubscribe(ChannelKind::Plain)).flags(SUBSCRIBES)

@@ -95,8 +95,6 @@ pub struct Row {
     pub summary: &'static str,
     /// Its differences from Redis 7.0, as Markdown for `docs/reference/commands.md`.
     pub note: &'static str,
-    /// The lowest cluster level that serves it. Some arguments may need a higher one.
-    pub level: Level,
     /// ACL categories besides those that follow from the flags; `None` for that of the group.
     categories: Option<&'static [&'static str]>,
     /// It may stand between `MULTI` and `EXEC`.
@@ -128,7 +126,6 @@ impl Row {
             group: "",
             summary: "",
             note: "",
-            level: if let Run::Call(call) = run { call.level } else { Level::ONE },
             categories: None,
             in_multi: true,
             in_sequence: true,
@@ -307,12 +304,6 @@ impl Row {
 
     pub(super) const fn note(self, note: &'static str) -> Self {
         Row { note, ..self }
-    }
-
-    /// States the level of a typed or server row for the reference. The operation that the row starts enforces it.
-    pub(super) const fn needs(self, level: Level) -> Self {
-        assert!(self.as_call().is_none(), "a call has the level of its constructor");
-        Row { level, ..self }
     }
 
     pub(super) const fn categories(self, categories: &'static [&'static str]) -> Self {

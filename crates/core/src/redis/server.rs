@@ -4,7 +4,6 @@ use ServerCommand::*;
 
 use super::pubsub::ChannelKind;
 use super::row::Row;
-use crate::types::Level;
 
 /// The commands that the front end runs. A container stands for all its subcommands except `HELP`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,7 +123,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("module", -2, Module)
         .about("server", "A container for commands on modules").subcommands(MODULE),
     Row::server("monitor", 1, Monitor).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Stream the commands of this node's Redis clients").needs(Level::TWO)
+        .about("server", "Stream the commands of this node's Redis clients")
         .note("Shows [this node's clients](redis-tools.md#monitor-commands) without the data commands of their \
             scripts, because those may run on another node."),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
@@ -194,7 +193,7 @@ const ACL: &[Row] = &[
     Row::server("acl|cat", -2, Acl).flags(&["noscript", "loading", "stale"])
         .about("server", "List the categories, or the commands of one"),
     Row::server("acl|deluser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Remove users from the cluster").needs(Level::TWO),
+        .about("server", "Remove users from the cluster"),
     Row::server("acl|dryrun", -4, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Tell whether a user may run a command"),
     Row::server("acl|genpass", -2, Acl).flags(&["noscript", "loading", "stale"])
@@ -212,7 +211,7 @@ const ACL: &[Row] = &[
     Row::server("acl|save", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Confirm that the users are stored, as they are after every change"),
     Row::server("acl|setuser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Create or change a user of the cluster").needs(Level::TWO),
+        .about("server", "Create or change a user of the cluster"),
     Row::server("acl|users", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "List the names of the users"),
     Row::server("acl|whoami", 2, Acl).flags(&["noscript", "loading", "stale"])
@@ -270,7 +269,7 @@ const CLIENT: &[Row] = &[
     Row::server("client|setname", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Set the current connection name"),
     Row::server("client|tracking", -3, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Enable or disable server assisted client side caching support").needs(Level::TWO)
+        .about("connection", "Enable or disable server assisted client side caching support")
         .note("Covers the whole cluster. [Client-side caching](../guide/client-caching.md) lists the differences."),
     Row::server("client|trackinginfo", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Return information about server assisted client side caching for the current connection"),
@@ -403,19 +402,19 @@ const MODULE: &[Row] = &[
 #[rustfmt::skip]
 const SENTINEL: &[Row] = &[
     Row::server("sentinel|get-master-addr-by-name", 3, Sentinel).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Return the address of the node that clients should use").not_in_multi().needs(Level::THREE),
+        .about("connection", "Return the address of the node that clients should use").not_in_multi(),
     Row::server("sentinel|help", 2, Help).flags(&["loading", "stale"])
         .about("connection", "List the subcommands"),
     Row::server("sentinel|master", 3, Sentinel).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Describe that node").not_in_multi().needs(Level::THREE),
+        .about("connection", "Describe that node").not_in_multi(),
     Row::server("sentinel|masters", 2, Sentinel).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Describe that node under each configured name").not_in_multi().needs(Level::THREE),
+        .about("connection", "Describe that node under each configured name").not_in_multi(),
     Row::server("sentinel|replicas", 3, Sentinel).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Return no replicas: every node takes writes").not_in_multi().needs(Level::THREE),
+        .about("connection", "Return no replicas: every node takes writes").not_in_multi(),
     Row::server("sentinel|sentinels", 3, Sentinel).flags(&["noscript", "loading", "stale"])
-        .about("connection", "List the other nodes").not_in_multi().needs(Level::THREE),
+        .about("connection", "List the other nodes").not_in_multi(),
     Row::server("sentinel|slaves", 3, Sentinel).flags(&["noscript", "loading", "stale"])
-        .about("connection", "The same as REPLICAS").not_in_multi().needs(Level::THREE),
+        .about("connection", "The same as REPLICAS").not_in_multi(),
 ];
 
 #[rustfmt::skip]

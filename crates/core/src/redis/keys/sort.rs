@@ -36,12 +36,11 @@ const STORE: StoreOption = StoreOption {
 pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("sort", -2, plan).flags(&["write", "denyoom", "movablekeys"]).source_and_store(&STORE)
         .about("generic", "Return or store the elements of a collection in order").categories(CATEGORIES)
-        .needs(Level::THREE)
         .note("`ALPHA` compares bytes, as Redis does in the `C` locale. With `GET`, `STORE` or a `BY` pattern, it runs \
             atomically over all shards, within the [limits of a script](scripts.md)."),
     Row::typed("sort_ro", -2, plan).flags(&["readonly", "movablekeys"]).key(&[READ])
         .about("generic", "Return the elements of a collection in order").categories(CATEGORIES)
-        .needs(Level::THREE).note("As `SORT`. With patterns it goes through the leaders' logs, even after `READONLY`."),
+        .note("As `SORT`. With patterns it goes through the leaders' logs, even after `READONLY`."),
 ];
 
 /// The calls that a sort is made of. No client can name them.

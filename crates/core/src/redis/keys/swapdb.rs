@@ -7,8 +7,8 @@ use crate::redis::parse::{database, parse_i64};
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::Row;
 use crate::redis::scripts;
+use crate::types::RespValue;
 use crate::types::commands::SwapDatabases;
-use crate::types::{Level, RespValue};
 
 causes! {
     SWAPDB = 111, [("swapdb", 0)], Same;
@@ -17,7 +17,7 @@ causes! {
 #[rustfmt::skip]
 pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("swapdb", 3, plan).flags(&["write", "fast"]).categories(&["@keyspace", "@dangerous"])
-        .about("server", "Exchange the keys of two databases").needs(Level::THREE)
+        .about("server", "Exchange the keys of two databases")
         .note("Atomic over all shards. It moves every key of both databases, and all other commands \
             [wait meanwhile](redis.md#swap-databases)."),
 ];

@@ -9,20 +9,20 @@ use crate::redis::plan::{Context, Plan};
 use crate::redis::row::Row;
 use crate::redis::scripts;
 use crate::text::glob;
+use crate::types::RespValue;
 use crate::types::libraries::{
     self, AddPolicy, FLAG_NAMES, FunctionInfo, LIBRARIES_BYTES_MAX, LIBRARIES_MAX, Libraries,
     Library, NAME_BYTES_MAX,
 };
 use crate::types::script::{BusyFunction, ScriptSource};
-use crate::types::{Level, RespValue};
 
 #[rustfmt::skip]
 pub(in crate::redis) const ROWS: &[Row] = &[
     Row::typed("fcall", -3, fcall).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
-        .about("scripting", "Run a function of a loaded library").needs(Level::THREE)
+        .about("scripting", "Run a function of a loaded library")
         .note("As `EVAL`. See [functions](scripts.md#functions)."),
     Row::typed("fcall_ro", -3, fcall).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
-        .about("scripting", "Run a function that has the flag no-writes").needs(Level::THREE)
+        .about("scripting", "Run a function that has the flag no-writes")
         .note("As `EVAL_RO`."),
     Row::typed("function", -2, help).about("scripting", "Manage the libraries of functions")
         .categories(&[]).subcommands(FUNCTION),
@@ -31,26 +31,26 @@ pub(in crate::redis) const ROWS: &[Row] = &[
 #[rustfmt::skip]
 const FUNCTION: &[Row] = &[
     Row::typed("function|delete", 3, delete).flags(&["write", "noscript"]).not_in_sequence()
-        .about("scripting", "Remove one library").needs(Level::THREE).note("Covers the whole cluster."),
+        .about("scripting", "Remove one library").note("Covers the whole cluster."),
     Row::typed("function|dump", 2, |_, _, _| planned(FunctionPlan::Dump)).flags(&["noscript"]).not_in_sequence()
-        .about("scripting", "Get all libraries as one payload").needs(Level::THREE),
+        .about("scripting", "Get all libraries as one payload"),
     Row::typed("function|flush", -2, flush).flags(&["write", "noscript"]).not_in_sequence()
-        .about("scripting", "Remove every library").needs(Level::THREE).note("Covers the whole cluster."),
+        .about("scripting", "Remove every library").note("Covers the whole cluster."),
     Row::typed("function|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "List the subcommands of FUNCTION"),
     Row::typed("function|kill", 2, scripts::kill).flags(&["noscript", "allow_busy"])
-        .about("scripting", "End the functions and scripts that are busy").not_in_sequence().needs(Level::TWO)
+        .about("scripting", "End the functions and scripts that are busy").not_in_sequence()
         .note("The same as `SCRIPT KILL`."),
     Row::typed("function|list", -2, list).flags(&["noscript"]).not_in_sequence()
-        .about("scripting", "Describe the libraries and their functions").needs(Level::THREE),
+        .about("scripting", "Describe the libraries and their functions"),
     Row::typed("function|load", -3, load).flags(&["write", "denyoom", "noscript"]).not_in_sequence()
-        .about("scripting", "Store a library for FCALL at every node").needs(Level::THREE)
+        .about("scripting", "Store a library for FCALL at every node")
         .note("Covers the whole cluster."),
     Row::typed("function|restore", -3, restore).flags(&["write", "denyoom", "noscript"]).not_in_sequence()
-        .about("scripting", "Store the libraries of a FUNCTION DUMP").needs(Level::THREE)
+        .about("scripting", "Store the libraries of a FUNCTION DUMP")
         .note("Covers the whole cluster."),
     Row::typed("function|stats", 2, |_, _, _| planned(FunctionPlan::Stats)).flags(&["noscript", "allow_busy"]).not_in_sequence()
-        .about("scripting", "Show a busy function, and count the libraries").needs(Level::THREE)
+        .about("scripting", "Show a busy function, and count the libraries")
         .note("Covers the whole cluster. Shows a function once it has run for 50 ms."),
 ];
 

@@ -16,7 +16,7 @@ use crate::types::database::key_in_slot;
 use crate::types::libraries::AddPolicy;
 use crate::types::request::{Operation, Response};
 use crate::types::script::{ScriptSha, ScriptSource};
-use crate::types::{Command, Level, Reply, RespValue, Script, ShardAnswer, Slot, TransactionStep};
+use crate::types::{Command, Reply, RespValue, Script, ShardAnswer, Slot, TransactionStep};
 
 pub(super) const EVAL_FLAGS: &[&str] =
     &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
@@ -26,16 +26,16 @@ pub(super) const EVAL_RO_FLAGS: &[&str] =
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::typed("eval", -3, eval).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
-        .about("scripting", "Run a Lua script").needs(Level::TWO)
+        .about("scripting", "Run a Lua script")
         .note("The interpreter is Luau, so the wording of Lua syntax errors differs, and runtime errors name no variable. A script \
             that meets a limit has no effect. [Lua scripts](scripts.md) has the limits and all differences."),
     Row::typed("eval_ro", -3, eval).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
-        .about("scripting", "Run a Lua script that only reads").needs(Level::TWO)
+        .about("scripting", "Run a Lua script that only reads")
         .note("As `EVAL`. Goes through the leader's log, even after `READONLY`: a replica could not apply writes while it runs."),
     Row::typed("evalsha", -3, eval_sha).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
-        .about("scripting", "Run a loaded Lua script").needs(Level::TWO).note("As `EVAL`."),
+        .about("scripting", "Run a loaded Lua script").note("As `EVAL`."),
     Row::typed("evalsha_ro", -3, eval_sha).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
-        .about("scripting", "Run a loaded Lua script that only reads").needs(Level::TWO)
+        .about("scripting", "Run a loaded Lua script that only reads")
         .note("As `EVAL_RO`."),
     Row::typed("script", -2, help).about("scripting", "A container for script management commands")
         .categories(&[]).subcommands(SCRIPT),
@@ -46,19 +46,19 @@ const SCRIPT: &[Row] = &[
     Row::typed("script|debug", 3, debug).flags(&["noscript"])
         .about("scripting", "Confirm that scripts run without a debugger").note("`YES` and `SYNC` are refused, because a halted script would hold up its shard."),
     Row::typed("script|exists", -3, exists).flags(&["noscript"]).not_in_sequence()
-        .about("scripting", "Tell which of these scripts are loaded").needs(Level::TWO),
+        .about("scripting", "Tell which of these scripts are loaded"),
     Row::typed("script|flush", -2, flush).flags(&["noscript"]).not_in_sequence()
-        .about("scripting", "Forget all loaded scripts").needs(Level::TWO).note("Covers the whole cluster."),
+        .about("scripting", "Forget all loaded scripts").note("Covers the whole cluster."),
     Row::typed("script|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "Show helpful text about the different subcommands"),
     Row::typed("script|kill", 2, kill).flags(&["noscript", "allow_busy"])
-        .about("scripting", "End the scripts that are busy").not_in_sequence().needs(Level::TWO)
+        .about("scripting", "End the scripts that are busy").not_in_sequence()
         .note("Covers the whole cluster. Also stops a script that has written, because its writes can be dropped."),
     Row::typed("script|load", 3, load).flags(&["noscript", "stale"]).not_in_sequence()
-        .about("scripting", "Load a script for EVALSHA at every node").needs(Level::TWO)
+        .about("scripting", "Load a script for EVALSHA at every node")
         .note("Covers the whole cluster."),
     Row::typed("script|show", 3, show).flags(&["noscript"])
-        .about("scripting", "Show the text of a loaded script").not_in_sequence().needs(Level::TWO)
+        .about("scripting", "Show the text of a loaded script").not_in_sequence()
         .note("Not in Redis 7.0."),
 ];
 

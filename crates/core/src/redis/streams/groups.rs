@@ -29,7 +29,7 @@ causes! {
 
 #[rustfmt::skip]
 pub(in crate::redis) const ROWS: &[Row] = &[
-    Row::typed("xgroup", -2, help).categories(&[]).subcommands(XGROUP).needs(Level::THREE)
+    Row::typed("xgroup", -2, help).categories(&[]).subcommands(XGROUP)
         .about("stream", "A container for commands that manage consumer groups"),
 ];
 

@@ -57,8 +57,8 @@ fn difference(row: &Row) -> String {
     if !row.in_multi {
         text += " Not allowed in `MULTI`.";
     }
-    if row.level > Level::FLOOR {
-        text += &format!(" Needs [level](../operate/upgrade.md#levels) {}.", row.level.0);
+    if let Some(call) = row.as_call().filter(|call| call.level > Level::FLOOR) {
+        text += &format!(" Needs [level](../operate/upgrade.md#levels) {}.", call.level.0);
     }
     if text.is_empty() { "None".to_owned() } else { text.trim_start().to_owned() }
 }
