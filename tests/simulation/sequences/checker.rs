@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use raftcache_core::redis::call::call_errors::stop_in_message;
+use raftcache_core::types::commands::StopCause;
 
 use super::items::{DIGITS, Item, JOBS, JOURNALS, LISTS, Transcript};
 use super::redis_client::{RedisClient, is_error};
@@ -36,6 +36,12 @@ pub enum Verdict {
     Wrong,
 }
 
+/// Whether the last failure that an error's message reports is the stop of a script.
+fn reports_stop(message: &str) -> bool {
+    let parts = message.rsplit_once("the script had no effect: ");
+    parts.is_some_and(|(_, detail)| StopCause::described_by(detail).is_some())
+}
+
 pub fn verdict(item: Item, reply: Option<&[String]>) -> Verdict {
     let Some(values) = reply else { return Verdict::Unknown };
     let only_if = |is_own: bool, verdict| if is_own { verdict } else { Verdict::Wrong };
@@ -44,7 +50,7 @@ pub fn verdict(item: Item, reply: Option<&[String]>) -> Verdict {
         Some(error) if error.split_whitespace().next() == Some("-DELIBERATE") => {
             only_if(matches!(item, Item::Failing(_)), Verdict::Acknowledged)
         }
-        Some(error) if stop_in_message(error).is_some() => {
+        Some(error) if reports_stop(error) => {
             only_if(matches!(item, Item::Stopped(_)), Verdict::Aborted)
         }
         Some(_) => only_if(values.iter().all(|value| is_error(value)), Verdict::Refused),

@@ -1,4 +1,4 @@
-//! The peer frames of the change feed (level 2).
+//! The peer frames of the change feed.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

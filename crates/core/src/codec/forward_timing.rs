@@ -1,4 +1,4 @@
-//! The optional ends of forwarded frames, from level 2 on: a request names its sampled spans, and the response says
+//! The optional ends of forwarded frames: a request names its sampled spans, and the response says
 //! where the time went (docs/adr/0023-traces.md).
 
 use std::collections::BTreeMap;

@@ -1,5 +1,4 @@
-//! The peer frames of blocking commands (level 2; consumer groups from level 3 on, a `CheckMode` from level 4 on,
-//! renewals from level 5 on).
+//! The peer frames of blocking commands.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -215,13 +215,13 @@ rules! {
     /// A key can hold a hash, a list, a set, a sorted set or a stream.
     COLLECTIONS = TWO;
     /// Shards run Lua scripts, and the controller stores their texts.
-    SCRIPTS = TWO, has_scripts;
+    SCRIPTS = TWO;
     /// The eviction policy and its limits are replicated settings. Level 1 always evicts.
     EVICTION_SETTINGS = TWO, has_eviction_settings;
     /// The controller stores the users.
-    STORED_USERS = TWO, has_stored_users;
+    STORED_USERS = TWO;
     /// A cluster can follow another cluster, or be its source.
-    FOLLOWER_CLUSTERS = TWO, has_follower_clusters;
+    FOLLOWER_CLUSTERS = TWO;
     /// An encoded routing table is followed by the fields that level 1 lacks.
     TABLE_EXTENSION = TWO, has_table_extension;
 

@@ -161,10 +161,10 @@ pub enum Consistency {
     },
     /// Any replica.
     Stale,
-    /// Reads as `Quorum` does, but the eviction policy does not learn of the read (`CLIENT NO-TOUCH`). Needs level 3.
+    /// Reads as `Quorum` does, but the eviction policy does not learn of the read (`CLIENT NO-TOUCH`).
     NoTouch,
     /// The leader's applied state, without a barrier, so a deposed leader may answer. For `WATCH`, whose `EXEC` checks
-    /// the versions in the log. Below level 4 the service reads as `Linearizable` does.
+    /// the versions in the log.
     Unconfirmed,
 }
 

@@ -36,7 +36,7 @@ pub enum Operation {
     KillScripts,
 }
 
-/// When a request on several shards takes effect at one point in time (INV-9). Below level 3 it never does.
+/// When a request on several shards takes effect at one point in time (INV-9).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ShardSpan {
     /// A cluster client: a request that cannot be split by shard is refused.

@@ -9,7 +9,7 @@ pub enum Awaited {
     List = 0,
     SortedSet = 1,
     Stream = 2,
-    /// The entries of a stream that one consumer group has not delivered. Level 3.
+    /// The entries of a stream that one consumer group has not delivered.
     ConsumerGroup = 3,
 }
 
@@ -25,7 +25,7 @@ impl Awaited {
 pub struct GroupReader {
     pub group: Bytes,
     pub consumer: Bytes,
-    /// With `CLAIM`, the consumer also waits for pending entries that are idle so long. Level 5.
+    /// With `CLAIM`, the consumer also waits for pending entries that are idle so long.
     pub min_idle_ms: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ pub struct WaitCheck {
     pub mode: CheckMode,
 }
 
-/// The round trips that a waiter can do without. Invariant: the default below level 4, and for streams.
+/// The round trips that a waiter can do without. Invariant: the default for streams.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CheckMode {
     pub barrier: CheckBarrier,
@@ -108,11 +108,11 @@ pub enum WaitNotice {
     Turn = 1,
     /// From a node that no longer serves one of the waiter's keys.
     CheckAgain = 2,
-    /// From the leader, from level 3 on: a key expired during the wait, before its elements were popped.
+    /// From the leader: a key expired during the wait, before its elements were popped.
     Missed = 3,
 }
 
-/// Keeps the places that a waiter's last check has taken at one shard. Level 5.
+/// Keeps the places that a waiter's last check has taken at one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WaitRenewal {
     pub waiter: u64,

@@ -21,7 +21,7 @@ pub enum Order {
     SpreadLeaders,
     /// Let a shard that lost its majority serve without its keys.
     RestartShard(ShardId),
-    /// Begin or end the recovery of this generation of a shard. The caller has checked for level 5.
+    /// Begin or end the recovery of this generation of a shard.
     Recovery(ShardId, Generation, RecoveryStep),
     /// Change the shards, with counts given as totals.
     ChangeShards(ChangeShards),
@@ -31,7 +31,7 @@ pub enum Order {
     SplitShard(ShardId),
     /// Make every shard assign versions of this epoch or a later one.
     RaiseVersions(u32),
-    /// Record a backup, or reserve memory for a restore. The caller has checked for level 3.
+    /// Record a backup, or reserve memory for a restore.
     Backup(BackupCommand),
     /// Change the eviction policy or the limits.
     SetEviction(EvictionChange),
@@ -39,13 +39,13 @@ pub enum Order {
     SetHotKeys(HotKeyConfig),
     /// Change `notify-keyspace-events`.
     SetKeyspaceEvents(KeyspaceEvents),
-    /// Change `pop-delivery`. The caller has checked for level 5.
+    /// Change `pop-delivery`.
     SetPopDelivery(PopDelivery),
     /// Change `on-majority-loss`. The caller has checked for level 6.
     SetOnMajorityLoss(OnMajorityLoss),
     /// Give every shard and the controller this many replicas.
     SetReplicas(u16),
-    /// Gather or spread the slots, whatever the load. No front end offers it. The caller has checked for level 4.
+    /// Gather or spread the slots, whatever the load. No front end offers it.
     ChangeLayout(LayoutChange),
 }
 

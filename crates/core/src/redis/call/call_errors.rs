@@ -6,7 +6,6 @@
 use crate::redis::TOO_LONG;
 use crate::types::ErrorKind::{Limit, OutOfMemory};
 use crate::types::LimitSetting::{Maxmemory, ProcessMemory, ReadsReplySize, Request, Value};
-use crate::types::commands::StopCause;
 use crate::types::{ErrorKind, ErrorText, PackedResp, RespValue};
 
 const PREFIXES: &[(&str, ErrorKind)] = &[
@@ -54,9 +53,4 @@ pub fn is_of_size(reply: &str) -> bool {
         ["key", "value", "command", "reply", "work", "large values", "the script had no effect"];
     let subject = reply.strip_prefix("ERR ").and_then(|rest| rest.split_once(':'));
     subject.is_some_and(|(subject, _)| SUBJECTS.contains(&subject))
-}
-
-/// The last stop of a script that an error's message reports.
-pub fn stop_in_message(message: &str) -> Option<StopCause> {
-    StopCause::described_by(message.rsplit_once("the script had no effect: ")?.1)
 }

@@ -11,7 +11,7 @@ use crate::text::units::{size, time};
 use crate::types::Level;
 use crate::types::compression::{self, Codec};
 use crate::types::database::{DATABASES, client_key, split_stored_key};
-pub use crate::types::limits::in_force::{GivenLimits, Lowering};
+pub use crate::types::limits::in_force::GivenLimits;
 use crate::types::limits::large_shape::VALUE_BYTES_CEILING;
 use crate::types::limits::{
     FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, LOCKS_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX, TTL_MS_MAX,
@@ -141,9 +141,9 @@ section! {
         #[serde(skip)]
         grown_value_max: usize = 0;
         #[serde(skip)]
-        value_lowering: Lowering = Lowering::None;
+        is_value_lowered: bool = false;
         #[serde(skip)]
-        request_lowering: Lowering = Lowering::None;
+        is_request_lowered: bool = false;
         #[serde(skip)]
         given: GivenLimits = GivenLimits::default();
     }

@@ -500,7 +500,7 @@ impl Command {
 }
 
 impl CacheSettings {
-    /// Compresses the whole values that a checked command stores. The cluster must have level 2.
+    /// Compresses the whole values that a checked command stores.
     pub fn compress(&self, command: &mut Command) {
         match command {
             _ if self.compression == Codec::Off => {}

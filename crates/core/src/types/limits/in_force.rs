@@ -8,7 +8,7 @@ use crate::types::commands::fields::Limits;
 use crate::types::limits::{READS_REPLY_BYTES_MAX, SCRIPT_WRITES_MAX};
 use crate::types::{NamedLimit, RequestLimits};
 
-/// The defaults below level 3.
+/// The defaults under `RequestLimits::SMALL`.
 const SMALL_SCRIPT_WRITES: usize = 8 * 1024;
 const SMALL_SCRIPT_MEMORY_BYTES: usize = 64 << 20;
 /// The ceiling of a script's memory, and of the replies of reads.
@@ -16,15 +16,6 @@ const FOLLOWING_BYTES_MAX: usize = 1 << 30;
 
 /// Room in a reply beside the longest string.
 const REPLY_FRAMING_BYTES: usize = 1 << 20;
-
-/// Why a limit is below its setting.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Lowering {
-    #[default]
-    None,
-    Level,
-    SmallestNode,
-}
 
 /// The settings that were given, among those whose default follows `request_max`. Any other value than the default counts
 /// as given too.
@@ -52,7 +43,7 @@ impl Limits {
 
     /// These settings under the limits of the cluster. A setting that was not given follows `request_max`.
     ///
-    /// Under `RequestLimits::SMALL`, a build of level 2 can decode every command that is stamped and checked with the result.
+    /// `RequestLimits::SMALL` gives the limits of the fast path.
     pub fn within(&self, cluster: RequestLimits) -> Self {
         let (default, is_small) = (Limits::default(), cluster == RequestLimits::SMALL);
         let request_max = self.request_max.min(cluster.request_bytes);
@@ -65,11 +56,6 @@ impl Limits {
         let grown = |base: usize, factor: usize| match is_small {
             true => base,
             false => (base + factor * request_max).min(FOLLOWING_BYTES_MAX),
-        };
-        let lowering = |is_lowered: bool| match (is_lowered, is_small) {
-            (false, _) => Lowering::None,
-            (true, true) => Lowering::Level,
-            (true, false) => Lowering::SmallestNode,
         };
         let writes = if is_small { SMALL_SCRIPT_WRITES } else { steps };
         let string_max = self.string_setting_max().min(cluster.value_bytes);
@@ -102,8 +88,8 @@ impl Limits {
             script_writes_max: or_following(ScriptWrites, |of| of.script_writes_max, writes)
                 .min(steps.max(SCRIPT_WRITES_MAX)),
             keys_max: steps,
-            value_lowering: lowering(cluster.value_bytes < self.value_max),
-            request_lowering: lowering(cluster.request_bytes < self.request_max),
+            is_value_lowered: !is_small && cluster.value_bytes < self.value_max,
+            is_request_lowered: !is_small && cluster.request_bytes < self.request_max,
             ..*self
         }
     }
@@ -126,7 +112,7 @@ impl Limits {
     #[cold]
     pub fn string_setting(&self) -> NamedLimit {
         match self.grown_value_max > self.value_max {
-            true => NamedLimit { setting: LimitSetting::Value, lowering: self.value_lowering },
+            true => NamedLimit { setting: LimitSetting::Value, is_lowered: self.is_value_lowered },
             false => self.value_setting(),
         }
     }
@@ -141,14 +127,14 @@ impl Limits {
     pub fn value_setting(&self) -> NamedLimit {
         match self.value_max == self.request_max {
             true => self.request_setting(),
-            false => NamedLimit { setting: LimitSetting::Value, lowering: self.value_lowering },
+            false => NamedLimit { setting: LimitSetting::Value, is_lowered: self.is_value_lowered },
         }
     }
 
     /// What an error says about `request_max` and `keys_max`.
     #[cold]
     pub fn request_setting(&self) -> NamedLimit {
-        NamedLimit { setting: LimitSetting::Request, lowering: self.request_lowering }
+        NamedLimit { setting: LimitSetting::Request, is_lowered: self.is_request_lowered }
     }
 
     /// What an error says about `transaction_size_max`.
@@ -181,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn below_level_3_no_setting_exceeds_what_an_older_build_decodes() {
+    fn no_setting_exceeds_the_limits_of_the_fast_path() {
         assert_eq!(sizes(Limits::small()), [1024, 1536, 64 << 10, 1, 1, 8]);
         let n = 4 << 20;
         let raised = Limits {
@@ -191,7 +177,6 @@ mod tests {
             ..Limits::default()
         };
         assert_eq!(sizes(raised.within(RequestLimits::SMALL)), [1024, 1536, 64 << 10, 1, 1, 32]);
-        assert!(Limits::small().value_setting().to_string().ends_with("upgrade finish"));
     }
 
     #[test]

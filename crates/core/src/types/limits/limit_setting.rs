@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, logical_bytes};
 use crate::types::commands::StopCause;
-use crate::types::commands::fields::{Limits, Lowering};
+use crate::types::commands::fields::Limits;
 use crate::types::{Error, Reason, RequestLimits};
 
 macro_rules! limit_settings {
@@ -51,16 +51,17 @@ limit_settings! {
     ProcessMemory = "memory.process_max",
 }
 
-/// A setting as an error names it, with the reason why the limit in force is lower.
+/// A setting as an error names it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NamedLimit {
     pub setting: LimitSetting,
-    pub lowering: Lowering,
+    /// The limit in force is below the setting, to fit the smallest node.
+    pub is_lowered: bool,
 }
 
 impl From<LimitSetting> for NamedLimit {
     fn from(setting: LimitSetting) -> Self {
-        NamedLimit { setting, lowering: Lowering::None }
+        NamedLimit { setting, is_lowered: false }
     }
 }
 
@@ -72,11 +73,7 @@ impl From<NamedLimit> for LimitSetting {
 
 impl fmt::Display for NamedLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = match self.lowering {
-            Lowering::None => "",
-            Lowering::Level => ", lowered until raftcache upgrade finish",
-            Lowering::SmallestNode => ", lowered to fit the smallest node",
-        };
+        let why = if self.is_lowered { ", lowered to fit the smallest node" } else { "" };
         write!(f, "{}{why}", self.setting.name())
     }
 }

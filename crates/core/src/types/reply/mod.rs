@@ -370,7 +370,7 @@ pub enum Answer {
     Resp(PackedResp, bool),
     /// The `Call` must be sent again: the reads before it have used up the work limit.
     Deferred,
-    /// Between nodes, from level 2 on: the value is on the disk, so the query must be sent again in a frame that may wait.
+    /// Between nodes: the value is on the disk, so the query must be sent again in a frame that may wait.
     Cold,
 }
 

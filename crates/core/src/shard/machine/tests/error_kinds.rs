@@ -5,8 +5,7 @@ use crate::redis::call::call_errors;
 use crate::shard::machine::budgets::call_budget::{limit_error, node_memory_error};
 use crate::types::ErrorKind::{Limit, Other, OutOfMemory};
 use crate::types::LimitSetting::{Maxmemory, ProcessMemory, Request, Value};
-use crate::types::commands::StopCause;
-use crate::types::{Error, ErrorKind, Level, PackedResp, Refusal, RespValue};
+use crate::types::{ErrorKind, Level, PackedResp, Refusal, RespValue};
 
 fn kind_after_packing(reply: &RespValue) -> ErrorKind {
     match call_errors::unpack(&PackedResp::new(reply)) {
@@ -45,14 +44,4 @@ fn words_that_an_error_quotes_give_it_no_kind() {
         let reply = RespValue::error(format!("NOGROUP No such key '{words}'"));
         assert_eq!(kind_after_packing(&reply), Other, "{words}");
     }
-}
-
-#[test]
-fn the_message_of_a_stop_tells_its_cause() {
-    for cause in StopCause::ALL {
-        let stop = Error::from(Refusal::ScriptStopped { cause, limit: 5_000 });
-        let message = format!("no answer; then script_stopped: {stop}");
-        assert_eq!(call_errors::stop_in_message(&message), Some(cause));
-    }
-    assert_eq!(call_errors::stop_in_message("no answer (limits.script_time_max)"), None);
 }
