@@ -27,8 +27,6 @@ const TRACES: u8 = 1;
 const WAITS_FOR_DISK: u8 = 3;
 /// Tag of `Request::confirmation`, which comes last.
 const CONFIRMATION: u8 = 4;
-/// Fewest bytes one item of a list takes; bounds what a length prefix can make us reserve.
-const ITEM_BYTES_MIN: usize = 1;
 
 /// Operations of one group, as one unit.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -201,9 +199,7 @@ impl Results {
             Results::Failed(error) => Err(error),
         }
     }
-}
 
-impl Results {
     /// About the encoded size.
     pub fn bytes_hint(&self) -> usize {
         let deferred = |deferred: &Deferred| 10 * deferred.bytes.len();
@@ -456,10 +452,9 @@ fn get_list<T>(
     what: &'static str,
     mut item: impl FnMut(&mut Bytes) -> Result<T, Error>,
 ) -> Result<Vec<T>, Error> {
-    let len =
-        usize::try_from(wire::get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
+    let len: usize = wire::get_narrow(input, what)?;
     // Refuse a length that the input cannot hold before reserving memory for it.
-    if len > input.len() / ITEM_BYTES_MIN {
+    if len > input.len() {
         return Err(Error::Short { what });
     }
     // A frame is one batch at most: more items than that cost memory before anyone admits them.
@@ -475,10 +470,7 @@ fn get_traces(input: &mut Bytes) -> Result<Vec<u128>, Error> {
         return Ok(Vec::new());
     }
     match wire::get_u8(input, WHAT)? {
-        TRACES => get_list(input, WHAT, |input| {
-            let low = wire::get_u64(input, WHAT)?;
-            Ok(u128::from(wire::get_u64(input, WHAT)?) << 64 | u128::from(low))
-        }),
+        TRACES => get_list(input, WHAT, |input| wire::get_u128(input, WHAT)),
         tag => Err(Error::Tag { what: WHAT, tag: tag.into() }),
     }
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::text::units::time;
 use crate::types::commands::StopCause;
+use crate::types::commands::fields::{get_option, put_option};
 use crate::types::error::ReasonTag;
 use crate::types::limits::FIELD_WORK;
 use crate::types::reply::reply_record::get_slot;
@@ -49,24 +51,13 @@ const FIELD_GENERIC: &str = "request";
 
 /// Appends an error.
 pub fn put_error(out: &mut BytesMut, error: &Failure) {
-    match error.retry_after {
-        None => out.put_u8(0),
-        Some(after) => {
-            out.put_u8(1);
-            wire::put_varint(out, u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
-        }
-    }
+    put_option(out, error.retry_after.map(time::millis));
     put_reason(out, &error.reason);
 }
 
 /// Reads an error.
 pub fn get_error(input: &mut Bytes) -> Result<Failure, Error> {
-    const WHAT: &str = "forward.retry_after";
-    let retry_after = match wire::get_u8(input, WHAT)? {
-        0 => None,
-        1 => Some(Duration::from_millis(wire::get_varint(input, WHAT)?)),
-        tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
-    };
+    let retry_after = get_option(input, "forward.retry_after")?.map(Duration::from_millis);
     let reason = get_reason(input)?;
     // The node of the client checks all other settings before it forwards.
     let is_work = matches!(reason, Reason::InvalidArgument { field: FIELD_WORK, .. });
@@ -210,7 +201,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
 }
 
 fn invalid_argument(field: &str, problem: String) -> Reason {
-    match known(field) {
+    match FIELDS.iter().copied().find(|known| *known == field) {
         Some(field) => Reason::InvalidArgument { field, problem },
         None => {
             Reason::InvalidArgument { field: FIELD_GENERIC, problem: format!("{field}: {problem}") }
@@ -224,20 +215,12 @@ fn script_stopped(detail: String) -> Reason {
     Reason::ScriptStopped { cause: cause.unwrap_or(StopCause::Fault), detail }
 }
 
-fn known(name: &str) -> Option<&'static str> {
-    FIELDS.iter().copied().find(|known| *known == name)
-}
-
 fn get_group(input: &mut Bytes) -> Result<GroupId, Error> {
-    const WHAT: &str = "forward.group";
-    let group = wire::get_varint(input, WHAT)?;
-    Ok(GroupId(u32::try_from(group).map_err(|_| Error::Malformed { what: WHAT })?))
+    wire::get_narrow(input, "forward.group").map(GroupId)
 }
 
 fn get_text(input: &mut Bytes) -> Result<String, Error> {
-    const WHAT: &str = "forward.text";
-    let bytes = wire::get_bytes(input, WHAT)?;
-    String::from_utf8(bytes.to_vec()).map_err(|_| Error::Malformed { what: WHAT })
+    wire::get_text(input, "forward.text")
 }
 
 #[cfg(test)]

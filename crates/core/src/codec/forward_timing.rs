@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::types::commands::fields::get_count;
 use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::wire::{self, Error};
 
@@ -28,7 +29,7 @@ impl SpanContext {
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let what = "forward.spans";
-        let trace_id = input.try_get_u128_le().map_err(|_| Error::Short { what })?;
+        let trace_id = wire::get_u128(input, what)?;
         Ok(SpanContext { trace_id, span_id: wire::get_u64(input, what)? })
     }
 }
@@ -86,13 +87,8 @@ impl RunTimes {
         let what = "forward.run_times";
         let mut times =
             RunTimes { shared_ns: wire::get_varint(input, what)?, own_ns: BTreeMap::new() };
-        let count = wire::get_varint(input, what)?;
-        if count > BATCH_WRITES_MAX as u64 {
-            return Err(Error::Malformed { what });
-        }
-        for _ in 0..count {
-            let at = wire::get_varint(input, what)?;
-            let at = usize::try_from(at).map_err(|_| Error::Malformed { what })?;
+        for _ in 0..get_count(input, what, BATCH_WRITES_MAX)? {
+            let at = wire::get_narrow(input, what)?;
             times.own_ns.insert(at, wire::get_varint(input, what)?);
         }
         Ok(Some(times))

@@ -14,6 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::types::commands::fields::get_count;
 use crate::types::limits::{BATCH_WRITES_MAX, TOUCHES_PENDING_MAX};
 use crate::types::wire::{
     Error, check_format, finish, get_u8, get_u32, get_u64, get_varint, put_varint,
@@ -162,13 +163,6 @@ pub fn decode_writes(mut bytes: Bytes) -> Result<Vec<Write>, Error> {
 pub fn check_batch_format(batch: &[u8]) -> Result<(), Error> {
     let format = batch.first().ok_or(Error::Short { what: "batch" })?;
     check_format("batch", *format, BATCH_FORMAT..=BATCH_FORMAT)
-}
-
-fn get_count(input: &mut Bytes, what: &'static str, max: usize) -> Result<usize, Error> {
-    match usize::try_from(get_varint(input, what)?) {
-        Ok(count) if count <= max => Ok(count),
-        _ => Err(Error::Malformed { what }),
-    }
 }
 
 fn put_writes(out: &mut BytesMut, writes: &[Write]) {

@@ -244,8 +244,7 @@ impl Cursor {
     }
 
     fn decode_within(input: &mut Bytes, tracks_max: u64) -> Result<Self, wire::Error> {
-        let (low, high) = (wire::get_u64(input, WHAT)?, wire::get_u64(input, WHAT)?);
-        let mut cursor = Cursor::new(u128::from(high) << 64 | u128::from(low));
+        let mut cursor = Cursor::new(wire::get_u128(input, WHAT)?);
         let (mut seen, mut last) = (SlotSet::empty(), None);
         let count = wire::get_varint(input, WHAT)?;
         for _ in 0..count {

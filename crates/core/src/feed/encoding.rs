@@ -11,7 +11,7 @@ use super::{
     ReadFrom, RecordBody, ResyncReason, TreeReply, TreeRequest, ValueDelta, ValueType,
 };
 use crate::types::commands::fields::{get_bool, get_key, put_key};
-use crate::types::wire::{Error, get_bytes, get_u8, get_varint, put_bytes, put_varint};
+use crate::types::wire::{Error, get_bytes, get_narrow, get_u8, get_varint, put_bytes, put_varint};
 use crate::types::{
     CollectionType, Database, Deadline, Generation, MigrationId, ShardId, SlotSet, Value,
     ValueKind, Version,
@@ -90,24 +90,21 @@ macro_rules! public_codecs {
     )*};
 }
 
-fn narrow<T: TryFrom<u64>>(input: &mut Bytes) -> Result<T, Error> {
-    T::try_from(get_varint(input, WHAT)?).map_err(|_| MALFORMED)
-}
-
 fn tagged<T>(input: &mut Bytes, from_tag: fn(u8) -> Option<T>) -> Result<T, Error> {
     let tag = get_u8(input, WHAT)?;
     from_tag(tag).ok_or(Error::Tag { what: WHAT, tag: tag.into() })
 }
 
 field!(bool, |flag, out| out.put_u8((*flag).into()), |input| get_bool(input, WHAT));
-field!(u32, |number, out| put_varint(out, (*number).into()), |input| narrow(input));
+field!(u32, |number, out| put_varint(out, (*number).into()), |input| get_narrow(input, WHAT));
 field!(u64, |number, out| put_varint(out, *number), |input| get_varint(input, WHAT));
 field!(Bytes, |bytes, out| put_bytes(out, bytes), |input| get_bytes(input, WHAT));
 field!(SlotSet, |slots, out| slots.encode(out), |input| SlotSet::decode(input));
-field!(ShardId, |id, out| put_varint(out, id.0.into()), |input| narrow(input).map(ShardId));
-field!(Generation, |id, out| id.0.put(out), |input| narrow(input).map(Generation));
-field!(MigrationId, |id, out| id.0.put(out), |input| narrow(input).map(MigrationId));
-field!(Version, |id, out| id.0.put(out), |input| narrow(input).map(Version));
+field!(ShardId, |id, out| put_varint(out, id.0.into()), |input| get_narrow(input, WHAT)
+    .map(ShardId));
+field!(Generation, |id, out| id.0.put(out), |input| get_narrow(input, WHAT).map(Generation));
+field!(MigrationId, |id, out| id.0.put(out), |input| get_narrow(input, WHAT).map(MigrationId));
+field!(Version, |id, out| id.0.put(out), |input| get_narrow(input, WHAT).map(Version));
 field!(Database, |of, out| out.put_u8(of.number()), |input| tagged(input, Self::new));
 field!(Cause, |of, out| out.put_u8(of.tag()), |input| tagged(input, Self::from_tag));
 field!(ValueKind, |of, out| out.put_u8(of.tag()), |input| tagged(input, Self::from_tag));

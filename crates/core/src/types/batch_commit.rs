@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::commands::fields::get_count;
 use super::limits::SHARDS_MAX;
-use super::wire::{Error, get_u8, get_u64, get_varint, put_varint};
+use super::wire::{Error, get_u8, get_u128, get_varint, put_varint};
 use super::{Generation, ShardId, SlotSet};
 
 const WHAT: &str = "commit over shards";
@@ -33,7 +33,7 @@ impl CommitId {
     }
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
-        Ok(CommitId { seed: get_u128(input)?, counter: get_varint(input, WHAT)? })
+        Ok(CommitId { seed: get_u128(input, WHAT)?, counter: get_varint(input, WHAT)? })
     }
 }
 
@@ -227,9 +227,4 @@ pub fn get_shards(input: &mut Bytes) -> Result<Vec<ShardId>, Error> {
 
 fn get_shard(input: &mut Bytes) -> Result<ShardId, Error> {
     Ok(ShardId(get_count(input, WHAT, u16::MAX.into())? as u16))
-}
-
-pub(super) fn get_u128(input: &mut Bytes) -> Result<u128, Error> {
-    let (low, high) = (get_u64(input, WHAT)?, get_u64(input, WHAT)?);
-    Ok(u128::from(low) | (u128::from(high) << 64))
 }

@@ -193,8 +193,8 @@ impl SlotSet {
             return Err(Error::Malformed { what: "slot set" });
         }
         let mut set = SlotSet::empty();
-        for (word, bytes) in set.words.iter_mut().zip(bytes.chunks_exact(8)) {
-            *word = bytes.iter().rev().fold(0, |word, byte| (word << 8) | u64::from(*byte));
+        for (word, bytes) in set.words.iter_mut().zip(bytes.as_chunks::<8>().0) {
+            *word = u64::from_le_bytes(*bytes);
         }
         Ok(set)
     }

@@ -76,6 +76,11 @@ pub fn get_u64(input: &mut Bytes, what: &'static str) -> Result<u64, Error> {
     if input.remaining() >= 8 { Ok(input.get_u64_le()) } else { Err(Error::Short { what }) }
 }
 
+/// Reads a little-endian `u128`.
+pub fn get_u128(input: &mut Bytes, what: &'static str) -> Result<u128, Error> {
+    input.try_get_u128_le().map_err(|_| Error::Short { what })
+}
+
 /// Reads a LEB128 number of at most 64 bits.
 pub fn get_varint(input: &mut Bytes, what: &'static str) -> Result<u64, Error> {
     let mut value = 0u64;
@@ -93,6 +98,11 @@ pub fn get_varint(input: &mut Bytes, what: &'static str) -> Result<u64, Error> {
     Err(Error::Malformed { what })
 }
 
+/// Reads a LEB128 number that must fit `T`.
+pub fn get_narrow<T: TryFrom<u64>>(input: &mut Bytes, what: &'static str) -> Result<T, Error> {
+    T::try_from(get_varint(input, what)?).map_err(|_| Error::Malformed { what })
+}
+
 /// Reads length and bytes, without copying. The result keeps the input's buffer alive.
 pub fn get_bytes(input: &mut Bytes, what: &'static str) -> Result<Bytes, Error> {
     let len = usize::try_from(get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
@@ -100,6 +110,11 @@ pub fn get_bytes(input: &mut Bytes, what: &'static str) -> Result<Bytes, Error> 
         return Err(Error::Short { what });
     }
     Ok(input.split_to(len))
+}
+
+/// Reads length and bytes, which must be UTF-8.
+pub fn get_text(input: &mut Bytes, what: &'static str) -> Result<String, Error> {
+    String::from_utf8(get_bytes(input, what)?.to_vec()).map_err(|_| Error::Malformed { what })
 }
 
 /// Fails unless everything was read.

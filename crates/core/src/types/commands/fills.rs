@@ -168,8 +168,7 @@ impl GetOrFill {
             key: get_key(input)?,
             wait_ms: get_varint(input, "lease wait")?,
             stale_ok: get_bool(input, "lease stale")?,
-            beta_milli: u32::try_from(get_varint(input, "lease beta")?)
-                .map_err(|_| wire::Error::Malformed { what: "lease beta" })?,
+            beta_milli: wire::get_narrow(input, "lease beta")?,
         })
     }
 }

@@ -102,8 +102,7 @@ impl CommandBody for Lock {
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let (key, owner) = (get_key(input)?, get_owner(input)?);
         let ttl_ms = get_varint(input, "ttl")?;
-        let locks_max = u32::try_from(get_varint(input, "locks")?);
-        let locks_max = locks_max.map_err(|_| wire::Error::Malformed { what: "locks" })?;
+        let locks_max = wire::get_narrow(input, "locks")?;
         Ok(Lock { key, owner, ttl_ms, locks_max })
     }
 }

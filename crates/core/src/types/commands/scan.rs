@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use super::fields::{Limits, get_bounded, invalid, put_bounded};
 use crate::types::limits::PATTERN_BYTES_MAX;
-use crate::types::wire::{self, get_u8, get_varint, put_varint};
+use crate::types::wire::{self, get_u8, put_varint};
 use crate::types::{Database, Error, KeyType, Slot, SlotSet};
 
 /// One page of a scan over a group's keys, in the order of their positions. A key's position is its slot (14 bits)
@@ -122,10 +122,7 @@ impl CommandBody for Scan {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let number = |input: &mut Bytes| {
-            let what = "scan";
-            u32::try_from(get_varint(input, what)?).map_err(|_| wire::Error::Malformed { what })
-        };
+        let number = |input: &mut Bytes| wire::get_narrow::<u32>(input, "scan");
         Ok(Scan {
             database: Database::ZERO,
             slots: SlotSet::decode(input)?,

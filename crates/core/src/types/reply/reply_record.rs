@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::batch_commit::{CommitVote, ShardMask};
 use crate::types::commands::StopCause;
+use crate::types::commands::fields::{get_count, get_option, put_option};
 use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
 use crate::types::{
@@ -220,7 +221,7 @@ fn get_spanning(input: &mut Bytes) -> Result<Reply, Error> {
 }
 
 fn get_transaction(input: &mut Bytes) -> Result<Reply, Error> {
-    let count = get_count(input, RequestLimits::CEILING.steps)?;
+    let count = get_count(input, WHAT, RequestLimits::CEILING.steps)?;
     let mut replies = Vec::with_capacity(count.min(ORDINARY_ENTRY_STEPS_MAX));
     for _ in 0..count {
         let tag = wire::get_u8(input, WHAT)?;
@@ -248,16 +249,16 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
             version: version(input)?,
             value: wire::get_u64(input, WHAT)?.cast_signed(),
         },
-        21 => Reply::Float { version: version(input)?, text: get_text(input)? },
+        21 => Reply::Float { version: version(input)?, text: wire::get_text(input, WHAT)?.into() },
         22 => Reply::Length { version: version(input)?, value_bytes: number(input)? },
         24 => Reply::Aborted {
             watch: u32::try_from(number(input)?).map_err(|_| Error::Malformed { what: WHAT })?,
-            current: get_option(input)?.map(Version),
+            current: get_option(input, WHAT)?.map(Version),
         },
         25 => Reply::Read(Box::new(get_answer(input)?)),
         29 => Reply::Locked { token: version(input)?, deadline: get_deadline(input)? },
         30 => Reply::LockHeld { token: version(input)?, ttl_ms: number(input)? },
-        31 => Reply::NotHeld { current: get_option(input)?.map(Version) },
+        31 => Reply::NotHeld { current: get_option(input, WHAT)?.map(Version) },
         34 => Reply::Set { version: version(input)?, created: true },
         36 => Reply::Resp(PackedResp::decode(input)?),
         52 => Reply::Vote(Box::new(CommitVote::decode(input)?)),
@@ -305,35 +306,7 @@ fn get_refusal(tag: u8, input: &mut Bytes) -> Result<Refusal, Error> {
 
 /// Reads the number of a slot.
 pub fn get_slot(input: &mut Bytes) -> Result<Slot, Error> {
-    get_count(input, usize::from(SLOTS) - 1).map(|slot| Slot(slot as u16))
-}
-
-fn get_count(input: &mut Bytes, max: usize) -> Result<usize, Error> {
-    match usize::try_from(wire::get_varint(input, WHAT)?) {
-        Ok(count) if count <= max => Ok(count),
-        _ => Err(Error::Malformed { what: WHAT }),
-    }
-}
-
-fn get_text(input: &mut Bytes) -> Result<Box<str>, Error> {
-    let bytes = wire::get_bytes(input, WHAT)?;
-    let text = std::str::from_utf8(&bytes).map_err(|_| Error::Malformed { what: WHAT })?;
-    Ok(text.into())
-}
-
-fn put_option(out: &mut BytesMut, value: Option<u64>) {
-    out.put_u8(u8::from(value.is_some()));
-    if let Some(value) = value {
-        wire::put_varint(out, value);
-    }
-}
-
-fn get_option(input: &mut Bytes) -> Result<Option<u64>, Error> {
-    match wire::get_u8(input, WHAT)? {
-        0 => Ok(None),
-        1 => wire::get_varint(input, WHAT).map(Some),
-        tag => Err(Error::Tag { what: WHAT, tag: tag.into() }),
-    }
+    get_count(input, WHAT, usize::from(SLOTS) - 1).map(|slot| Slot(slot as u16))
 }
 
 /// Appends what a read of one key found.
@@ -349,7 +322,7 @@ pub fn put_found(out: &mut BytesMut, found: Option<&Found>) {
 pub fn get_found(input: &mut Bytes) -> Result<Option<Found>, Error> {
     let Some(kind) = get_kind(input)? else { return Ok(None) };
     let version = Version(wire::get_varint(input, WHAT)?);
-    let ttl_ms = get_option(input)?;
+    let ttl_ms = get_option(input, WHAT)?;
     let data = wire::get_bytes(input, WHAT)?;
     Ok(Some(Found { value: Value { data, kind }, version, ttl_ms }))
 }
@@ -498,20 +471,20 @@ fn get_meta(input: &mut Bytes) -> Result<Option<Meta>, Error> {
         kind,
         version: Version(wire::get_varint(input, WHAT)?),
         value_bytes: wire::get_varint(input, WHAT)?,
-        ttl_ms: get_option(input)?,
+        ttl_ms: get_option(input, WHAT)?,
         deadline: get_deadline(input)?,
         frequency: None,
     }))
 }
 
 fn get_keys(input: &mut Bytes) -> Result<Keys, Error> {
-    let next = match get_option(input)?.map(u32::try_from) {
+    let next = match get_option(input, WHAT)?.map(u32::try_from) {
         None => None,
         Some(Ok(next)) => Some(next),
         Some(Err(_)) => return Err(Error::Malformed { what: WHAT }),
     };
     // Keys that share the last position come together, so there may be a few more.
-    let count = get_count(input, 2 * SCAN_KEYS_MAX as usize)?;
+    let count = get_count(input, WHAT, 2 * SCAN_KEYS_MAX as usize)?;
     let places = count.min(input.len());
     let (mut keys, mut positions) = (Vec::with_capacity(places), Vec::with_capacity(places));
     for _ in 0..count {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::batch_commit::{
-    CommitDecision, CommitId, Participant, get_commit_ids, get_participants, get_shards, get_u128,
+    CommitDecision, CommitId, Participant, get_commit_ids, get_participants, get_shards,
     put_commit_ids, put_participants, put_shards,
 };
 use crate::types::commands::body::CommandBody;
@@ -366,7 +366,10 @@ impl AnchoredReply {
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let id = IdempotencyKey {
-            id: RequestId { session: get_u128(input)?, sequence: get_varint(input, WHAT)? },
+            id: RequestId {
+                session: wire::get_u128(input, WHAT)?,
+                sequence: get_varint(input, WHAT)?,
+            },
             part: get_count(input, WHAT, u16::MAX.into())? as u16,
             origin: if get_bool(input, WHAT)? { Origin::Caller } else { Origin::Node },
             age_ms_max: get_option(input, WHAT)?,

@@ -3,7 +3,6 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::types::batch_commit::get_u128;
 use crate::types::commands::body::{CommandBody, OVERHEAD_BYTES};
 use crate::types::commands::fields::get_count;
 use crate::types::limits::ACKNOWLEDGED_IDS_MAX;
@@ -61,7 +60,10 @@ impl CommandBody for ConfirmPops {
         const WHAT: &str = "confirmation of pops";
         let mut pops = Vec::new();
         for _ in 0..get_count(input, WHAT, ACKNOWLEDGED_IDS_MAX)? {
-            let id = RequestId { session: get_u128(input)?, sequence: get_varint(input, WHAT)? };
+            let id = RequestId {
+                session: wire::get_u128(input, WHAT)?,
+                sequence: get_varint(input, WHAT)?,
+            };
             pops.push((id, get_slot(input)?));
         }
         Ok(ConfirmPops { pops })

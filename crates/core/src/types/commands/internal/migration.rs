@@ -110,7 +110,7 @@ impl Part {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let number = get_number(input)?;
+        let number: u32 = wire::get_narrow(input, WHAT)?;
         let count = get_varint(input, WHAT)?;
         if count > MIGRATION_POSITIONS_MAX as u64 {
             return Err(wire::Error::Malformed { what: WHAT });
@@ -163,10 +163,6 @@ impl Manifest {
             manifest.version <= VERSION_IMPORTED_MAX && has_script_time == (script_time_us > 0);
         is_sound.then_some(manifest).ok_or(wire::Error::Malformed { what: WHAT })
     }
-}
-
-fn get_number(input: &mut Bytes) -> Result<u32, wire::Error> {
-    u32::try_from(get_varint(input, WHAT)?).map_err(|_| wire::Error::Malformed { what: WHAT })
 }
 
 impl CommandBody for Migrate {
