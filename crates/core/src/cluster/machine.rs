@@ -460,8 +460,7 @@ impl ClusterMachine {
         if table.cluster_id == 0 || !table.shards.is_empty() || !enough || table.nodes.is_empty() {
             return;
         }
-        let sites = table.nodes.iter().map(|(node, info)| (*node, info.site())).collect();
-        let plan = plan(&sites, formed.shards, formed.replicas);
+        let plan = plan(&table.all_sites(), formed.shards, formed.replicas);
         self.state.table.size_first_shards(plan.iter().flatten().copied());
         let formed = self.state.table.formed;
         let shards: Vec<ShardId> = (0..formed.shards).map(ShardId).collect();

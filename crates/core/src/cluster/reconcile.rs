@@ -1,6 +1,6 @@
 //! Reconciliation: the actions that make a node run the replicas which the routing table places on it. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::table::{Genesis, ReplicaPlacement, RoutingTable};
 use crate::types::{Generation, GroupId, LogKey, NodeId, ReplicaId, ShardId};
@@ -89,8 +89,7 @@ pub fn wanted(table: &RoutingTable, node: NodeId, store_id: u128) -> Vec<StartRe
     for (shard, placement) in &table.shards {
         let first = placement.replicas.iter().filter(|_| !placement.initialized);
         let first = first.map(|placed| placed.replica).filter(|id| !table.lost.contains(id));
-        let turns: BTreeMap<ReplicaId, u32> =
-            first.collect::<BTreeSet<_>>().into_iter().zip(0..).collect();
+        let first: BTreeSet<ReplicaId> = first.collect();
         for here in placement.all().filter(|replica| replica.node == node) {
             if table.lost.contains(&here.replica) {
                 continue;
@@ -103,7 +102,7 @@ pub fn wanted(table: &RoutingTable, node: NodeId, store_id: u128) -> Vec<StartRe
                 members: placement.replicas.clone(),
                 bytes_max: placement.bytes_max,
                 hash_seed: placement.hash_seed,
-                turn: turns.get(&here.replica).copied(),
+                turn: first.iter().position(|id| *id == here.replica).map(|turn| turn as u32),
             });
         }
     }
@@ -112,6 +111,8 @@ pub fn wanted(table: &RoutingTable, node: NodeId, store_id: u128) -> Vec<StartRe
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;

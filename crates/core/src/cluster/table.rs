@@ -394,6 +394,11 @@ impl ShardPlacement {
         self.group().all()
     }
 
+    /// Moves the replica on `node` to the front. The others keep their order.
+    pub(super) fn prefer_as_leader(&mut self, node: NodeId) {
+        self.replicas.sort_by_key(|placed| placed.node != node);
+    }
+
     /// Nodes of `all`.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         self.all().map(|placed| placed.node).collect()

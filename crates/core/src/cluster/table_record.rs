@@ -30,7 +30,7 @@ use super::resize::Resize;
 use super::stored_users::StoredUsers;
 use super::table::RoutingTable;
 use crate::types::libraries::Libraries;
-use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
+use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{GroupId, Level, RoutingEpoch, ShardRole};
 
 /// Precedes the settings. The users begin with their epoch, which is not 0.
@@ -210,29 +210,33 @@ fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
     if let Some(table) = table.filter(|table| table.level.has_table_extension()) {
-        encode_roles(table, &mut out);
-        out.push(table.level.0);
-        for placement in table.shards.values() {
-            out.extend([placement.genesis.level.0, placement.level.0]);
-        }
-        put_varint(&mut out, table.script_flush_epoch.0);
-        encode_field(KEYSPACE_EVENTS_TAG, &table.keyspace_events, &mut out);
-        encode_field(MEMORY_TAG, &table.memory, &mut out);
-        encode_field(KEPT_TAG, &table.memory.kept, &mut out);
-        encode_field(BALANCING_TAG, &table.balancing, &mut out);
-        encode_resizes(table, &mut out);
-        encode_libraries(table, &mut out);
-        encode_field(BACKUPS_TAG, &table.backups, &mut out);
-        encode_field(LAYOUT_TAG, &table.layout, &mut out);
-        encode_field(POP_DELIVERY_TAG, &table.pop_delivery, &mut out);
-        encode_field(CLOSED_TAG, &table.closed, &mut out);
-        encode_field(LOST_GENERATIONS_TAG, &table.lost_generations, &mut out);
-        encode_settings(table, &mut out);
-        if table.users.epoch > RoutingEpoch(0) {
-            out.extend_from_slice(&table.users.encode());
-        }
+        encode_extension(table, &mut out);
     }
     out.into()
+}
+
+fn encode_extension(table: &RoutingTable, out: &mut Vec<u8>) {
+    encode_roles(table, out);
+    out.push(table.level.0);
+    for placement in table.shards.values() {
+        out.extend([placement.genesis.level.0, placement.level.0]);
+    }
+    put_varint(out, table.script_flush_epoch.0);
+    encode_field(KEYSPACE_EVENTS_TAG, &table.keyspace_events, out);
+    encode_field(MEMORY_TAG, &table.memory, out);
+    encode_field(KEPT_TAG, &table.memory.kept, out);
+    encode_field(BALANCING_TAG, &table.balancing, out);
+    encode_resizes(table, out);
+    encode_libraries(table, out);
+    encode_field(BACKUPS_TAG, &table.backups, out);
+    encode_field(LAYOUT_TAG, &table.layout, out);
+    encode_field(POP_DELIVERY_TAG, &table.pop_delivery, out);
+    encode_field(CLOSED_TAG, &table.closed, out);
+    encode_field(LOST_GENERATIONS_TAG, &table.lost_generations, out);
+    encode_settings(table, out);
+    if table.users.epoch > RoutingEpoch(0) {
+        out.extend_from_slice(&table.users.encode());
+    }
 }
 
 /// Reads what `encode` wrote. `table` finds the table within the record.
@@ -246,28 +250,37 @@ pub fn decode<T: DeserializeOwned>(
 ) -> Result<T, Error> {
     let (mut record, rest) =
         postcard::take_from_bytes(bytes).map_err(|_| Error::Malformed { what })?;
-    let mut input = Bytes::copy_from_slice(rest);
-    if let Some(table) = table(&mut record).filter(|_| !input.is_empty()) {
-        input = input.slice_ref(decode_roles(table, &input).ok_or(Error::Malformed { what })?);
-        let mut next = || Level::decode(get_u8(&mut input, what)?.into());
-        table.level = next()?;
-        for placement in table.shards.values_mut() {
-            (placement.genesis.level, placement.level) = (next()?, next()?);
-        }
-        table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
-        input = input.slice_ref(decode_tagged(table, &input).ok_or(Error::Malformed { what })?);
-        if !input.is_empty() {
-            table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();
-            if !(1..=table.epoch.0).contains(&table.users.epoch.0) {
-                return Err(Error::Malformed { what });
-            }
-        }
-        let mut shards = table.shards.values();
-        let is_ordered = shards.all(|of| of.genesis.level <= of.level && of.level <= table.level);
-        if table.level == Level::ONE || !is_ordered || table.script_flush_epoch > table.epoch {
+    if !rest.is_empty() {
+        let table = table(&mut record).ok_or(Error::Malformed { what })?;
+        decode_extension(table, rest, what)?;
+    }
+    Ok(record)
+}
+
+fn decode_extension(
+    table: &mut RoutingTable,
+    bytes: &[u8],
+    what: &'static str,
+) -> Result<(), Error> {
+    let mut input = Bytes::copy_from_slice(bytes);
+    input = input.slice_ref(decode_roles(table, &input).ok_or(Error::Malformed { what })?);
+    let mut next = || Level::decode(get_u8(&mut input, what)?.into());
+    table.level = next()?;
+    for placement in table.shards.values_mut() {
+        (placement.genesis.level, placement.level) = (next()?, next()?);
+    }
+    table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
+    input = input.slice_ref(decode_tagged(table, &input).ok_or(Error::Malformed { what })?);
+    if !input.is_empty() {
+        table.users = StoredUsers::decode(&input)?.into();
+        if !(1..=table.epoch.0).contains(&table.users.epoch.0) {
             return Err(Error::Malformed { what });
         }
     }
-    finish(&input, what)?;
-    Ok(record)
+    let mut shards = table.shards.values();
+    let is_ordered = shards.all(|of| of.genesis.level <= of.level && of.level <= table.level);
+    if table.level == Level::ONE || !is_ordered || table.script_flush_epoch > table.epoch {
+        return Err(Error::Malformed { what });
+    }
+    Ok(())
 }

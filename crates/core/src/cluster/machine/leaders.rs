@@ -81,7 +81,7 @@ impl ClusterMachine {
         if !table.may_gather_leader(shard, from, to) {
             return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
         }
-        table.shards.get_mut(&shard)?.replicas.sort_by_key(|placed| placed.node != to);
+        table.shards.get_mut(&shard)?.prefer_as_leader(to);
         None
     }
 
@@ -91,7 +91,7 @@ impl ClusterMachine {
             return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
         }
         for (shard, _, to) in shift.transfers() {
-            table.shards.get_mut(&shard)?.replicas.sort_by_key(|placed| placed.node != to);
+            table.shards.get_mut(&shard)?.prefer_as_leader(to);
         }
         None
     }

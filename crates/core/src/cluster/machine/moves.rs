@@ -255,6 +255,10 @@ impl RoutingTable {
         best_node(&self.sites(), &self.held(), &others(&placement.replicas, old.replica), None)
     }
 
+    pub(super) fn all_sites(&self) -> Sites {
+        self.nodes.iter().map(|(node, info)| (*node, info.site())).collect()
+    }
+
     /// Nodes that take replicas.
     pub(super) fn sites(&self) -> Sites {
         let takers = self.nodes.iter().filter(|(node, _)| self.takes_replicas(**node));

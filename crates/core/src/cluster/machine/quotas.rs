@@ -91,7 +91,8 @@ impl ClusterMachine {
             let may = quota.wants && quota.is_in_force() && may_grow(table, placement);
             may.then(|| (table.quota_beside_key(*shard), *shard))
         };
-        let want: BTreeSet<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
+        let mut want: Vec<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
+        want.sort_unstable();
         for (_, shard) in want {
             let nodes = table.shards[&shard].nodes();
             if !nodes.is_disjoint(&reserved) {

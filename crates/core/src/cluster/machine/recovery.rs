@@ -125,10 +125,7 @@ impl RoutingTable {
     pub fn recovered(&self, node: NodeId, attempt: u64) -> RoutingTable {
         let attempt = (attempt % (1 << (LINEAGE_BITS - ATTEMPT_BITS))) << ATTEMPT_BITS;
         let first = ((self.lineage() + 1) << LINEAGE_BITS) + attempt;
-        let all: Sites = self.nodes.iter().map(|(id, info)| (*id, info.site())).collect();
-        let there = |id: &NodeId| self.takes_replicas(*id);
-        let likely: Sites =
-            all.iter().filter(|(id, _)| there(id)).map(|(id, site)| (*id, site.clone())).collect();
+        let (all, likely) = (self.all_sites(), self.sites());
         let mut nodes = vec![node];
         while all.len() >= REPLICAS && nodes.len() < REPLICAS {
             let next = |sites: &Sites| best_node(sites, &BTreeMap::new(), &nodes, None);

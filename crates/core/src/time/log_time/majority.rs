@@ -156,12 +156,12 @@ impl MajorityEstimate {
         let without = (!chained).then(|| range_without_chain(view));
         let (mut least, mut most): (Vec<u64>, Vec<u64>) =
             answers.iter().filter_map(|range| range.or(without)).unzip();
-        least.sort_unstable_by(|a, b| b.cmp(a));
-        most.sort_unstable_by(|a, b| b.cmp(a));
+        least.sort_unstable();
+        most.sort_unstable();
         Some(VoterSetEstimate {
-            least_us: *least.get(needed - 1)?,
-            most_us: most[needed - 1],
-            largest_us: least[0],
+            least_us: *least.iter().nth_back(needed - 1)?,
+            most_us: *most.iter().nth_back(needed - 1)?,
+            largest_us: *least.last()?,
             chained,
             backed: chained || view.by_wall_us.is_some(),
             complete: answers.len() == voters.len(),

@@ -181,8 +181,8 @@ impl RateCheck {
         };
         let of_half = |voters: &BTreeSet<ReplicaId>| {
             let mut votes: Vec<i64> = voters.iter().filter_map(nearest).collect();
-            votes.sort_unstable_by(|a, b| b.cmp(a));
-            votes.get(majority_of(voters.len()) - 1).copied()
+            votes.sort_unstable();
+            votes.iter().nth_back(majority_of(voters.len()) - 1).copied()
         };
         view.halves.iter().map(of_half).min().flatten()
     }
