@@ -13,7 +13,7 @@ use crate::types::commands::fields::{get_bool, get_count, get_option, put_option
 use crate::types::commands::transaction::decode_unnested;
 use crate::types::commands::{Command, PutBack};
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
-use crate::types::wire::{Error, get_u8, get_varint, put_varint};
+use crate::types::wire::{Error, get_u8, get_u128, get_varint, put_varint};
 use crate::types::{
     IdempotencyKey, Origin, Reply, RequestId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet,
 };
@@ -366,10 +366,7 @@ impl AnchoredReply {
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let id = IdempotencyKey {
-            id: RequestId {
-                session: wire::get_u128(input, WHAT)?,
-                sequence: get_varint(input, WHAT)?,
-            },
+            id: RequestId { session: get_u128(input, WHAT)?, sequence: get_varint(input, WHAT)? },
             part: get_count(input, WHAT, u16::MAX.into())? as u16,
             origin: if get_bool(input, WHAT)? { Origin::Caller } else { Origin::Node },
             age_ms_max: get_option(input, WHAT)?,

@@ -7,7 +7,7 @@ use crate::types::commands::body::{CommandBody, OVERHEAD_BYTES};
 use crate::types::commands::fields::get_count;
 use crate::types::limits::ACKNOWLEDGED_IDS_MAX;
 use crate::types::reply::reply_record::get_slot;
-use crate::types::wire::{self, get_varint, put_varint};
+use crate::types::wire::{self, get_u128, get_varint, put_varint};
 use crate::types::{RequestId, Slot};
 
 /// The upper half of a node's session whose pops need a confirmation. The other sessions of nodes are random.
@@ -60,10 +60,8 @@ impl CommandBody for ConfirmPops {
         const WHAT: &str = "confirmation of pops";
         let mut pops = Vec::new();
         for _ in 0..get_count(input, WHAT, ACKNOWLEDGED_IDS_MAX)? {
-            let id = RequestId {
-                session: wire::get_u128(input, WHAT)?,
-                sequence: get_varint(input, WHAT)?,
-            };
+            let id =
+                RequestId { session: get_u128(input, WHAT)?, sequence: get_varint(input, WHAT)? };
             pops.push((id, get_slot(input)?));
         }
         Ok(ConfirmPops { pops })
