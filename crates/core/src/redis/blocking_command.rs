@@ -16,11 +16,10 @@ use super::streams::arguments;
 use super::streams::group_read::{idle_call, readiness_call};
 use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
-use crate::types::commands::level_with_keys;
 use crate::types::waiting::{Awaited, GroupReader};
 use crate::types::{
-    Answer, Call, Command, Consistency, Database, Error, Level, Query, Reason, RespValue,
-    ShardAnswer, TransactionStep,
+    Answer, Call, Command, Consistency, Database, Error, Query, Reason, RespValue, ShardAnswer,
+    TransactionStep,
 };
 
 /// The `COUNT` of a blocking `XREADGROUP` that has none. A whole backlog could exceed the limits on every attempt.
@@ -105,10 +104,6 @@ impl BlockingCommand {
         let (awaited, wanted) =
             (Awaited::ConsumerGroup, vec![Some(count as u128); call.keys.len()]);
         BlockingCommand { awaited, timeout_ms, wanted, reader: Some(reader), call, count_at: None }
-    }
-
-    pub fn level(&self) -> Level {
-        level_with_keys(self.call.level, &self.call.keys)
     }
 
     /// Whether it is an `XREADGROUP` with `CLAIM`.

@@ -234,7 +234,7 @@ impl Row {
     }
 
     /// For a released call that gained options: the level that its arguments besides the keys need. The record carries
-    /// that level, or the cluster's if lower, and the function reads it from `View::call_level`.
+    /// that level, and the function reads it from `View::call_level`.
     pub(super) const fn level_of_options(self, level: fn(&[Bytes]) -> Level) -> Self {
         Row { run: Run::Call(CallRow { level_of_options: Some(level), ..self.call() }), ..self }
     }

@@ -353,18 +353,6 @@ impl CallRow {
     }
 }
 
-/// Makes a call with options above `level` that of the older release, which may answer before it checks its arguments.
-pub(crate) fn drop_newer_options(step: &mut TransactionStep, level: Level) {
-    if step.level() > level
-        && let Some(call) = step.call_mut()
-        // A payload of a newer type is refused for its level, which names the remedy.
-        && call.effect != CallEffect::Loads
-        && command_table::call_row(call.id).is_some_and(|row| row.level <= level)
-    {
-        call.level = call.level.min(level);
-    }
-}
-
 /// `GEORADIUS_RO` for `GEORADIUS`. It serves a command line without a destination, outside the log.
 #[inline(never)]
 fn read_only_form(row: &Row) -> Option<&'static Row> {

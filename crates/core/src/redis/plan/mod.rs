@@ -9,7 +9,7 @@ pub mod steps;
 
 use crate::types::Level;
 use crate::types::RespValue;
-use crate::types::commands::{level_of, level_with_keys};
+use crate::types::commands::level_of;
 use crate::types::{Consistency, Error, KeyScope, ShardAnswer, SlotSet, TransactionStep};
 
 use super::error_reply::error_reply;
@@ -95,8 +95,9 @@ impl Plan {
         match self {
             Plan::Step { step, .. } => step.level(),
             Plan::Steps { steps, .. } => level_of(&[], steps),
-            Plan::Script(script) => script_level(script),
-            Plan::Operation { .. } | Plan::Procedure(_) | Plan::Reply(_) => Level::ONE,
+            Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_) | Plan::Reply(_) => {
+                Level::ONE
+            }
         }
     }
 
@@ -152,18 +153,5 @@ impl Plan {
         render: impl FnOnce(Result<Response, Error>) -> RespValue + Send + 'static,
     ) -> Plan {
         Plan::Operation { operation, render: Box::new(render) }
-    }
-}
-
-/// Out of line, because every `GET` and `SET` runs `Plan::level`.
-#[inline(never)]
-fn script_level(plan: &ScriptPlan) -> Level {
-    match plan {
-        ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) => {
-            level_with_keys(Level::TWO, &script.keys)
-        }
-        ScriptPlan::Fcall(script) => level_with_keys(Level::THREE, &script.keys),
-        ScriptPlan::Function(_) => Level::THREE,
-        _ => Level::TWO,
     }
 }

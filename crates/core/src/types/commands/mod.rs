@@ -560,7 +560,7 @@ impl Query {
 }
 
 /// The lowest level from `least` on that has these stored keys.
-pub(crate) fn level_with_keys(least: Level, keys: &[Bytes]) -> Level {
+fn level_with_keys(least: Level, keys: &[Bytes]) -> Level {
     keys.iter().map(|key| key_level(key)).fold(least, Level::max)
 }
 

@@ -15,7 +15,6 @@ use bytes::Bytes;
 pub use self::server_calls::{NoServerReply, ServerCall};
 use super::keys::{ScriptKeys, ShardRules};
 use crate::acl::{Denial, Rights};
-use crate::redis::call::drop_newer_options;
 use crate::redis::command_table;
 use crate::redis::plan::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
@@ -345,7 +344,6 @@ impl<'a> ScriptRun<'a> {
     fn prepare(&self, step: &mut TransactionStep) -> Result<(), Error> {
         let ScriptSettings { limits, cache } = &self.settings;
         if self.level < Level::MAX {
-            drop_newer_options(step, self.level);
             self.level.allows(step.level())?;
         }
         match step {

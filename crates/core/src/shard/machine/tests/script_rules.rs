@@ -307,15 +307,6 @@ fn a_command_of_a_script_sets_the_empty_key() {
 }
 
 #[test]
-fn the_plan_of_a_script_has_the_level_of_its_keys() {
-    let long = "k".repeat(5000);
-    for (name, level) in [("EVAL", Level::TWO), ("FCALL", Level::THREE)] {
-        assert_eq!(plan_of(&[name, "f", "1", "a"]).level(), level);
-        assert_eq!(plan_of(&[name, "f", "1", long.as_str()]).level(), Level::EXTENDED_KEYS);
-    }
-}
-
-#[test]
 fn without_late_eviction_a_key_vanishes_under_a_script() {
     let _off = disable(Safeguard::EvictAfterScripts);
     assert_eq!(under_eviction(), Some("+new".into()));
