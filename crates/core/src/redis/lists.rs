@@ -15,7 +15,7 @@ use super::call::key_calls::{RunOnKey, on_key};
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, number, optional, total_bytes};
-use super::parse::{is, parse_i64, syntax_error};
+use super::parse::{is, parse_i64, syntax_error, wrong_arity};
 use super::pops::IfAbandoned::{Cancel, PutBack, PutBackByKey};
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, UPDATE};
 use super::row::{ChangeProof, Row};
@@ -265,10 +265,7 @@ fn pop(db: &mut dyn Db, key: &[u8], args: &[Bytes], end: ListEnd) -> Result<Resp
     match args {
         [] => Ok(take(db, key, end, None)?.unwrap_or(RespValue::Null)),
         [count] => Ok(take(db, key, end, Some(pop_count(count)?))?.unwrap_or(RespValue::NullArray)),
-        _ => {
-            let name = if end == Left { "lpop" } else { "rpop" };
-            Err(RespValue::error(format!("ERR wrong number of arguments for '{name}' command")))
-        }
+        _ => Err(wrong_arity(if end == Left { "lpop" } else { "rpop" })),
     }
 }
 

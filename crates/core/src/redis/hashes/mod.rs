@@ -14,7 +14,7 @@ use super::arguments::{self, ScanOptions, scan_reply};
 use super::call::{Db, TimeUse, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
-use super::parse::parse_i64;
+use super::parse::{parse_i64, wrong_arity};
 use super::picks;
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, READ_UPDATE, UPDATE};
 use super::row::{ChangeProof, Row};
@@ -127,9 +127,7 @@ fn set_field(db: &mut dyn Db, key: &[u8], field: &[u8], value: &[u8]) -> Result<
 /// Sets `field value ...` for the command `name`. Returns the number of new fields.
 fn set_fields(db: &mut dyn Db, name: &str, key: &[u8], args: &[Bytes]) -> Result<usize, RespValue> {
     let (pairs, []) = args.as_chunks::<2>() else {
-        return Err(RespValue::error(format!(
-            "ERR wrong number of arguments for '{name}' command"
-        )));
+        return Err(wrong_arity(name));
     };
     db.check_growth(key, pairs.len(), total_bytes(args))?;
     let mut added = 0;

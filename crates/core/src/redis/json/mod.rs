@@ -17,6 +17,8 @@ mod replies;
 mod scalars;
 mod set;
 
+use self::scalars::Arithmetic::{Add, Multiply, Power};
+use self::set::StoreMode::{Always, Merge};
 use super::cause::{Cause, causes};
 use super::row::access::{POP, READ, READ_UPDATE};
 use super::row::{ChangeProof, Row};
@@ -46,14 +48,16 @@ causes! {
 /// A filter in a path can test any value, so every row needs the right to read its key.
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
-    Row::write("json.set", -4, 700, Level::FOUR, set::set).flags(&["write", "denyoom"]).key(&[READ_UPDATE])
+    Row::write("json.set", -4, 700, Level::FOUR, |db, keys, args| set::store(db, &keys[0], args, Always))
+        .flags(&["write", "denyoom"]).key(&[READ_UPDATE])
         .about("json", "Store a JSON document, or values in it")
         .effect(Writes).cause(Cause::JSON_SET).proof(ChangeProof::Status)
         .note("All JSON commands follow Redis 8, with [these differences](json.md#differences-from-redis)."),
     Row::write("json.mset", -4, 701, Level::FOUR, mset::mset).flags(&["write", "denyoom"]).keys(1, -1, 3, &[READ_UPDATE])
         .about("json", "Store values in several JSON documents")
         .effect(Writes).cause(Cause::JSON_MSET).key_batches(mset::mset_by_keys),
-    Row::write("json.merge", -4, 702, Level::FOUR, set::merge).flags(&["write", "denyoom"]).key(&[READ_UPDATE])
+    Row::write("json.merge", -4, 702, Level::FOUR, |db, keys, args| set::store(db, &keys[0], args, Merge))
+        .flags(&["write", "denyoom"]).key(&[READ_UPDATE])
         .about("json", "Apply a merge patch to JSON values")
         .effect(Writes).cause(Cause::JSON_MERGE).proof(ChangeProof::Status),
     Row::write("json.del", -2, 703, Level::FOUR, remove::del).flags(&["write"]).key(&[POP])
@@ -68,13 +72,16 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("json.toggle", 3, 706, Level::FOUR, scalars::toggle).flags(&["write", "denyoom"]).key(&[READ_UPDATE])
         .about("json", "Negate JSON booleans")
         .effect(Edits).cause(Cause::JSON_TOGGLE),
-    Row::write("json.numincrby", 4, 707, Level::FOUR, scalars::numincrby).flags(&["write"]).key(&[READ_UPDATE])
+    Row::write("json.numincrby", 4, 707, Level::FOUR, |db, keys, args| scalars::calculate(db, &keys[0], args, Add))
+        .flags(&["write"]).key(&[READ_UPDATE])
         .about("json", "Add to JSON numbers")
         .effect(Edits).cause(Cause::JSON_NUMINCRBY),
-    Row::write("json.nummultby", 4, 708, Level::FOUR, scalars::nummultby).flags(&["write"]).key(&[READ_UPDATE])
+    Row::write("json.nummultby", 4, 708, Level::FOUR, |db, keys, args| scalars::calculate(db, &keys[0], args, Multiply))
+        .flags(&["write"]).key(&[READ_UPDATE])
         .about("json", "Multiply JSON numbers")
         .effect(Edits).cause(Cause::JSON_NUMMULTBY),
-    Row::write("json.numpowby", 4, 709, Level::FOUR, scalars::numpowby).flags(&["write"]).key(&[READ_UPDATE])
+    Row::write("json.numpowby", 4, 709, Level::FOUR, |db, keys, args| scalars::calculate(db, &keys[0], args, Power))
+        .flags(&["write"]).key(&[READ_UPDATE])
         .about("json", "Raise JSON numbers to a power")
         .effect(Edits).cause(Cause::JSON_NUMPOWBY),
     Row::write("json.strappend", -3, 710, Level::FOUR, scalars::strappend).flags(&["write", "denyoom"]).key(&[READ_UPDATE])

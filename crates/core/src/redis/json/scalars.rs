@@ -14,7 +14,7 @@ use crate::redis::parse::printable;
 use crate::types::RespValue;
 
 #[derive(Clone, Copy)]
-enum Arithmetic {
+pub(super) enum Arithmetic {
     Add,
     Multiply,
     Power,
@@ -48,34 +48,8 @@ impl Arithmetic {
     }
 }
 
-/// `JSON.NUMINCRBY key path number`.
-pub(super) fn numincrby(
-    db: &mut dyn Db,
-    keys: &[Bytes],
-    args: &[Bytes],
-) -> Result<RespValue, RespValue> {
-    calculate(db, &keys[0], args, Arithmetic::Add)
-}
-
-/// `JSON.NUMMULTBY key path number`.
-pub(super) fn nummultby(
-    db: &mut dyn Db,
-    keys: &[Bytes],
-    args: &[Bytes],
-) -> Result<RespValue, RespValue> {
-    calculate(db, &keys[0], args, Arithmetic::Multiply)
-}
-
-/// `JSON.NUMPOWBY key path number`.
-pub(super) fn numpowby(
-    db: &mut dyn Db,
-    keys: &[Bytes],
-    args: &[Bytes],
-) -> Result<RespValue, RespValue> {
-    calculate(db, &keys[0], args, Arithmetic::Power)
-}
-
-fn calculate(
+/// `JSON.NUMINCRBY key path number`, `JSON.NUMMULTBY` and `JSON.NUMPOWBY`.
+pub(super) fn calculate(
     db: &mut dyn Db,
     key: &[u8],
     args: &[Bytes],

@@ -20,21 +20,9 @@ pub(super) enum StoreMode {
     Merge,
 }
 
-/// `JSON.SET key path value [NX | XX] [FORMAT JSON] [FPHA type]`.
-pub(super) fn set(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    store(db, &keys[0], args, StoreMode::Always)
-}
-
-/// `JSON.MERGE key path patch [FORMAT JSON]`, by RFC 7396.
-pub(super) fn merge(
-    db: &mut dyn Db,
-    keys: &[Bytes],
-    args: &[Bytes],
-) -> Result<RespValue, RespValue> {
-    store(db, &keys[0], args, StoreMode::Merge)
-}
-
-fn store(
+/// `JSON.SET key path value [NX | XX] [FORMAT JSON] [FPHA type]`, and `JSON.MERGE key path patch [FORMAT JSON]`
+/// by RFC 7396.
+pub(super) fn store(
     db: &mut dyn Db,
     key: &[u8],
     args: &[Bytes],

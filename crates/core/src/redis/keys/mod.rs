@@ -119,9 +119,7 @@ fn exists(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan
     if let [_, arg] = args {
         return Ok(Plan::one(steps::inspect(key(arg, context)?), render::took_effect));
     }
-    let steps = each(args, context, steps::inspect)?;
-    let count = steps.len();
-    Ok(Plan::many(steps, move |results| render::found(results, count)))
+    Ok(Plan::many(each(args, context, steps::inspect)?, render::found))
 }
 
 /// `DEL key [key ...]` and `UNLINK`, which free memory in the same way.
@@ -129,9 +127,7 @@ fn del(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, R
     if let [_, arg] = args {
         return Ok(Plan::one(steps::delete(key(arg, context)?), render::took_effect));
     }
-    let steps = each(args, context, steps::delete)?;
-    let count = steps.len();
-    Ok(Plan::many(steps, move |results| render::count(results, count)))
+    Ok(Plan::many(each(args, context, steps::delete)?, render::count))
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`.
@@ -164,10 +160,8 @@ fn key_flags_of_delex(args: &[Bytes]) -> &'static [&'static str] {
 
 /// `TOUCH key [key ...]`: marks the keys as recently used.
 fn touch(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    let steps = each(args, context, steps::touch)?;
-    let count = steps.len();
     // A touch changes no value, so a partial failure is reported as a plain error.
-    Ok(Plan::many(steps, move |results| render::found(results, count)))
+    Ok(Plan::many(each(args, context, steps::touch)?, render::found))
 }
 
 /// `TYPE key`.

@@ -125,26 +125,22 @@ pub fn effect(result: Result<ShardAnswer, Error>) -> Result<bool, Error> {
 }
 
 /// Counts the writes that took effect. After a partial failure the error reports an unknown outcome.
-pub fn count(
-    results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>,
-    steps: usize,
-) -> RespValue {
-    match tally(results, steps) {
+pub fn count(results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>) -> RespValue {
+    match tally(results) {
         Ok(took) => integer(took as u64),
         Err(error) => error,
     }
 }
 
-/// How many of `steps` writes took effect.
+/// How many writes took effect.
 ///
 /// # Errors
 /// The first failure, as an error reply.
 pub fn tally(
     results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>,
-    steps: usize,
 ) -> Result<usize, RespValue> {
     let (mut took, mut first) = (0, None);
-    for result in results.take(steps) {
+    for result in results {
         match effect(result) {
             Ok(effect) => took += usize::from(effect),
             Err(error) => first = Some(more_severe(first, error)),
@@ -162,13 +158,10 @@ fn more_severe(first: Option<Error>, error: Error) -> Error {
     }
 }
 
-/// How many of `steps` reads found their key.
-pub fn found(
-    results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>,
-    steps: usize,
-) -> RespValue {
+/// How many reads found their key.
+pub fn found(results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>) -> RespValue {
     let (mut found, mut first) = (0, None);
-    for result in results.take(steps) {
+    for result in results {
         match effect(result) {
             Ok(is_there) => found += u64::from(is_there),
             Err(error) => first = Some(more_severe(first, error)),
@@ -199,13 +192,13 @@ mod tests {
         let rejected = || Err(Error::from(Reason::Stopping));
         let unknown = || Err(Error::from(Reason::DeadlineAfterPropose));
         for results in [[rejected(), unknown()], [unknown(), rejected()]] {
-            let reply = count(&mut results.into_iter(), 2);
+            let reply = count(&mut results.into_iter());
             assert!(
                 matches!(&reply, RespValue::Error(text) if text.starts_with("UNKNOWN")),
                 "{reply:?}"
             );
         }
-        let reply = count(&mut [rejected(), rejected()].into_iter(), 2);
+        let reply = count(&mut [rejected(), rejected()].into_iter());
         assert!(
             matches!(&reply, RespValue::Error(text) if !text.starts_with("UNKNOWN")),
             "{reply:?}"

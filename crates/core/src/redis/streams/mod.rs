@@ -32,7 +32,7 @@ use self::trim::Trim;
 use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
-use super::parse::{is, parse_i64, syntax_error};
+use super::parse::{is, parse_i64, syntax_error, wrong_arity};
 use super::plan::render::integer;
 use super::row::Row;
 use super::row::access::{DELETE, LENGTH, READ, UPDATE};
@@ -90,7 +90,7 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     let write = StreamWrite::parse(args, true, db.call_level())?;
     let (key, fields) = (&keys[0], write.fields);
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
-        return Err(RespValue::error("ERR wrong number of arguments for 'xadd' command"));
+        return Err(wrong_arity("xadd"));
     }
     if write.id == NewEntryId::Exact(StreamId::MIN) {
         return Err(RespValue::error("ERR The ID specified in XADD must be greater than 0-0"));

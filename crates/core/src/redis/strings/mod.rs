@@ -367,9 +367,8 @@ fn mget(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
 /// `MSET key value [key value ...]`.
 fn mset(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let steps = sets(command, args, context)?;
-    let count = steps.len();
-    Ok(Plan::many(steps, move |results| {
-        render::tally(results, count).map_or_else(|error| error, |_| RespValue::OK)
+    Ok(Plan::many(steps, |results| {
+        render::tally(results).map_or_else(|error| error, |_| RespValue::OK)
     }))
 }
 
