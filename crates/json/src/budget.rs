@@ -61,11 +61,6 @@ pub trait Budget {
         self.charge_scratch(bytes)
     }
 
-    /// Counts the growth of an editor's write set.
-    fn charge_records(&self, bytes: usize) -> Result<(), Error> {
-        self.charge_scratch(bytes)
-    }
-
     /// Announces the evaluation of a path that can have several matches. See `PathWork`.
     fn begin_search(&self) {}
 }

@@ -50,7 +50,7 @@ impl<'a> PageStore<'a> {
             record.shrink_to_fit();
         }
         let charged = self.writes.root.as_ref().map_or(0, Vec::len);
-        self.budget.charge_records(record.len().saturating_sub(charged))?;
+        self.budget.charge_scratch(record.len().saturating_sub(charged))?;
         self.writes.root = Some(record);
         Ok(())
     }
@@ -69,7 +69,7 @@ impl<'a> PageStore<'a> {
         let bytes = CHANGE_BYTES + record.len();
         let replaced = self.writes.pages.insert(key, Some(record)).flatten();
         let charged = replaced.map_or(0, |record| CHANGE_BYTES + record.len());
-        self.budget.charge_records(bytes.saturating_sub(charged))?;
+        self.budget.charge_scratch(bytes.saturating_sub(charged))?;
         Ok(id)
     }
 

@@ -28,7 +28,8 @@ pub(crate) enum Resp {
     Three,
 }
 
-fn number_of(value: &Value) -> Option<f64> {
+/// Lua has one type of number, which mlua splits in two.
+pub(crate) fn number_of(value: &Value) -> Option<f64> {
     match *value {
         Value::Integer(number) => Some(number as f64),
         Value::Number(number) => Some(number),

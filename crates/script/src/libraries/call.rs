@@ -7,6 +7,7 @@ use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Ta
 
 use super::buffer;
 use super::number_format::format_g;
+use crate::convert::number_of;
 
 /// The deepest nesting of tables. Encoders and decoders recurse on the thread's stack.
 pub(super) const DEPTH_MAX: usize = 1000;
@@ -108,12 +109,12 @@ impl Call<'_> {
             return Ok(string.clone());
         }
         let number =
-            value.and_then(as_number).ok_or_else(|| self.wrong_type(position, "string"))?;
+            value.and_then(number_of).ok_or_else(|| self.wrong_type(position, "string"))?;
         self.lua.create_string(format_g(number, 14))
     }
 
     pub(super) fn coerce_number(&self, value: &Value) -> Result<Option<f64>> {
-        let Value::String(string) = value else { return Ok(as_number(value)) };
+        let Value::String(string) = value else { return Ok(number_of(value)) };
         self.spend(string.as_bytes().len() / BYTES_PER_STEP)?;
         self.lua.coerce_number(value.clone())
     }
@@ -125,15 +126,6 @@ impl Call<'_> {
     fn wrong_type(&self, position: usize, expected: &str) -> Error {
         let found = self.argument(position).map_or("no value", type_name);
         self.bad_argument(position, format_args!("{expected} expected, got {found}"))
-    }
-}
-
-/// Lua has one type of number, which mlua splits in two.
-pub(super) fn as_number(value: &Value) -> Option<f64> {
-    match *value {
-        Value::Integer(integer) => Some(integer as f64),
-        Value::Number(number) => Some(number),
-        _ => None,
     }
 }
 

@@ -34,6 +34,19 @@ pub struct EntryParts<'a> {
     pub is_kept: bool,
 }
 
+impl<'a> EntryParts<'a> {
+    /// The parts of an entry that is not kept.
+    pub fn new(
+        key: &'a [u8],
+        value: &'a [u8],
+        kind: ValueKind,
+        deadline_ms: u64,
+        version: u64,
+    ) -> Self {
+        EntryParts { key, value, kind, deadline_ms, version, is_kept: false }
+    }
+}
+
 /// A cache entry outside a keyspace.
 #[derive(Clone, Debug)]
 pub struct Entry {

@@ -269,14 +269,7 @@ impl CallScope<'_, &mut Machine> {
         let version = self.take_version();
         match value {
             CollectionRef::Small(value) => {
-                let parts = EntryParts {
-                    key,
-                    value,
-                    kind: ValueKind::Bytes,
-                    deadline_ms,
-                    version,
-                    is_kept: false,
-                };
+                let parts = EntryParts::new(key, value, ValueKind::Bytes, deadline_ms, version);
                 let hash = self.machine.keyspace.hash_of(key);
                 self.machine.put_shaped(found, hash, parts, Shape::Collection);
             }

@@ -8,8 +8,9 @@ use std::ops::Range;
 use mlua::{Error, LuaString, Result, Table, Value};
 
 use super::json_settings::{JsonSettings, Switch};
+use crate::convert::number_of;
 use crate::libraries::buffer::Buffer;
-use crate::libraries::call::{Call, DEPTH_MAX, Shape, as_number, type_name};
+use crate::libraries::call::{Call, DEPTH_MAX, Shape, type_name};
 use crate::libraries::number_format::format_g;
 
 /// Rounding a number to decimal digits costs more than other values do.
@@ -126,7 +127,7 @@ impl JsonWriter<'_> {
             self.string(&string.as_bytes())?;
             return self.output.push(b":");
         }
-        let number = as_number(key).ok_or_else(|| {
+        let number = number_of(key).ok_or_else(|| {
             cannot_serialise(type_name(key), "table key must be a number or string")
         })?;
         self.output.push(b"\"")?;

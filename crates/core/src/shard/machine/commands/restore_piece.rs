@@ -63,14 +63,7 @@ impl Machine {
                 return needs(0);
             }
             CollectionPiece::Small(value) => {
-                let parts = EntryParts {
-                    key,
-                    value,
-                    kind: ValueKind::Bytes,
-                    deadline_ms,
-                    version,
-                    is_kept: false,
-                };
+                let parts = EntryParts::new(key, value, ValueKind::Bytes, deadline_ms, version);
                 self.keyspace.make(parts).with_shape(Shape::Collection)
             }
             CollectionPiece::Page(page) => match self.upload_page(key, page) {

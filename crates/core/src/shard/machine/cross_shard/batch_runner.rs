@@ -332,9 +332,8 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
                 self.links.current.copied_bytes = 0;
                 // An overlay rolls back, and frees its share, only with its next message.
                 let idle =
-                    || OverlayTask::Steps { transaction: Transaction::default(), reply_bytes: 0 };
-                let tasks = self.links.current.slots.keys().map(|shard| (*shard, idle())).collect();
-                self.links.ask(tasks)?;
+                    OverlayTask::Steps { transaction: Transaction::default(), reply_bytes: 0 };
+                self.ask_participants(&idle)?;
                 self.links.current.sharing = Sharing::InTurn;
                 self.run_steps(rules)
             }
