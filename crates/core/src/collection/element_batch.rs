@@ -75,7 +75,7 @@ impl ElementBatch {
     }
 
     /// Sorts as a tree does. `None` if two keys are equal.
-    fn sort(&mut self, order_of: impl Fn(&[u8]) -> u64) -> Option<()> {
+    fn sort(&mut self, order_of: &dyn Fn(&[u8]) -> u64) -> Option<()> {
         let data = &self.data[..];
         self.places.iter_mut().for_each(|place| place.order = order_of(place.element(data).key));
         // Stable sorts keep and merge the runs in which pending entries arrive.
@@ -190,7 +190,7 @@ impl Collection {
         let trees = self.edit_large();
         match of {
             CollectionType::List => trees.next_serial = batch.places.len() as u64,
-            _ => batch.sort(|key| trees.order_of(key))?,
+            _ => batch.sort(&|key| trees.order_of(key))?,
         }
         build(trees, of, batch, |batch, trees| tree_of(batch.elements(), trees, of));
         Some(())
@@ -200,7 +200,7 @@ impl Collection {
     pub fn extend_side(&mut self, mut batch: ElementBatch) -> Option<()> {
         if !batch.places.is_empty() {
             self.view().side().range(0..usize::MAX).for_each(|(key, value)| batch.push(key, value));
-            batch.sort(side_order)?;
+            batch.sort(&side_order)?;
             let trees = self.edit_large();
             trees.edit_side().elements = tree_of(batch.elements(), trees, COUNTED_AS);
         }

@@ -21,7 +21,7 @@ const SEVERAL: u8 = 2;
 
 /// The participants that are among `lost`, or that a voter has recorded as lost.
 pub fn known_losses(votes: &[(ShardId, Option<CommitVote>)], lost: &[ShardId]) -> Vec<ShardId> {
-    let mut all: BTreeSet<ShardId> = lost.iter().copied().collect();
+    let mut all = lost.to_vec();
     for (_, vote) in votes {
         if let Some(CommitVote::Prepared { lost }) = vote {
             all.extend(lost.iter().copied());

@@ -292,7 +292,6 @@ impl Machine {
             stagings,
             uploads,
         } = parts;
-        let stagings = stagings.into_iter().map(|(id, staging)| (id, Arc::new(staging))).collect();
         let mut machine = Machine {
             first_bytes_max,
             log_time_ms,
@@ -301,10 +300,10 @@ impl Machine {
             removals,
             copy,
             ownership,
-            stagings,
             uploads,
             ..Machine::new(config)
         };
+        machine.stagings.extend(stagings.into_iter().map(|(id, staging)| (id, Arc::new(staging))));
         let mut versions: Vec<(u64, Slot)> = Vec::with_capacity(keyspace.len());
         for (id, entry) in keyspace.entries() {
             versions.push((entry.version, slot_of(entry.key())));

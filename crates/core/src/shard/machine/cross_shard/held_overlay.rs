@@ -1,7 +1,7 @@
 //! The overlay of one held shard, at its leader or on the coordinator's replica. `Finish` cannot refuse, so every limit
 //! is decided here. If the shard changes under the overlay, `Prepare` is refused.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -396,14 +396,14 @@ impl OverlayState {
         }
         let version_in =
             |machine: &Machine, key: &Bytes| machine.live_entry(key).map(|e| e.version);
-        let mut written: BTreeMap<&Bytes, _> =
-            step.keys().map(|key| (key, version_in(&scratch, key))).collect();
+        let keys = BTreeSet::from_iter(step.keys()).into_iter();
+        let mut written = Vec::from_iter(keys.map(|key| (key, version_in(&scratch, key))));
         let version = scratch.extra_version();
         let mut reply =
             self.request.unlogged(&mut scratch, source, step, version, &mut reply_bytes)?;
-        written.retain(|key, before| version_in(&scratch, key) != *before);
+        written.retain(|(key, before)| version_in(&scratch, key) != *before);
         let mut changed = Vec::new();
-        for key in written.into_keys() {
+        for (key, _) in written {
             let mut result = KeyOperand::of(&scratch, key.clone());
             if let Some((id, received)) = base.zip(received.as_ref()) {
                 result.make_patch(id, received, usize::MAX);
