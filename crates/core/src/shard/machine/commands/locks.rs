@@ -37,13 +37,14 @@ impl Machine {
         if deadline_ms <= self.log_time_ms {
             return Reply::NotHeld { current: None };
         }
-        let entry = self.keyspace.make(EntryParts::new(
-            &lock.key,
-            &lock.owner,
-            ValueKind::Bytes,
+        let entry = self.keyspace.make(EntryParts {
+            key: &lock.key,
+            value: &lock.owner,
+            kind: ValueKind::Bytes,
             deadline_ms,
             version,
-        ));
+            is_kept: false,
+        });
         let entry = entry.with_shape(Shape::Lock);
         if self.exceeded_lock_limit(lock, (1, entry.view().bytes())).is_some() {
             // Some locks may have expired.
