@@ -35,8 +35,7 @@ pub struct EntryParts<'a> {
 }
 
 impl<'a> EntryParts<'a> {
-    /// The parts of an entry that is not kept.
-    pub fn new(
+    pub fn not_kept(
         key: &'a [u8],
         value: &'a [u8],
         kind: ValueKind,

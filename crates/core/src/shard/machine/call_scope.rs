@@ -269,7 +269,8 @@ impl CallScope<'_, &mut Machine> {
         let version = self.take_version();
         match value {
             CollectionRef::Small(value) => {
-                let parts = EntryParts::new(key, value, ValueKind::Bytes, deadline_ms, version);
+                let parts =
+                    EntryParts::not_kept(key, value, ValueKind::Bytes, deadline_ms, version);
                 let hash = self.machine.keyspace.hash_of(key);
                 self.machine.put_shaped(found, hash, parts, Shape::Collection);
             }

@@ -41,8 +41,13 @@ impl Machine {
         let soft_ms = fill.soft_ms.map_or(deadline_ms, |ms| self.log_time_ms.saturating_add(ms));
         let cost_ms = u32::try_from(fill.cost_ms).unwrap_or(u32::MAX);
         let refill = Refill { soft_ms: soft_ms.min(deadline_ms), cost_ms };
-        let parts =
-            EntryParts::new(&fill.key, &fill.value.data, fill.value.kind, deadline_ms, version);
+        let parts = EntryParts::not_kept(
+            &fill.key,
+            &fill.value.data,
+            fill.value.kind,
+            deadline_ms,
+            version,
+        );
         if is_paged {
             self.put_paged(found, parts, Some(refill));
         } else {

@@ -53,7 +53,7 @@ impl Machine {
         version: u64,
     ) -> Option<Entry> {
         let flat = |value: &[u8], kind| {
-            self.keyspace.make(EntryParts::new(key, value, kind, deadline_ms, version))
+            self.keyspace.make(EntryParts::not_kept(key, value, kind, deadline_ms, version))
         };
         match value {
             WholeValue::Absent => None,

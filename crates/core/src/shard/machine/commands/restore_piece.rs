@@ -63,7 +63,8 @@ impl Machine {
                 return needs(0);
             }
             CollectionPiece::Small(value) => {
-                let parts = EntryParts::new(key, value, ValueKind::Bytes, deadline_ms, version);
+                let parts =
+                    EntryParts::not_kept(key, value, ValueKind::Bytes, deadline_ms, version);
                 self.keyspace.make(parts).with_shape(Shape::Collection)
             }
             CollectionPiece::Page(page) => match self.upload_page(key, page) {

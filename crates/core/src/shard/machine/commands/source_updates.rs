@@ -357,7 +357,7 @@ impl Machine {
                     && !self.needs_pages(length)
                     && let Some(overwrites) = delta.overwrites()
                 {
-                    let parts = EntryParts::new(&effect.key, &[], kind, deadline_ms, version);
+                    let parts = EntryParts::not_kept(&effect.key, &[], kind, deadline_ms, version);
                     return Some(self.edited_string(found, parts, |string| {
                         overwrites.iter().for_each(|(at, bytes)| string.write(*at, bytes));
                         string.grow(length);
@@ -373,7 +373,7 @@ impl Machine {
                     && validate_small(&value).is_ok_and(|of| of.level() <= self.level)
             }
         };
-        let parts = EntryParts::new(&effect.key, &value, kind, deadline_ms, version);
+        let parts = EntryParts::not_kept(&effect.key, &value, kind, deadline_ms, version);
         is_valid.then(|| self.keyspace.make(parts).with_shape(shape))
     }
 
