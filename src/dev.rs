@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::Context as _;
 use clap::ValueEnum;
 use raftcache_base::trace::{Collector, Ratio};
 use raftcache_cli::cert;
@@ -14,6 +14,7 @@ use raftcache_core::types::EvictionPolicy;
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::{DevOptions, OptionalPort};
 use raftcache_node::config::{Config, Durability, Log, Runtime, SocketMode, shard_count};
+use tempfile::TempDir;
 
 use crate::signals;
 
@@ -118,14 +119,13 @@ fn durability(args: &Args) -> Durability {
 
 /// Runs the cluster until a signal.
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let temporary = match &args.data_dir {
-        Some(_) => None,
-        None => Some(TemporaryDir::new()?),
-    };
-    let data_dir = match (&args.data_dir, &temporary) {
-        (Some(dir), _) => dir.clone(),
-        (None, Some(dir)) => dir.path().to_owned(),
-        (None, None) => unreachable!("without a directory a temporary one was made"),
+    let (data_dir, temporary) = match &args.data_dir {
+        Some(dir) => (dir.clone(), None),
+        None => {
+            let dir = TempDir::with_prefix("raftcache-dev-")
+                .context("cannot create a temporary directory")?;
+            (dir.path().to_owned(), Some(dir))
+        }
     };
     let options = DevOptions {
         nodes: args.nodes,
@@ -178,6 +178,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     announce(&configs, &options, args.tls);
     // All nodes are in this process, each on a runtime of its own.
     signals::run_until_signal(&Runtime::default(), |cancel| node::dev::run(configs, cancel))?;
+    if let Some(Err(error)) = temporary.map(TempDir::close) {
+        tracing::warn!(%error, dir = %options.data_dir.display(), "cannot remove the temporary directory");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -286,30 +289,6 @@ fn check_ports(configs: &[Config]) -> Result<(), Error> {
     }
     let hint = "is another raftcache dev running?";
     Err(Error::Usage(format!("cannot listen on every port ({hint}){problems}")))
-}
-
-/// A directory that is removed when the process stops gracefully.
-struct TemporaryDir(PathBuf);
-
-impl TemporaryDir {
-    fn new() -> anyhow::Result<Self> {
-        let name = format!("raftcache-dev-{}-{:08x}", std::process::id(), rand::random::<u32>());
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(TemporaryDir(path))
-    }
-
-    fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TemporaryDir {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, dir = %self.0.display(), "cannot remove the temporary directory");
-        }
-    }
 }
 
 #[cfg(test)]
