@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use raftcache_cli::exit;
 use raftcache_node::{config, protected_mode};
-
-/// Exit code for a configuration with which no node would start.
-const EXIT_INVALID: u8 = 2;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -28,7 +26,7 @@ pub fn run(command: Command) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     eprintln!("{}", problems.join("\n"));
-    ExitCode::from(EXIT_INVALID)
+    ExitCode::from(exit::USAGE)
 }
 
 /// Reads the files of the settings as a start does. Prints the warnings, and returns the problems.

@@ -4,7 +4,6 @@ mod before_start;
 mod reach;
 mod running_cluster;
 
-use std::io::stdout;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -43,7 +42,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         } else {
             running_cluster::examine(&target).await?
         };
-        let written = target.show(&all, |all| render(all), &mut stdout());
+        let written = target.show(&all, |all| render(all));
         exit::after_output(written, count(&all, Severity::Error) == 0)
     })
 }

@@ -66,7 +66,7 @@ async fn a_backup_keeps_its_parts_while_a_node_stalls() {
         std::future::pending::<()>().await;
     };
     let began = now();
-    let mut progress = Progress::Lines { out: &mut stopper, last_line: String::new() };
+    let mut progress = Progress::Lines { out: Box::new(&mut stopper), last_line: String::new() };
     let copied = tokio::select! {
         copied = Box::pin(copy_cluster(&target, &location, &mut progress)) => copied,
         () = stall => unreachable!("it is pending for ever"),

@@ -6,7 +6,9 @@ use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{FaultTolerance, LoadProgress, NodeStatus, NodeSummary, StatusPage, TableSummary};
+use crate::{
+    FaultTolerance, LoadProgress, NodeStatus, NodeSummary, ShardUsage, StatusPage, TableSummary,
+};
 
 /// The status of a cluster; the JSON of `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -35,9 +37,18 @@ impl ClusterStatus {
         ClusterStatus { table, nodes, failures_survived }
     }
 
+    /// The statuses of the nodes that answered.
+    pub fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().flat_map(|report| &report.status)
+    }
+
+    pub fn usage(&self) -> ShardUsage {
+        ShardUsage::new(self.statuses().flat_map(|status| &status.replicas).cloned().collect())
+    }
+
     /// The starts and copies that are under way.
     pub fn loading(&self) -> impl Iterator<Item = &LoadProgress> {
-        self.nodes.iter().flat_map(|report| &report.status).flat_map(|status| &status.loading)
+        self.statuses().flat_map(|status| &status.loading)
     }
 
     /// Every node answered, is ready, runs its replicas and accepts writes, no alarm is active, and no shard is closed.

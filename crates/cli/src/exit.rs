@@ -34,6 +34,11 @@ pub enum Error {
     Denied(String),
 }
 
+/// The exit code of a positive or a negative result.
+pub(crate) fn of(succeeded: bool) -> ExitCode {
+    if succeeded { ExitCode::SUCCESS } else { ExitCode::from(NO) }
+}
+
 /// The exit code of a command that has written its result. A closed pipe must not turn a bad result into exit code 0.
 pub fn after_output(written: anyhow::Result<()>, succeeded: bool) -> anyhow::Result<ExitCode> {
     match written {

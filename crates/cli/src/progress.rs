@@ -1,6 +1,6 @@
 //! Progress of a long command: a bar on a terminal, otherwise a line for each change.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal as _, Write};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -8,17 +8,17 @@ pub enum Progress<'a> {
     /// On standard error.
     Bar(ProgressBar),
     Lines {
-        out: &'a mut dyn Write,
+        out: Box<dyn Write + 'a>,
         /// The last line written, which is not repeated.
         last_line: String,
     },
 }
 
-impl<'a> Progress<'a> {
-    /// A bar if standard error is a terminal, else lines to `out`.
-    pub fn new(out: &'a mut dyn Write) -> Self {
+impl Progress<'_> {
+    /// A bar if standard error is a terminal, else lines.
+    pub fn on_stderr() -> Self {
         if !io::stderr().is_terminal() {
-            return Progress::Lines { out, last_line: String::new() };
+            return Progress::Lines { out: Box::new(io::stderr()), last_line: String::new() };
         }
         let style = ProgressStyle::with_template("{bar:32} {msg}").expect("the template is right");
         Progress::Bar(ProgressBar::new(0).with_style(style))
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn a_line_is_written_when_it_says_something_new() {
         let mut out = Vec::new();
-        let mut progress = Progress::Lines { out: &mut out, last_line: String::new() };
+        let mut progress = Progress::Lines { out: Box::new(&mut out), last_line: String::new() };
         for left in [3, 3, 2, 2] {
             progress.show(left, format!("{left} left")).unwrap();
         }
@@ -83,7 +83,7 @@ mod tests {
             }
         }
         let mut closed = Closed;
-        let mut progress = Progress::Lines { out: &mut closed, last_line: String::new() };
+        let mut progress = Progress::Lines { out: Box::new(&mut closed), last_line: String::new() };
         let error = progress.show(1, "1 left".to_owned()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Other);
     }

@@ -1,12 +1,10 @@
 //! The status of a cluster as aligned text. Pure.
 
-use std::fmt::Write as _;
-
 use chrono::{DateTime, SecondsFormat};
 use raftcache_admin_model::{
     Cause, CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage,
     NodeReport, NodeState, NodeSummary, ReadSettings, ReplicaStatus, ShardRecovery, ShardSummary,
-    ShardUsage, SlotsPage,
+    SlotsPage,
 };
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
@@ -36,13 +34,13 @@ pub fn cluster(status: &ClusterStatus) -> String {
     text.push('\n');
     text.push_str(&shards(status));
     text.extend(kept_keys(status));
-    if status.nodes.iter().filter_map(|node| node.status.as_ref()).any(|of| of.auto_shards) {
+    if status.statuses().any(|of| of.auto_shards) {
         text.push_str("\nshards split automatically\n");
     }
     if let Some(layout) = &table.slot_layout {
         text += &format!("\n{}\n", layout.text);
     }
-    let reads = ReadSettings::new(status.nodes.iter().filter_map(|node| node.status.as_ref()));
+    let reads = ReadSettings::new(status.statuses());
     if reads.has_leases() {
         text += &format!("\n{reads}\n");
     }
@@ -79,9 +77,7 @@ fn kept_keys(status: &ClusterStatus) -> Option<String> {
     if page.policy != EvictionPolicy::VolatileCacheLru.name() {
         return None;
     }
-    let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
-    let usage = ShardUsage::new(nodes.flat_map(|node| node.replicas.iter().cloned()).collect());
-    let bytes: u64 = usage.kept_bytes().values().sum();
+    let bytes: u64 = status.usage().kept_bytes().values().sum();
     let percent = 100 * u128::from(bytes) / u128::from(page.bytes_max.max(1));
     let [kept, all] = [bytes, page.bytes_max].map(size::print_rounded);
     (bytes > 0)
@@ -111,8 +107,7 @@ fn cause(Cause { title, details, advice, .. }: &Cause) -> String {
 }
 
 fn fault_tolerance(status: &ClusterStatus) -> String {
-    let statuses = status.nodes.iter().filter_map(|node| node.status.as_ref());
-    let tolerance = FaultTolerance::new(&status.table, statuses);
+    let tolerance = FaultTolerance::new(&status.table, status.statuses());
     match tolerance.remedy() {
         Some(remedy) => format!("{tolerance}. {remedy}\n"),
         None => format!("{tolerance}\n"),
@@ -207,34 +202,29 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
         from.0,
         utc(*set_aside_unix_ms)
     );
-    if *present > 0 {
-        writeln!(text, "{present} were there already and stay as they are")
-            .expect("writing to a String cannot fail");
-    }
-    if *refused > 0 {
-        writeln!(text, "{refused} are LOST: they are too large for the shard")
-            .expect("writing to a String cannot fail");
-    }
-    if *missing_slots > 0 {
-        writeln!(text, "{missing_slots} slots are MISSING: the replica did not hold them")
-            .expect("writing to a String cannot fail");
-    }
+    text += &count_lines(&[
+        (*present, "were there already and stay as they are"),
+        (*refused, "are LOST: they are too large for the shard"),
+        (*missing_slots, "slots are MISSING: the replica did not hold them"),
+    ]);
     for index in skipped_entries {
-        writeln!(
-            text,
-            "log entry {index} is SKIPPED: the node cannot apply it, and its writes are lost"
-        )
-        .expect("writing to a String cannot fail");
+        text += &format!(
+            "log entry {index} is SKIPPED: the node cannot apply it, and its writes are lost\n"
+        );
     }
-    if *undecided > 0 {
-        writeln!(text, "{undecided} undecided writes are DROPPED: other shards may keep their half of a transaction")
-            .expect("writing to a String cannot fail");
-    }
-    if *evicted > 0 {
-        writeln!(text, "{evicted} keys were EVICTED meanwhile")
-            .expect("writing to a String cannot fail");
-    }
-    text
+    text + &count_lines(&[
+        (
+            *undecided,
+            "undecided writes are DROPPED: other shards may keep their half of a transaction",
+        ),
+        (*evicted, "keys were EVICTED meanwhile"),
+    ])
+}
+
+/// A line for each count that is not zero.
+pub(crate) fn count_lines(counts: &[(u64, &str)]) -> String {
+    let shown = counts.iter().filter(|(count, _)| *count > 0);
+    shown.map(|(count, what)| format!("{count} {what}\n")).collect()
 }
 
 /// Renders up to `rows_max` alarms as a table.
@@ -249,8 +239,7 @@ pub fn alarms(active: &[Alarm], rows_max: usize) -> String {
     let mut text = aligned(&["ALARM", "KIND", "LAST", "TIMES", "WHAT"], rows.collect());
     if active.len() > rows_max {
         let more = active.len() - rows_max;
-        writeln!(text, "and {more} more: raftcache alarm list")
-            .expect("writing to a String cannot fail");
+        text += &format!("and {more} more: raftcache alarm list\n");
     }
     text
 }
@@ -385,7 +374,7 @@ pub(crate) fn aligned(head: &[&str], rows: Vec<Vec<String>>) -> String {
     for line in &lines {
         let mut row = String::new();
         for (cell, width) in line.iter().zip(&widths) {
-            write!(row, "{cell:width$}  ").expect("writing to a String cannot fail");
+            row += &format!("{cell:width$}  ");
         }
         text.push_str(row.trim_end());
         text.push('\n');

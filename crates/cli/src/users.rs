@@ -1,6 +1,5 @@
 //! `raftcache user`: manages users with `ACL` commands over the generic `Call`.
 
-use std::io::stdout;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
@@ -178,7 +177,7 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
                 let session = UserSession::open(target).await?;
                 let rows = session.users.iter().map(ListedUser::row).collect();
                 let table = render::aligned(&["USER", "LOGIN", "RULES"], rows);
-                session.target.show(&session.users, |_| table, &mut stdout())?;
+                session.target.show(&session.users, |_| table)?;
                 session
             }
             Command::Add { rights, password, user } => add(user, &rights, &password).await?,
@@ -297,6 +296,6 @@ impl UserSession {
             }
             None => format!("{done} {name}\n"),
         };
-        self.target.show(&json!({ "user": name, "password": generated }), text, &mut stdout())
+        self.target.show(&json!({ "user": name, "password": generated }), text)
     }
 }

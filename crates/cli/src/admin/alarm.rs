@@ -68,7 +68,7 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
         ))
         .into());
     }
-    Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+    Ok(exit::of(none))
 }
 
 /// Asks the addresses of `--addr` for nodes that are silent at their advertised ones, as behind forwarded ports.
@@ -89,7 +89,7 @@ async fn ask_named_nodes(target: &Target, reports: &mut [NodeReport]) {
 /// # Errors
 /// If no node can be reached, or the node refuses. The error says whether alarms may have been acknowledged.
 pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut admin = target.diagnose(target.admin()).await?;
+    let mut admin = target.admin().await?;
     let request = pb::AlarmAckRequest { ids: ack.ids, all: ack.all };
     let answer = admin
         .alarm_ack(target.request(request))
@@ -126,7 +126,7 @@ fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Res
             false => render::alarms(&page.alarms, ALARMS_MAX) + &of_node,
         }
     };
-    target.show(page, text, out)
+    target.show_to(page, text, out)
 }
 
 /// `None` for a kind that a newer node may know.

@@ -1,6 +1,5 @@
 //! `raftcache controller recover`: forces a new controller after the permanent loss of its majority.
 
-use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -39,18 +38,17 @@ pub struct RecoverArgs {
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let Command::Recover(RecoverArgs { from, gone, accept_data_loss, target }) = command;
     let order = pb::ControllerRecoverRequest { gone_node_ids: gone, accept_data_loss };
-    block_on(run_recover(&target.try_into()?, NodeId(from), order, &mut stdout()))
+    block_on(run_recover(&target.try_into()?, NodeId(from), order))
 }
 
 /// Forces a new controller on `from`, and writes the nodes.
 ///
 /// # Errors
 /// If that node cannot be reached, or refuses.
-pub async fn run_recover(
+async fn run_recover(
     target: &Target,
     from: NodeId,
     order: pb::ControllerRecoverRequest,
-    out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
     let mut request = Request::new(order);
@@ -58,6 +56,6 @@ pub async fn run_recover(
     let answer = admin.controller_recover(request).await;
     let answer = answer.map_err(|status| refused(&status, "done"))?.into_inner();
     let page: NodesPage = json(&answer.json)?;
-    target.show(&page, |page| render::nodes(&page.nodes), out)?;
+    target.show(&page, |page| render::nodes(&page.nodes))?;
     Ok(ExitCode::SUCCESS)
 }

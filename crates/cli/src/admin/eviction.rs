@@ -1,11 +1,11 @@
 //! `raftcache eviction show|set`: the eviction policy and the limits of a running cluster.
 
-use std::io::{IsTerminal as _, stdin, stdout};
+use std::io::{IsTerminal as _, stdin};
 use std::process::ExitCode;
 
 use anyhow::ensure;
 use raftcache_admin_model::{
-    ClusterStatus, EvictionOrder, PlannedLimits, SHARD_MEMORY_METADATA, ShardUsage, StatusPage,
+    ClusterStatus, EvictionOrder, EvictionPage, PlannedLimits, SHARD_MEMORY_METADATA,
 };
 use raftcache_client::pb;
 use raftcache_core::cluster::eviction_config::EvictionChange;
@@ -51,57 +51,35 @@ pub struct EvictionArgs {
 }
 
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (target, change, shard_memory, yes) = match command {
-        Command::Show(target) => (target, None, None, false),
-        Command::Set(EvictionArgs {
-            policy,
-            entries,
-            size,
-            shard_size,
-            shard_memory,
-            yes,
-            target,
-        }) => (
-            target,
-            Some(pb::EvictionSetRequest { policy, entries_max: entries, size, shard_size }),
-            shard_memory,
-            yes,
-        ),
-    };
-    block_on(show_or_set(&target.try_into()?, change, shard_memory, yes))
+    match command {
+        Command::Show(target) => block_on(show(&target.try_into()?)),
+        Command::Set(args) => block_on(set(args)),
+    }
 }
 
-async fn show_or_set(
-    target: &Target,
-    change: Option<pb::EvictionSetRequest>,
-    shard_memory: Option<u64>,
-    yes: bool,
-) -> anyhow::Result<ExitCode> {
-    let fits = |page: &StatusPage| match page.table.shards.is_empty() {
-        true => Err("has not joined a cluster yet"),
-        false => Ok(()),
-    };
+async fn show(target: &Target) -> anyhow::Result<ExitCode> {
+    target.show(&target.member().await?.1.table.eviction, render::eviction)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn set(args: EvictionArgs) -> anyhow::Result<ExitCode> {
+    let EvictionArgs { policy, entries, size, shard_size, shard_memory, yes, target } = args;
+    let target = Target::try_from(target)?;
+    let change = pb::EvictionSetRequest { policy, entries_max: entries, size, shard_size };
     // Before the connection is made: the user may take longer than its idle timeout.
-    if let Some(change) = &change {
-        confirm_loss(target, change.clone(), shard_memory, yes).await?;
+    confirm_loss(&target, change.clone(), shard_memory, yes).await?;
+    let mut request = target.request(change);
+    if let Some(bytes) = shard_memory {
+        request.metadata_mut().insert(SHARD_MEMORY_METADATA, format!("{bytes}B").parse()?);
     }
-    let (mut admin, status) = target.diagnose(target.first_node(fits)).await?;
-    let page = match change {
-        None => status.table.eviction,
-        Some(change) => {
-            let mut request = target.request(change);
-            if let Some(bytes) = shard_memory {
-                request.metadata_mut().insert(SHARD_MEMORY_METADATA, format!("{bytes}B").parse()?);
-            }
-            let answer = admin.eviction_set(request).await;
-            json(&answer.map_err(|status| refused(&status, "changed"))?.into_inner().json)?
-        }
-    };
+    let answer = target.member().await?.0.eviction_set(request).await;
+    let answer = answer.map_err(|status| refused(&status, "changed"))?;
+    let page: EvictionPage = json(&answer.into_inner().json)?;
     ensure!(
         shard_memory.is_none_or(|bytes| bytes == page.shard_memory_max),
         "--shard-memory is not in force: another change followed"
     );
-    target.show(&page, render::eviction, &mut stdout())?;
+    target.show(&page, render::eviction)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -145,7 +123,5 @@ pub(crate) fn loss_warning(
             .unwrap_or(page.shard_memory_max)
             .saturating_mul(shards),
     };
-    let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
-    let usage = ShardUsage::new(nodes.flat_map(|node| &node.replicas).cloned().collect());
-    limits.warning(&usage, status.table.shards.len())
+    limits.warning(&status.usage(), status.table.shards.len())
 }

@@ -1,12 +1,12 @@
 //! `raftcache follow start|status|stop|promote`: makes a cluster a read-only copy of another one.
 
 use std::fs::File;
-use std::io::{Read as _, stdout};
+use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use raftcache_admin_model::user_input::{address_list, parse_address};
-use raftcache_admin_model::{FeederStatus, FollowPage, RATE_DEFAULT, StatusPage};
+use raftcache_admin_model::{FeederStatus, FollowPage, RATE_DEFAULT};
 use raftcache_client::Security;
 use raftcache_client::pb;
 use raftcache_core::cluster::follow_config::FollowPhase;
@@ -16,7 +16,7 @@ use tonic::{Response, Status};
 
 use crate::confirmation::confirm;
 use crate::connection::security_args::{strip_tls_schemes, warn_of_password};
-use crate::connection::target::{Admin, Target, TargetArgs, json, refused};
+use crate::connection::target::{Target, TargetArgs, json, refused};
 use crate::exit::Error;
 use crate::{block_on, render};
 
@@ -109,7 +109,7 @@ async fn start(mut args: FollowArgs) -> anyhow::Result<ExitCode> {
         password: args.source_password_file.map(read_password).transpose()?,
     };
     let target = Target::try_from(args.target)?;
-    let answer = connect(&target).await?.follow_start(target.request(order)).await;
+    let answer = target.member().await?.0.follow_start(target.request(order)).await;
     show(&target, &page(answer, "started")?)
 }
 
@@ -118,7 +118,8 @@ async fn status(target: &Target) -> anyhow::Result<ExitCode> {
 }
 
 async fn stop(target: &Target) -> anyhow::Result<ExitCode> {
-    let answer = connect(target).await?.follow_stop(target.request(pb::FollowStopRequest {})).await;
+    let answer =
+        target.member().await?.0.follow_stop(target.request(pb::FollowStopRequest {})).await;
     show(target, &page(answer, "stopped")?)
 }
 
@@ -130,7 +131,7 @@ async fn promote(target: &Target, yes: bool) -> anyhow::Result<ExitCode> {
         before = fetch(target).await?;
     }
     let answer =
-        connect(target).await?.follow_promote(target.request(pb::FollowPromoteRequest {})).await;
+        target.member().await?.0.follow_promote(target.request(pb::FollowPromoteRequest {})).await;
     let shown = show(target, &page(answer, "promoted")?);
     check_promoted_copy(&before).and(shown)
 }
@@ -180,23 +181,11 @@ fn read_password(path: PathBuf) -> Result<String, Error> {
         .ok_or_else(|| Error::Usage("--source-password-file is not UTF-8".to_owned()))
 }
 
-async fn connect(target: &Target) -> anyhow::Result<Admin> {
-    let fits = |page: &StatusPage| match page.table.shards.is_empty() {
-        true => Err("has not joined a cluster yet"),
-        false => Ok(()),
-    };
-    Ok(target.diagnose(target.first_node(fits)).await?.0)
-}
-
 async fn fetch(target: &Target) -> anyhow::Result<FollowPage> {
     let answer =
-        connect(target).await?.follow_status(target.request(pb::FollowStatusRequest {})).await;
-    json(
-        &answer
-            .map_err(|status| Error::Unavailable(status.message().to_owned()))?
-            .into_inner()
-            .json,
-    )
+        target.member().await?.0.follow_status(target.request(pb::FollowStatusRequest {})).await;
+    let answer = answer.map_err(|status| Error::Unavailable(status.message().to_owned()))?;
+    json(&answer.into_inner().json)
 }
 
 fn page(
@@ -207,7 +196,7 @@ fn page(
 }
 
 fn show(target: &Target, page: &FollowPage) -> anyhow::Result<ExitCode> {
-    target.show(page, text, &mut stdout()).map(|()| ExitCode::SUCCESS)
+    target.show(page, text).map(|()| ExitCode::SUCCESS)
 }
 
 fn lag(lag_ms: Option<u64>) -> String {

@@ -1,13 +1,13 @@
 //! `raftcache node list|drain|join|maintenance|remove|replace`: cluster membership. Any node serves these commands.
 
-use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use raftcache_admin_model::{
-    Change, MovesPage, NodeOrder, NodeState, NodeSummary, NodesPage, ReplicasPage, StatusPage,
+    MovesPage, NodeState, NodeSummary, NodesPage, ReplicasPage, StatusPage,
 };
 use raftcache_client::pb;
+use raftcache_client::pb::node_change_request::Change;
 use raftcache_core::types::NodeId;
 
 use crate::admin::session::AdminSession;
@@ -68,7 +68,7 @@ pub struct ReplaceArgs {
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut accept_data_loss = false;
     let (args, change, wait) = match command {
-        Command::List(target) => return block_on(run_list(&target.try_into()?, &mut stdout())),
+        Command::List(target) => return block_on(run_list(&target.try_into()?)),
         Command::Replace(replace) => {
             accept_data_loss = replace.accept_data_loss;
             (replace.args, Change::Replace, false)
@@ -79,19 +79,18 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Remove(args) => (args, Change::Remove, false),
     };
     let Args { node, dry_run, target } = args;
-    let order = NodeOrder { node, change, accept_data_loss, dry_run };
-    let (mut out, mut err) = (stdout(), stderr());
-    block_on(run_change(&target.try_into()?, order, wait, &mut out, Progress::new(&mut err)))
+    let order =
+        pb::NodeChangeRequest { node_id: node, change: change.into(), accept_data_loss, dry_run };
+    block_on(run_change(&target.try_into()?, order, wait))
 }
 
 /// Writes the nodes.
 ///
 /// # Errors
 /// If no node answers.
-pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let nodes = target.diagnose(target.page()).await?.table.nodes;
-    show(target, nodes, out)?;
-    Ok(ExitCode::SUCCESS)
+async fn run_list(target: &Target) -> anyhow::Result<ExitCode> {
+    let nodes = target.diagnosed_page().await?.table.nodes;
+    show(target, nodes)
 }
 
 /// Changes a node, then writes all nodes, or the planned moves of a dry run. With `wait`, first waits until the node
@@ -100,42 +99,25 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
 /// # Errors
 /// If no node can be reached, or the node refuses; the error says whether the change may have been applied. With
 /// `wait`, also if the drain is cancelled.
-pub async fn run_change(
+async fn run_change(
     target: &Target,
-    order: NodeOrder,
+    order: pb::NodeChangeRequest,
     wait: bool,
-    out: &mut impl Write,
-    progress: Progress<'_>,
 ) -> anyhow::Result<ExitCode> {
-    use pb::node_change_request::Change as Wire;
-    let change = match order.change {
-        Change::Drain => Wire::Drain,
-        Change::Join => Wire::Join,
-        Change::Maintenance => Wire::Maintenance,
-        Change::Remove => Wire::Remove,
-        Change::Replace => Wire::Replace,
-    };
     let mut session = AdminSession::open(target).await?;
-    let request = pb::NodeChangeRequest {
-        node_id: order.node,
-        change: change.into(),
-        accept_data_loss: order.accept_data_loss,
-        dry_run: order.dry_run,
-    };
-    let send = |mut admin: Admin| async move { admin.node_change(target.request(request)).await };
+    let send = |mut admin: Admin| async move { admin.node_change(target.request(order)).await };
     let answer = session.submit(send).await?.json;
     if order.dry_run {
         let moves: MovesPage = json(&answer)?;
-        target.show(&moves, render::moves, out)?;
+        target.show(&moves, render::moves)?;
         return Ok(ExitCode::SUCCESS);
     }
     let page: NodesPage = json(&answer)?;
     let nodes = match wait {
-        true => wait_drained(&mut session, NodeId(order.node), page.nodes, progress).await?,
+        true => wait_drained(&mut session, NodeId(order.node_id), page.nodes).await?,
         false => page.nodes,
     };
-    show(target, nodes, out)?;
-    Ok(ExitCode::SUCCESS)
+    show(target, nodes)
 }
 
 /// Waits until the node holds nothing.
@@ -143,8 +125,8 @@ async fn wait_drained(
     session: &mut AdminSession<'_>,
     node: NodeId,
     mut nodes: Vec<NodeSummary>,
-    mut progress: Progress<'_>,
 ) -> anyhow::Result<Vec<NodeSummary>> {
+    let mut progress = Progress::on_stderr();
     poll_until(POLL_INTERVAL, async |has_paused| {
         if has_paused {
             let status = |mut admin: Admin| async move { admin.status(pb::StatusRequest {}).await };
@@ -198,6 +180,7 @@ async fn controller_resizes(session: &mut AdminSession<'_>) -> anyhow::Result<bo
     Ok(must_shrink || page.running.iter().any(|change| change.shard.is_none()))
 }
 
-fn show(target: &Target, nodes: Vec<NodeSummary>, out: &mut impl Write) -> anyhow::Result<()> {
-    target.show(&NodesPage { nodes }, |page| render::nodes(&page.nodes), out)
+fn show(target: &Target, nodes: Vec<NodeSummary>) -> anyhow::Result<ExitCode> {
+    target.show(&NodesPage { nodes }, |page| render::nodes(&page.nodes))?;
+    Ok(ExitCode::SUCCESS)
 }

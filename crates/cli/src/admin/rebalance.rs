@@ -1,6 +1,5 @@
 //! `raftcache rebalance`: spreads leaderships over the nodes, and shows which replicas move.
 
-use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -32,28 +31,24 @@ pub struct Args {
 
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { dry_run, no_wait, target } = args;
-    let (mut out, mut err) = (stdout(), stderr());
-    let progress = (!no_wait && !dry_run).then(|| Progress::new(&mut err));
-    block_on(rebalance(&target.try_into()?, dry_run, progress, &mut out))
+    block_on(rebalance(&target.try_into()?, dry_run, !no_wait && !dry_run))
 }
 
-/// Spreads leaderships, and writes what moves. With `progress` it then waits until the replicas have moved.
+/// Spreads leaderships, and writes what moves. With `waits` it then waits until the replicas have moved.
 ///
 /// # Errors
 /// If no node can be reached, or the node refuses, or the moves stall.
-pub async fn rebalance(
-    target: &Target,
-    dry_run: bool,
-    progress: Option<Progress<'_>>,
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
+async fn rebalance(target: &Target, dry_run: bool, waits: bool) -> anyhow::Result<ExitCode> {
     let send = |mut admin: Admin, dry_run| async move {
         admin.rebalance(target.request(pb::RebalanceRequest { dry_run })).await
     };
     let mut session = AdminSession::open(target).await?;
     let page: MovesPage = json(&session.submit(|admin| send(admin, dry_run)).await?.json)?;
-    target.show(&page, render::moves, out)?;
-    let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
+    target.show(&page, render::moves)?;
+    if !waits {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut progress = Progress::on_stderr();
     let (mut left, mut since) = (page.moves.len(), now());
     let mut slots_left = 0;
     let mut percents = 0;

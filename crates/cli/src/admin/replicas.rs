@@ -1,7 +1,7 @@
 //! `raftcache replicas show|set`: how many replicas the shards and the controller have.
 
 use std::collections::BTreeSet;
-use std::io::{Write as _, stderr, stdout};
+use std::io::{Write as _, stderr};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ async fn status(mut admin: Admin) -> tonic::Result<tonic::Response<pb::ReplicasS
 
 async fn show(target: &Target) -> anyhow::Result<ExitCode> {
     let page: ReplicasPage = json(&AdminSession::open(target).await?.submit(status).await?.json)?;
-    target.show(&page, render, &mut stdout())?;
+    target.show(&page, render)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -89,7 +89,7 @@ async fn set(
         Some(plan) if request.dry_run => render_plan(plan),
         Some(_) | None => render(page),
     };
-    target.show(&page, text, &mut stdout())?;
+    target.show(&page, text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -97,8 +97,7 @@ async fn wait_resized(
     session: &mut AdminSession<'_>,
     replicas: u32,
 ) -> anyhow::Result<ReplicasPage> {
-    let mut err = stderr();
-    let (mut progress, mut unblocked_at) = (Progress::new(&mut err), now());
+    let (mut progress, mut unblocked_at) = (Progress::on_stderr(), now());
     let (mut left, mut advanced_at) = (0, now());
     poll_until(POLL_INTERVAL, async |_| {
         let page: ReplicasPage = json(&session.poll(status).await?.json)?;

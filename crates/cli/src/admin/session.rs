@@ -52,7 +52,7 @@ impl<'a> AdminSession<'a> {
     /// If none does.
     pub(crate) async fn open(target: &'a Target) -> anyhow::Result<Self> {
         let (admin, StatusPage { table, .. }) =
-            target.diagnose(target.first_node(|_| Ok(()))).await?;
+            target.diagnose(target.first_node(&|_| Ok(()))).await?;
         let cluster_id = (table.epoch.0 > 0).then_some(table.cluster_id);
         let loading = (LoadingSummary::default(), now());
         Ok(AdminSession { target, admin, cluster_id, epoch: table.epoch, checked: now(), loading })
@@ -145,7 +145,7 @@ impl<'a> AdminSession<'a> {
                 Ok(())
             }
         };
-        Ok(self.target.first_node(fits).await?.0)
+        Ok(self.target.first_node(&fits).await?.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `raftcache shard list|add|remove|split-hot`, `raftcache migrations` and `raftcache leader transfer`.
 
 use std::collections::HashMap;
-use std::io::{Write, stderr, stdout};
+use std::io::{Write as _, stderr};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -110,7 +110,7 @@ pub struct TransferArgs {
 
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
+        Command::List(target) => block_on(run_list(&target.try_into()?)),
         Command::Add(AddArgs { count, wait }) => {
             change(Change::AddShards(count.into()), false, wait)
         }
@@ -125,27 +125,24 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 fn change(change: Change, allow_eviction: bool, wait: WaitArgs) -> anyhow::Result<ExitCode> {
-    let (mut out, mut err) = (stdout(), stderr());
-    let progress = (!wait.no_wait).then(|| Progress::new(&mut err));
     let order = pb::SlotsChangeRequest { change: Some(change), allow_eviction };
-    block_on(run_slots(&wait.target.try_into()?, order, progress, &mut out))
+    block_on(run_slots(&wait.target.try_into()?, order, !wait.no_wait))
 }
 
 pub fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
     let change = args.cancel.then_some(Change::Stop(true));
     let order = pb::SlotsChangeRequest { change, allow_eviction: false };
-    block_on(run_slots(&args.target.try_into()?, order, None, &mut stdout()))
+    block_on(run_slots(&args.target.try_into()?, order, false))
 }
 
-/// Submits the change, if any, and writes the migrations. With `progress`, first waits until they finish.
+/// Submits the change, if any, and writes the migrations. With `waits`, first waits until they finish.
 ///
 /// # Errors
 /// If no node can be reached, or the node refuses, or the migrations stall.
-pub async fn run_slots(
+async fn run_slots(
     target: &Target,
     order: pb::SlotsChangeRequest,
-    progress: Option<Progress<'_>>,
-    out: &mut impl Write,
+    waits: bool,
 ) -> anyhow::Result<ExitCode> {
     let send =
         |mut admin: Admin, order| async move { admin.slots_change(target.request(order)).await };
@@ -156,13 +153,14 @@ pub async fn run_slots(
             writeln!(stderr(), "warning: {warning}")?;
         }
     }
-    if progress.is_some() {
-        refuse_closed(&target.diagnose(target.page()).await?.table, "changed")?;
+    if waits {
+        refuse_closed(&target.diagnosed_page().await?.table, "changed")?;
     }
     let mut session = AdminSession::open(target).await?;
     let mut answer = session.submit(|admin| send(admin, order)).await?;
     let mut page: SlotsPage = json(&answer.json)?;
-    if let Some(mut progress) = progress {
+    if waits {
+        let mut progress = Progress::on_stderr();
         let (mut left, mut since) = (page.left, now());
         poll_until(POLL_INTERVAL, async |has_paused| {
             if has_paused {
@@ -190,12 +188,12 @@ pub async fn run_slots(
         })
         .await?;
     }
-    target.show(&page, render::slots, out)?;
+    target.show(&page, render::slots)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Whether `raftcache migrations --cancel` ran between two replies, judged by the slots planned for each shard. Every
-/// other change alters the set of planned shards. False if the node sends no plan.
+/// other change alters the set of planned shards.
 fn is_cancelled(
     change: Option<Change>,
     before: &HashMap<u32, u32>,
@@ -205,23 +203,23 @@ fn is_cancelled(
     if let Some(Change::RemoveShard(shard)) = change {
         return after.contains_key(&shard);
     }
-    let all_stay = !before.is_empty() && before.keys().all(|shard| after.contains_key(shard));
+    let all_stay = before.keys().all(|shard| after.contains_key(shard));
     let newest = |planned: &HashMap<u32, u32>| planned.keys().max().copied();
     left == 0 && all_stay && newest(before) == newest(after) && before != after
 }
 
 pub fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
     let LeaderCommand::Transfer(TransferArgs { shard, to, target }) = command;
-    block_on(run_transfer(&target.try_into()?, ShardId(shard), NodeId(to), &mut stdout()))
+    block_on(run_transfer(&target.try_into()?, ShardId(shard), NodeId(to)))
 }
 
 /// Writes the shards.
 ///
 /// # Errors
 /// If no node answers.
-pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+pub(super) async fn run_list(target: &Target) -> anyhow::Result<ExitCode> {
     let status = cluster_status(target).await?;
-    target.show(&status.table.shards, |_| render::shards(&status), out)?;
+    target.show(&status.table.shards, |_| render::shards(&status))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -229,13 +227,8 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
 ///
 /// # Errors
 /// If the node refuses, or the transfer times out.
-pub async fn run_transfer(
-    target: &Target,
-    shard: ShardId,
-    to: NodeId,
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
-    let mut admin = target.diagnose(target.admin()).await?;
+async fn run_transfer(target: &Target, shard: ShardId, to: NodeId) -> anyhow::Result<ExitCode> {
+    let mut admin = target.admin().await?;
     let request = pb::LeaderTransferRequest { shard_id: shard.0.into(), node_id: to.0 };
     admin
         .leader_transfer(target.request(request))
@@ -243,10 +236,10 @@ pub async fn run_transfer(
         .map_err(|status| refused(&status, "changed"))?;
     let leads = poll_until(POLL_INTERVAL, async |_| {
         let status = cluster_status(target).await?;
-        let replicas = status.nodes.iter().filter(|node| node.node == to);
-        let replicas = replicas.filter_map(|node| node.status.as_ref());
-        let mut replicas = replicas.flat_map(|status| &status.replicas);
-        let is_leader = replicas.any(|r| r.group == GroupId::of_shard(shard) && r.role == "leader");
+        let of_node = status.statuses().find(|status| status.node == to);
+        let replicas = of_node.map_or(&[][..], |status| &status.replicas);
+        let is_leader =
+            replicas.iter().any(|r| r.group == GroupId::of_shard(shard) && r.role == "leader");
         Ok(is_leader.then_some(status))
     });
     let Ok(status) = timeout(target.timeout.max(TRANSFER_TIMEOUT_MIN), leads).await else {
@@ -257,6 +250,6 @@ pub async fn run_transfer(
         return Err(exit::Error::Unavailable(text).into());
     };
     let status = status?;
-    target.show(&status.table.shards, |_| render::shards(&status), out)?;
+    target.show(&status.table.shards, |_| render::shards(&status))?;
     Ok(ExitCode::SUCCESS)
 }

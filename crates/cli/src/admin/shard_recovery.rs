@@ -1,7 +1,6 @@
 //! `raftcache shard recover`.
 
 use std::collections::BTreeSet;
-use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -47,10 +46,10 @@ pub struct RecoverArgs {
 pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     let RecoverArgs { shard, from, empty, allow_eviction, target } = args;
     let target: Target = target.try_into()?;
-    let (shard, from, out) = (shard.map(ShardId), from.map(NodeId), &mut stdout());
+    let (shard, from) = (shard.map(ShardId), from.map(NodeId));
     match empty {
-        true => block_on(open_empty(&target, shard, out)),
-        false => block_on(recover_all(&target, shard, from, allow_eviction, out)),
+        true => block_on(open_empty(&target, shard)),
+        false => block_on(recover_all(&target, shard, from, allow_eviction)),
     }
 }
 
@@ -82,19 +81,15 @@ async fn chosen_shards(target: &Target, named: Option<ShardId>) -> anyhow::Resul
     Ok(closed)
 }
 
-async fn open_empty(
-    target: &Target,
-    named: Option<ShardId>,
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
-    let mut admin = target.diagnose(target.admin()).await?;
+async fn open_empty(target: &Target, named: Option<ShardId>) -> anyhow::Result<ExitCode> {
+    let mut admin = target.admin().await?;
     for shard in chosen_shards(target, named).await? {
         let shard_id = shard.0.into();
         let request = pb::ShardRecoverRequest { shard_id, empty: true, ..Default::default() };
         let answer = admin.shard_recover(target.request(request)).await;
         answer.map_err(|status| refused(&status, "done"))?;
     }
-    run_list(target, out).await
+    run_list(target).await
 }
 
 /// Recovers the shards and writes the counts. A shard that fails does not stop the others. Exit code 1 if one lacks keys.
@@ -103,7 +98,6 @@ async fn recover_all(
     named: Option<ShardId>,
     from: Option<NodeId>,
     allow_eviction: bool,
-    out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let (mut recoveries, mut text, mut failure) = (Vec::new(), String::new(), None);
     for shard in chosen_shards(target, named).await? {
@@ -129,8 +123,8 @@ async fn recover_all(
         text += "no shard is closed\n";
     }
     let shown = match (named, &recoveries[..]) {
-        (Some(_), [only]) => target.show(only, |_| text.clone(), out),
-        _ => target.show(&recoveries, |_| text.clone(), out),
+        (Some(_), [only]) => target.show(only, |_| text.clone()),
+        _ => target.show(&recoveries, |_| text.clone()),
     };
     let is_whole = recoveries.iter().all(|it| it.refused == 0 && it.missing_slots == 0);
     if !is_whole {

@@ -1,6 +1,5 @@
 //! `raftcache upgrade status|finish`: shows and raises the cluster's level.
 
-use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -55,9 +54,9 @@ pub fn long_version() -> &'static str {
 
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
+        Command::Status(target) => block_on(run_status(&target.try_into()?)),
         Command::Finish(FinishArgs { yes, keep, target }) => {
-            block_on(run_finish(&target.try_into()?, yes, &keep, &mut stdout()))
+            block_on(run_finish(&target.try_into()?, yes, &keep))
         }
     }
 }
@@ -76,26 +75,21 @@ async fn connect_at(target: &Target, level: Level) -> anyhow::Result<(Admin, Upg
         true => Ok(()),
         false => Err("has an older build; give the address of an upgraded node"),
     };
-    let (mut admin, _) = target.diagnose(target.first_node(fits)).await?;
+    let (mut admin, _) = target.diagnose(target.first_node(&fits)).await?;
     let answer = admin.upgrade_status(target.request(pb::UpgradeStatusRequest {})).await;
     let answer = answer.map_err(|status| exit::Error::Unavailable(status.message().to_owned()))?;
     Ok((admin, json(&answer.into_inner().json)?))
 }
 
-async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    target.show(&connect(target).await?.1, text, out)?;
+async fn run_status(target: &Target) -> anyhow::Result<ExitCode> {
+    target.show(&connect(target).await?.1, text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_finish(
-    target: &Target,
-    yes: bool,
-    keep: &[LevelSetting],
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
+async fn run_finish(target: &Target, yes: bool, keep: &[LevelSetting]) -> anyhow::Result<ExitCode> {
     let (mut admin, before) = connect(target).await?;
     if before.finished {
-        target.show(&before, |page| text(page) + NOTHING_TO_FINISH, out)?;
+        target.show(&before, |page| text(page) + NOTHING_TO_FINISH)?;
         return Ok(ExitCode::SUCCESS);
     }
     let changes = before.new_defaults.iter();
@@ -117,7 +111,7 @@ async fn run_finish(
         new_defaults.append(&mut page.new_defaults);
         page.new_defaults.clone_from(&new_defaults);
         if page.finished {
-            target.show(&page, text, out)?;
+            target.show(&page, text)?;
             return Ok(Some(ExitCode::SUCCESS));
         }
         if now() >= until {

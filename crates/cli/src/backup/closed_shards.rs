@@ -1,7 +1,5 @@
 //! The closed shards that a restore fills, and then opens.
 
-use std::collections::BTreeMap;
-
 use raftcache_admin_model::{GENERATION_METADATA, NoSurvivor};
 use raftcache_client::pb;
 use raftcache_core::types::{Generation, ShardId, Slot, SlotSet};
@@ -15,7 +13,7 @@ use crate::diagnostics::status::cluster_status;
 use crate::exit::Error;
 
 /// The generation of each closed shard before the first key.
-pub(super) struct ClosedShards(BTreeMap<ShardId, Generation>);
+pub(super) struct ClosedShards(Vec<(ShardId, Generation)>);
 
 impl ClosedShards {
     /// # Errors
@@ -23,7 +21,7 @@ impl ClosedShards {
     /// of a surviving replica.
     pub async fn find(target: &Target, filter: &KeyFilter, replace: bool) -> anyhow::Result<Self> {
         if target.page().await?.table.closed_shards().next().is_none() {
-            return Ok(ClosedShards(BTreeMap::new()));
+            return Ok(ClosedShards(Vec::new()));
         }
         let status = cluster_status(target).await?;
         if !filter.takes_all() || status.table.closed_shards().any(|shard| shard.waits) {
@@ -49,7 +47,7 @@ impl ClosedShards {
     }
 
     pub fn contains(&self, shard: ShardId) -> bool {
-        self.0.contains_key(&shard)
+        self.0.iter().any(|(closed, _)| *closed == shard)
     }
 
     /// Their slots, which do not move while they are closed.
@@ -58,7 +56,8 @@ impl ClosedShards {
             return Err(Error::Usage("no shard is closed (nothing was restored)".to_owned()));
         }
         let ranges = connections.routing().await.map_err(Error::Unavailable)?.slots;
-        let is_closed = |shard_id: u32| self.0.keys().any(|shard| u32::from(shard.0) == shard_id);
+        let is_closed =
+            |shard_id: u32| self.0.iter().any(|(shard, _)| u32::from(shard.0) == shard_id);
         let slots =
             ranges.iter().filter(|it| is_closed(it.shard_id)).flat_map(|it| it.first..=it.last);
         Ok(slots.filter_map(|slot| u16::try_from(slot).ok()).map(Slot).collect())

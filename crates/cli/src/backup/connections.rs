@@ -19,7 +19,7 @@ use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
-use crate::connection::target::{Admin, Target, denial, json, refused};
+use crate::connection::target::{Admin, Target, denial, innermost, json, refused};
 use crate::exit::Error;
 
 /// Pause before a node that cannot do the job is asked again.
@@ -70,7 +70,7 @@ pub(super) struct Connections<'a> {
 impl<'a> Connections<'a> {
     /// Learns the cluster from the first node of `--addr` that answers.
     pub async fn discover(target: &'a Target) -> anyhow::Result<Self> {
-        let table = target.diagnose(target.page()).await?.table;
+        let table = target.diagnosed_page().await?.table;
         if table.shards.is_empty() {
             return Err(Error::Unavailable("the cluster has not formed yet".to_owned()).into());
         }
@@ -190,6 +190,11 @@ impl<'a> Connections<'a> {
         Err(problems.collect::<Vec<_>>().join("; "))
     }
 
+    /// Apart from `order`, so that it is compiled once for all types of orders.
+    async fn any_node(&self, addrs: &BTreeSet<String>) -> Result<NodeConnection, String> {
+        self.first(addrs, async |node: NodeConnection, _: StatusPage| Ok(node)).await
+    }
+
     /// Sends an order that is safe to repeat, and changes the node after a failure. `done` is as for `refused`.
     pub async fn order<Q: Clone, A>(
         &self,
@@ -198,11 +203,10 @@ impl<'a> Connections<'a> {
         call: impl AsyncFn(Admin, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<A, Error> {
         let (mut failed_at, mut addrs) = (None, self.all_addrs());
-        let any = async |node: NodeConnection, _: StatusPage| Ok::<_, String>(node);
         loop {
             let node = match self.order_node.take() {
                 Some(node) => Ok(node),
-                None => self.first(&addrs, &any).await,
+                None => self.any_node(&addrs).await,
             };
             addrs = self.all_addrs();
             let problem = match node {
@@ -261,10 +265,4 @@ impl<'a> Connections<'a> {
 /// Why a call failed: the node's message, or the fault of the connection.
 pub(super) fn describe(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost)
-}
-
-/// The innermost cause: tonic's own message is only "transport error".
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.last().map_or_else(String::new, ToString::to_string)
 }

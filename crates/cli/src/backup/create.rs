@@ -1,7 +1,6 @@
 //! `raftcache backup create`: copies the shards and the settings, reads them back, and prunes older backups.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
 
@@ -77,9 +76,8 @@ pub async fn run_create(
     target: &Target,
     location: &Location,
     CreateOptions { per_shard, keep }: CreateOptions,
-    mut progress: Progress<'_>,
-    out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
+    let mut progress = Progress::on_stderr();
     let series =
         keep.map(|keep| BackupSeries::open(location, Retention::Count(keep))).transpose()?;
     let mut connections = Connections::discover(target).await?;
@@ -102,7 +100,7 @@ pub async fn run_create(
     }
     drop(progress);
     directory.end(SystemClock.wall_ms())?;
-    finish(target, &connections, &directory, series.as_ref(), out).await?;
+    finish(target, &connections, &directory, series.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -125,7 +123,6 @@ pub(super) async fn finish(
     connections: &Connections<'_>,
     directory: &BackupDirectory,
     series: Option<&BackupSeries>,
-    out: &mut impl Write,
 ) -> anyhow::Result<()> {
     let (manifest, location) = (directory.manifest(), directory.location().to_string());
     save_settings::report_complete(connections, manifest.begun_unix_ms).await;
@@ -142,7 +139,7 @@ pub(super) async fn finish(
     };
     let pruned = series.map(prune).transpose();
     let pruned = pruned.with_context(|| format!("{location} is complete, but pruning failed"))?;
-    target.show(&CreatedBackup { manifest, location, pruned }, CreatedBackup::text, out)
+    target.show(&CreatedBackup { manifest, location, pruned }, CreatedBackup::text)
 }
 
 /// Copies the keys and libraries of one instant for a command that reads them. This does not count as a backup. Also

@@ -1,7 +1,7 @@
 //! `raftcache backup list`: the backups at a location and directly below it. It reads no keys.
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{Write as _, stdout};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -143,7 +143,7 @@ impl ListedBackup {
 ///
 /// # Errors
 /// If the location cannot be listed.
-pub fn run_list(location: &Location, json: bool, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+pub fn run_list(location: &Location, json: bool) -> anyhow::Result<ExitCode> {
     let (root, mut backups) = (location.store()?, Vec::new());
     let names = root.names()?.directories.into_iter().filter(|name| !is_ignored(name));
     for store in names.map(|name| root.child(&name)).chain([Arc::clone(&root)]) {
@@ -158,6 +158,7 @@ pub fn run_list(location: &Location, json: bool, out: &mut impl Write) -> anyhow
         backups.push(listed);
     }
     backups.sort_by_key(|backup| backup.begun_unix_ms);
+    let mut out = stdout();
     if json {
         writeln!(out, "{}", serde_json::to_string_pretty(&backups)?)?;
     } else if backups.is_empty() {

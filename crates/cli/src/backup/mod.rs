@@ -26,7 +26,7 @@ mod store;
 mod tests;
 pub mod verify;
 
-use std::io::{stderr, stdout};
+use std::io::stdout;
 use std::process::ExitCode;
 
 pub use changes::RestoreTime;
@@ -39,8 +39,7 @@ pub use store::Location;
 pub use verify::{run_verify, run_verify_until};
 
 use crate::block_on;
-use crate::connection::target::{Target, TargetArgs};
-use crate::progress::Progress;
+use crate::connection::target::TargetArgs;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -99,24 +98,18 @@ pub struct Args {
 }
 
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (mut out, mut err) = (stdout(), stderr());
     match command {
-        Command::Create { args: Args { dir, target }, options } => {
-            let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_create(&target, &dir, options, progress, &mut out))
+        Command::Create { args, options } => {
+            block_on(run_create(&args.target.try_into()?, &args.dir, options))
         }
-        Command::List { dir, json } => block_on(async { run_list(&dir, json, &mut out) }),
-        Command::Follow { args: Args { dir, target }, options } => {
-            let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_follow(&target, &dir, options, progress, &mut out))
+        Command::List { dir, json } => block_on(async { run_list(&dir, json) }),
+        Command::Follow { args, options } => {
+            block_on(run_follow(&args.target.try_into()?, &args.dir, options))
         }
-        Command::Verify { dir, until: None } => block_on(run_verify(&dir, &mut out)),
-        Command::Verify { dir, until: Some(time) } => {
-            block_on(run_verify_until(&dir, time, Progress::new(&mut err), &mut out))
-        }
-        Command::Restore { args: Args { dir, target }, options } => {
-            let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_restore(&target, &dir, options, progress, &mut out))
+        Command::Verify { dir, until: None } => block_on(run_verify(&dir, &mut stdout())),
+        Command::Verify { dir, until: Some(time) } => block_on(run_verify_until(&dir, time)),
+        Command::Restore { args, options } => {
+            block_on(run_restore(&args.target.try_into()?, &args.dir, options))
         }
     }
 }

@@ -2,7 +2,6 @@
 //! have any number of shards.
 
 use std::collections::VecDeque;
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -38,6 +37,7 @@ use crate::connection::target::{Target, denial, refused};
 use crate::exit::{Error, after_output};
 use crate::interrupt::unless_interrupted;
 use crate::progress::Progress;
+use crate::render::count_lines;
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -175,18 +175,12 @@ impl Restored {
         if written + present + expired + refused + locks == 0 {
             text += "the backup has no key, or none that --match and --database choose\n";
         }
-        if *present > 0 {
-            text += &format!("{present} were there already and stay as they are\n");
-        }
-        if *expired > 0 {
-            text += &format!("{expired} have expired since the backup\n");
-        }
-        if *locks > 0 {
-            text += &format!("{locks} locks are not restored: they may have other owners by now\n");
-        }
-        if *evicted > 0 {
-            text += &format!("{evicted} keys were EVICTED meanwhile\n");
-        }
+        text += &count_lines(&[
+            (*present, "were there already and stay as they are"),
+            (*expired, "have expired since the backup"),
+            (*locks, "locks are not restored: they may have other owners by now"),
+            (*evicted, "keys were EVICTED meanwhile"),
+        ]);
         if let Some(why) = why {
             text += &format!("{refused} are LOST: {why}\n");
         }
@@ -211,9 +205,8 @@ pub async fn run_restore(
     target: &Target,
     dir: &Location,
     args: RestoreArgs,
-    mut progress: Progress<'_>,
-    out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
+    let mut progress = Progress::on_stderr();
     let Some(time) = args.until else {
         let directory = BackupDirectory::open(dir)?;
         if directory.manifest().is_base() {
@@ -222,13 +215,13 @@ pub async fn run_restore(
             );
         }
         let connections = writable_cluster(target).await?;
-        return Box::pin(restore(target, connections, directory, args, progress, out)).await;
+        return Box::pin(restore(target, connections, directory, args, progress)).await;
     };
     let (changes, point) = Changes::find(dir, time)?;
     let connections = writable_cluster(target).await?;
     let Replayed { directory, temporary: _temporary } =
         replay(&changes, &point, &mut progress).context("nothing was restored")?;
-    unless_interrupted(Box::pin(restore(target, connections, directory, args, progress, out))).await
+    unless_interrupted(Box::pin(restore(target, connections, directory, args, progress))).await
 }
 
 async fn writable_cluster(target: &Target) -> anyhow::Result<Connections<'_>> {
@@ -248,7 +241,6 @@ async fn restore(
     directory: BackupDirectory,
     RestoreArgs { until, filter, closed_only, replace, allow_eviction, settings }: RestoreArgs,
     mut progress: Progress<'_>,
-    out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let closed = ClosedShards::find(target, &filter, replace).await?;
     let filter =
@@ -309,7 +301,7 @@ async fn restore(
     let is_complete = restored.is_complete(allow_eviction);
     restored.opened =
         closed.open(&connections, is_complete).await.with_context(|| restored.text())?;
-    after_output(target.show(&restored, Restored::text, out), is_complete)
+    after_output(target.show(&restored, Restored::text), is_complete)
 }
 
 /// The metadata of every batch.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use clap::ValueEnum as _;
 use raftcache_admin_model::{PlannedLimits, SavedSettings, SavedSize};
 use raftcache_base::auth::DEFAULT_USER;
 use raftcache_client::pb;
@@ -154,14 +155,16 @@ impl SettingsPlan {
 
     fn changed<T: PartialEq>(
         &mut self,
-        (kind, name): (SettingKind, &str),
+        kind: SettingKind,
         saved: Option<T>,
         present: Option<&T>,
         describe: impl Fn(&T) -> String,
     ) -> Option<T> {
         let (saved, present) = saved.zip(present).filter(|(saved, present)| saved != *present)?;
-        self.note(kind, format!("{name}: {} instead of {}", describe(&saved), describe(present)))
-            .then_some(saved)
+        let flag = kind.to_possible_value().expect("--settings takes every kind");
+        let line =
+            format!("{}: {} instead of {}", flag.get_name(), describe(&saved), describe(present));
+        self.note(kind, line).then_some(saved)
     }
 
     fn compare(&mut self, saved: SettingsCopy, cluster: &SettingsCopy) -> anyhow::Result<()> {
@@ -181,37 +184,32 @@ impl SettingsPlan {
             !users.is_empty() && self.note(SettingKind::Users, users_line(users.keys()) + doubt);
         let changes = SavedSettings {
             policy: self.changed(
-                (SettingKind::Policy, "policy"),
+                SettingKind::Policy,
                 saved.policy,
                 present.policy.as_ref(),
                 String::clone,
             ),
-            size: self.changed(
-                (SettingKind::Size, "size"),
-                size,
-                present.size.as_ref(),
-                describe_size,
-            ),
+            size: self.changed(SettingKind::Size, size, present.size.as_ref(), describe_size),
             hot_keys: self.changed(
-                (SettingKind::HotKeys, "hot-keys"),
+                SettingKind::HotKeys,
                 saved.hot_keys,
                 present.hot_keys.as_ref(),
                 |config| serde_json::json!(config).to_string(),
             ),
             keyspace_events: self.changed(
-                (SettingKind::KeyspaceEvents, "keyspace-events"),
+                SettingKind::KeyspaceEvents,
                 saved.keyspace_events,
                 present.keyspace_events.as_ref(),
                 |classes| format!("{classes:?}"),
             ),
             pop_delivery: self.changed(
-                (SettingKind::PopDelivery, "pop-delivery"),
+                SettingKind::PopDelivery,
                 saved.pop_delivery,
                 Some(&present.pop_delivery.unwrap_or_default()),
                 ToString::to_string,
             ),
             on_majority_loss: self.changed(
-                (SettingKind::OnMajorityLoss, "on-majority-loss"),
+                SettingKind::OnMajorityLoss,
                 saved.on_majority_loss,
                 present.on_majority_loss.as_ref(),
                 ToString::to_string,

@@ -84,7 +84,7 @@ fn backup(dir: &Path, shards: &[u16], owned: &SlotSet) -> Vec<KeyCounts> {
 
 async fn inventory(dir: &Path) -> Result<Inventory, String> {
     let mut lines = Vec::new();
-    let mut progress = Progress::Lines { out: &mut lines, last_line: String::new() };
+    let mut progress = Progress::Lines { out: Box::new(&mut lines), last_line: String::new() };
     let verified = Inventory::verify(&BackupDirectory::open(dir).unwrap(), &mut progress).await;
     verified.map_err(|error| error.to_string())
 }
@@ -257,7 +257,7 @@ fn verify_does_not_advise_a_create_that_would_refuse() {
 #[test]
 fn reading_back_finds_a_changed_byte_in_any_file() {
     let (dir, mut lines) = (tempfile::tempdir().unwrap(), Vec::new());
-    let mut progress = Progress::Lines { out: &mut lines, last_line: String::new() };
+    let mut progress = Progress::Lines { out: Box::new(&mut lines), last_line: String::new() };
     let mut directory = BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
     directory.attach("notes", b"text").unwrap();
     for shard in [0, 1] {

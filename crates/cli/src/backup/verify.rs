@@ -1,7 +1,7 @@
 //! `raftcache backup verify`, and the same check that `restore` makes before it writes: every part is intact, and every
 //! slot is in exactly one part. Nothing here changes a file.
 
-use std::io::Write;
+use std::io::{Write, stdout};
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
@@ -24,7 +24,7 @@ use crate::progress::Progress;
 use crate::render::{aligned, utc};
 
 /// The contents of a verified backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Inventory {
     /// The key counts of all parts together.
     pub counts: KeyCounts,
@@ -41,17 +41,6 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    fn empty() -> Self {
-        Inventory {
-            counts: KeyCounts::default(),
-            needs: ImportNeeds::default(),
-            version: Version(0),
-            largest_collection_bytes: 0,
-            largest_queue_bytes: 0,
-            libraries: Vec::new(),
-        }
-    }
-
     /// Verifies a whole backup, one part at a time.
     ///
     /// # Errors
@@ -61,7 +50,7 @@ impl Inventory {
         progress: &mut Progress<'_>,
     ) -> anyhow::Result<Self> {
         let damaged = |error| anyhow!("nothing was restored, the backup is damaged: {error:#}");
-        let (parts, mut inventory) = (&directory.manifest().parts, Inventory::empty());
+        let (parts, mut inventory) = (&directory.manifest().parts, Inventory::default());
         inventory.libraries = only_damage(check_all_but_parts(directory))?.map_err(damaged)?;
         for (part, at) in parts.iter().zip(1..) {
             // The bar continues while `restore` writes the parts.
@@ -184,23 +173,18 @@ pub async fn run_verify(
 ///
 /// # Errors
 /// If the time cannot be restored, or a file is damaged or missing.
-pub async fn run_verify_until(
-    dir: &Location,
-    time: RestoreTime,
-    mut progress: Progress<'_>,
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
+pub async fn run_verify_until(dir: &Location, time: RestoreTime) -> anyhow::Result<ExitCode> {
     let (changes, point) = Changes::find(dir, time)?;
-    let Replayed { directory, temporary: _temporary } = replay(&changes, &point, &mut progress)?;
-    drop(progress);
-    unless_interrupted(verify_directory(directory, out)).await
+    let Replayed { directory, temporary: _temporary } =
+        replay(&changes, &point, &mut Progress::on_stderr())?;
+    unless_interrupted(verify_directory(directory, &mut stdout())).await
 }
 
 async fn verify_directory(
     directory: BackupDirectory,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
+    let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::default());
     for part in &directory.manifest().parts {
         let counts = only_damage(inventory.add_part(&directory, part).await)?;
         intact &= counts.is_ok();
@@ -247,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_collection_above_the_limit_is_refused_with_both_sizes() {
-        let inventory = Inventory { largest_collection_bytes: 900, ..Inventory::empty() };
+        let inventory = Inventory { largest_collection_bytes: 900, ..Inventory::default() };
         assert!(inventory.check_collections(900).is_ok());
         let refusal = inventory.check_collections(899).unwrap_err().to_string();
         assert!(refusal.contains("900 bytes, and the limit is 899"), "{refusal}");

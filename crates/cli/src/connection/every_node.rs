@@ -12,7 +12,7 @@ use crate::exit::Error;
 
 /// The routing table, and a gRPC address for each node. An address of `--addr` wins over the advertised one.
 pub async fn find(target: &Target) -> anyhow::Result<(TableSummary, BTreeMap<NodeId, String>)> {
-    let mut table = target.diagnose(target.page()).await?.table;
+    let mut table = target.diagnosed_page().await?.table;
     let mut addrs = BTreeMap::new();
     let pages = join_all(target.addrs.iter().map(|addr| page(addr, target))).await;
     for (addr, page) in target.addrs.iter().zip(pages) {
@@ -41,4 +41,25 @@ pub async fn connect(
         return Err(Error::Unavailable(problem).into());
     }
     Ok((connect_admin(addr, target, reply_timeout).await?, page))
+}
+
+/// The answers of the nodes that gave one, with a warning for each other node.
+///
+/// # Errors
+/// A usage error, such as a missing right: every node refuses alike.
+pub(crate) fn answered<T>(
+    nodes: impl Iterator<Item = NodeId>,
+    answers: Vec<anyhow::Result<T>>,
+) -> anyhow::Result<Vec<T>> {
+    let mut pages = Vec::new();
+    for (node, answer) in nodes.zip(answers) {
+        match answer {
+            Ok(page) => pages.push(page),
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Usage(_))) => {
+                return Err(error);
+            }
+            Err(error) => eprintln!("warning: node {}: {error:#}", node.0),
+        }
+    }
+    Ok(pages)
 }

@@ -17,6 +17,8 @@ use raftcache_client::Security;
 use raftcache_client::shared::stream::Stream;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 
+use crate::exit::Error;
+
 /// Asks nodes over HTTP, with one connection for each call.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpClient<'a> {
@@ -60,6 +62,22 @@ impl HttpClient<'_> {
         body: Bytes,
     ) -> anyhow::Result<(u16, Bytes)> {
         self.call_as(self.security.authorization(), http_addr, method, path, body).await
+    }
+
+    /// The body of a call under `/admin`, which is empty after a `DELETE`. `needs` says which rights the call needs.
+    pub(crate) async fn admin_call(
+        self,
+        addr: &str,
+        method: Method,
+        path: &str,
+        needs: &str,
+    ) -> anyhow::Result<Bytes> {
+        let (code, body) = self.call(addr, method, path, Bytes::new()).await?;
+        match code {
+            200 | 204 => Ok(body),
+            401 | 403 => bail!(Error::Usage(format!("{addr} answered {code}: {needs}"))),
+            _ => bail!("{addr} answered {code}: {:.200}", String::from_utf8_lossy(&body)),
+        }
     }
 
     /// `call` with another `Authorization` header than that of `security`.

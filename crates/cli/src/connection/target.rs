@@ -1,6 +1,6 @@
 //! Connections to the cluster that a command targets. `--addr` takes the gRPC addresses of nodes.
 
-use std::io::Write;
+use std::io::{Write, stdout};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -98,15 +98,23 @@ impl Target {
             .map_or(error, anyhow::Error::from))
     }
 
-    /// Writes an answer, as JSON or as text.
+    /// Prints an answer, as JSON or as text.
     ///
     /// # Errors
-    /// If writing to `out` fails.
+    /// If standard output fails.
     pub fn show<T: Serialize>(
         &self,
         answer: &T,
         text: impl FnOnce(&T) -> String,
-        out: &mut impl Write,
+    ) -> anyhow::Result<()> {
+        self.show_to(answer, text, &mut stdout())
+    }
+
+    pub(crate) fn show_to<T: Serialize>(
+        &self,
+        answer: &T,
+        text: impl FnOnce(&T) -> String,
+        out: &mut dyn Write,
     ) -> anyhow::Result<()> {
         match self.json {
             true => writeln!(out, "{}", serde_json::to_string_pretty(answer)?)?,
@@ -117,7 +125,12 @@ impl Target {
 
     /// The status page of the first node that replies.
     pub(crate) async fn page(&self) -> anyhow::Result<StatusPage> {
-        Ok(self.first_node(|_| Ok(())).await?.1)
+        Ok(self.first_node(&|_| Ok(())).await?.1)
+    }
+
+    /// `page`, for a command's first contact.
+    pub(crate) async fn diagnosed_page(&self) -> anyhow::Result<StatusPage> {
+        self.diagnose(self.page()).await
     }
 
     pub(crate) fn http(&self) -> HttpClient<'_> {
@@ -133,13 +146,22 @@ impl Target {
 
     /// Connects to the first node that replies.
     pub(crate) async fn admin(&self) -> anyhow::Result<Admin> {
-        Ok(self.first_node(|_| Ok(())).await?.0)
+        Ok(self.diagnose(self.first_node(&|_| Ok(()))).await?.0)
+    }
+
+    /// Connects to the first node that has joined a cluster.
+    pub(crate) async fn member(&self) -> anyhow::Result<(Admin, StatusPage)> {
+        let fits = |page: &StatusPage| match page.table.shards.is_empty() {
+            true => Err("has not joined a cluster yet"),
+            false => Ok(()),
+        };
+        self.diagnose(self.first_node(&fits)).await
     }
 
     /// The first node that answers with a page that `fits`. A connection is not enough: a paused process accepts one.
     pub(crate) async fn first_node(
         &self,
-        fits: impl Fn(&StatusPage) -> Result<(), &'static str>,
+        fits: &(dyn Fn(&StatusPage) -> Result<(), &'static str> + Sync),
     ) -> anyhow::Result<(Admin, StatusPage)> {
         let ask = async |addr: &str| {
             let (admin, page) = admin_with_page(addr, self).await?;
@@ -227,14 +249,17 @@ async fn connect(addr: &str, target: &Target, reply_timeout: Duration) -> anyhow
         .map_err(|error| unavailable(addr, &error))
 }
 
-/// Reports the innermost cause: tonic's own message is only "transport error".
+/// The innermost cause: tonic's own message is only "transport error".
+pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.last().map_or_else(String::new, ToString::to_string)
+}
+
 fn unavailable(addr: &str, error: &(dyn std::error::Error + 'static)) -> anyhow::Error {
     if let Some(failure) = TlsFailure::find(error) {
         return Error::Denied(format!("cannot ask {addr}: {failure}")).into();
     }
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let cause = causes.last().map_or(String::new(), ToString::to_string);
-    Error::Unavailable(format!("cannot ask {addr}: {cause}")).into()
+    Error::Unavailable(format!("cannot ask {addr}: {}", innermost(error))).into()
 }
 
 /// The error for a failed administrative call. It ends with the outcome: "not `done`" or "may have been `done`".

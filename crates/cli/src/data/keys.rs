@@ -19,7 +19,7 @@ use serde_json::json;
 
 use crate::block_on;
 use crate::connection::target::{Target, TargetArgs};
-use crate::exit::{Error, NO};
+use crate::exit::{self, Error};
 
 /// The output streams of a command.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub struct Streams<O, E> {
     pub err: E,
 }
 
-pub(crate) fn streams() -> Streams<impl Write, impl Write> {
+fn streams() -> Streams<impl Write, impl Write> {
     Streams { out: stdout(), err: stderr() }
 }
 
@@ -145,9 +145,9 @@ pub fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
-    let (value, as_bytes) = match (args.value, &args.file) {
-        (Some(text), _) => (text.into_bytes(), args.bytes),
-        (None, Some(path)) => (read_value(path, RequestLimits::CEILING.value_bytes)?, args.bytes),
+    let value = match (args.value, &args.file) {
+        (Some(text), _) => text.into_bytes(),
+        (None, Some(path)) => read_value(path, RequestLimits::CEILING.value_bytes)?,
         (None, None) => unreachable!("clap wants one of both"),
     };
     let only = match (args.if_absent, args.if_present, args.if_version) {
@@ -161,7 +161,7 @@ pub fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
         None => Expiry::Never,
     };
     let options = SetOptions { only, expiry };
-    let set = Set { key: args.key, value, as_bytes, options };
+    let set = Set { key: args.key, value, as_bytes: args.bytes, options };
     block_on(run_set(&args.target.try_into()?, set, streams()))
 }
 
@@ -172,7 +172,7 @@ pub fn del(args: DelArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn incr(args: IncrArgs) -> anyhow::Result<ExitCode> {
-    block_on(run_incr(&args.target.try_into()?, &args.key, args.by, &mut stdout()))
+    block_on(run_incr(&args.target.try_into()?, &args.key, args.by))
 }
 
 /// A process runs one operation, so one connection is enough.
@@ -206,7 +206,7 @@ pub async fn run_get(
             None => writeln!(err, "{}", key_state(0))?,
         }
     }
-    Ok(exit(read.found.is_some()))
+    Ok(exit::of(read.found.is_some()))
 }
 
 /// Sets a key. Exit code 1 if its condition did not hold.
@@ -233,7 +233,7 @@ pub async fn run_set(
     } else {
         writeln!(err, "not applied: {}", key_state(version))?;
     }
-    Ok(exit(applied))
+    Ok(exit::of(applied))
 }
 
 /// Deletes a key. Exit code 1 if nothing was deleted.
@@ -256,30 +256,21 @@ pub async fn run_del(
     } else {
         writeln!(err, "not applied: {}", key_state(version))?;
     }
-    Ok(exit(applied))
+    Ok(exit::of(applied))
 }
 
 /// Increments an integer and writes the result.
 ///
 /// # Errors
 /// If no node can be reached, or the nodes refuse, for example because the value is not an integer.
-pub async fn run_incr(
-    target: &Target,
-    key: &str,
-    by: i64,
-    out: &mut impl Write,
-) -> anyhow::Result<ExitCode> {
+async fn run_incr(target: &Target, key: &str, by: i64) -> anyhow::Result<ExitCode> {
     let counted = connect(target).await?.increment(key, by).await?;
     if target.json {
-        writeln!(out, "{}", with_version(json!({ "value": counted.value }), counted.version))?;
+        writeln!(stdout(), "{}", with_version(json!({ "value": counted.value }), counted.version))?;
     } else {
-        writeln!(out, "{}", counted.value)?;
+        writeln!(stdout(), "{}", counted.value)?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-pub(crate) fn exit(yes: bool) -> ExitCode {
-    if yes { ExitCode::SUCCESS } else { ExitCode::from(NO) }
 }
 
 fn key_state(version: u64) -> String {
@@ -287,10 +278,6 @@ fn key_state(version: u64) -> String {
         0 => "the key is absent".to_owned(),
         version => format!("the key has version {version}"),
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Adds a version as a number and as a string: JavaScript and `jq` round numbers above 2^53.
@@ -310,9 +297,9 @@ fn get_json(read: &Read) -> serde_json::Value {
         None => {}
     }
     if let Some(ttl) = found.and_then(|found| found.ttl) {
-        object["ttl_ms"] = json!(millis(ttl));
+        object["ttl_ms"] = json!(time::millis(ttl));
     }
-    let age_ms = millis(read.age);
+    let age_ms = time::millis(read.age);
     object["freshness"] = json!({ "term": read.term, "index": read.index, "age_ms": age_ms });
     object
 }

@@ -1,15 +1,15 @@
 //! `raftcache scan`: lists keys.
 
-use std::io::{IsTerminal as _, Write, stdout};
+use std::io::{IsTerminal as _, Write as _, stderr, stdout};
 use std::process::ExitCode;
 
 use bytes::Bytes;
 use raftcache_client::ScanOptions;
 use serde_json::json;
 
-use crate::block_on;
 use crate::connection::target::{Target, TargetArgs};
-use crate::data::keys::{Streams, connect, exit, streams};
+use crate::data::keys::connect;
+use crate::{block_on, exit};
 
 /// Keys that a shard examines for one page.
 const PAGE_KEYS: u32 = 1_000;
@@ -46,21 +46,19 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let pattern = args.pattern.map(Bytes::from);
     let limit = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-    block_on(run_scan(&target, pattern, limit, format, streams()))
+    block_on(run_scan(&target, pattern, limit, format))
 }
 
 /// Writes keys, one per line. Exit code 1 if no key matches.
 ///
 /// # Errors
 /// If no node can be reached, or the nodes refuse; some keys may have been written.
-pub async fn run_scan(
+async fn run_scan(
     target: &Target,
     pattern: Option<Bytes>,
     limit: usize,
     format: KeyFormat,
-    to: Streams<impl Write, impl Write>,
 ) -> anyhow::Result<ExitCode> {
-    let Streams { mut out, mut err } = to;
     let options = ScanOptions { pattern, count: PAGE_KEYS, ..ScanOptions::default() };
     let mut scan = connect(target).await?.scan(options);
     let mut written = 0;
@@ -69,13 +67,13 @@ pub async fn run_scan(
     {
         let shown = &keys[..keys.len().min(limit - written)];
         // One write per page: standard output would make a system call for each line.
-        out.write_all(&shown.iter().flat_map(|key| line(key, format)).collect::<Vec<u8>>())?;
+        stdout().write_all(&shown.iter().flat_map(|key| line(key, format)).collect::<Vec<u8>>())?;
         written += shown.len();
     }
     if written == 0 {
-        writeln!(err, "there is no such key")?;
+        writeln!(stderr(), "there is no such key")?;
     }
-    Ok(exit(written > 0))
+    Ok(exit::of(written > 0))
 }
 
 fn line(key: &[u8], format: KeyFormat) -> Vec<u8> {

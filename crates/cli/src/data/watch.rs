@@ -1,6 +1,6 @@
 //! `raftcache watch`: prints changes of keys.
 
-use std::io::Write;
+use std::io::{Write as _, stderr, stdout};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -9,10 +9,10 @@ use raftcache_client::{EventKind, SlotRanges, WatchEvent, WatchOptions, WatchStr
 use raftcache_core::types::database::DATABASES;
 use serde_json::{Value, json};
 
-use crate::block_on;
 use crate::connection::target::{Target, TargetArgs};
-use crate::data::keys::{Streams, connect, exit, streams, with_version};
+use crate::data::keys::{connect, with_version};
 use crate::data::scan::escaped;
+use crate::{block_on, exit};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -53,7 +53,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = Target::try_from(args.target)?;
     block_on(async {
         let watch = connect(&target).await?.watch(options).await?;
-        print_updates(watch, args.limit.unwrap_or(u64::MAX), target.json, streams()).await
+        print_updates(watch, args.limit.unwrap_or(u64::MAX), target.json).await
     })
 }
 
@@ -61,12 +61,10 @@ async fn print_updates(
     mut watch: WatchStream,
     limit: u64,
     as_json: bool,
-    to: Streams<impl Write, impl Write>,
 ) -> anyhow::Result<ExitCode> {
-    let Streams { mut out, mut err } = to;
     match as_json {
-        true => writeln!(out, "{}", json!({ "type": "started", "cursor": watch.cursor() }))?,
-        false => writeln!(err, "watching; press Ctrl-C to stop")?,
+        true => writeln!(stdout(), "{}", json!({ "type": "started", "cursor": watch.cursor() }))?,
+        false => writeln!(stderr(), "watching; press Ctrl-C to stop")?,
     }
     let (mut printed, mut is_complete) = (0, true);
     while printed < limit {
@@ -75,16 +73,16 @@ async fn print_updates(
             WatchUpdate::Events(events) => printed += events.len() as u64,
             WatchUpdate::Resync(_) => is_complete = false,
             WatchUpdate::Interrupted(error) => {
-                writeln!(err, "warning: cannot resume the watch yet: {}", error.message)?;
+                writeln!(stderr(), "warning: cannot resume the watch yet: {}", error.message)?;
                 continue;
             }
             _ => {}
         }
         let lines = if as_json { json_line(&update, watch.cursor()) } else { text_lines(&update) };
-        out.write_all(lines.as_bytes())?;
-        out.flush()?;
+        stdout().write_all(lines.as_bytes())?;
+        stdout().flush()?;
     }
-    Ok(exit(is_complete))
+    Ok(exit::of(is_complete))
 }
 
 fn text_lines(update: &WatchUpdate) -> String {

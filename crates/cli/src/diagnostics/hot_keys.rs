@@ -1,6 +1,5 @@
 //! `raftcache hot-keys`: lists the cluster's hot keys, and changes how they are detected and mitigated.
 
-use std::io::stdout;
 use std::process::ExitCode;
 
 use raftcache_admin_model::{HotKeyRow, HotKeysPage};
@@ -72,7 +71,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 async fn fetch(target: &Target) -> anyhow::Result<HotKeysPage> {
-    let mut admin = target.diagnose(target.admin()).await?;
+    let mut admin = target.admin().await?;
     let answer = admin.hot_keys(target.request(pb::HotKeysRequest {})).await;
     json(&answer.map_err(|status| refused(&status, "listed"))?.into_inner().json)
 }
@@ -82,7 +81,7 @@ async fn list(target: &Target) -> anyhow::Result<ExitCode> {
     for node in &page.missing_nodes {
         eprintln!("warning: node {} did not report; its clients' requests are missing", node.0);
     }
-    target.show(&page, tables, &mut stdout())?;
+    target.show(&page, tables)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -93,11 +92,11 @@ async fn configure(
     let config = if change == pb::HotKeyConfigSetRequest::default() {
         fetch(target).await?.config
     } else {
-        let mut admin = target.diagnose(target.admin()).await?;
+        let mut admin = target.admin().await?;
         let answer = admin.hot_key_config_set(target.request(change)).await;
         json(&answer.map_err(|status| refused(&status, "changed"))?.into_inner().json)?
     };
-    target.show(&config, settings, &mut stdout())?;
+    target.show(&config, settings)?;
     Ok(ExitCode::SUCCESS)
 }
 

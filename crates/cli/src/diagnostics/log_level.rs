@@ -1,9 +1,9 @@
 //! `raftcache log-level`: shows or changes the log filter of running nodes.
 
-use std::io::stdout;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::ensure;
 use futures_util::future::join_all;
 use raftcache_admin_model::LogLevelPage;
 use raftcache_client::pb;
@@ -42,8 +42,8 @@ async fn ask_nodes(
 ) -> anyhow::Result<ExitCode> {
     let (_, mut nodes) = every_node::find(target).await?;
     if let Some(id) = only {
-        let node = nodes.remove_entry(&NodeId(id));
-        nodes = [node.ok_or_else(|| Error::Usage(format!("the cluster has no node {id}")))?].into();
+        nodes.retain(|node, _| *node == NodeId(id));
+        ensure!(!nodes.is_empty(), Error::Usage(format!("the cluster has no node {id}")));
     }
     let answers = nodes.iter().map(async |(node, addr)| {
         let (mut admin, _) = every_node::connect(target, (*node, addr), target.timeout).await?;
@@ -51,18 +51,8 @@ async fn ask_nodes(
         let answer = answer.map_err(|status| refused(&status, "changed"))?;
         json::<LogLevelPage>(&answer.into_inner().json)
     });
-    let mut pages = Vec::new();
-    for (node, answer) in nodes.keys().zip(join_all(answers).await) {
-        match answer {
-            Ok(page) => pages.push(page),
-            // Every node refuses a bad level or a missing right alike.
-            Err(error) if matches!(error.downcast_ref(), Some(Error::Usage(_))) => {
-                return Err(error);
-            }
-            Err(error) => eprintln!("node {}: {error:#}", node.0),
-        }
-    }
-    target.show(&pages, |pages| table(pages), &mut stdout())?;
+    let pages = every_node::answered(nodes.keys().copied(), join_all(answers).await)?;
+    target.show(&pages, |pages| table(pages))?;
     Ok(if pages.len() == nodes.len() { ExitCode::SUCCESS } else { exit::UNAVAILABLE.into() })
 }
 

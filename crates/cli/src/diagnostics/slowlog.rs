@@ -1,18 +1,17 @@
 //! `raftcache slowlog`: the slow requests of all nodes, from their HTTP ports.
 
 use std::cmp::Reverse;
-use std::io::stdout;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Method;
-use raftcache_admin_model::{SlowLogPage, SlowLogRow};
+use raftcache_admin_model::{NodeSummary, SlowLogPage, SlowLogRow};
 use raftcache_base::trace::causes_first;
 use raftcache_core::types::NodeId;
 use serde::Serialize;
 
+use crate::connection::every_node::answered;
 use crate::connection::target::{Target, TargetArgs};
 use crate::data::scan::escaped;
 use crate::{block_on, exit, render};
@@ -59,7 +58,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { action, count, node: only, target } = args;
     let target = Target::try_from(target)?;
     block_on(async {
-        let mut nodes = target.diagnose(target.page()).await?.table.nodes;
+        let mut nodes = target.diagnosed_page().await?.table.nodes;
         nodes.retain(|node| only.is_none_or(|only| only == node.node.0));
         match only {
             _ if !nodes.is_empty() => {}
@@ -68,18 +67,11 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
             }
             None => bail!(exit::Error::Unavailable("the cluster has not formed yet".to_owned())),
         }
-        let answers =
-            join_all(nodes.iter().map(|node| ask(&target, &node.http_addr, action, count))).await;
+        let answers = join_all(nodes.iter().map(|node| ask(&target, node, action, count))).await;
         let mut log = MergedLog::default();
-        for (node, answer) in nodes.iter().map(|node| node.node).zip(answers) {
-            match answer {
-                Ok(page) => {
-                    log.nodes.push(node);
-                    log.entries.extend(page.into_iter().flat_map(rows));
-                }
-                Err(error) if error.is::<exit::Error>() => return Err(error),
-                Err(error) => eprintln!("warning: node {}: {error:#}", node.0),
-            }
+        for (node, page) in answered(nodes.iter().map(|node| node.node), answers)? {
+            log.nodes.push(node);
+            log.entries.extend(page.into_iter().flat_map(rows));
         }
         if log.nodes.is_empty() {
             bail!(exit::Error::Unavailable("no node answered on its HTTP port".to_owned()));
@@ -91,12 +83,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
                 format!("reset the slow log on {} of {} nodes\n", log.nodes.len(), nodes.len())
             }
         };
-        target.show(&log, text, &mut stdout())?;
-        Ok(if log.nodes.len() == nodes.len() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::from(exit::NO)
-        })
+        target.show(&log, text)?;
+        Ok(exit::of(log.nodes.len() == nodes.len()))
     })
 }
 
@@ -113,27 +101,22 @@ fn select(mut entries: Vec<MergedRow>, count: usize) -> Vec<MergedRow> {
     causes.into_iter().take(shown.0).chain(waiters.into_iter().take(shown.1)).collect()
 }
 
-/// `None` after a reset.
+/// There is no page after a reset.
 async fn ask(
     target: &Target,
-    addr: &str,
+    node: &NodeSummary,
     action: SlowLogAction,
     count: usize,
-) -> anyhow::Result<Option<SlowLogPage>> {
-    let (method, path) = match action {
-        SlowLogAction::Get => (Method::GET, format!("/admin/slowlog?count={count}")),
-        SlowLogAction::Reset => (Method::DELETE, "/admin/slowlog".to_owned()),
-    };
-    let (code, body) = target.http().call(addr, method, &path, Bytes::new()).await?;
-    match code {
-        200 => serde_json::from_slice(&body).with_context(|| format!("{addr} sent no slow log")),
-        204 => Ok(None),
-        401 | 403 => bail!(exit::Error::Usage(format!(
-            "{addr} answered {code}: the slow log needs a user with @admin"
-        ))),
-        404 => bail!("{addr} runs a release without a slow log"),
-        _ => bail!("{addr} answered {code}: {:.200}", String::from_utf8_lossy(&body)),
+) -> anyhow::Result<(NodeId, Option<SlowLogPage>)> {
+    let (addr, needs) = (&node.http_addr, "the slow log needs a user with @admin");
+    if action == SlowLogAction::Reset {
+        target.http().admin_call(addr, Method::DELETE, "/admin/slowlog", needs).await?;
+        return Ok((node.node, None));
     }
+    let path = format!("/admin/slowlog?count={count}");
+    let body = target.http().admin_call(addr, Method::GET, &path, needs).await?;
+    let page = serde_json::from_slice(&body).with_context(|| format!("{addr} sent no slow log"))?;
+    Ok((node.node, Some(page)))
 }
 
 fn table(entries: &[MergedRow]) -> String {

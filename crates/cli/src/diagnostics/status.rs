@@ -43,7 +43,7 @@ pub fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
     args.addr = address_list(args.addr);
     let security = args.security.load(Security::builder().env(), &mut args.addr)?;
     let target = Target { addrs: args.addr, timeout, json: false, security };
-    block_on(run_health(&target, &mut stdout()))
+    block_on(run_health(&target))
 }
 
 /// Writes the status of the cluster. Exit code 1 if a node is missing, not ready or refuses writes, or an alarm is
@@ -53,8 +53,8 @@ pub fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
 /// If no node answers.
 pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let status = cluster_status(target).await?;
-    target.show(&status, render::cluster, out)?;
-    Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+    target.show_to(&status, render::cluster, out)?;
+    Ok(exit::of(status.healthy()))
 }
 
 /// Collects the status of all nodes.
@@ -62,7 +62,7 @@ pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result
 /// # Errors
 /// If none answers.
 pub(crate) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterStatus> {
-    let first = target.diagnose(target.page()).await?;
+    let first = target.diagnosed_page().await?;
     let ask = |node: NodeSummary| async move { page(&node.grpc_addr, target).await };
     Ok(gather_from(first, ask).await)
 }
@@ -72,7 +72,7 @@ pub(crate) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterSta
 ///
 /// # Errors
 /// If one cannot be reached, or does not answer in time.
-pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+async fn run_health(target: &Target) -> anyhow::Result<ExitCode> {
     let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target)));
     let answers = async { asked.await.into_iter().collect::<anyhow::Result<Vec<_>>>() };
     let answers = target.diagnose(answers).await?;
@@ -80,11 +80,11 @@ pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result
     for (addr, answer) in target.addrs.iter().zip(answers) {
         let name = if target.addrs.len() > 1 { format!("{addr} ") } else { String::new() };
         match (answer.status(), answer.not_ready_because.as_slice()) {
-            (Status::Serving, _) => writeln!(out, "{name}ready")?,
+            (Status::Serving, _) => writeln!(stdout(), "{name}ready")?,
             // Only a user is told the reasons.
-            (_, []) => writeln!(out, "{name}not ready")?,
-            (_, reasons) => writeln!(out, "{name}not ready: {}", reasons.join("; "))?,
+            (_, []) => writeln!(stdout(), "{name}not ready")?,
+            (_, reasons) => writeln!(stdout(), "{name}not ready: {}", reasons.join("; "))?,
         }
     }
-    Ok(if ready { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+    Ok(exit::of(ready))
 }

@@ -1,10 +1,10 @@
 //! `raftcache top`: what takes the cluster's time and memory. One node gathers it, and answers on its HTTP port.
 
-use std::io::stdout;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use http::Method;
 use raftcache_admin_model::{MissingNode, StatusPage, TimeSpent, TopMemoryPage, TopTimePage};
 use raftcache_core::text::units::size;
 use serde::Serialize;
@@ -48,7 +48,7 @@ struct TopPages {
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = Target::try_from(args.target)?;
     block_on(async {
-        let addrs = http_addrs(target.diagnose(target.page()).await?);
+        let addrs = http_addrs(target.diagnosed_page().await?);
         let path = |subject| format!("/admin/top/{subject}?count={}", args.count);
         let mut pages = TopPages { time: None, memory: None };
         if args.subject != Some(TopSubject::Memory) {
@@ -62,10 +62,10 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
                 [pages.time.as_ref().map(time_tables), pages.memory.as_ref().map(memory_tables)];
             Vec::from_iter(parts.into_iter().flatten()).join("\n")
         };
-        target.show(&pages, text, &mut stdout())?;
+        target.show(&pages, text)?;
         let is_partial = pages.time.is_some_and(|page| !page.missing_nodes.is_empty())
             || pages.memory.is_some_and(|page| !page.missing_shards.is_empty());
-        Ok(if is_partial { ExitCode::from(exit::NO) } else { ExitCode::SUCCESS })
+        Ok(exit::of(!is_partial))
     })
 }
 
@@ -85,21 +85,16 @@ async fn fetch<T: DeserializeOwned>(
 ) -> anyhow::Result<T> {
     let http = HttpClient { timeout: target.timeout + extra, ..target.http() };
     let mut problems = Vec::new();
+    let needs = "top needs a user with @admin who may read all keys";
     for addr in addrs {
-        problems.push(match http.get(addr, path).await {
-            Ok((200, body)) => {
+        match http.admin_call(addr, Method::GET, path, needs).await {
+            Ok(body) => {
                 return serde_json::from_slice(&body)
                     .with_context(|| format!("{addr} sent no list"));
             }
-            Ok((code @ (401 | 403), _)) => bail!(exit::Error::Usage(format!(
-                "{addr} answered {code}: top needs a user with @admin who may read all keys"
-            ))),
-            Ok((404, _)) => format!("{addr} runs a release without top"),
-            Ok((code, body)) => {
-                format!("{addr} answered {code}: {:.200}", String::from_utf8_lossy(&body))
-            }
-            Err(error) => format!("{error:#}"),
-        });
+            Err(error) if error.is::<exit::Error>() => return Err(error),
+            Err(error) => problems.push(format!("{error:#}")),
+        }
     }
     if problems.is_empty() {
         problems.push("the cluster has not formed yet".to_owned());

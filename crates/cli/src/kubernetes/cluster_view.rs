@@ -1,6 +1,6 @@
 //! Decides from the answer of `GET /admin/cluster/status` whether a node may stop, and how to drain nodes. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raftcache_admin_model::{Change, NodeState};
 use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
@@ -88,8 +88,9 @@ impl ClusterView {
     /// Groups that have a quorum now, but no quorum of current replicas without node `id`. A replica is current if it
     /// has applied all that its group had applied in the view `before`.
     pub(super) fn groups_needing(&self, id: u64, before: &ClusterView) -> BTreeSet<GroupId> {
-        let applied: BTreeMap<_, _> =
-            before.groups().map(|group| (group.shard, group.applied_index())).collect();
+        let applied = |shard: Option<ShardId>| {
+            before.groups().find(|group| group.shard == shard)?.applied_index()
+        };
         let is_ready = |id: u64| self.node(id).is_some_and(|node| node.ready);
         let needs = |group: &&GroupView| {
             let width = self.width(group);
@@ -99,7 +100,7 @@ impl ClusterView {
                 // other.
                 replica.node != id
                     && (is_ready(replica.node) || !is_ready(id))
-                    && replica.applied_index >= applied.get(&group.shard).copied().flatten()
+                    && replica.applied_index >= applied(group.shard)
             });
             width > 2
                 && running().any(|replica| replica.node == id)

@@ -6,7 +6,6 @@ mod cluster_view;
 mod http_admin;
 mod pre_stop;
 
-use std::io::stderr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -146,8 +145,8 @@ async fn scale_down(
              with more nodes, raftcache eviction set --shard-memory {old} restores it"
         );
     }
-    let (began, mut err) = (now(), stderr());
-    let mut progress = Progress::new(&mut err);
+    let began = now();
+    let mut progress = Progress::on_stderr();
     poll_until(http_admin::POLL_INTERVAL, async |_| {
         let round = async { admin.drain_above(&admin.view().await?, pods).await };
         let (left, text) = match round.await {

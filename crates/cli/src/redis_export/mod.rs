@@ -8,7 +8,6 @@ mod server_output;
 mod totals;
 
 use std::collections::BTreeMap;
-use std::io::{stderr, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -137,7 +136,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
             let work = Box::pin(export(&target, &contents, None, output, &mut totals));
             unless_interrupted(work).await.context("the export failed")?;
         }
-        after_output(target.show(&totals, ExportTotals::text, &mut stdout()), totals.is_complete())
+        after_output(target.show(&totals, ExportTotals::text), totals.is_complete())
     })
 }
 
@@ -148,8 +147,7 @@ async fn export(
     mut output: impl ExportOutput,
     totals: &mut ExportTotals,
 ) -> anyhow::Result<()> {
-    let mut errors = stderr();
-    let mut progress = Progress::new(&mut errors);
+    let mut progress = Progress::on_stderr();
     let temp_dir = contents.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
     let mut snapshot = ClusterSnapshot::take(target, &temp_dir, &mut progress).await?;
     totals.lost_shards = snapshot.lost_shards;

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::cluster_snapshot::SnapshotKey;
 use crate::key_report::{name_failure, name_key, name_library};
+use crate::render::count_lines;
 
 /// The result for one key or library.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -111,8 +112,7 @@ impl ExportTotals {
             (self.libraries_failed, "function libraries were NOT EXPORTED"),
         ];
         let mut text = format!("exported {} keys\n", self.exported);
-        let others = others.iter().filter(|(count, _)| *count > 0);
-        text.extend(others.map(|(count, what)| format!("{count} {what}\n")));
+        text += &count_lines(&others);
         if let Some(path) = &self.commands_file {
             text += &format!(
                 "after the server has loaded the file, add the rest: redis-cli --pipe < {path}\n"

@@ -61,7 +61,7 @@ impl BatchWriter {
         replace: bool,
         allow_eviction: bool,
     ) -> anyhow::Result<Self> {
-        let page = Box::pin(target.diagnose(target.page())).await?;
+        let page = Box::pin(target.diagnosed_page()).await?;
         crate::admin::shard_recovery::refuse_closed(&page.table, "imported")?;
         let mut nodes = ImportNode::find_all(target, &page).await?;
         let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
@@ -218,7 +218,7 @@ async fn usage(target: &Target) -> anyhow::Result<(ImportCheck, StatusPage)> {
     loop {
         let attempt = async {
             let request = target.request(pb::RestoreCheckRequest::default());
-            let (mut admin, page) = target.first_node(|_| Ok(())).await?;
+            let (mut admin, page) = target.first_node(&|_| Ok(())).await?;
             let answer =
                 admin.restore_check(request).await.map_err(|status| refused(&status, "checked"))?;
             anyhow::Ok((json(&answer.into_inner().json)?, page))

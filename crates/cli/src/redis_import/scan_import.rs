@@ -1,7 +1,6 @@
 //! The plain import: scans each database of each master, and goes on after a lost connection.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{stderr, stdout};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
@@ -28,13 +27,12 @@ pub(super) async fn run(
     options: &ImportOptions,
 ) -> anyhow::Result<ExitCode> {
     let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
-    let mut errors = stderr();
-    let progress = Progress::new(&mut errors);
+    let progress = Progress::on_stderr();
     let mut import = ScanImport { source, options, writer, keys: 0, progress, reported: now() };
     let result = Box::pin(import.copy_all()).await;
     let ScanImport { writer, progress, .. } = import;
     drop(progress);
-    let written = target.show(&writer.totals, ImportTotals::text, &mut stdout());
+    let written = target.show(&writer.totals, ImportTotals::text);
     result.context("the import is incomplete")?;
     after_output(written, writer.totals.is_complete())
 }

@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::render::count_lines;
+
 /// Numbers of keys, and of function libraries.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct ImportTotals {
@@ -30,9 +32,7 @@ impl ImportTotals {
             (self.libraries_present, "function libraries existed and were kept"),
             (self.libraries_failed, "function libraries were NOT COPIED"),
         ];
-        let others = others.iter().filter(|(count, _)| *count > 0);
-        let lines = others.map(|(count, what)| format!("{count} {what}\n"));
-        format!("copied {} keys\n{}", self.copied, lines.collect::<String>())
+        format!("copied {} keys\n{}", self.copied, count_lines(&others))
     }
 
     /// Keys with any result.

@@ -9,7 +9,7 @@ mod cluster_reader;
 mod followed_base;
 mod segment_writer;
 
-use std::io::{self, Write};
+use std::io;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn parse_retain(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "it must be at least 2s".to_owned())
 }
 
-struct Follower<'a, 'p, W> {
+struct Follower<'a> {
     target: &'a Target,
     location: &'a Location,
     connections: Connections<'a>,
@@ -76,8 +76,7 @@ struct Follower<'a, 'p, W> {
     stalled_at: Instant,
     /// After the last failure.
     pause: Duration,
-    progress: Progress<'p>,
-    out: W,
+    progress: Progress<'static>,
 }
 
 /// Follows the cluster until a signal, and retries whatever a retry can overcome.
@@ -89,8 +88,6 @@ pub async fn run_follow(
     target: &Target,
     location: &Location,
     FollowOptions { retain }: FollowOptions,
-    progress: Progress<'_>,
-    out: impl Write,
 ) -> anyhow::Result<ExitCode> {
     let series = BackupSeries::open(location, Retention::Time(retain))?;
     let connections = Connections::discover(target).await?;
@@ -108,8 +105,7 @@ pub async fn run_follow(
         stored_ms: 0,
         stalled_at: now(),
         pause: Duration::ZERO,
-        progress,
-        out,
+        progress: Progress::on_stderr(),
     };
     loop {
         let error = match Box::pin(follower.follow_base()).await {
@@ -140,7 +136,7 @@ pub async fn run_follow(
     }
 }
 
-impl<W: Write> Follower<'_, '_, W> {
+impl Follower<'_> {
     /// A refusal after a success may be temporary, as when a clock is wrong or a token is being renewed.
     fn is_fatal(&self, error: &anyhow::Error) -> bool {
         exit::code(error) == exit::USAGE && self.stored_ms == 0
@@ -257,12 +253,8 @@ impl<W: Write> Follower<'_, '_, W> {
     async fn take_base(&mut self) -> anyhow::Result<()> {
         let call =
             async |mut admin: Admin, request: tonic::Request<_>| admin.backup_cut(request).await;
-        let first = async {
-            Ok(self
-                .connections
-                .order(pb::BackupCutRequest { snapshots: false }, "cut", call)
-                .await?)
-        };
+        let request = pb::BackupCutRequest { snapshots: false };
+        let first = async { Ok(self.connections.order(request, "cut", call).await?) };
         let base = Base { id: rand::random(), cut: json(&unless_interrupted(first).await?.json)? };
         let newest = self.newest_base()?;
         let mut directory =
@@ -281,9 +273,7 @@ impl<W: Write> Follower<'_, '_, W> {
         directory.end(SystemClock.wall_ms())?;
         self.has_gap = false;
         self.replace_base(Some(FollowedBase::new(archiver, &directory, lock)));
-        let shown =
-            finish(self.target, &self.connections, &directory, Some(&self.series), &mut self.out)
-                .await;
+        let shown = finish(self.target, &self.connections, &directory, Some(&self.series)).await;
         // A bare failure to write would end the command with exit code 0.
         shown.map_err(|error| Error::Unavailable(format!("{error:#}")).into())
     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig, RetryError};
@@ -85,7 +86,8 @@ impl S3Client {
     {
         let (sender, receiver) = mpsc::sync_channel(1);
         let (request, outage) = (request(self.bucket.clone()), Arc::clone(&self.outage));
-        self.runtime.spawn(async move {
+        // Boxed, so that tokio's task is compiled once for all requests.
+        let task: BoxFuture<'static, ()> = Box::pin(async move {
             let result = match outage.get() {
                 Some(problem) => Err(io::Error::other(problem.clone())),
                 None => request.await.map_err(|error| {
@@ -99,6 +101,7 @@ impl S3Client {
             // Nobody waits for a read ahead that was not needed.
             _ = sender.send(result);
         });
+        self.runtime.spawn(task);
         S3Request(receiver)
     }
 }

@@ -19,7 +19,7 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, Write as _, stderr, stdout};
+use std::io::{self, Write as _, stderr};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -49,8 +49,7 @@ pub(super) async fn run(
         // Hides `BrokenPipe`, which would end the unfinished command with exit code 0.
         writeln!(stderr(), "{note}").map_err(io::Error::other)?;
     }
-    let mut errors = stderr();
-    let mut progress = Progress::new(&mut errors);
+    let mut progress = Progress::on_stderr();
     let replay = Box::new(FileReplay::run(&files, &mut progress).map_err(refused)?);
     for warning in replay.warnings.iter().filter(|it| !files.notes.contains(it)) {
         writeln!(stderr(), "{warning}").map_err(io::Error::other)?;
@@ -62,7 +61,7 @@ pub(super) async fn run(
     let FileImport { writer, progress, .. } = import;
     drop(progress);
     let totals = FileImportTotals { copies: &writer.totals, bytes_left_out: files.bytes_left_out };
-    let written = target.show(&totals, FileImportTotals::text, &mut stdout());
+    let written = target.show(&totals, FileImportTotals::text);
     result.context("the import is incomplete")?;
     after_output(written, writer.totals.is_complete())
 }

@@ -50,7 +50,7 @@ fn describe(key: RdbKey) -> String {
 fn read(path: &Path) -> Result<(String, String), String> {
     let read = || {
         let files = CheckedFiles::open(path)?;
-        let mut progress = Progress::Lines { out: &mut io::sink(), last_line: String::new() };
+        let mut progress = Progress::Lines { out: Box::new(io::sink()), last_line: String::new() };
         let replay = FileReplay::run(&files, &mut progress)?;
         let mut keys = Vec::from_iter(replay.changed_keys().map(describe));
         if let Some(mut snapshot) = files.snapshot()? {
@@ -110,7 +110,7 @@ fn a_sort_reads_keys_that_it_does_not_name() {
     let path = tempfile::NamedTempFile::new().unwrap();
     fs::write(&path, file).unwrap();
     let files = CheckedFiles::open(path.path()).unwrap();
-    let mut progress = Progress::Lines { out: &mut io::sink(), last_line: String::new() };
+    let mut progress = Progress::Lines { out: Box::new(io::sink()), last_line: String::new() };
     let replay = FileReplay::run(&files, &mut progress).unwrap();
     let sorted = replay.changed_keys().find(|key| key.key == "u").unwrap();
     assert_eq!(sorted.value, Ok((RdbType::List, "\x01\x05found".into())));

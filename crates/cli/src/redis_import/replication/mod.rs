@@ -28,7 +28,7 @@ mod supervisor;
 mod volatile_keys;
 
 use std::cell::{Cell, RefCell};
-use std::io::{self, Write as _, stderr, stdout};
+use std::io::{self, Write as _, stderr};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,8 +142,7 @@ pub(super) async fn run(
     if !deletes_existing {
         Box::pin(import.check_that_empty()).await?;
     }
-    let mut errors = stderr();
-    let mut progress = Progress::new(&mut errors);
+    let mut progress = Progress::on_stderr();
     if let Progress::Bar(bar) = &progress {
         import.bar = bar.clone();
     }
@@ -155,7 +154,7 @@ pub(super) async fn run(
         partial_resyncs: import.links.iter().map(|link| link.state.lock().partial_resyncs).sum(),
         caught_up: result.is_ok(),
     };
-    let written = target.show(&totals, LiveImportTotals::text, &mut stdout());
+    let written = target.show(&totals, LiveImportTotals::text);
     result.context("the import is incomplete")?;
     after_output(written, totals.copies.is_complete())
 }

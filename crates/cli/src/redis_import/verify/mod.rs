@@ -7,7 +7,7 @@ mod compare;
 mod json_numbers;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::io::{self, stderr, stdout};
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -33,6 +33,7 @@ use crate::progress::Progress;
 use crate::redis_server::libraries::ServerLibraries;
 use crate::redis_server::masters::RedisMasters;
 use crate::redis_server::url::RedisServer;
+use crate::render::count_lines;
 
 /// A collection of the source is read up to this size, or to twice that of the cluster's value (INV-8).
 const SOURCE_BYTES_MIN: u64 = 256 << 20;
@@ -79,8 +80,7 @@ impl VerifyTotals {
             (self.libraries_compared, "function libraries were compared"),
             (self.libraries_different, "function libraries DIFFER"),
         ];
-        let others = others.iter().filter(|(count, _)| *count > 0);
-        text.extend(others.map(|(count, what)| format!("{count} {what}\n")));
+        text += &count_lines(&others);
         text + &format!("TTLs count as equal within {} ms\n", self.ttl_tolerance_ms)
     }
 
@@ -112,7 +112,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let work = Box::pin(compare_all(source, target, options, args));
     let totals = unless_interrupted(work).await.context("the comparison is incomplete")?;
-    after_output(target.show(&totals, VerifyTotals::text, &mut stdout()), totals.is_equal())
+    after_output(target.show(&totals, VerifyTotals::text), totals.is_equal())
 }
 
 async fn compare_all(
@@ -121,8 +121,7 @@ async fn compare_all(
     options: &ImportOptions,
     args: &VerifyArgs,
 ) -> anyhow::Result<VerifyTotals> {
-    let mut errors = stderr();
-    let mut progress = Progress::new(&mut errors);
+    let mut progress = Progress::on_stderr();
     let masters = RedisMasters::discover(source).await?;
     let temp_dir = args.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
     let snapshot = ClusterSnapshot::take(target, &temp_dir, &mut progress).await?;
