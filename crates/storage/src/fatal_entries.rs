@@ -25,7 +25,7 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
 
 use crate::identity::{seal, unseal};
-use crate::replicas_started::{get_key, put_key};
+use crate::key_codec::{get_key, put_key};
 
 const FILE: &str = "applying";
 const FORMAT: u8 = 1;

@@ -73,12 +73,17 @@ impl Error {
     }
 }
 
-/// The error for a small file other than the identity that does not decode.
-pub(crate) fn undecodable(path: &Path, error: wire::Error) -> Error {
-    match error {
+/// Reads and decodes a small file other than the identity; `None` if there is none.
+pub(crate) fn load_small<T>(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes_max: u64,
+    decode: fn(Vec<u8>) -> Result<T, wire::Error>,
+) -> Result<Option<T>, Error> {
+    disk::read_small(disk, path, bytes_max)?.map(decode).transpose().map_err(|error| match error {
         wire::Error::Newer(newer) => Error::Newer { path: path.to_owned(), newer },
         error => Error::Damaged { path: path.to_owned(), detail: error.to_string() },
-    }
+    })
 }
 
 /// Prepends a checksum. The small files of a data directory all use this framing.

@@ -14,6 +14,7 @@ pub mod fatal_entries;
 pub mod fuzzing;
 pub mod health;
 pub mod identity;
+mod key_codec;
 pub mod metrics;
 mod page_cache;
 pub mod replicas_started;

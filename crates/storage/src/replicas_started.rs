@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raftcache_core::types::wire::{get_u8, get_varint, put_varint};
-use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
+use raftcache_core::types::{GroupId, LogKey, wire};
 
 use crate::disk::{self, Disk};
-use crate::identity::{Error, seal, undecodable, unseal};
+use crate::identity::{Error, load_small, seal, unseal};
+use crate::key_codec::{get_key, put_key};
 
 const FORMAT: u8 = 3;
 const FILE: &str = "replicas";
@@ -48,17 +49,6 @@ pub(crate) struct Sets {
 pub(crate) fn put_keys(out: &mut BytesMut, keys: &BTreeSet<LogKey>) {
     put_varint(out, keys.len() as u64);
     keys.iter().for_each(|key| put_key(out, *key));
-}
-
-pub(crate) fn put_key(out: &mut BytesMut, key: LogKey) {
-    put_varint(out, key.group.0.into());
-    put_varint(out, key.replica.0);
-}
-
-pub(crate) fn get_key(input: &mut Bytes) -> Result<LogKey, wire::Error> {
-    let group = u32::try_from(get_varint(input, "group")?)
-        .map_err(|_| wire::Error::Malformed { what: "group" })?;
-    Ok(LogKey { group: GroupId(group), replica: ReplicaId(get_varint(input, "replica")?) })
 }
 
 pub(crate) fn get_keys(input: &mut Bytes) -> Result<BTreeSet<LogKey>, wire::Error> {
@@ -109,10 +99,7 @@ impl ReplicasStarted {
     /// Reads the set and changes nothing.
     pub fn read(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         let path = dir.join(FILE);
-        let sets = match disk::read_small(disk.as_ref(), &path, BYTES_MAX)? {
-            None => Sets::default(),
-            Some(bytes) => decode(bytes).map_err(|e| undecodable(&path, e))?,
-        };
+        let sets = load_small(disk.as_ref(), &path, BYTES_MAX, decode)?.unwrap_or_default();
         Ok(ReplicasStarted { disk, path, sets })
     }
 
@@ -223,6 +210,7 @@ impl ReplicasStarted {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::ReplicaId;
     use raftcache_core::types::wire::hex;
 
     use super::*;

@@ -10,7 +10,7 @@ use raftcache_core::types::wire::get_u8;
 use raftcache_core::types::{LogKey, wire};
 
 use crate::disk::{self, Disk};
-use crate::identity::{Error, seal, undecodable, unseal};
+use crate::identity::{Error, load_small, seal, unseal};
 use crate::replicas_started::{get_keys, put_keys};
 
 const FORMAT: u8 = 1;
@@ -45,10 +45,7 @@ impl ShortenedReplicas {
     /// Reads the set of the data directory `dir`.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         let path = dir.join(FILE);
-        let keys = match disk::read_small(disk.as_ref(), &path, BYTES_MAX)? {
-            None => BTreeSet::new(),
-            Some(bytes) => decode(bytes).map_err(|e| undecodable(&path, e))?,
-        };
+        let keys = load_small(disk.as_ref(), &path, BYTES_MAX, decode)?.unwrap_or_default();
         Ok(ShortenedReplicas { disk, path, keys })
     }
 

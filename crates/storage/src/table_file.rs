@@ -12,7 +12,7 @@ use raftcache_core::cluster::table_record;
 use raftcache_core::types::wire::{self, get_u8};
 
 use crate::disk::{self, Disk};
-use crate::identity::{Error, seal, undecodable, unseal};
+use crate::identity::{Error, load_small, seal, unseal};
 
 const FORMAT: u8 = 1;
 const FILE: &str = "table";
@@ -21,9 +21,7 @@ const BYTES_MAX: u64 = 256 << 20;
 
 /// Blocks.
 pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<RoutingTable>, Error> {
-    let path = dir.join(FILE);
-    let bytes = disk::read_small(disk, &path, BYTES_MAX)?;
-    bytes.map(decode).transpose().map_err(|error| undecodable(&path, error))
+    load_small(disk, &dir.join(FILE), BYTES_MAX, decode)
 }
 
 /// Replaces the file durably; only its owner may read it, because it has the users. Blocks.

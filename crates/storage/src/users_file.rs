@@ -13,7 +13,7 @@ use raftcache_core::cluster::stored_users::{ENCODED_BYTES_MAX, Fingerprints, Sto
 use raftcache_core::types::wire::{self, get_bytes, get_u8, put_bytes};
 
 use crate::disk::{self, Disk};
-use crate::identity::{Error, seal, undecodable, unseal};
+use crate::identity::{Error, load_small, seal, unseal};
 
 const FORMAT: u8 = 1;
 const FILE: &str = "users";
@@ -21,9 +21,7 @@ const BYTES_MAX: u64 = ENCODED_BYTES_MAX as u64 + 1024;
 
 /// Returns the users with the id of the store that saved them. Blocks.
 pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<(u128, SavedUsers)>, Error> {
-    let path = dir.join(FILE);
-    let bytes = disk::read_small(disk, &path, BYTES_MAX)?;
-    bytes.map(decode).transpose().map_err(|error| undecodable(&path, error))
+    load_small(disk, &dir.join(FILE), BYTES_MAX, decode)
 }
 
 /// Replaces the file durably; only its owner may read it. Blocks.

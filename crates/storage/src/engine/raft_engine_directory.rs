@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use raftcache_core::types::wire::{get_varint, put_varint};
-use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
+use raftcache_core::types::{LogKey, wire};
 
+use crate::key_codec::{get_key, put_key};
 use crate::wal::store_record::{self as record, Error};
 
 /// Key of the directory, covered by its checksum.
@@ -59,8 +60,7 @@ impl Directory {
         record::seal(KEY, |out| {
             put_varint(out, self.next);
             for (log, number) in &self.numbers {
-                put_varint(out, log.group.0.into());
-                put_varint(out, log.replica.0);
+                put_key(out, *log);
                 put_varint(out, *number);
             }
         })
@@ -72,14 +72,12 @@ impl Directory {
         let mut numbers = BTreeMap::new();
         let mut used = std::collections::BTreeSet::new();
         while !input.is_empty() {
-            let group = u32::try_from(get_varint(&mut input, "group")?)
-                .map_err(|_| wire::Error::Malformed { what: "group" })?;
-            let replica = ReplicaId(get_varint(&mut input, "replica")?);
+            let log = get_key(&mut input)?;
             let number = get_varint(&mut input, "number of a log")?;
             if number <= META || number >= next || !used.insert(number) {
                 return Err(wire::Error::Malformed { what: "number of a log" }.into());
             }
-            numbers.insert(LogKey { group: GroupId(group), replica }, number);
+            numbers.insert(log, number);
         }
         Ok(Directory { next, numbers })
     }
@@ -87,6 +85,8 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{GroupId, ReplicaId};
+
     use super::*;
 
     fn key(group: u32, replica: u64) -> LogKey {

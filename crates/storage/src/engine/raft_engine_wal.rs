@@ -314,18 +314,16 @@ impl Engine for RaftEngine {
 
     /// The directory and the manifests were written together: they name the same logs.
     fn expect(&self, logs: &BTreeMap<LogKey, u64>) -> Result<(), Error> {
-        let known: BTreeSet<LogKey> =
-            logs.iter().filter(|(_, seq)| **seq > 0).map(|(log, _)| *log).collect();
         let directory = self.directory.lock();
-        if let Some(log) =
-            directory.logs().collect::<BTreeSet<_>>().symmetric_difference(&known).next()
-        {
+        let is_listed = |log: &LogKey| logs.get(log).is_some_and(|seq| *seq > 0);
+        let differs = |log: &LogKey| is_listed(log) != directory.get(*log).is_some();
+        if let Some(log) = logs.keys().copied().chain(directory.logs()).filter(differs).min() {
             return Err(
                 self.damaged(format!("the directory of the logs is wrong about replica {log}"))
             );
         }
         // A region that reappeared because its deletion record was dropped pins files: delete it again.
-        let numbers: BTreeSet<u64> = directory.numbers().collect();
+        let numbers: Vec<u64> = directory.numbers().collect();
         let mut batch = LogBatch::default();
         let stray = |region: &u64| *region != META && !numbers.contains(region);
         for region in self.engine.raft_groups().into_iter().filter(stray) {

@@ -276,8 +276,7 @@ impl SnapshotFile {
         if len < (format::FRAME_HEAD_BYTES + format::MAGIC.len()) as u64 {
             return Err(damaged(format!("{len} bytes are too few")));
         }
-        let (payload, chain) =
-            read_frame(file.as_mut(), Kind::Header, 0, len).map_err(|e| e.at(&path))?;
+        let (payload, chain) = read_frame(file.as_mut(), &path, Kind::Header, 0, len)?;
         let offset = (format::FRAME_HEAD_BYTES + payload.len()) as u64;
         let (found, name) = format::decode_header(payload).map_err(wire)?;
         let trailer_offset = len
@@ -293,13 +292,9 @@ impl SnapshotFile {
             return Err(damaged("trailer points outside".to_owned()));
         }
         file.seek(end_offset)?;
-        let (payload, _) = read_frame(
-            file.as_mut(),
-            Kind::End,
-            format::end_seed(key),
-            trailer_offset - end_offset,
-        )
-        .map_err(|e| e.at(&path))?;
+        let left = trailer_offset - end_offset;
+        let (payload, _) =
+            read_frame(file.as_mut(), &path, Kind::End, format::end_seed(key), left)?;
         let used = (format::FRAME_HEAD_BYTES + payload.len()) as u64;
         if end_offset + used != trailer_offset {
             return Err(damaged("bytes between end and trailer".to_owned()));
@@ -352,8 +347,8 @@ impl SnapshotFile {
             };
         }
         let left = self.end_offset - self.offset;
-        let (payload, chain) = read_frame(self.file.as_mut(), Kind::Chunk, self.chain, left)
-            .map_err(|e| e.at(&self.path))?;
+        let (payload, chain) =
+            read_frame(self.file.as_mut(), &self.path, Kind::Chunk, self.chain, left)?;
         self.chain = chain;
         self.offset += (format::FRAME_HEAD_BYTES + payload.len()) as u64;
         self.chunks += 1;
@@ -363,48 +358,32 @@ impl SnapshotFile {
     }
 }
 
-enum FrameError {
-    Io(io::Error),
-    Damaged(String),
-}
-
-impl FrameError {
-    fn at(self, path: &Path) -> Error {
-        match self {
-            // The length was checked against the file's, so the file shrank under us.
-            FrameError::Io(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
-                Error::Damaged { path: path.to_owned(), detail: "file ends early".to_owned() }
-            }
-            FrameError::Io(error) => Error::Io(error),
-            FrameError::Damaged(detail) => Error::Damaged { path: path.to_owned(), detail },
-        }
-    }
-}
-
-impl From<wire::Error> for FrameError {
-    fn from(error: wire::Error) -> Self {
-        FrameError::Damaged(error.to_string())
-    }
-}
-
-/// Reads a frame of at most `left` bytes; returns its payload and checksum.
+/// Reads a frame of at most `left` bytes; returns its payload and checksum. `path` is for messages.
 fn read_frame(
     file: &mut dyn FileReader,
+    path: &Path,
     expected: Kind,
     before: u32,
     left: u64,
-) -> Result<(Bytes, u32), FrameError> {
+) -> Result<(Bytes, u32), Error> {
+    let damaged = |detail: String| Error::Damaged { path: path.to_owned(), detail };
+    let malformed = |error: wire::Error| damaged(error.to_string());
+    let unreadable = |error: io::Error| match error.kind() {
+        // The length was checked against the file's, so the file shrank under us.
+        io::ErrorKind::UnexpectedEof => damaged("file ends early".to_owned()),
+        _ => Error::Io(error),
+    };
     let mut head = [0; format::FRAME_HEAD_BYTES];
-    file.read_exact(&mut head).map_err(FrameError::Io)?;
-    let (kind, len, crc) = format::read_frame_head(head)?;
+    file.read_exact(&mut head).map_err(unreadable)?;
+    let (kind, len, crc) = format::read_frame_head(head).map_err(malformed)?;
     if kind != expected {
-        return Err(FrameError::Damaged(format!("{kind:?} where {expected:?} belongs")));
+        return Err(damaged(format!("{kind:?} where {expected:?} belongs")));
     }
     if (format::FRAME_HEAD_BYTES + len) as u64 > left {
-        return Err(FrameError::Damaged("frame reaches past its part of the file".to_owned()));
+        return Err(damaged("frame reaches past its part of the file".to_owned()));
     }
     let mut payload = vec![0; len];
-    file.read_exact(&mut payload).map_err(FrameError::Io)?;
-    format::check_payload(kind, before, &payload, crc)?;
+    file.read_exact(&mut payload).map_err(unreadable)?;
+    format::check_payload(kind, before, &payload, crc).map_err(malformed)?;
     Ok((payload.into(), crc))
 }

@@ -17,7 +17,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftcache_core::types::wire::{get_bytes, get_u32, get_u64, get_varint, put_bytes, put_varint};
-use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
+use raftcache_core::types::{LogKey, wire};
+
+use crate::key_codec::{get_key, put_key};
 
 /// First and last bytes of a file; the last of them is the version.
 pub(crate) const MAGIC: [u8; 8] = *b"rcsnap\0\x01";
@@ -104,8 +106,7 @@ pub(crate) fn end_seed(key: LogKey) -> u32 {
 pub(crate) fn encode_header(key: LogKey, name: &str) -> Bytes {
     let mut out = BytesMut::new();
     out.put_slice(&MAGIC);
-    put_varint(&mut out, key.group.0.into());
-    put_varint(&mut out, key.replica.0);
+    put_key(&mut out, key);
     put_bytes(&mut out, name.as_bytes());
     out.freeze()
 }
@@ -116,13 +117,11 @@ pub(crate) fn decode_header(mut input: Bytes) -> Result<(LogKey, String), wire::
         return Err(wire::Error::Malformed { what: "magic" });
     }
     wire::check_format("the file", input.get_u8(), format..=format)?;
-    let group = u32::try_from(get_varint(&mut input, "group")?)
-        .map_err(|_| wire::Error::Malformed { what: "group" })?;
-    let replica = ReplicaId(get_varint(&mut input, "replica")?);
+    let key = get_key(&mut input)?;
     let name = String::from_utf8(get_bytes(&mut input, "name")?.into())
         .map_err(|_| wire::Error::Malformed { what: "name" })?;
     wire::finish(&input, "header")?;
-    Ok((LogKey { group: GroupId(group), replica }, name))
+    Ok((key, name))
 }
 
 pub(crate) fn encode_end(end: &End) -> Bytes {

@@ -5,14 +5,13 @@
 //! (`flush_mark.rs`). Another thread frees the space of obsolete records (`reclaimer.rs`). Opening a log replays its
 //! records (`log_image.rs`), and `wal_slot.rs` lets the node reopen a failed one.
 //!
-//! `memory_wal.rs` keeps nothing, for `memory` durability. `sim_wal.rs` simulates a disk that crashes.
+//! `sim_wal.rs` simulates a disk that crashes.
 
 pub mod engine_wal;
 pub(crate) mod flush_mark;
 pub(crate) mod flusher;
 mod log_image;
 pub(crate) mod log_state;
-pub mod memory_wal;
 mod reclaimer;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim_wal;

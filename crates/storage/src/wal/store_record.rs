@@ -15,6 +15,7 @@ use bytes::{BufMut, Bytes};
 use raftcache_core::types::wire::{get_bytes, get_u8, get_varint, put_bytes, put_varint};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
+use crate::key_codec::{get_key, put_key};
 use crate::wal::log_image::LogImage;
 use crate::wal::{self, LogRecord, WalOp};
 
@@ -317,8 +318,7 @@ pub(crate) fn encode_manifest(batch: u64, manifest: &Manifest) -> Numbered {
     let body_bytes = manifest.len() * (5 + 10 + 10);
     Numbered::seal(batch, &manifest_key(batch), body_bytes, |out| {
         for (log, last_seq) in manifest {
-            put_varint(out, log.group.0.into());
-            put_varint(out, log.replica.0);
+            put_key(out, *log);
             put_varint(out, *last_seq);
         }
     })
@@ -328,11 +328,9 @@ pub(crate) fn decode_manifest(key: &[u8], value: &[u8]) -> Result<Manifest, Erro
     let mut input = unseal(key, value)?;
     let mut manifest = Manifest::new();
     while !input.is_empty() {
-        let group = u32::try_from(get_varint(&mut input, "group")?)
-            .map_err(|_| wire::Error::Malformed { what: "group" })?;
-        let replica = ReplicaId(get_varint(&mut input, "replica")?);
+        let log = get_key(&mut input)?;
         let last_seq = get_varint(&mut input, "last sequence number")?;
-        manifest.push((LogKey { group: GroupId(group), replica }, last_seq));
+        manifest.push((log, last_seq));
     }
     Ok(manifest)
 }

@@ -98,10 +98,6 @@ impl WalSlot {
         current.take().map_or(Ok(()), |engine| engine.close())
     }
 
-    pub fn is_open(&self) -> bool {
-        self.current.lock().is_some()
-    }
-
     /// Reopens the engine in the current storage epoch.
     ///
     /// # Errors
