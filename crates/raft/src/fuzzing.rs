@@ -44,10 +44,9 @@ fn entries() -> Vec<Entry> {
     numbered.map(|(index, payload)| Entry { log_id: log_id(4, index), payload }).collect()
 }
 
-fn answers() -> [AppendResponse; 4] {
+fn answers() -> [AppendResponse; 3] {
     [
         AppendResponse::Success,
-        AppendResponse::PartialSuccess(Some(log_id(4, 300))),
         AppendResponse::Conflict,
         AppendResponse::HigherVote(Vote::new(5, ReplicaId(2))),
     ]

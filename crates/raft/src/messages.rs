@@ -8,8 +8,6 @@ use crate::types::{LogId, TypeConfig, Vote};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendResponse {
     Success,
-    /// The follower took the entries up to this id only.
-    PartialSuccess(Option<LogId>),
     /// The follower lacks the entry before those of the append.
     Conflict,
     HigherVote(Vote),
@@ -30,7 +28,6 @@ impl AppendResponse {
     ) -> Option<AppendResult<TypeConfig>> {
         Some(match self {
             AppendResponse::Success => Ok(last),
-            AppendResponse::PartialSuccess(matched) => Ok(matched),
             AppendResponse::Conflict => Err(AppendError::Conflict { log_id: prev?, hint: None }),
             AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })

@@ -27,7 +27,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::testing::mutant::{Safeguard, fails_early, is_disabled};
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
+use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use raftcache_storage::snapshot::files::SnapshotFiles;
 
 use self::leases::{FollowerLease, LeaseDemand};
@@ -155,12 +155,8 @@ impl FollowerState {
     /// Takes an answer that counts, to an append up to `last` that was sent at `asked_us` of the boot clock.
     fn count(&mut self, response: &AppendResponse, term: u64, last: Option<LogId>, asked_us: u64) {
         self.uncounted = None;
-        match response {
-            AppendResponse::Success => self.acknowledged.answered(term, last),
-            AppendResponse::PartialSuccess(last) => self.acknowledged.answered(term, *last),
-            AppendResponse::Conflict | AppendResponse::HigherVote(_) => {}
-        }
         if response.is_success() {
+            self.acknowledged.answered(term, last);
             self.acked = self.acked.max(Some((term, asked_us)));
         }
     }
@@ -299,17 +295,13 @@ pub struct PeerNetwork<M> {
     machine: PhantomData<fn() -> M>,
 }
 
-fn unreachable_peer(error: &transport::Error) -> RPCError<TypeConfig> {
+fn unreachable_peer(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
     // Always `Unreachable`, whose back-off keeps a dead follower from costing a core.
     RPCError::Unreachable(Unreachable::new(error))
 }
 
 pub(crate) fn unreachable_because(why: &'static str) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(&io::Error::other(why)))
-}
-
-fn malformed(error: &wire::Error) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(error))
+    unreachable_peer(&io::Error::other(why))
 }
 
 impl<M: StateMachine> PeerNetwork<M> {
@@ -436,7 +428,8 @@ impl<M: StateMachine> PeerNetwork<M> {
                 follower.lock().missed_heartbeat = answered.is_err();
             }
             let bytes = answered.map_err(|e| unreachable_peer(&e))?;
-            let (response, answer) = decode_append_response(bytes).map_err(|e| malformed(&e))?;
+            let (response, answer) =
+                decode_append_response(bytes).map_err(|e| unreachable_peer(&e))?;
             // It had acknowledged `prev` before this append was sent, so no later one overtook it.
             let conflict = matches!(response, AppendResponse::Conflict);
             let lacks = conflict && prev.is_some() && prev <= extras.acknowledged;
@@ -494,8 +487,9 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         if fails_early(self.node) {
-            let error = io::Error::other("failed before a request was taken");
-            return Box::pin(async move { Err(RPCError::Unreachable(Unreachable::new(&error))) });
+            return Box::pin(async {
+                Err(unreachable_because("failed before a request was taken"))
+            });
         }
         let answers = AppendPipeline::new(self, input, option.soft_ttl()).answers();
         Box::pin(async move { Ok(answers) })
@@ -518,7 +512,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         };
         let bytes = self.call(kind, frame, option.soft_ttl()).await?;
         self.context.quorum.on_voter_contact(self.target);
-        decode(&bytes, "vote response").map_err(|e| malformed(&e))
+        decode(&bytes, "vote response").map_err(|e| unreachable_peer(&e))
     }
 
     async fn pre_vote(
@@ -533,7 +527,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         // An unreachable peer is an error, never a grant.
         let bytes = self.call(FrameKind::PreVote, encode(&request), option.soft_ttl()).await?;
         self.context.quorum.on_voter_contact(self.target);
-        decode(&bytes, "pre-vote response").map_err(|e| malformed(&e))
+        decode(&bytes, "pre-vote response").map_err(|e| unreachable_peer(&e))
     }
 
     async fn full_snapshot(
@@ -582,12 +576,11 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         if is_disabled(Safeguard::TransferLeader) {
-            let error = io::Error::other("not implemented");
-            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+            return Err(unreachable_because("not implemented"));
         }
         self.context.pacing.on_hand_over(request.from_leader().leader_id.term);
         let bytes =
             self.call(FrameKind::TransferLeader, encode(&request), option.soft_ttl()).await?;
-        decode(&bytes, "transfer response").map_err(|e| malformed(&e))
+        decode(&bytes, "transfer response").map_err(|e| unreachable_peer(&e))
     }
 }

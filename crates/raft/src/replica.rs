@@ -74,7 +74,7 @@ use crate::snapshot::trigger::trigger_until_covered;
 use crate::tier::cold_streams;
 use crate::tier::replica_tier::ReplicaTier;
 use crate::tier::residency::Residency;
-use crate::types::{LogId, ReplicaNode, TypeConfig, term_of};
+use crate::types::{LogId, TypeConfig, replica_nodes, term_of};
 
 /// The node's services that a replica uses.
 #[derive(Clone, Debug)]
@@ -179,8 +179,6 @@ struct Inner<M: StateMachine> {
     long_work: LongWork,
     metrics: Arc<Metrics>,
     cancel: CancellationToken,
-    /// See `StateStore::broken`. It is the parent of `cancel`.
-    broken: CancellationToken,
     tier: ReplicaTier,
     /// See `take_suspicion`.
     is_suspect: AtomicBool,
@@ -203,14 +201,13 @@ impl<M: StateMachine> Replica<M> {
         deps: ReplicaDeps,
     ) -> Result<Self, StartError> {
         let tier = ReplicaTier::new(key, node, &deps);
-        let log = open_log::<M>(key, ran_before, &deps, &tier).await?;
+        let log = open_log(key, ran_before, &deps, &tier).await?;
         let guard_until = guard_until(&log, &deps.settings);
         let digests = Arc::new(Digests::default());
         let (files, storage) = (Arc::clone(&deps.files), deps.storage.clone());
         let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage);
-        let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
-        let (machine, builds, life) = (store.shared(), store.builds(), store.life());
-        let store = store.with_tier(&tier).with_long_work(&deps.long_work).with_log(&log);
+        let store = store.on_node(&deps, &log, &tier);
+        let (machine, builds, life) = (store.shared(), Arc::clone(&store.builds), store.life);
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,
@@ -254,7 +251,6 @@ impl<M: StateMachine> Replica<M> {
             long_work: deps.long_work,
             metrics: deps.metrics,
             cancel: tier.stopped.clone(),
-            broken: tier.broken.clone(),
             tier,
             is_suspect: AtomicBool::new(false),
             tasks: TaskTracker::new(),
@@ -288,7 +284,7 @@ impl<M: StateMachine> Replica<M> {
             let watch =
                 task::restarted("leader watch", || publish_leader_view(&this, &leader_view));
             cancel.run_until_cancelled(watch).await;
-            if let Some(inner) = this.upgrade().filter(|inner| inner.broken.is_cancelled()) {
+            if let Some(inner) = this.upgrade().filter(|inner| inner.tier.broken.is_cancelled()) {
                 inner.is_suspect.store(true, Ordering::Relaxed);
                 leader_view.send_replace(LeaderView::default());
                 // openraft would go on leading until its next entry.
@@ -377,9 +373,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Makes these replicas the first members. Safe to call on several of them and again.
     pub async fn initialize(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), Error> {
-        let members: std::collections::BTreeMap<_, _> =
-            members.iter().map(|(replica, node)| (*replica, ReplicaNode { node: *node })).collect();
-        match self.inner.raft.initialize(members).await {
+        match self.inner.raft.initialize(replica_nodes(members.iter().copied())).await {
             // Not allowed: it has a log or a vote already, so it belongs to a group.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(internal(error)),
@@ -481,7 +475,7 @@ fn log_clock<M: StateMachine>(
 }
 
 /// Opens a replica's log and aligns it with the snapshot on the disk. A durable log holds at least a mark afterwards.
-async fn open_log<M: StateMachine>(
+async fn open_log(
     key: LogKey,
     ran_before: bool,
     deps: &ReplicaDeps,
@@ -495,7 +489,7 @@ async fn open_log<M: StateMachine>(
     }
     log.mark_begun().await?;
     if deps.wal.is_some() {
-        match snapshot_on_disk::<M>(&deps.files, key).await {
+        match snapshot_on_disk(&deps.files, key).await {
             Ok(Some(last)) => log.follow_snapshot(last).await?,
             Ok(None) => {}
             Err(error) => return Err(not_recovered(key, &deps.files, error.to_string()).await),

@@ -1,5 +1,6 @@
 //! openraft's type parameters, chosen once.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -46,6 +47,20 @@ pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type Membership = openraft::Membership<ReplicaId, ReplicaNode>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+
+/// The members of a group in openraft's form.
+pub fn replica_nodes(
+    members: impl IntoIterator<Item = (ReplicaId, NodeId)>,
+) -> BTreeMap<ReplicaId, ReplicaNode> {
+    let mut nodes = BTreeMap::new();
+    nodes.extend(members.into_iter().map(|(replica, node)| (replica, ReplicaNode { node })));
+    nodes
+}
+
+/// The node of each voter and learner.
+pub fn member_nodes(membership: &Membership) -> BTreeMap<ReplicaId, NodeId> {
+    membership.nodes().map(|(replica, at)| (*replica, at.node)).collect()
+}
 
 pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, ReplicaId(0)).to_committed(), index)

@@ -13,7 +13,6 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLockReadGuard;
 use prometheus::Histogram;
-use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::{heavy, task, watch};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -35,6 +34,7 @@ use crate::log::entry_codec::entry_bytes;
 use crate::log::store::LogStore;
 use crate::long_work::LongWork;
 use crate::metrics::RaftMetrics;
+use crate::replica::ReplicaDeps;
 use crate::replication::digests::Digests;
 use crate::safeguards::RaftSafeguards as _;
 use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
@@ -58,12 +58,10 @@ const YIELD_BYTES_MIN: u64 = 2 * 1024;
 pub struct StateStore<M: StateMachine> {
     key: LogKey,
     /// Identifies this run of the replica to `SnapshotFiles`.
-    life: SnapshotEpoch,
-    builds: Arc<BuildStatus>,
+    pub(crate) life: SnapshotEpoch,
+    pub(crate) builds: Arc<BuildStatus>,
     storage: Reporter,
     shared: SharedMachine<M>,
-    /// Cancelled if the machine is incomplete: apply has panicked inside an entry, or a cold value cannot be read.
-    broken: CancellationToken,
     tier: ReplicaTier,
     long_work: LongWork,
     files: Arc<SnapshotFiles>,
@@ -71,8 +69,10 @@ pub struct StateStore<M: StateMachine> {
     /// Held while the current snapshot file and the machine change together. A tokio lock: held
     /// across file work.
     installing: Arc<tokio::sync::Mutex<()>>,
-    /// If set, counts the evictions and expirations caused by entries that this node proposed.
+    /// If set, counts the evictions and expirations caused by entries that this node proposed. Every replica removes a
+    /// cache entry, but the sum over the nodes counts it once.
     counted: Option<Arc<RaftMetrics>>,
+    /// Times the apply of entries that this node proposed.
     timer: Option<Arc<EntryTimer>>,
     /// The log is in memory, so the replica never restarts from a snapshot. A file is written only when a follower
     /// needs one. Until then openraft gets a promise: metadata without a file, which lets it purge the log.
@@ -119,7 +119,6 @@ impl<M: StateMachine> StateStore<M> {
             files,
             digests,
             installing,
-            broken: CancellationToken::new(),
             tier: ReplicaTier::default(),
             long_work: LongWork::default(),
             counted: None,
@@ -136,45 +135,21 @@ impl<M: StateMachine> StateStore<M> {
         }
     }
 
-    /// Snapshots are written when a follower needs one, if `on_demand`.
-    pub fn on_demand(self, on_demand: bool) -> Self {
-        StateStore { on_demand, ..self }
-    }
-
-    /// Counts the evictions and expirations caused by entries that this node proposed. Every replica removes a cache
-    /// entry, but the sum over the nodes counts it once.
-    pub fn counting(self, metrics: &Metrics) -> Self {
-        StateStore { counted: Some(Arc::new(metrics.of::<RaftMetrics>().clone())), ..self }
-    }
-
-    /// Times the apply of entries that this node proposed.
-    pub(crate) fn timed(self, timer: &Arc<EntryTimer>) -> Self {
-        StateStore { timer: Some(Arc::clone(timer)), ..self }
-    }
-
-    pub(crate) fn with_tier(self, tier: &ReplicaTier) -> Self {
-        StateStore { broken: tier.broken.clone(), tier: tier.clone(), ..self }
-    }
-
-    pub(crate) fn with_long_work(self, long_work: &LongWork) -> Self {
-        StateStore { long_work: long_work.clone(), ..self }
-    }
-
-    pub(crate) fn with_log(self, log: &LogStore) -> Self {
-        StateStore { log: Some(log.clone()), ..self }
+    /// Connects the store to its replica's log and tier, and to the node's services.
+    pub(crate) fn on_node(self, deps: &ReplicaDeps, log: &LogStore, tier: &ReplicaTier) -> Self {
+        StateStore {
+            tier: tier.clone(),
+            long_work: deps.long_work.clone(),
+            counted: Some(Arc::new(deps.metrics.of::<RaftMetrics>().clone())),
+            timer: Some(Arc::clone(log.timer())),
+            on_demand: deps.wal.is_none(),
+            log: Some(log.clone()),
+            ..self
+        }
     }
 
     pub(crate) fn with_marker(self, marker: Option<EntryMarker>) -> Self {
         StateStore { marker, ..self }
-    }
-
-    pub fn builds(&self) -> Arc<BuildStatus> {
-        Arc::clone(&self.builds)
-    }
-
-    /// Identifies this run of the replica to `SnapshotFiles`.
-    pub fn life(&self) -> SnapshotEpoch {
-        self.life
     }
 
     /// Handle for readers.
@@ -327,7 +302,7 @@ impl<M: StateMachine> StateStore<M> {
         let result = {
             let mut state = self.shared.write();
             // Dropped before the lock, so that every reader of a partial entry sees it.
-            let _guard = OnPanic(|| on_panic(&self.broken, self.marker.as_ref(), index));
+            let _guard = OnPanic(|| on_panic(&self.tier.broken, self.marker.as_ref(), index));
             let counted = self.counted.as_deref().filter(|_| own);
             let (key, tier, digests) = (self.key, &self.tier, &self.digests);
             EntryTimer::measure(self.timer.as_deref().filter(|_| own), index, || {
@@ -349,7 +324,7 @@ impl<M: StateMachine> StateStore<M> {
         shared.is_prebuilding.store(true, Ordering::Relaxed);
         let turn = self.long_work.turn_to_build().await;
         let (broken, marker, index) =
-            (self.broken.clone(), self.marker.clone(), entry.log_id.index);
+            (self.tier.broken.clone(), self.marker.clone(), entry.log_id.index);
         let run = move || {
             let _guard = OnPanic(|| on_panic(&broken, marker.as_ref(), index));
             let read = || RwLockReadGuard::map(shared.read(), |state| &state.machine);
@@ -367,12 +342,12 @@ impl<M: StateMachine> StateStore<M> {
         // The proposer has done that before it proposed.
         let prebuilt = if own { None } else { self.prebuild(&entry).await };
         let turn = self.long_work.turn_to_apply().await;
-        let (tier, digests, broken) =
-            (self.tier.clone(), Arc::clone(&self.digests), self.broken.clone());
+        let (tier, digests) = (self.tier.clone(), Arc::clone(&self.digests));
         let counted = self.counted.as_ref().filter(|_| own).cloned();
         let (marker, timer) = (self.marker.clone(), self.timer.clone().filter(|_| own));
         let apply = move |state: &mut AppliedMachine<M>| {
-            let (_turn, _guard) = (turn, OnPanic(|| on_panic(&broken, marker.as_ref(), index)));
+            let (_turn, _guard) =
+                (turn, OnPanic(|| on_panic(&tier.broken, marker.as_ref(), index)));
             let always = |machine: &mut M, index, payload| machine.apply(index, payload).map(Some);
             EntryTimer::measure(timer.as_deref(), index, || {
                 apply_locked(state, key, &tier, &digests, counted.as_deref(), &entry, always)

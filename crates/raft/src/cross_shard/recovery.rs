@@ -1,7 +1,6 @@
 //! Finishes a prepared batch whose coordinator is silent. Only votes decide; a time-out never aborts (INV-9).
 //! Also logs the steps of a committed swap of databases.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -46,14 +45,17 @@ pub trait Participants: Send + Sync {
 /// Recovers each batch that stays prepared while this replica leads. Runs until it is dropped.
 pub(crate) async fn run(link: &BatchLink, replica: &Replica<Machine>) {
     let mut seen = link.locked.subscribe();
-    let (mut running, mut phases) = (FuturesUnordered::new(), BTreeSet::new());
+    let (mut running, mut phases) = (FuturesUnordered::new(), Vec::new());
     loop {
-        for locked in seen.borrow_and_update().iter().filter(|one| phases.insert(one.phase())) {
-            running.push(run_phase(link, replica, locked.clone()));
+        for locked in seen.borrow_and_update().iter() {
+            if !phases.contains(&locked.phase()) {
+                phases.push(locked.phase());
+                running.push(run_phase(link, replica, locked.clone()));
+            }
         }
         tokio::select! {
             biased;
-            Some(ended) = running.next() => drop(phases.remove(&ended)),
+            Some(ended) = running.next() => phases.retain(|phase| *phase != ended),
             // `link` holds the sender.
             _ = seen.changed() => {}
         }

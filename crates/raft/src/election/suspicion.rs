@@ -5,7 +5,7 @@
 //! answer   stance u8 | may lead u8 | last log id
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -62,20 +62,20 @@ impl PollAnswer {
 pub(crate) fn should_campaign(
     own: ReplicaId,
     halves: &[BTreeSet<ReplicaId>],
-    answers: &BTreeMap<ReplicaId, PollAnswer>,
+    answers: &[(ReplicaId, PollAnswer)],
     is_patient: bool,
 ) -> bool {
-    let Some(&PollAnswer { stance: Stance::Suspects, may_lead: true, last }) = answers.get(&own)
-    else {
+    let answer_of = |id: ReplicaId| answers.iter().find(|(of, _)| *of == id).map(|(_, it)| *it);
+    let Some(PollAnswer { stance: Stance::Suspects, may_lead: true, last }) = answer_of(own) else {
         return false;
     };
-    let goes_first = |(id, other): (&ReplicaId, &PollAnswer)| match other.stance {
+    let goes_first = |(id, other): &(ReplicaId, PollAnswer)| match other.stance {
         Stance::Elects => true,
         Stance::Trusts if !is_patient => false,
         Stance::Trusts | Stance::Suspects => other.may_lead && (other.last, *id) > (last, own),
     };
     let supports = |id: &ReplicaId| {
-        answers.get(id).is_some_and(|voter| voter.stance == Stance::Suspects && voter.last <= last)
+        answer_of(*id).is_some_and(|voter| voter.stance == Stance::Suspects && voter.last <= last)
     };
     !answers.iter().any(goes_first)
         && (is_majority(halves, supports) || is_disabled(Safeguard::MajoritySuspects))
@@ -98,7 +98,7 @@ mod tests {
     fn candidates(halves: &[&[u64]], answers: &[PollAnswer], is_patient: bool) -> Vec<u64> {
         let halves: Vec<BTreeSet<_>> =
             halves.iter().map(|half| half.iter().copied().map(ReplicaId).collect()).collect();
-        let answers = (0..).map(ReplicaId).zip(answers.iter().copied()).collect();
+        let answers: Vec<_> = (0..).map(ReplicaId).zip(answers.iter().copied()).collect();
         (0..9).filter(|id| should_campaign(ReplicaId(*id), &halves, &answers, is_patient)).collect()
     }
 

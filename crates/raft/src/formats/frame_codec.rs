@@ -225,7 +225,7 @@ pub fn decode_append(
 }
 
 const SUCCESS: u8 = 0;
-const PARTIAL: u8 = 1;
+// Tag 1 is unused: a follower takes all entries of an append, or none.
 const CONFLICT: u8 = 2;
 const HIGHER_VOTE: u8 = 3;
 
@@ -243,10 +243,6 @@ pub fn encode_append_response(response: &AppendResponse, extras: AnswerExtras) -
     out.put_u8(reluctant | shortened);
     match response {
         AppendResponse::Success => out.put_u8(SUCCESS),
-        AppendResponse::PartialSuccess(id) => {
-            out.put_u8(PARTIAL);
-            put_log_id_option(&mut out, id.as_ref());
-        }
         AppendResponse::Conflict => out.put_u8(CONFLICT),
         AppendResponse::HigherVote(vote) => {
             out.put_u8(HIGHER_VOTE);
@@ -266,7 +262,6 @@ pub fn decode_append_response(mut input: Bytes) -> Result<(AppendResponse, Answe
     }
     let response = match wire::get_u8(&mut input, "append response")? {
         SUCCESS => AppendResponse::Success,
-        PARTIAL => AppendResponse::PartialSuccess(get_log_id_option(&mut input)?),
         CONFLICT => AppendResponse::Conflict,
         HIGHER_VOTE => AppendResponse::HigherVote(get_vote(&mut input)?),
         tag => return Err(Error::Tag { what: "append response", tag: tag.into() }),
@@ -335,7 +330,6 @@ mod tests {
     fn append_response_round_trips() {
         for response in [
             AppendResponse::Success,
-            AppendResponse::PartialSuccess(Some(log_id(1, 2))),
             AppendResponse::Conflict,
             AppendResponse::HigherVote(Vote::new(9, ReplicaId(3))),
         ] {

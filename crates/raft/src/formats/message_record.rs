@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::RequestVote;
 use crate::types::{
-    Entry, LogId, Membership, Payload, ReplicaNode, SnapshotMeta, StoredMembership, TypeConfig,
-    Vote, log_id, term_of,
+    Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
+    member_nodes, replica_nodes, term_of,
 };
 
 /// A Raft value that is stored or sent.
@@ -118,16 +118,14 @@ impl Recorded for Membership {
     type Record = MembershipRecord;
 
     fn to_record(&self) -> MembershipRecord {
-        let nodes = self.nodes().map(|(replica, at)| (*replica, at.node)).collect();
-        MembershipRecord { voters: self.get_joint_config().clone(), nodes }
+        MembershipRecord { voters: self.get_joint_config().clone(), nodes: member_nodes(self) }
     }
 
     fn from_record(record: MembershipRecord) -> Option<Self> {
         if record.voters.iter().any(BTreeSet::is_empty) {
             return None;
         }
-        let nodes = record.nodes.into_iter().map(|(replica, node)| (replica, ReplicaNode { node }));
-        Membership::new(record.voters, nodes.collect::<BTreeMap<_, _>>()).ok()
+        Membership::new(record.voters, replica_nodes(record.nodes)).ok()
     }
 }
 
@@ -312,6 +310,7 @@ mod tests {
     use raftcache_core::types::wire::hex;
 
     use super::*;
+    use crate::types::ReplicaNode;
 
     fn check<T: Recorded + PartialEq + Debug>(value: &T, golden: &str) {
         let bytes = encode(value);

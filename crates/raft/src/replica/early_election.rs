@@ -3,7 +3,6 @@
 //! A refusal only decides when to elect. Leases stay sound if the leader lives, because the candidate and each voter
 //! first stop promising, and then wait for the end of what they have promised.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -123,7 +122,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The answers that arrive within a heartbeat, and this replica's own.
-    async fn poll_voters(&self, leader: &Vote) -> BTreeMap<ReplicaId, PollAnswer> {
+    async fn poll_voters(&self, leader: &Vote) -> Vec<(ReplicaId, PollAnswer)> {
         let (inner, until) = (&self.inner, now() + self.inner.settings.heartbeat);
         let (own, transport) = (inner.key.replica, &inner.context.transport);
         let members = Arc::clone(&inner.raft.server_metrics().borrow_watched().membership_config);

@@ -1,6 +1,5 @@
 //! Counts the voters that hold a committed entry, for `WAIT` and `WAITAOF` (docs/adr/0061-wait.md).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -73,7 +72,7 @@ impl<M: StateMachine> Replica<M> {
         let mut metrics = self.inner.raft.metrics();
         loop {
             let holders = self.holders_of(index);
-            let count = self.count_voters(|id| holders.contains_key(id));
+            let count = self.count_voters(|id| holders.iter().any(|(holder, _)| holder == id));
             if count < query.wanted
                 && now() < until
                 && matches!(timeout_at(until, metrics.changed()).await, Ok(Ok(())))
@@ -87,7 +86,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn holders_of(&self, index: u64) -> BTreeMap<ReplicaId, NodeId> {
+    fn holders_of(&self, index: u64) -> Vec<(ReplicaId, NodeId)> {
         let term = self.applied_term();
         let metrics = self.inner.raft.metrics();
         let seen = metrics.borrow_watched();
@@ -112,7 +111,7 @@ impl<M: StateMachine> Replica<M> {
     /// Returns how many of the holders have flushed, once they are `wanted` or all have answered.
     async fn flush_holders(
         &self,
-        holders: BTreeMap<ReplicaId, NodeId>,
+        holders: Vec<(ReplicaId, NodeId)>,
         wanted: usize,
         deadline: Instant,
     ) -> usize {
@@ -120,7 +119,7 @@ impl<M: StateMachine> Replica<M> {
         for (replica, node) in holders {
             flushes.push(self.flush_holder(replica, node, deadline));
         }
-        let mut flushed = BTreeSet::<ReplicaId>::new();
+        let mut flushed = Vec::<ReplicaId>::new();
         let mut count = 0;
         while count < wanted
             && let Ok(Some(replica)) = timeout_at(deadline, flushes.next()).await

@@ -124,7 +124,8 @@ impl<M: StateMachine> Replica<M> {
         if !self.is_leader() {
             return Ok(());
         }
-        let Some(target) = self.successor(target) else { return Ok(()) };
+        let is_wanted = |id| target.is_none_or(|wanted| wanted == id);
+        let Some(target) = self.successor_among(is_wanted) else { return Ok(()) };
         self.end_lease();
         let raft = &self.inner.raft;
         raft.trigger().transfer_leader(target).await.map_err(internal)?;
@@ -154,7 +155,7 @@ impl<M: StateMachine> Replica<M> {
         let metrics = self.inner.raft.metrics();
         let seen = metrics.borrow_watched();
         let last = seen.last_log_index.unwrap_or(0);
-        let voters: std::collections::BTreeSet<_> = seen.membership_config.voter_ids().collect();
+        let voters: Vec<ReplicaId> = seen.membership_config.voter_ids().collect();
         let progress = seen.replication.iter().flatten();
         progress
             .filter(|(id, _)| **id != self.inner.key.replica && voters.contains(id))
@@ -165,17 +166,13 @@ impl<M: StateMachine> Replica<M> {
             .collect()
     }
 
-    pub(super) fn successor(&self, wanted: Option<ReplicaId>) -> Option<ReplicaId> {
-        self.successor_among(|id| wanted.is_none_or(|wanted| wanted == id))
-    }
-
     pub(super) fn successor_among(
         &self,
         may_lead: impl Fn(ReplicaId) -> bool,
     ) -> Option<ReplicaId> {
         let metrics = self.inner.raft.metrics();
         let seen = metrics.borrow_watched();
-        let voters: std::collections::BTreeSet<_> = seen.membership_config.voter_ids().collect();
+        let voters: Vec<ReplicaId> = seen.membership_config.voter_ids().collect();
         let progress = seen.replication.as_ref()?;
         progress
             .iter()

@@ -3,7 +3,7 @@
 //! A change is one entry (`append_membership`), so its outcome is plain: refused before anything was
 //! written, done, or unknown. After `Unknown` the next leader's configuration says what became of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use openraft::alias::{CommittedLeaderIdOf, SerdeInstantOf};
@@ -22,7 +22,7 @@ use raftcache_core::types::{LogKey, Outcome, ReplicaId};
 
 use super::{Replica, StateMachine};
 use crate::safeguards::RaftSafeguards as _;
-use crate::types::{LogId, ReplicaNode, StoredMembership, TypeConfig, term_of};
+use crate::types::{LogId, StoredMembership, TypeConfig, member_nodes, replica_nodes, term_of};
 
 /// Entries that a replica may lack when it becomes a voter: those written during its round trip.
 pub(crate) const BEHIND_MAX: u64 = 256;
@@ -165,8 +165,7 @@ impl<M: StateMachine> Replica<M> {
         members: &Members,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let nodes: BTreeMap<ReplicaId, ReplicaNode> =
-            members.nodes.iter().map(|(id, node)| (*id, ReplicaNode { node: *node })).collect();
+        let nodes = replica_nodes(members.nodes.iter().map(|(id, node)| (*id, *node)));
         let mut voters = members.voters.clone();
         if is_disabled(Safeguard::NewMajority)
             && let [_, new] = &mut voters[..]
@@ -270,6 +269,6 @@ impl<M: StateMachine> Replica<M> {
 fn members_of(stored: &StoredMembership) -> Members {
     Members {
         voters: stored.membership().get_joint_config().clone(),
-        nodes: stored.nodes().map(|(id, node)| (*id, node.node)).collect(),
+        nodes: member_nodes(stored.membership()),
     }
 }

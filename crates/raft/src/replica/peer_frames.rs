@@ -119,12 +119,10 @@ impl<M: StateMachine> Replica<M> {
 
     /// After a restart a replica neither votes nor campaigns for a while (`RaftSettings::restart_guard`).
     fn check_guard(&self) -> Result<(), PeerRefusal> {
-        match self.inner.guard_until {
-            Some(until) if now() < until => {
-                Err(PeerRefusal("restarted a moment ago, and does not vote yet".to_owned()))
-            }
-            _ => Ok(()),
+        if self.in_restart_guard() {
+            return Err(refuse("restarted a moment ago, and does not vote yet"));
         }
+        Ok(())
     }
 
     /// A follower whose snapshots do not keep up takes no more entries; heartbeats pass, so that it
@@ -221,8 +219,7 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         // A replica in its restart guard would refuse a transfer as well.
-        let reluctant =
-            self.is_reluctant() || self.check_guard().is_err() || self.replays(committed);
+        let reluctant = self.is_reluctant() || self.in_restart_guard() || self.replays(committed);
         let clock = inner.freshness.clock();
         let estimate_us = inner.context.clock.estimate_us();
         let promise_ms = if is_led { self.grant_promise(append, extras.promise_ms) } else { 0 };

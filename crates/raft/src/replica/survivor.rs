@@ -215,7 +215,7 @@ impl<M: StateMachine> Replica<M> {
         inner.machine.free().await;
         inner.machine.write().stopped = true;
         // A broken replica holds a part of an entry or lacks values, so it is no survivor.
-        let is_broken = inner.broken.is_cancelled() || inner.machine.is_vacant();
+        let is_broken = inner.tier.broken.is_cancelled() || inner.machine.is_vacant();
         if !is_broken {
             self.apply_remaining_log().await?;
         }

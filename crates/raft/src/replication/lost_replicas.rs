@@ -22,15 +22,9 @@ pub struct LostReplica {
 }
 
 /// The list of one node. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LostReplicas {
     list: Arc<watch::Sender<BTreeMap<LogKey, LostReplica>>>,
-}
-
-impl Default for LostReplicas {
-    fn default() -> Self {
-        LostReplicas { list: Arc::new(watch::Sender::default()) }
-    }
 }
 
 impl LostReplicas {

@@ -77,7 +77,7 @@ impl PopWatch {
 }
 
 impl PopTimers {
-    /// Counts one check for the recorded pops, and forgets the others. Returns the overdue ones.
+    /// Counts one check for the recorded pops, and forgets the others. Returns the overdue ones, sorted.
     fn advance(&mut self, recorded: impl Iterator<Item = RequestId>) -> Vec<RequestId> {
         let next = |id| match self.by_id.get(&id) {
             None => (id, PopTimer::Waited(Duration::ZERO)),
@@ -133,10 +133,10 @@ impl ShardGroup {
             return;
         }
         let states = inquire(overdue.clone()).await;
-        let states = BTreeMap::from_iter(overdue.into_iter().zip(states));
         let mut delivered = Vec::new();
         pops.retain(|UnconfirmedPop { put_back, .. }| {
-            let Some(&state) = states.get(&put_back.id) else { return false };
+            let at = overdue.binary_search(&put_back.id).ok();
+            let Some(&state) = at.and_then(|at| states.get(at)) else { return false };
             if state == PopState::Delivered {
                 delivered.push((put_back.id, slot_of(&put_back.key)));
             }

@@ -66,15 +66,23 @@ impl OnDemandBuild {
 }
 
 /// The current snapshot file with the metadata stored in it.
-pub async fn current_snapshot<M: StateMachine>(
+async fn current_file(
     files: &Arc<SnapshotFiles>,
     key: LogKey,
-) -> Result<Option<SnapshotOf<M>>, io::Error> {
+) -> Result<Option<(SnapshotMeta, SnapshotFile)>, io::Error> {
     let look = Arc::clone(files);
     let Some(file) = files.offload(move || look.current(key)).await? else {
         return Ok(None);
     };
-    let meta = stored_meta(key, &file)?;
+    Ok(Some((stored_meta(key, &file)?, file)))
+}
+
+/// The current snapshot in openraft's form.
+pub async fn current_snapshot<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+) -> Result<Option<SnapshotOf<M>>, io::Error> {
+    let Some((meta, file)) = current_file(files, key).await? else { return Ok(None) };
     Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(Box::new(file)) }))
 }
 
@@ -92,18 +100,13 @@ pub(crate) async fn stored_file<M: StateMachine>(
         }
     };
     build.written().await?;
-    let current = current_snapshot::<M>(files, key).await?;
-    match current.map(|current| (current.meta, current.snapshot)) {
-        Some((meta, SnapshotData::File(file))) => Ok((meta, *file)),
-        _ => Err(io::Error::other("the snapshot is gone")),
-    }
+    current_file(files, key).await?.ok_or_else(|| io::Error::other("the snapshot is gone"))
 }
 
 /// Log id of the snapshot on the disk.
-pub async fn snapshot_on_disk<M: StateMachine>(
+pub async fn snapshot_on_disk(
     files: &Arc<SnapshotFiles>,
     key: LogKey,
 ) -> Result<Option<LogId>, io::Error> {
-    let current = current_snapshot::<M>(files, key).await?;
-    Ok(current.and_then(|snapshot| snapshot.meta.last_log_id))
+    Ok(current_file(files, key).await?.and_then(|(meta, _)| meta.last_log_id))
 }

@@ -27,7 +27,7 @@ use crate::tier::residency::{LOADING_BYTES_MAX, Residency};
 pub struct ReplicaTier {
     link: Option<Arc<TierLink>>,
     residency: Option<Arc<Residency>>,
-    /// See `StateStore::broken`.
+    /// Cancelled if the machine is incomplete: apply has panicked inside an entry, or a cold value cannot be read.
     pub(crate) broken: CancellationToken,
     /// A child of `broken`, cancelled when the replica stops for any reason.
     pub(crate) stopped: CancellationToken,

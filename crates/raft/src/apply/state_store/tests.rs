@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use openraft::storage::{RaftLogStorage, RaftSnapshotBuilder};
+use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, ReplicaId};
 use raftcache_storage::sim_files::SimFiles;
 use raftcache_storage::wal::Recovered;
@@ -68,7 +69,7 @@ async fn other_tasks_run_while_a_log_is_replayed() {
 async fn a_follower_yields_once_for_all_that_is_committed() {
     let store = store();
     let mut log = LogStore::open(store.key, None, Recovered::default()).unwrap();
-    let mut store = store.with_log(&log);
+    let mut store = StateStore { log: Some(log.clone()), ..store };
     log.save_committed(Some(log_id(1, 3))).await.unwrap();
     store.yield_to_append(1).await;
     let yields = [2, 3, 4].map(|index| store.yield_to_append(index).now_or_never().is_none());
@@ -97,7 +98,7 @@ async fn on_demand_the_machine_is_walked_once_for_each_promise() {
     let storage = Reporter::unwatched(Metrics::new());
     let machine = ClusterStateMachine::default();
     let store = StateStore::new(key, machine, Arc::clone(&files), Arc::default(), storage);
-    let mut store = store.on_demand(true);
+    let mut store = StateStore { on_demand: true, ..store };
     assert!(store.get_current_snapshot().await.unwrap().is_none(), "nothing is applied");
     let apply = |store: &StateStore<_>, index| {
         let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
