@@ -7,13 +7,12 @@ use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 use raftcache_core::types::{NodeId, ReplicaId};
-use serde::{Deserialize, Serialize};
 
 use crate::apply::state_machine::Applied;
 use crate::runtime::SeededRuntime;
 
 /// Payload of a normal entry: encoded once by the proposer, the same bytes in every log and frame.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Payload(pub Bytes);
 
 impl fmt::Display for Payload {
@@ -23,7 +22,7 @@ impl fmt::Display for Payload {
 }
 
 /// A replica's record in a membership.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaNode {
     /// Node the replica lives on; the transport knows its address.
     pub node: NodeId,

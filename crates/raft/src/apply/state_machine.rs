@@ -7,12 +7,11 @@ use bytes::Bytes;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
 use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Level, Reply, wire};
-use serde::{Deserialize, Serialize};
 
 use crate::apply::summary::Summary;
 
 /// The result of applying one entry; openraft hands it back to the proposer.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub enum Applied {
     /// Blank and membership entries.
     #[default]
