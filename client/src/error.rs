@@ -188,7 +188,7 @@ impl Failure {
         if let Some(detail) = detail_of(status) {
             return Failure::told(status.message().to_owned(), detail);
         }
-        let sent = !never_sent(status);
+        let sent = !causes(status).any(|error| error.is::<tonic::ConnectError>());
         if let Some(failure) = TlsFailure::of_status(status) {
             return Failure::tls(sent, failure.to_string());
         }
@@ -206,30 +206,19 @@ impl Failure {
     }
 }
 
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |&error| error.source())
+}
+
 /// The message of a status with what caused it: tonic's own says only "transport error".
 fn describe(status: &Status) -> String {
     let mut text = status.message().to_owned();
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        let more = error.to_string();
+    for more in causes(status).map(ToString::to_string) {
         if !text.contains(&more) {
             text = format!("{text}: {more}");
         }
-        cause = error.source();
     }
     text
-}
-
-/// Whether the connection could not even be made.
-fn never_sent(status: &Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
 }
 
 #[cfg(test)]

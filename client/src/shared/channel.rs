@@ -28,17 +28,16 @@ pub struct Channel {
 }
 
 impl Channel {
+    fn new(inner: transport::Channel, security: &Security, last_failure: LastFailure) -> Channel {
+        let authorization = security.authorization();
+        Channel { inner, authorization, traceparent: None, reply_max: None, last_failure }
+    }
+
     /// Connects when it is first used, and again after each failure.
     pub fn lazy(endpoint: &Endpoint, security: &Security, connect_timeout: Duration) -> Channel {
         let (dial, last_failure) = dialer(security, connect_timeout, std::convert::identity);
         let inner = endpoint.connect_with_connector_lazy(tower::service_fn(dial));
-        Channel {
-            inner,
-            authorization: security.authorization(),
-            traceparent: None,
-            reply_max: None,
-            last_failure,
-        }
+        Channel::new(inner, security, last_failure)
     }
 
     /// Connects now, over a socket that gathers small writes.
@@ -50,13 +49,7 @@ impl Channel {
     ) -> Result<Channel, transport::Error> {
         let (dial, last_failure) = dialer(security, connect_timeout, super::cork::Corked::new);
         let inner = endpoint.connect_with_connector(tower::service_fn(dial)).await?;
-        Ok(Channel {
-            inner,
-            authorization: security.authorization(),
-            traceparent: None,
-            reply_max: None,
-            last_failure,
-        })
+        Ok(Channel::new(inner, security, last_failure))
     }
 
     /// A channel without credentials, which connects at its first call. TLS trusts the system's root certificates.
