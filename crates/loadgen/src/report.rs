@@ -85,8 +85,6 @@ impl Run {
         json!({
             "target": self.target.system.name(),
             "via": self.target.via.name(),
-            // An older name, kept for existing readers.
-            "mode": self.target.via.name(),
             "version": self.facts.version,
             "copies": self.facts.copies.to_string(),
             "durability": self.facts.durability.name(),
@@ -278,7 +276,7 @@ mod tests {
     fn json_of_one_run_is_flat_and_of_several_a_list() {
         let one = Report { options: options(), runs: vec![run("redis=b:2", 100)] };
         let json = one.to_json();
-        for name in ["operations_per_second", "errors", "mode", "kind", "warnings", "samples"] {
+        for name in ["operations_per_second", "errors", "via", "kind", "warnings", "samples"] {
             assert!(!json[name].is_null(), "{name} in {json}");
         }
         assert_eq!(json["operations"], 100);
