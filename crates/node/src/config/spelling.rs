@@ -6,9 +6,9 @@ use raftcache_admin_model::user_input::unquoted;
 use raftcache_core::text::units::{size, time};
 use toml::{Table, Value};
 
-use super::addresses;
 use super::env_text::switch;
 use super::keys::{Values, plain, read};
+use super::{Config, addresses};
 
 /// A number without a unit that is at least this large is surely bytes, not megabytes.
 const SURELY_BYTES: u64 = 1_000_000;
@@ -67,16 +67,22 @@ fn to_integer(value: &Value) -> Option<i64> {
     }
 }
 
+/// The default configuration with this one value.
+fn read_one(key: &str, value: &Value) -> Result<Config, toml::de::Error> {
+    let mut values = Values::new();
+    values.insert(key.to_owned(), value.clone());
+    read(values)
+}
+
 /// Whether `key` can be read from `value`, and is within its bounds then.
 pub(super) fn is_allowed(key: &str, value: &Value) -> bool {
-    read(Values::from([(key.to_owned(), value.clone())]))
+    read_one(key, value)
         .is_ok_and(|config| config.bounds().all(|bounds| bounds.key != key || bounds.holds))
 }
 
 /// Whether two values of `key` mean the same.
 pub(super) fn same(key: &str, one: &Value, other: &Value) -> bool {
-    let config = |value: &Value| read(Values::from([(key.to_owned(), value.clone())])).ok();
-    config(one) == config(other)
+    read_one(key, one).ok() == read_one(key, other).ok()
 }
 
 /// The value of `key` as its section reads it. `default` tells which kind of key it is.
@@ -99,7 +105,7 @@ pub(super) fn value(key: &str, default: &Value, readings: &[Value]) -> Result<Va
     }
     let mut why = String::new();
     for value in readings.iter().cloned().chain(respelled(key, default, &readings[0])) {
-        match read(Values::from([(key.to_owned(), value.clone())])) {
+        match read_one(key, &value) {
             Ok(_) => return Ok(value),
             Err(error) => why = explain(default, &value, error.message()),
         }

@@ -34,17 +34,6 @@ const OF_COMPOSE: [(&str, Option<&str>); 8] = [
     ("SHARD_SIZE_MAX", Some("cluster.shard_size_max")),
 ];
 
-/// Names that people guess, without the prefix, and that resemble no key.
-const GUESSES: [(&[&str], &str); 7] = [
-    (&["LOG", "LOG_LEVEL", "LOGLEVEL"], "log.filter"),
-    (&["DATA", "DIR", "DATADIR", "DATA_PATH"], "node.data_dir"),
-    (&["MAX_MEMORY"], "cluster.maxmemory"),
-    (&["PORT", "GRPC_PORT", "GRPC_ADDR"], "listen.grpc"),
-    (&["HTTP_PORT", "HTTP_ADDR"], "listen.http"),
-    (&["RESP_PORT", "RESP_ADDR", "REDIS_PORT"], "listen.resp"),
-    (&["PEER_PORT", "PEER_ADDR", "RAFT_PORT"], "listen.peer"),
-];
-
 pub(super) enum VariableKind {
     /// Has the form of a setting: `RAFTCACHE_NODE__ID` is `node.id`. The key may not exist.
     Key(String),
@@ -112,8 +101,7 @@ fn of_compose(rest: &str) -> Option<Option<&'static str>> {
 
 /// The keys that an unknown name may stand for. `rest`: in capitals, without the prefix.
 fn guessed<'a>(rest: &str, defaults: &'a Values) -> Vec<&'a str> {
-    let guess = GUESSES.iter().find(|(names, _)| names.contains(&rest)).map(|(_, key)| *key);
-    if let Some(key) = guess.or(of_compose(rest).flatten()).or(short::key_of(rest)) {
+    if let Some(key) = of_compose(rest).flatten().or(short::key_of(rest)) {
         return vec![key];
     }
     let name = rest.to_ascii_lowercase().replace(SEPARATOR, ".");

@@ -169,9 +169,7 @@ fn an_unknown_variable_changes_nothing_and_is_warned_of() {
     let unchanged = loaded(vec![]).config;
     for (name, meant) in [
         ("RAFTCACHE_SEEDS", "RAFTCACHE_CLUSTER__SEEDS"),
-        ("RAFTCACHE_LOG_LEVEL", "RAFTCACHE_LOG__FILTER"),
         ("RAFTCACHE_TTL", "RAFTCACHE_CACHE__DEFAULT_TTL"),
-        ("RAFTCACHE_PORT", "RAFTCACHE_LISTEN__GRPC"),
         (
             "RAFTCACHE_RESP",
             "RAFTCACHE_ADVERTISE__RESP or RAFTCACHE_LISTEN__RESP or RAFTCACHE_TLS__RESP",
