@@ -45,7 +45,11 @@ impl Controller {
             FollowOrder::Stop => FollowPhase::Stopped,
             FollowOrder::Promote => FollowPhase::None,
         };
-        let recorded = self.record_follow_order(order, deadline).await?;
+        let command_for = |table: &RoutingTable| {
+            let after = table.follow.role.epoch;
+            ClusterCommand::Follow(FollowCommand::Order { order: order.clone(), after })
+        };
+        let recorded = self.propose_from_table(&command_for, deadline).await?;
         self.wait_for_table(recorded, deadline).await?;
         let settled = tables.wait_for(|table| table.shards_before_role().next().is_none());
         let table = match timeout_at(deadline, settled).await {
@@ -68,31 +72,6 @@ impl Controller {
             phase => format!("another order has changed the state to {}", phase.name()),
         };
         Err(Reason::Lost { detail }.into())
-    }
-
-    async fn record_follow_order(
-        &self,
-        order: FollowOrder,
-        deadline: Instant,
-    ) -> Result<RoutingEpoch, Error> {
-        let mut may_be_applied = false;
-        let recorded = loop {
-            let (order, after) = (order.clone(), self.inner.table.borrow().follow.role.epoch);
-            let command = ClusterCommand::Follow(FollowCommand::Order { order, after });
-            let proposed = match self.propose_to_leader(&command, deadline).await {
-                Ok(proposed) => proposed,
-                Err(error) => break Err(error),
-            };
-            may_be_applied |= proposed.repeated;
-            let ClusterReply::AlreadyDecided { epoch } = proposed.reply else {
-                break epoch_of(proposed.reply);
-            };
-            self.wait_for_table(epoch, deadline).await?;
-        };
-        recorded.map_err(|error| match may_be_applied {
-            true => Reason::Lost { detail: error.to_string() }.into(),
-            false => error,
-        })
     }
 
     /// The credentials that belong to the role of `epoch`; empty if the link needs none.

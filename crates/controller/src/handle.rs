@@ -4,15 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_base::auth::KnownUsers;
 use raftcache_base::runtime::clock::{Instant, SharedClock};
 use raftcache_base::runtime::log_limit::LogLimit;
 use raftcache_base::runtime::watch;
-use raftcache_base::transport::SharedTransport;
+use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::cluster::machine::{Founder, Recover};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
+use raftcache_core::types::{
+    Error, GroupId, Level, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId,
+};
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_service::GatherAdvice;
 use raftcache_storage::directory_level::DirectoryLevel;
@@ -337,6 +341,16 @@ impl Controller {
     /// Whether the node is this one, or this one has a connection to it.
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         node == self.node() || self.inner.transport.is_connected(node)
+    }
+
+    pub(crate) fn call_peer(
+        &self,
+        peer: NodeId,
+        kind: FrameKind,
+        payload: Bytes,
+        until: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
+        self.inner.transport.call(peer, GroupId::CONTROLLER, kind, payload, until)
     }
 
     pub fn users(&self) -> &Arc<KnownUsers> {

@@ -38,7 +38,7 @@ pub trait ReplicaHost: Send + Sync + 'static {
     fn parallel_starts(&self) -> usize;
 
     /// Stops a replica and keeps its log. Does nothing if it does not run.
-    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>>;
+    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, ()>;
 
     /// Stops a replica that is no longer placed here, keeps its data on disk, and never starts it again. Does nothing
     /// if the node has no trace of it.
@@ -122,17 +122,17 @@ pub trait ReplicaHost: Send + Sync + 'static {
 pub trait ControllerHost: Send + Sync + 'static {
     /// The replica to resume after a start: the one that ran here last, else `founder`, unless that one ran here and
     /// moved away.
-    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>>;
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'_, Option<ReplicaId>>;
 
     /// Opens or creates the replica's log and starts the replica. Waits while the disk is unusable. Called again after
     /// the previous replica has ended.
     ///
     /// # Errors
     /// The caller retries a retryable error. Any other error means that the replica must not run.
-    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>>;
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'_, Result<ControllerGroup, HostError>>;
 
     /// Waits until the replica opened last must end, because the disk under it failed.
-    fn disk_failed(&self) -> BoxFuture<'static, ()> {
+    fn disk_failed(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
 
@@ -140,5 +140,5 @@ pub trait ControllerHost: Send + Sync + 'static {
     fn close(&self) {}
 
     /// Deletes the local data of the replicas in `moved`. None of them runs, and none ever starts again.
-    fn delete(&self, moved: BTreeSet<ReplicaId>) -> BoxFuture<'static, Result<(), HostError>>;
+    fn delete(&self, moved: BTreeSet<ReplicaId>) -> BoxFuture<'_, Result<(), HostError>>;
 }

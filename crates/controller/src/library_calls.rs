@@ -6,7 +6,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::libraries::LibraryEdit;
-use raftcache_core::types::{Error, GroupId, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, Reason, RoutingEpoch};
 
 use crate::handle::Controller;
 use crate::messages::{TableRequest, encode};
@@ -48,15 +48,9 @@ impl Controller {
         let wait = HELLO_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
         let (request, until) =
             (encode(&TableRequest { epoch, wait_ms: millis(wait) }), now() + wait);
-        let (transport, mut calls) = (&self.inner.transport, Vec::new());
+        let mut calls = Vec::new();
         for peer in self.known_peers().into_iter().filter(|peer| self.is_connected(*peer)) {
-            calls.push(transport.call(
-                peer,
-                GroupId::CONTROLLER,
-                FrameKind::Table,
-                request.clone(),
-                until,
-            ));
+            calls.push(self.call_peer(peer, FrameKind::Table, request.clone(), until));
         }
         join_all(calls).await;
     }

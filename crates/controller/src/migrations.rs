@@ -184,7 +184,7 @@ impl Migrations {
         };
         let run = group.replica().between_long_entries(run);
         // A damaged entry of one shard must not end the migrations of the others.
-        let panicked = || Err(Reason::Internal { detail: "it panicked".to_owned() }.into());
+        let panicked = || Err(internal("it panicked".to_owned()));
         let done = task::guarded("migration", run).await.unwrap_or_else(panicked);
         if let Err(error) = done {
             tracing::debug!(shard = shard.0, side = ?role, %error, "migration failed; will retry");
@@ -564,7 +564,7 @@ async fn wait_to_retry(error: Error, until: Instant) -> Result<(), Error> {
     if !error.retryable() || now() + RETRY_PAUSE >= until {
         return Err(error);
     }
-    if let raftcache_core::types::Reason::NotLeader { .. } = error.reason {
+    if let Reason::NotLeader { .. } = error.reason {
         return Err(error);
     }
     sleep(RETRY_PAUSE).await;

@@ -9,6 +9,7 @@ use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, refusal};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RoutingEpoch};
 use raftcache_raft::replica::Replica;
 use tokio::time::timeout_at;
@@ -154,24 +155,47 @@ impl Controller {
         command: Bytes,
         until: Instant,
     ) -> Result<Bytes, Error> {
-        let left = until.saturating_duration_since(now()).as_millis();
-        let timeout_ms = u64::try_from(left).unwrap_or(u64::MAX);
+        let timeout_ms = millis(until.saturating_duration_since(now()));
         let request = encode(&ControlRequest { timeout_ms, command });
-        let transport = &self.inner.transport;
-        let answer = transport.call(to, GroupId::CONTROLLER, kind, request, until).await.map_err(
-            |error| match error {
+        let answer =
+            self.call_peer(to, kind, request, until).await.map_err(|error| match error {
                 transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
                     Error::from(Reason::NotReady)
                 }
                 transport::Error::NoAnswer { .. } => lost(error.to_string()),
-            },
-        )?;
+            })?;
         match decode(&answer, "control answer").map_err(|refusal| lost(refusal.to_string()))? {
             ControlAnswer::Reply(reply) => Ok(reply),
             ControlAnswer::NotLeader(leader) => Err(not_leader(leader)),
             ControlAnswer::Failed { unknown: true, detail } => Err(lost(detail)),
             ControlAnswer::Failed { unknown: false, .. } => Err(Reason::NotReady.into()),
         }
+    }
+
+    /// Proposes the command that `command_for` derives from the table, and again while the table proves outdated.
+    ///
+    /// # Errors
+    /// Fails as `propose` does, or with `Lost` if an attempt before the failure may have been applied.
+    pub(crate) async fn propose_from_table(
+        &self,
+        command_for: &(dyn Fn(&RoutingTable) -> ClusterCommand + Sync),
+        deadline: Instant,
+    ) -> Result<RoutingEpoch, Error> {
+        let mut may_be_applied = false;
+        let recorded = loop {
+            let table = Arc::clone(&self.inner.table.borrow());
+            let command = command_for(table.as_ref());
+            let proposed = match self.propose_to_leader(&command, deadline).await {
+                Ok(proposed) => proposed,
+                Err(error) => break Err(error),
+            };
+            may_be_applied |= proposed.repeated;
+            let ClusterReply::AlreadyDecided { epoch } = proposed.reply else {
+                break epoch_of(proposed.reply);
+            };
+            self.wait_for_table(epoch, deadline).await?;
+        };
+        recorded.map_err(|error| if may_be_applied { lost(error.to_string()) } else { error })
     }
 
     /// Proposes `command` and returns the epoch that reflects it.
@@ -198,10 +222,7 @@ impl Controller {
     /// # Errors
     /// Fails as `propose` does, but the outcome is always `Rejected`: only a no-op is proposed.
     pub async fn current_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        self.propose_for_table(NO_OP, deadline).await.map_err(|error| match error.outcome() {
-            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
-            Outcome::Rejected => error,
-        })
+        self.propose_for_table(NO_OP, deadline).await.map_err(rejected_read)
     }
 
     /// Waits until this node has the table of `epoch`, or a later one.
@@ -231,6 +252,14 @@ pub(crate) fn epoch_of(reply: ClusterReply) -> Result<RoutingEpoch, Error> {
         ClusterReply::Invalid { problem } => Err(refusal::error_of(&problem, "command")),
         ClusterReply::NotFormed => Err(Reason::NotReady.into()),
         other => Err(internal(format!("the controller answered {other:?}"))),
+    }
+}
+
+/// A failed read has changed nothing, whatever became of its proposal (INV-5).
+pub(crate) fn rejected_read(error: Error) -> Error {
+    match error.outcome() {
+        Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
+        Outcome::Rejected => error,
     }
 }
 

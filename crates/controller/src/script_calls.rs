@@ -8,7 +8,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ClusterCommand, LoadScript};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{Error, NodeId, Outcome, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch};
 use raftcache_raft::apply::cluster_machine::ClusterStateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_service::{ControllerContents, ScriptLookup};
@@ -16,7 +16,7 @@ use tokio::time::timeout_at;
 
 use crate::handle::{Controller, internal};
 use crate::messages::{ScriptAnswer, decode, encode};
-use crate::propose::not_leader;
+use crate::propose::{not_leader, rejected_read};
 
 impl Controller {
     /// Stores a script. Returns the routing epoch at which it was stored.
@@ -67,8 +67,7 @@ impl Controller {
         sha: ScriptSha,
         deadline: Instant,
     ) -> Result<ScriptLookup, Error> {
-        let attempt = |node, until| self.read_script_at(node, sha, until);
-        let answered = self.call_leader(attempt, deadline).await.map_err(|error| {
+        let (leader, answer) = self.read_script(sha, deadline).await.map_err(|error| {
             if matches!(error.reason, Reason::DeadlineBeforePropose | Reason::DeadlineAfterPropose)
             {
                 let detail = "the controller, which stores scripts, did not answer in time";
@@ -76,13 +75,11 @@ impl Controller {
             }
             error
         })?;
-        let ScriptAnswer { epoch, text } = decode(&answered.reply, "script answer")
-            .map_err(|refusal| internal(refusal.to_string()))?;
-        let source = text.map(ScriptSource::new);
+        let source = answer.text.map(ScriptSource::new);
         if source.as_ref().is_some_and(|source| source.sha != sha) {
-            return Err(internal(format!("{} sent another script than {sha}", answered.leader)));
+            return Err(internal(format!("{leader} sent another script than {sha}")));
         }
-        Ok(ScriptLookup { epoch, source })
+        Ok(ScriptLookup { epoch: answer.epoch, source })
     }
 
     /// A table with every change that was acknowledged before this call. Unlike `current_table`, it logs nothing: the
@@ -91,17 +88,21 @@ impl Controller {
     /// # Errors
     /// Fails as `current_table` does.
     pub async fn read_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        let read = async {
-            let attempt = |node, until| self.read_script_at(node, ScriptSha([0; 20]), until);
-            let answered = self.call_leader(attempt, deadline).await?;
-            let ScriptAnswer { epoch, .. } = decode(&answered.reply, "script answer")
-                .map_err(|refusal| internal(refusal.to_string()))?;
-            self.wait_for_table(epoch, deadline).await
-        };
-        read.await.map_err(|error| match error.outcome() {
-            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
-            Outcome::Rejected => error,
-        })
+        let read = self.read_script(ScriptSha([0; 20]), deadline).await;
+        let (_, answer) = read.map_err(rejected_read)?;
+        self.wait_for_table(answer.epoch, deadline).await.map_err(rejected_read)
+    }
+
+    /// The controller's leader, and its answer.
+    async fn read_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> Result<(NodeId, ScriptAnswer), Error> {
+        let attempt = |node, until| self.read_script_at(node, sha, until);
+        let answered = self.call_leader(attempt, deadline).await?;
+        let answer = decode::<ScriptAnswer>(&answered.reply, "script answer");
+        Ok((answered.leader, answer.map_err(|refusal| internal(refusal.to_string()))?))
     }
 
     /// See `Admin::controller_contents`.

@@ -18,10 +18,6 @@ use tokio_util::sync::CancellationToken;
 use crate::handle::Controller;
 use crate::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
 
-/// Log targets, which users' filters may name.
-const LEVELS: &str = "raftcache_controller::shard_levels";
-const ROLES: &str = "raftcache_controller::shard_roles";
-
 /// A setting of the cluster that each shard logs. Each has its own task, so that none waits for another's retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardSetting {
@@ -88,13 +84,12 @@ impl ShardSetting {
             return;
         };
         let led = LedShard { controller, table, shard, placement, group: &group };
-        match self {
-            ShardSetting::Level => led.raise_level().await.unwrap_or_else(|error| {
-                tracing::debug!(target: LEVELS, shard = shard.0, %error, "cannot raise the level; will retry");
-            }),
-            ShardSetting::Role => led.set_role().await.unwrap_or_else(|error| {
-                tracing::debug!(target: ROLES, shard = shard.0, %error, "cannot set the role; will retry");
-            }),
+        let updated = match self {
+            ShardSetting::Level => led.raise_level().await,
+            ShardSetting::Role => led.set_role().await,
+        };
+        if let Err(error) = updated {
+            tracing::debug!(shard = shard.0, setting = ?self, %error, "cannot update the shard; will retry");
         }
     }
 }
@@ -184,7 +179,7 @@ async fn restore_level(controller: &Controller, table: &RoutingTable, service: &
     let order = FinishOrder { keep: vec![LevelSetting::Eviction] };
     let changes = order.plan(table, level, &statuses).map(|plan| plan.changes);
     if let Err(error) = controller.raise_cluster(level, changes, &BTreeSet::new(), deadline).await {
-        tracing::info!(target: LEVELS, %error, "cannot finish the upgrade again; will retry");
+        tracing::info!(%error, "cannot finish the upgrade again; will retry");
         sleep(REPORT_TIMEOUT).await;
     }
 }

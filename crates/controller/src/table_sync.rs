@@ -8,7 +8,8 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::lineage_of;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, NodeId, RoutingEpoch};
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::{NodeId, RoutingEpoch};
 use raftcache_raft::apply::cluster_machine::ClusterStateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
 use tokio::time::{sleep, timeout};
@@ -151,10 +152,10 @@ impl Controller {
         let others = self.known_peers().into_iter().filter(|peer| !replicas.contains(peer));
         let rest = replicas.iter().copied().chain(others).filter(|peer| Some(*peer) != first);
         let first = first.filter(|peer| *peer != self.node());
-        let mut peers: Vec<NodeId> = first.into_iter().chain(rest).collect();
-        peers.sort_by_key(|peer| !self.is_connected(*peer));
+        let (connected, unconnected): (Vec<NodeId>, Vec<NodeId>) =
+            first.into_iter().chain(rest).partition(|peer| self.is_connected(*peer));
         let mut failed = false;
-        for peer in peers {
+        for peer in connected.into_iter().chain(unconnected) {
             match self.fetch(peer, Duration::ZERO).await {
                 // "Nothing newer" means little from a node without a controller replica: that node may be just as
                 // stale.
@@ -198,11 +199,9 @@ impl Controller {
     pub(crate) async fn fetch(&self, peer: NodeId, wait: Duration) -> Result<bool, String> {
         let known = Arc::clone(&self.inner.table.borrow());
         let epoch = known.epoch;
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let request = encode(&TableRequest { epoch, wait_ms });
+        let request = encode(&TableRequest { epoch, wait_ms: millis(wait) });
         let until = now() + wait + HELLO_TIMEOUT;
-        let call =
-            self.inner.transport.call(peer, GroupId::CONTROLLER, FrameKind::Table, request, until);
+        let call = self.call_peer(peer, FrameKind::Table, request, until);
         let answer = call.await.map_err(|error| error.to_string());
         let answer = answer.inspect_err(|error| tracing::debug!(error, "no table"))?;
         let answer = TableAnswer::decode(&answer).map_err(|refusal| refusal.to_string())?;

@@ -82,15 +82,15 @@ struct Host {
 }
 
 impl ControllerHost for Host {
-    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'_, Option<ReplicaId>> {
         std::future::ready(self.started.lock().last().copied().or(founder)).boxed()
     }
 
-    fn delete(&self, _moved: BTreeSet<ReplicaId>) -> BoxFuture<'static, Result<(), HostError>> {
+    fn delete(&self, _moved: BTreeSet<ReplicaId>) -> BoxFuture<'_, Result<(), HostError>> {
         std::future::ready(Ok(())).boxed()
     }
 
-    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>> {
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'_, Result<ControllerGroup, HostError>> {
         let (node, deps) = (self.node, self.deps.clone());
         self.started.lock().insert(replica);
         let key = LogKey { group: GroupId::CONTROLLER, replica };

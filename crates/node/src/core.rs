@@ -41,7 +41,6 @@ use crate::guards::{
     clock_guard, floor_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
 };
 use crate::handler::PeerHandler;
-use crate::host::roles::ControlHost;
 use crate::host::{Host, held_replicas, leftovers, lost, survivor_checks, table_copy};
 use crate::memory::feed_rings::RingBudget;
 use crate::memory::shares::MemoryShares;
@@ -60,7 +59,6 @@ pub struct Node {
     controller: Controller,
     host: Arc<Host>,
     handler: Arc<dyn Handler>,
-    metrics: Arc<Metrics>,
     stops: Arc<Mutex<ShutdownPhase>>,
     /// Cancelled first: stops the driver and the guards.
     driver_cancel: CancellationToken,
@@ -140,7 +138,6 @@ impl Node {
             controller,
             host,
             handler,
-            metrics: environment.metrics,
             stops,
             driver_cancel,
             cancel,
@@ -190,7 +187,7 @@ impl Node {
     }
 
     pub fn metrics(&self) -> &Arc<Metrics> {
-        &self.metrics
+        &self.host.metrics
     }
 
     /// First half of a graceful stop: not ready, leaderships handed over, requests finished. The
@@ -277,7 +274,7 @@ fn open_controller(
     let controller = Controller::open(
         controller_settings(config, environment, host, users),
         host.relay.clone(),
-        Arc::new(ControlHost(Arc::clone(host))),
+        host.clone(),
         Arc::clone(&environment.founders),
         cancel.clone(),
     )

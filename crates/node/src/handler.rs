@@ -9,7 +9,7 @@ use raftcache_front::metrics::status_counters;
 use raftcache_raft::cross_shard;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::key_census::KeyReport;
-use raftcache_service::{NodeStatus, Registry, SharedService, StatusSource, TOP_TAG};
+use raftcache_service::{NodeStatus, Registry, SharedService, TOP_TAG};
 
 use crate::host::{Host, owner_survey};
 use crate::timeline::exchange;
@@ -116,7 +116,7 @@ impl PeerHandler {
             return exchange::serve(&self.host, payload);
         }
         if payload == KeyReport::REQUEST {
-            let report = KeyReport::new(&StatusSource::replicas(&*self.host), &self.host.metrics);
+            let report = KeyReport::new(&self.host.replicas(), &self.host.metrics);
             let json = serde_json::to_vec(&report);
             return json.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()));
         }

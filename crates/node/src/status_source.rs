@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use raftcache_admin_model::{Fault, GatherAdvice, LoadProgress, SurvivorStatus};
 use raftcache_base::diagnostics::finding::Finding;
-use raftcache_controller::{Controller, MoveAlarm};
+use raftcache_controller::{Controller, JoinState, MoveAlarm};
 use raftcache_core::types::{Level, NodeId};
 use raftcache_service::follow::{FeederStatus, Feeders};
 use raftcache_service::{
@@ -63,7 +63,10 @@ impl StatusSource for NodeStatusSource {
     }
 
     fn peers(&self) -> (usize, Vec<NodeId>) {
-        self.host.peers()
+        let table = Arc::clone(&self.controller.table().borrow());
+        let others = || table.nodes.keys().filter(|node| **node != self.host.node);
+        let unreachable = others().filter(|node| !self.host.transport.is_connected(**node));
+        (others().count(), unreachable.copied().collect())
     }
 
     fn presents_cluster(&self) -> bool {
@@ -83,7 +86,10 @@ impl StatusSource for NodeStatusSource {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.host.warnings();
+        let mut warnings = Vec::new();
+        for (key, replica) in self.host.shortened.subscribe().borrow().iter() {
+            warnings.push(format!("replica {key} on {} is lost: {}", replica.node, replica.why));
+        }
         warnings.extend(self.controller.ignored_settings());
         warnings.extend(self.move_stalled());
         let table = Arc::clone(&self.controller.table().borrow());
@@ -137,11 +143,15 @@ impl StatusSource for NodeStatusSource {
     }
 
     fn durability(&self) -> &'static str {
-        self.host.durability()
+        match (self.host.durable(), self.host.storage.health.unflushed()) {
+            (false, _) => "memory",
+            (true, false) => "wal",
+            (true, true) => "wal-async",
+        }
     }
 
     fn snapshot_rate_max(&self) -> u64 {
-        self.host.snapshot_rate_max()
+        self.host.settings.snapshot_rate_max
     }
 
     fn stops(&self) -> ShutdownPhase {
@@ -149,11 +159,12 @@ impl StatusSource for NodeStatusSource {
     }
 
     fn has_lost_store(&self) -> bool {
-        self.host.has_lost_store()
+        matches!(*self.controller.join_state().borrow(), JoinState::StoreLost { .. })
     }
 
     fn storage_problem(&self) -> Option<String> {
-        self.host.storage_problem()
+        let stall = self.host.storage.health.stall().filter(|_| self.host.durable())?;
+        Some(format!("{}: {}", self.host.node, stall.why))
     }
 
     fn redis_addrs(&self) -> Vec<(String, String)> {

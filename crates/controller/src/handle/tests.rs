@@ -103,15 +103,15 @@ impl transport::Transport for Peers {
 struct NoHost;
 
 impl ControllerHost for NoHost {
-    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'_, Option<ReplicaId>> {
         std::future::ready(founder).boxed()
     }
 
-    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>> {
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'_, Result<ControllerGroup, HostError>> {
         panic!("{replica} must not run here")
     }
 
-    fn delete(&self, _moved: BTreeSet<ReplicaId>) -> BoxFuture<'static, Result<(), HostError>> {
+    fn delete(&self, _moved: BTreeSet<ReplicaId>) -> BoxFuture<'_, Result<(), HostError>> {
         std::future::ready(Ok(())).boxed()
     }
 }

@@ -11,7 +11,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::table::Phase;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::{GroupId, ShardId};
+use raftcache_core::types::ShardId;
 
 use crate::handle::Controller;
 
@@ -69,7 +69,6 @@ impl MoveProgress {
 
     /// Asks the source's nodes about each migration that runs for long. Never returns.
     pub(super) async fn follow_peers(&self, controller: &Controller) {
-        let (own, transport) = (controller.inner.settings.node, &controller.inner.transport);
         let mut earlier = controller.table().borrow().clone();
         loop {
             tokio::time::sleep(ASK_EVERY).await;
@@ -83,17 +82,11 @@ impl MoveProgress {
                     peers.extend(source.replicas.iter().map(|replica| replica.node));
                 }
             }
-            peers.remove(&own);
+            peers.remove(&controller.node());
             let calls = Vec::from_iter(peers.into_iter().map(|peer| {
-                transport.call(
-                    peer,
-                    GroupId::CONTROLLER,
-                    FrameKind::MoveProgress,
-                    Bytes::new(),
-                    now() + ASK_EVERY,
-                )
+                controller.call_peer(peer, FrameKind::MoveProgress, Bytes::new(), now() + ASK_EVERY)
             }));
-            // A node that does not answer, or whose build refuses the frame, shows no progress.
+            // A node that does not answer shows no progress.
             join_all(calls).await.iter().flatten().for_each(|report| self.on_report(report));
             earlier = table;
         }

@@ -26,23 +26,9 @@ impl Controller {
         change: EvictionChange,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        let (mut tables, mut may_be_applied) = (self.table(), false);
-        let recorded = loop {
-            let command = Order::SetEviction(change).command(&tables.borrow());
-            let proposed = match self.propose_to_leader(&command, deadline).await {
-                Ok(proposed) => proposed,
-                Err(error) => break Err(error),
-            };
-            may_be_applied |= proposed.repeated;
-            let ClusterReply::AlreadyDecided { epoch } = proposed.reply else {
-                break epoch_of(proposed.reply);
-            };
-            self.wait_for_table(epoch, deadline).await?;
-        };
-        let recorded = recorded.map_err(|error| match may_be_applied {
-            true => Reason::Lost { detail: error.to_string() }.into(),
-            false => error,
-        })?;
+        let mut tables = self.table();
+        let command_for = |table: &RoutingTable| Order::SetEviction(change).command(table);
+        let recorded = self.propose_from_table(&command_for, deadline).await?;
         let epoch = self.wait_for_table(recorded, deadline).await?.eviction.epoch;
         let applied = tables.wait_for(|table| table.shards_before_eviction(epoch).next().is_none());
         match timeout_at(deadline, applied).await {

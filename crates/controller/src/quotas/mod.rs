@@ -63,7 +63,7 @@ use raftcache_core::cluster::quota_policy::{
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{
-    Command, Error, GroupId, Overdraft, RoutingEpoch, SetEviction, SetLimit, ShardId, Write,
+    Command, Error, GroupId, Overdraft, RoutingEpoch, SetEviction, SetLimit, ShardId,
 };
 use raftcache_raft::shard_group::{Donor, LimitPlan, ShardGroup};
 use raftcache_service::{ShardUsage, SharedService};
@@ -71,6 +71,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
+use crate::shard_reconciler::log_command;
 use crate::splits::overflow::SplitOverflow;
 use crate::timing::REPORT_TIMEOUT;
 
@@ -444,8 +445,7 @@ impl Quotas {
             let wanted = SetEviction { overdraft, ..state.eviction };
             self.controller.apply_eviction(&table, shard, wanted, group).await?;
             if group.replica().with_machine(Machine::has_unused_overdraft) {
-                let repay = Write::from(Command::SetEviction(wanted));
-                group.write(vec![repay], now() + REPORT_TIMEOUT).await?;
+                log_command(group, Command::SetEviction(wanted)).await?;
             }
         }
         let excess = excess(&table, CacheLimit::Size, shard, &confirmed.bytes(), &evicting);
@@ -468,8 +468,7 @@ impl Quotas {
             if state.awaits_claim(&table, shard, group, bytes_max) {
                 break;
             }
-            let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
-            group.write(vec![limit], now() + REPORT_TIMEOUT).await?;
+            log_command(group, Command::SetLimit(SetLimit { bytes_max })).await?;
         }
         // No write asked for these evictions.
         state.evictions = group.replica().with_machine(Machine::removed).0;

@@ -140,21 +140,13 @@ impl Driver {
                 reconciled && initialized && cleaned
             }
             JoinState::StoreLost { .. } | JoinState::Failed { .. } | JoinState::Refused { .. } => {
-                self.stop_all().await
+                // The logs stay: an operator may still fix the problem.
+                for key in self.host.running() {
+                    self.host.stop_replica(key).await;
+                }
+                true
             }
         }
-    }
-
-    /// Stops all replicas and keeps their logs: an operator may still fix the problem.
-    async fn stop_all(&mut self) -> bool {
-        let mut settled = true;
-        for key in self.host.running() {
-            if let Err(error) = self.host.stop_replica(key).await {
-                tracing::warn!(replica = %key, %error, "cannot stop the replica; will retry");
-                settled = false;
-            }
-        }
-        settled
     }
 
     async fn reconcile(&mut self, table: &RoutingTable, cancel: &CancellationToken) -> bool {
@@ -187,7 +179,8 @@ impl Driver {
                 // A lost replica that is still placed here keeps its log in place.
                 Action::Stop(key) if self.is_placed(table, key) => {
                     tracing::warn!(replica = %key, "stopping a replica that the cluster counts as lost");
-                    self.host.stop_replica(key).await
+                    self.host.stop_replica(key).await;
+                    continue;
                 }
                 Action::Stop(key) => {
                     tracing::info!(replica = %key, "stopping a replica that is no longer placed here");

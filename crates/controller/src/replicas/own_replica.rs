@@ -124,21 +124,12 @@ impl Controller {
 
     /// With `initialize`, makes the founders the group's first members. Never returns.
     async fn initialize_then_wait(&self, replica: &ControllerGroup, initialize: bool) {
-        if initialize {
-            self.initialize_founders(replica).await;
-        }
-        std::future::pending().await
-    }
-
-    async fn initialize_founders(&self, replica: &ControllerGroup) {
         let mut backoff = BACKOFF;
-        loop {
-            match self.initialize(replica).await {
-                Ok(()) => return,
-                Err(error) => tracing::warn!(%error, "cannot initialize the controller"),
-            }
+        while initialize && let Err(error) = self.initialize(replica).await {
+            tracing::warn!(%error, "cannot initialize the controller");
             sleep(backoff.pause()).await;
         }
+        pending().await
     }
 
     async fn initialize(&self, replica: &ControllerGroup) -> Result<(), Error> {

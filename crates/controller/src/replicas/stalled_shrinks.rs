@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::ReportSilent;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_core::types::LogKey;
 
 use crate::leaders::balance::Leadership;
 
@@ -16,8 +16,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct StalledShrinks {
-    /// The start of the silence, by group and id of the shrink.
-    since: BTreeMap<(GroupId, ReplicaId), Instant>,
+    /// The report of each stalled shrink, and the start of its silence.
+    since: Vec<(ReportSilent, Instant)>,
 }
 
 impl StalledShrinks {
@@ -30,12 +30,13 @@ impl StalledShrinks {
     ) -> Option<ReportSilent> {
         let stalled = leading.iter().filter_map(|(key, leadership)| {
             let (id, stays) = table.group(key.group)?.shrink_to_one()?;
-            let since = self.since.get(&(key.group, id)).copied().unwrap_or(now);
-            leadership.unheard.contains(&stays.replica).then_some(((key.group, id), since))
+            let report = ReportSilent { group: key.group, replica: id };
+            let known = self.since.iter().find(|(known, _)| *known == report);
+            let since = known.map_or(now, |(_, since)| *since);
+            leadership.unheard.contains(&stays.replica).then_some((report, since))
         });
         self.since = stalled.collect();
-        let due = self.since.iter().find(|(_, since)| now >= **since + SILENCE_MAX);
-        due.map(|(&(group, replica), _)| ReportSilent { group, replica })
+        self.since.iter().find(|(_, since)| now >= *since + SILENCE_MAX).map(|(report, _)| *report)
     }
 }
 
@@ -44,7 +45,7 @@ mod tests {
     use raftcache_base::runtime::clock;
     use raftcache_core::cluster::resize::Resize;
     use raftcache_core::cluster::table::{Replacing, ReplicaPlacement};
-    use raftcache_core::types::NodeId;
+    use raftcache_core::types::{GroupId, NodeId, ReplicaId};
 
     use super::*;
 

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout_at};
 
 use crate::handle::Controller;
 use crate::leader::READ_SHARDS;
-use crate::propose::{decode_reply, epoch_of};
+use crate::propose::{decode_reply, epoch_of, rejected_read};
 use crate::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
 
 /// How long after the start of its read a node may still send its record.
@@ -46,7 +46,7 @@ impl Controller {
         let mut unknown: Option<Option<ShardId>> = None;
         let error = loop {
             let until = deadline.min(now() + SEND_WITHIN);
-            let (leader, table) = match self.read_shards(until).await {
+            let (leader, table) = match self.read_shards(until).await.map_err(rejected_read) {
                 Ok(read) => read,
                 Err(error) if error.reason == Reason::DeadlineBeforePropose && now() < deadline => {
                     continue;
@@ -79,16 +79,9 @@ impl Controller {
 
     /// The first step. Returns the controller's leader, and a table at least as new as the one that it recorded.
     async fn read_shards(&self, until: Instant) -> Result<(NodeId, Arc<RoutingTable>), Error> {
-        let read = async {
-            let proposed = self.propose_to_leader(&READ_SHARDS, until).await?;
-            let table = self.wait_for_table(epoch_of(proposed.reply)?, until).await?;
-            Ok::<_, Error>((proposed.leader, table))
-        };
-        // Whatever the outcome of the read, the order was not proposed.
-        read.await.map_err(|error| match error.outcome() {
-            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
-            Outcome::Rejected => error,
-        })
+        let proposed = self.propose_to_leader(&READ_SHARDS, until).await?;
+        let table = self.wait_for_table(epoch_of(proposed.reply)?, until).await?;
+        Ok((proposed.leader, table))
     }
 
     /// The second step. Only this leader has the read, so a retry goes to no other node.

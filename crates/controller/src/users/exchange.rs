@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::cluster::stored_users::StoredUsers;
-use raftcache_core::types::{GroupId, NodeId};
+use raftcache_core::types::NodeId;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::formation::join_state::JoinState;
@@ -79,12 +79,7 @@ impl Controller {
     }
 
     async fn exchange_with(&self, peer: NodeId, request: Bytes, until: Instant) -> bool {
-        let answer = match self
-            .inner
-            .transport
-            .call(peer, GroupId::CONTROLLER, FrameKind::Users, request, until)
-            .await
-        {
+        let answer = match self.call_peer(peer, FrameKind::Users, request, until).await {
             Ok(answer) => self.take_users(&answer).map_err(|refusal| refusal.to_string()),
             Err(error) => Err(error.to_string()),
         };

@@ -87,7 +87,7 @@ fn probe(
 }
 
 fn latency(config: &Config, mut flushes: Vec<Duration>) -> Finding {
-    flushes.sort();
+    flushes.sort_unstable();
     let (count, p50, max) = (flushes.len(), flushes[flushes.len() / 2], flushes[flushes.len() - 1]);
     let is_slow = p50 > FLUSH_P50_MAX || max > config.raft.heartbeat;
     Finding::ok("disk", format!("{count} flushes of 4KiB: p50 {p50:.1?}, max {max:.1?}")).warn_if(

@@ -2,7 +2,6 @@
 //!
 //! The allocator puts the copies into the holes of a few pages, so the others become free.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -100,12 +99,11 @@ enum Cursor {
 /// A pass that `copies` nothing still returns the free pages.
 async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
     let groups = host.registry.all().into_iter().filter(|_| copies);
-    let mut cursors = BTreeMap::from_iter(groups.map(|(id, _)| (id, Cursor::Log(u64::MAX))));
+    let mut cursors = Vec::from_iter(groups.map(|(id, _)| (id, Cursor::Log(u64::MAX))));
     while !cursors.is_empty() {
-        // Asked in each round, so that the pass keeps no removed replica alive.
-        let mut next_cursors = BTreeMap::new();
-        for (id, group) in host.registry.all() {
-            let Some(&cursor) = cursors.get(&id) else { continue };
+        for (id, cursor) in std::mem::take(&mut cursors) {
+            // Asked for each step, so that the pass keeps no removed replica alive.
+            let Some(group) = host.registry.get(id) else { continue };
             let (replica, mut step) = (group.replica(), Relocator::new(STEP_BYTES));
             let next = match cursor {
                 Cursor::Log(end) => {
@@ -119,13 +117,12 @@ async fn pass(host: Arc<Host>, copies: bool, is_urgent: Arc<AtomicBool>) {
                 }
             };
             host.metrics.defrag.totals.lock().counts += step.counts;
-            next_cursors.extend(next.map(|next| (id, next)));
+            cursors.extend(next.map(|next| (id, next)));
             match is_urgent.load(Ordering::Relaxed) {
                 true => tokio::task::yield_now().await,
                 false => tokio::time::sleep(PAUSE).await,
             }
         }
-        cursors = next_cursors;
     }
     // Off the worker first, because the system takes long for many pages. Only the worker can release its own.
     if let Err(error) = task::spawn_blocking(heap::release_free_pages).await {

@@ -96,7 +96,6 @@ pub(crate) async fn verify(host: Arc<Host>) -> Vec<Verified> {
         let (keys, bytes) = (stats.keys, stats.bytes);
         all.push(Verified { group, replica: key.replica, keys, bytes, intact });
     }
-    all.sort_by_key(|verified| verified.group);
     all
 }
 
@@ -113,8 +112,7 @@ impl Host {
 /// Verifies the next chunk at `cursor`. Returns how many positions it covered, and the replica if it is damaged;
 /// `None` at the end of a pass, and during a long entry.
 fn verify_next(host: &Host, cursor: &mut CheckCursor) -> Option<(u64, Option<LogKey>)> {
-    let groups = host.registry.all().into_iter();
-    let Some((id, group)) = groups.filter(|(id, _)| *id >= cursor.group).min_by_key(|(id, _)| *id)
+    let Some((id, group)) = host.registry.all().into_iter().find(|(id, _)| *id >= cursor.group)
     else {
         *cursor = CheckCursor::default();
         return None;

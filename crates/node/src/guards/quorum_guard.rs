@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::Transport as _;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::GroupId;
 use raftcache_core::types::ids::names;
 use raftcache_raft::election::quorum::{Quorum, QuorumState};
@@ -37,8 +38,7 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
 /// Finds routes around broken links until cancelled.
 pub(crate) async fn find_routes(host: Arc<Host>, cancel: CancellationToken) {
     let nodes = || {
-        let table = host.table.get().map(|table| Arc::clone(&table.borrow()));
-        let table = table.filter(|table| table.reaches_floor());
+        let table = host.current_table().filter(|table| table.reaches_floor());
         table.map_or_else(Vec::new, |table| table.nodes.keys().copied().collect())
     };
     cancel.run_until_cancelled(host.relay.find_routes(nodes)).await;
@@ -86,8 +86,7 @@ impl QuorumLog {
         };
         let lost = quorums.iter().filter(|(_, quorum)| missing(quorum)).map(|(id, _)| *id);
         self.lost.extend(lost);
-        let silent = quorums.iter().filter_map(|(_, quorum)| quorum.age).max();
-        let silent_ms = silent.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let silent_ms = quorums.iter().filter_map(|(_, quorum)| quorum.age).max().map(millis);
         let (of, groups) = (quorums.len(), names(&self.lost));
         tracing::warn!(
             groups,
@@ -115,7 +114,7 @@ impl Host {
 
     /// Records since when each remote shard has had no connected majority.
     fn track_remote_shards(&self) {
-        let Some(table) = self.table.get().map(|table| Arc::clone(&table.borrow())) else { return };
+        let Some(table) = self.current_table() else { return };
         let mut unreachable_since = self.unreachable_since.lock();
         unreachable_since.retain(|shard, _| table.shards.contains_key(shard));
         for (shard, placement) in &table.shards {

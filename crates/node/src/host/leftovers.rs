@@ -91,10 +91,8 @@ impl Leftovers {
         founder: ReplicaId,
         shortened_on_disk: &Mutex<ShortenedReplicas>,
     ) -> Result<Vec<LogKey>, String> {
-        let started = self.started.lock().keys().collect::<Vec<_>>();
-        let of_controller = |key: &LogKey| key.group == GroupId::CONTROLLER;
-        let mut keys: Vec<LogKey> = started.into_iter().filter(of_controller).collect();
-        keys.retain(|key| moved.contains(&key.replica));
+        let mut keys: Vec<LogKey> = self.started.lock().keys().collect();
+        keys.retain(|key| key.group == GroupId::CONTROLLER && moved.contains(&key.replica));
         let logs = if keys.is_empty() { BTreeSet::new() } else { self.logs()? };
         for key in &keys {
             if key.replica != founder {
@@ -245,9 +243,8 @@ impl Host {
     /// Stops the replica for good, and sets its state aside or deletes it.
     pub(crate) async fn end_replica(&self, key: LogKey, keeps: bool) -> Result<(), HostError> {
         let _alone = self.closed.write().await;
-        if self.registry.get(key.group).is_some_and(|group| group.replica().key() == key)
-            && let Some(group) = self.registry.remove(key.group)
-        {
+        if let Some(group) = self.running_group(key) {
+            self.registry.remove(key.group);
             // From here on no request or frame reaches the replica.
             group.shutdown().await;
             self.leaving.lock().insert(key, group);

@@ -62,10 +62,10 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
 }
 
 impl Host {
-    /// Stops a local replica and records it. The controller stops its own replica (`ControlHost::over`).
+    /// Stops a local replica and records it. The controller stops its own replica (`ControllerHost::disk_failed`).
     async fn retire(&self, key: LogKey) -> Result<(), HostError> {
         if key.group != GroupId::CONTROLLER {
-            self.stop(key).await?;
+            self.stop(key).await;
         }
         let shortened_on_disk = Arc::clone(&self.shortened_on_disk);
         let note = self.shard_files.offload(move || shortened_on_disk.lock().insert(key)).await;

@@ -12,7 +12,7 @@ pub(crate) mod leftovers;
 mod loading;
 pub(crate) mod lost;
 pub(crate) mod owner_survey;
-pub(crate) mod roles;
+mod roles;
 mod status;
 mod survivor;
 pub(crate) mod survivor_checks;
@@ -138,6 +138,11 @@ impl Host {
         self.controller.lock().clone()
     }
 
+    /// The group of this very replica, if it runs. The registry may hold another replica of that group.
+    fn running_group(&self, key: LogKey) -> Option<ShardGroup> {
+        self.registry.get(key.group).filter(|group| group.replica().key() == key)
+    }
+
     pub(crate) fn is_registered(&self) -> bool {
         self.join_state.get().is_some_and(|join_state| join_state.borrow().is_registered())
     }
@@ -218,7 +223,7 @@ impl Host {
         if *closed {
             return Err(HostError::Failed(Reason::Stopping.into()));
         }
-        if self.registry.get(key.group).is_some_and(|group| group.replica().key() == key) {
+        if self.running_group(key).is_some() {
             return Ok(());
         }
         if self.is_shortened(key) {
@@ -305,14 +310,12 @@ impl Host {
         HostError::LogLost(key)
     }
 
-    pub(crate) async fn stop(&self, key: LogKey) -> Result<(), HostError> {
+    pub(crate) async fn stop(&self, key: LogKey) {
         let _alone = self.closed.write().await;
-        if self.registry.get(key.group).is_some_and(|group| group.replica().key() == key)
-            && let Some(group) = self.registry.remove(key.group)
-        {
+        if let Some(group) = self.running_group(key) {
+            self.registry.remove(key.group);
             group.shutdown().await;
         }
-        Ok(())
     }
 
     /// Stops every shard replica. With `for_good`, none starts again.

@@ -42,7 +42,7 @@ impl ReplicaHost for Host {
         workers.clamp(2, PARALLEL_STARTS_MAX).min(cores)
     }
 
-    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
+    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, ()> {
         Box::pin(self.stop(key))
     }
 
@@ -84,12 +84,8 @@ impl ReplicaHost for Host {
         members: Vec<(ReplicaId, NodeId)>,
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            match self.registry.get(key.group) {
-                Some(group) if group.replica().key() == key => {
-                    group.replica().initialize(&members).await
-                }
-                _ => Err(Reason::NotReady.into()),
-            }
+            let group = self.running_group(key).ok_or(Reason::NotReady)?;
+            group.replica().initialize(&members).await
         })
     }
 
@@ -103,20 +99,15 @@ impl ReplicaHost for Host {
             if let Some(replica) = self.controller_replica().filter(|own| own.key() == key) {
                 return replica.replace(&replacement, deadline).await;
             }
-            match self.registry.get(key.group) {
-                Some(group) if group.replica().key() == key => {
-                    group.replica().replace(&replacement, deadline).await
-                }
-                _ => Err(members::Error::NotLeader),
-            }
+            let group = self.running_group(key).ok_or(members::Error::NotLeader)?;
+            group.replica().replace(&replacement, deadline).await
         })
     }
 
     fn voters_found(&self, key: LogKey) -> BoxFuture<'_, Option<Vec<BTreeSet<ReplicaId>>>> {
         Box::pin(async move {
-            let group = self.registry.get(key.group)?;
-            let replica = group.replica();
-            if replica.key() == key { replica.voters_found().await } else { None }
+            let group = self.running_group(key)?;
+            group.replica().voters_found().await
         })
     }
 
@@ -125,9 +116,10 @@ impl ReplicaHost for Host {
     }
 
     fn leading(&self) -> BTreeMap<LogKey, Leadership> {
-        let controller = self.controller_replica().and_then(|replica| leadership(&replica));
-        let groups = self.registry.all().into_iter();
-        groups.filter_map(|(_, group)| leadership(group.replica())).chain(controller).collect()
+        let mut leading = BTreeMap::new();
+        leading.extend(self.controller_replica().and_then(|replica| leadership(&replica)));
+        leading.extend(self.registry.all().iter().filter_map(|(_, of)| leadership(of.replica())));
+        leading
     }
 
     fn master(&self) -> Option<NodeId> {
@@ -148,12 +140,8 @@ impl ReplicaHost for Host {
             if let Some(replica) = self.controller_replica().filter(|own| own.key() == key) {
                 return replica.hand_over_to(Some(to), deadline).await;
             }
-            match self.registry.get(key.group) {
-                Some(group) if group.replica().key() == key => {
-                    group.replica().hand_over_to(Some(to), deadline).await
-                }
-                _ => Ok(()),
-            }
+            let Some(group) = self.running_group(key) else { return Ok(()) };
+            group.replica().hand_over_to(Some(to), deadline).await
         })
     }
 }
@@ -169,24 +157,18 @@ fn leadership<M: StateMachine>(replica: &Replica<M>) -> Option<(LogKey, Leadersh
     Some((replica.key(), Leadership { term: leader.term, caught_up, unheard, is_copying }))
 }
 
-/// The host as the controller sees it.
-pub(crate) struct ControlHost(pub(crate) Arc<Host>);
-
-impl ControllerHost for ControlHost {
-    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
-        let host = Arc::clone(&self.0);
-        Box::pin(async move { host.last_controller(founder).await })
+impl ControllerHost for Host {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'_, Option<ReplicaId>> {
+        Box::pin(self.last_controller(founder))
     }
 
-    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>> {
-        let host = Arc::clone(&self.0);
-        Box::pin(async move { host.open_controller(replica).await })
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'_, Result<ControllerGroup, HostError>> {
+        Box::pin(self.open_controller(replica))
     }
 
-    fn disk_failed(&self) -> BoxFuture<'static, ()> {
-        let host = Arc::clone(&self.0);
+    fn disk_failed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let storage = host.control_storage.lock().clone();
+            let storage = self.control_storage.lock().clone();
             let failed = async {
                 match storage {
                     Some(storage) => storage.over().await,
@@ -196,18 +178,17 @@ impl ControllerHost for ControlHost {
             tokio::select! {
                 biased;
                 () = failed => {}
-                () = host.controller_shortened() => {}
+                () = self.controller_shortened() => {}
             }
         })
     }
 
     fn close(&self) {
-        *self.0.controller.lock() = None;
+        *self.controller.lock() = None;
     }
 
-    fn delete(&self, moved: BTreeSet<ReplicaId>) -> BoxFuture<'static, Result<(), HostError>> {
-        let host = Arc::clone(&self.0);
-        Box::pin(async move { host.delete_controller(moved).await })
+    fn delete(&self, moved: BTreeSet<ReplicaId>) -> BoxFuture<'_, Result<(), HostError>> {
+        Box::pin(self.delete_controller(moved))
     }
 }
 

@@ -2,20 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use raftcache_controller::JoinState;
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::migration::ownership;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::ids::names;
-use raftcache_core::types::{GroupId, MigrationId, NodeId, ShardId};
+use raftcache_core::types::{GroupId, MigrationId, ShardId};
 use raftcache_raft::apply::state_machine::StateMachine;
 use raftcache_raft::apply::summary::Summary;
 use raftcache_raft::election::quorum::{Quorum, QuorumState};
 use raftcache_raft::replica::Replica;
-use raftcache_raft::replication::lost_replicas::LostReplica;
-use raftcache_service::{ReplicaStatus, StatusSource};
+use raftcache_service::ReplicaStatus;
 
 use crate::host::Host;
 
@@ -62,10 +61,6 @@ fn unserved(quorums: &[(GroupId, Quorum)], out_of_reach: &BTreeSet<GroupId>) -> 
         ));
     }
     reasons
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The controller's figures on keys are 0.
@@ -179,10 +174,9 @@ impl Host {
         let arriving = arriving.map(|(shard, _)| GroupId::of_shard(*shard));
         arriving.chain(controller.map(|_| GroupId::CONTROLLER)).collect()
     }
-}
 
-impl StatusSource for Host {
-    fn replicas(&self) -> Vec<ReplicaStatus> {
+    /// The replicas that run here, the controller's included.
+    pub(crate) fn replicas(&self) -> Vec<ReplicaStatus> {
         let controller = self.controller_replica();
         let mut all: Vec<_> = controller.iter().map(replica_status).collect();
         for (_, group) in self.registry.all() {
@@ -191,7 +185,7 @@ impl StatusSource for Host {
         all
     }
 
-    fn not_ready_because(&self) -> Vec<String> {
+    pub(crate) fn not_ready_because(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         match self.join_state.get().map(|join_state| join_state.borrow().clone()) {
             None => reasons.push("the node is starting".to_owned()),
@@ -251,52 +245,12 @@ impl StatusSource for Host {
         reasons.extend(self.fenced_slots());
         reasons
     }
-
-    fn out_of_reach(&self) -> BTreeSet<GroupId> {
-        Host::out_of_reach(self)
-    }
-
-    fn peers(&self) -> (usize, Vec<NodeId>) {
-        let Some(table) = self.current_table() else { return (0, Vec::new()) };
-        let others = || table.nodes.keys().filter(|node| **node != self.node);
-        let unreachable = others().filter(|node| !self.transport.is_connected(**node));
-        (others().count(), unreachable.copied().collect())
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (key, replica) in self.shortened.subscribe().borrow().iter() {
-            let LostReplica { node, why } = replica;
-            warnings.push(format!("replica {key} on {node} is lost: {why}"));
-        }
-        warnings
-    }
-
-    fn durability(&self) -> &'static str {
-        match (self.durable(), self.storage.health.unflushed()) {
-            (false, _) => "memory",
-            (true, false) => "wal",
-            (true, true) => "wal-async",
-        }
-    }
-
-    fn snapshot_rate_max(&self) -> u64 {
-        self.settings.snapshot_rate_max
-    }
-
-    fn has_lost_store(&self) -> bool {
-        let join_state = self.join_state.get().map(|join_state| join_state.borrow().clone());
-        matches!(join_state, Some(JoinState::StoreLost { .. }))
-    }
-
-    fn storage_problem(&self) -> Option<String> {
-        let stall = self.storage.health.stall().filter(|_| self.durable())?;
-        Some(format!("{}: {}", self.node, stall.why))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// What a shard's replica knows: since when of a majority, and since when of a leader.

@@ -1,6 +1,5 @@
 //! Loads a replica that was set aside on this node, for `raftcache shard recover`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_controller::HostError;
 use raftcache_core::cluster::reconcile::abandoned;
-use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::{Error, GroupId, LogKey, Reason, ReplicaId, ShardId, SlotSet};
 use raftcache_raft::first_level::first_level;
@@ -72,15 +70,14 @@ impl Host {
 
     /// Whether a local replica of the group is no longer in the routing table, and so about to be set aside.
     async fn awaits_set_aside(&self, group: GroupId) -> Result<bool, Error> {
-        let Some(table) = self.table.get().map(|table| Arc::clone(&table.borrow())) else {
+        let Some(table) = self.current_table() else {
             return Ok(false);
         };
-        let present = self.present().await.map_err(|error| match error {
+        let mut present = self.present().await.map_err(|error| match error {
             HostError::Failed(error) => error,
             other => disk_failed(&format!("{other:?}")),
         })?;
-        let present: BTreeSet<LogKey> =
-            present.into_iter().filter(|key| key.group == group).collect();
+        present.retain(|key| key.group == group);
         let store_id = table.nodes.get(&self.node).map_or(0, |info| info.store_id);
         Ok(!abandoned(&table, self.node, store_id, &present).is_empty())
     }
@@ -92,21 +89,19 @@ impl Host {
     ) -> Result<BoxFuture<'static, Result<Machine, Error>>, Error> {
         let wal = self.storage.shard_wal.as_ref().map(|slot| slot.get()).transpose();
         let wal = wal.map_err(|error| disk_failed(&error))?;
+        let table = self.current_table().ok_or(Reason::NotReady)?;
         // All groups of a cluster share one hash seed, so migrated keys keep their positions.
-        let seed = |table: Arc<RoutingTable>| table.shards.values().next().map(|of| of.hash_seed);
-        let hash_seed = self.table.get().and_then(|table| seed(Arc::clone(&table.borrow())));
+        let hash_seed = table.shards.values().next().map_or(0, |of| of.hash_seed);
         // Used if the replica had no snapshot yet.
-        let table = self.table.get().ok_or(Reason::NotReady)?;
-        let limits = table.borrow().limits_for_replay(shard, key.replica);
+        let limits = table.limits_for_replay(shard, key.replica);
         let (eviction, bytes_max) = limits.ok_or_else(|| Reason::InvalidArgument {
             field: "shard",
             problem: format!("replica {key} is too old: its limits are no longer known"),
         })?;
-        let genesis = table.borrow().shards.get(&shard).map(|of| of.genesis.level);
-        let level = genesis.unwrap_or_else(|| table.borrow().level);
+        let level = table.shards.get(&shard).map_or(table.level, |of| of.genesis.level);
         let mut config = MachineConfig {
             bytes_max,
-            hash_seed: hash_seed.unwrap_or(0),
+            hash_seed,
             owned: SlotSet::all(),
             versions_from: 0,
             migrations_after: Default::default(),

@@ -93,10 +93,10 @@ impl ReplicaHost for Host {
         1 + self.further_starts
     }
 
-    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
+    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, ()> {
         assert!(self.running.lock().remove(&key));
         self.say(format!("stop {key}"));
-        std::future::ready(Ok(())).boxed()
+        std::future::ready(()).boxed()
     }
 
     fn set_aside(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
