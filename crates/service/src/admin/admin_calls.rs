@@ -260,9 +260,11 @@ impl<G: LocalGroup> Configure for Service<G> {
         Ok(EvictionChanged::logged(table, &usage))
     }
 
-    async fn set_setting(&self, order: Order, needed: Level, until: Instant) -> Result<(), Error> {
+    async fn set_setting(&self, order: Order, until: Instant) -> Result<(), Error> {
         self.inner.wait_for_floor(until).await?;
-        self.inner.wait_for_level(needed, until).await?;
+        if matches!(order, Order::SetOnMajorityLoss(_)) {
+            self.inner.wait_for_level(Level::WAITING_BY_DEFAULT, until).await?;
+        }
         self.order(order, until).await.map(drop)
     }
 }

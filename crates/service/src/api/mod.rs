@@ -254,11 +254,11 @@ pub trait Configure: Send + Sync {
         deadline: Instant,
     ) -> Result<EvictionChanged, Error>;
 
-    /// Changes a setting of the cluster that exists from level `needed` on, and waits until this node has the change.
+    /// Changes a setting of the cluster, and waits until this node has the change.
     ///
     /// # Errors
     /// `LevelTooLow`; any error of the controller's group.
-    async fn set_setting(&self, order: Order, needed: Level, until: Instant) -> Result<(), Error>;
+    async fn set_setting(&self, order: Order, until: Instant) -> Result<(), Error>;
 }
 
 pub(crate) fn all_have_quorum(table: &RoutingTable, has_quorum: impl Fn(ShardId) -> bool) -> bool {

@@ -259,7 +259,7 @@ impl<T: FakeService> Configure for T {
         Err(Reason::NotReady.into())
     }
 
-    async fn set_setting(&self, _: Order, _: Level, _: Instant) -> Result<(), Error> {
+    async fn set_setting(&self, _: Order, _: Instant) -> Result<(), Error> {
         Err(Reason::NotReady.into())
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::types::{Level, RespValue};
+use raftcache_core::types::RespValue;
 
 use super::Pipeline;
 use super::reply_sink::ReplySink;
@@ -38,14 +38,13 @@ impl<O: ReplySink> Pipeline<'_, O> {
         }
         let pops = change
             .pop_delivery
-            .map(|to| (Order::SetPopDelivery(to), Level::FLOOR, "pop-delivery", to.to_string()));
-        let on_loss = change.on_majority_loss.map(|to| {
-            let order = Order::SetOnMajorityLoss(to);
-            (order, Level::WAITING_BY_DEFAULT, "on-majority-loss", to.to_string())
-        });
+            .map(|to| (Order::SetPopDelivery(to), "pop-delivery", to.to_string()));
+        let on_loss = change
+            .on_majority_loss
+            .map(|to| (Order::SetOnMajorityLoss(to), "on-majority-loss", to.to_string()));
         let mut has_changed = changes_eviction || change.keyspace_events.is_some();
-        for (order, needed, name, value) in pops.into_iter().chain(on_loss) {
-            match self.set_setting(order, needed, name, &value).await {
+        for (order, name, value) in pops.into_iter().chain(on_loss) {
+            match self.set_setting(order, name, &value).await {
                 Ok(()) => has_changed = true,
                 Err(RespValue::Error(text)) if has_changed => {
                     return RespValue::error(format!(
@@ -61,7 +60,6 @@ impl<O: ReplySink> Pipeline<'_, O> {
     async fn set_setting(
         &mut self,
         order: Order,
-        needed: Level,
         name: &str,
         value: &str,
     ) -> Result<(), RespValue> {
@@ -69,7 +67,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let line = format!("CONFIG SET {name} {value}");
         let origin = audit(&self.resp.metrics.events, login.user(), login.requester(false), &line);
         let event = origin.begin(OrderSummary::new(format!("set {name} to {value}")));
-        let run = self.resp.front.service.set_setting(order, needed, deadline);
+        let run = self.resp.front.service.set_setting(order, deadline);
         self.waited = Duration::ZERO;
         event.end(self.sink.write_during(run).await).map_err(|error| error_reply(&error))
     }

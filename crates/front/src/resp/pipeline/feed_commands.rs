@@ -5,7 +5,7 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::pubsub::ChannelKind;
-use raftcache_core::types::{Level, RespValue};
+use raftcache_core::types::RespValue;
 
 use super::Pipeline;
 use crate::access::audit;
@@ -58,7 +58,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let text = format!("set the keyspace notifications to \"{events}\"");
         let event = origin.begin(OrderSummary::new(text));
         let order = Order::SetKeyspaceEvents(events);
-        let set = self.resp.front.service.set_setting(order, Level::FLOOR, deadline);
+        let set = self.resp.front.service.set_setting(order, deadline);
         event.end(self.sink.write_during(set).await).map_err(|error| error_reply(&error))?;
         if events.is_on() && self.resp.relay.has_listeners() {
             self.sink.write_during(self.resp.relay.wait_open_briefly()).await;
