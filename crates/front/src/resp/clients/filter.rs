@@ -1,6 +1,6 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL` (<https://valkey.io/commands/client-kill/>).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
@@ -18,8 +18,8 @@ type ClientTest = Box<dyn Fn(&Client, &ClientState) -> bool>;
 /// Selects the clients that pass all its tests.
 #[derive(Default)]
 pub(in crate::resp) struct ClientFilter {
-    /// By option, of which the last counts: the test, and the result that it must have.
-    tests: BTreeMap<String, (ClientTest, bool)>,
+    /// Each option, its test, and the result that it must have. Of a repeated option, only the last counts.
+    tests: Vec<(String, ClientTest, bool)>,
     /// The client that asks is left out.
     pub(in crate::resp) skips_own: bool,
 }
@@ -49,7 +49,8 @@ impl ClientFilter {
                 name => Some(test_of(auth, name, value.clone())?),
             };
             let expected = negated.is_none();
-            filter.tests.extend(test.map(|test| (option, (test, expected))));
+            filter.tests.retain(|(earlier, ..)| *earlier != option);
+            filter.tests.extend(test.map(|test| (option, test, expected)));
             args = &args[1 + values..];
         }
         if args.is_empty() { Ok(filter) } else { Err(syntax_error()) }
@@ -57,7 +58,7 @@ impl ClientFilter {
 
     pub(in crate::resp) fn matches(&self, client: &Client) -> bool {
         client.inspect(|state| {
-            self.tests.values().all(|(test, expected)| test(client, state) == *expected)
+            self.tests.iter().all(|(_, test, expected)| test(client, state) == *expected)
         })
     }
 }

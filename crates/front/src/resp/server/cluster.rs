@@ -244,14 +244,12 @@ impl Topology {
     }
 
     fn shards(&self) -> RespValue {
-        let mut slots: BTreeMap<NodeId, Vec<RespValue>> =
-            self.table.nodes.keys().map(|node| (*node, Vec::new())).collect();
-        for (first, last, leader) in self.ranges() {
-            let bounds = [first, last].map(|slot| RespValue::Integer(i64::from(slot)));
-            slots.entry(leader).or_default().extend(bounds);
-        }
+        let ranges = self.ranges();
         let pair = |key: &str, value| (RespValue::text(key), value);
-        let shard = |(node, slots): (NodeId, Vec<RespValue>)| {
+        let shard = |node: NodeId| {
+            let led = ranges.iter().filter(|(.., leader)| *leader == node);
+            let bounds = led.flat_map(|&(first, last, _)| [first, last]);
+            let slots = Vec::from_iter(bounds.map(|slot| RespValue::Integer(slot.into())));
             let (host, port) = address(self.table.nodes.get(&node)?)?;
             let health = if self.away.contains(&node) { "fail" } else { "online" };
             let node = RespValue::Map(vec![
@@ -268,20 +266,15 @@ impl Topology {
                 pair("nodes", RespValue::Array(vec![node])),
             ]))
         };
-        RespValue::Array(slots.into_iter().filter_map(shard).collect())
+        RespValue::Array(self.table.nodes.keys().copied().filter_map(shard).collect())
     }
 
     fn nodes(&self) -> String {
-        let mut slots: BTreeMap<NodeId, String> = BTreeMap::new();
-        for (first, last, leader) in self.ranges() {
-            let text = slots.entry(leader).or_default();
-            text.push(' ');
-            text.push_str(&first.to_string());
-            if last > first {
-                text.push('-');
-                text.push_str(&last.to_string());
-            }
-        }
+        let ranges = self.ranges();
+        let range = |&(first, last, _): &(u16, u16, NodeId)| match last > first {
+            true => format!(" {first}-{last}"),
+            false => format!(" {first}"),
+        };
         let mut text = String::new();
         for (node, info) in &self.table.nodes {
             let Some((host, port)) = address(info) else { continue };
@@ -292,7 +285,8 @@ impl Topology {
                 false => ("master", "connected"),
             };
             let (id, epoch) = (self.id(*node), self.table.epoch.0);
-            let slots = slots.get(node).map_or("", String::as_str);
+            let slots: String =
+                ranges.iter().filter(|(.., leader)| leader == node).map(range).collect();
             text.push_str(&format!(
                 "{id} {host}:{port}@{peer_port} {flags} - 0 0 {epoch} {link}{slots}\n"
             ));
@@ -305,7 +299,7 @@ impl Topology {
         let serves =
             |shard: &ShardId| self.leaders.contains_key(shard) && !self.lost.contains(shard);
         let served = self.table.slots.iter().filter(|owner| serves(owner)).count();
-        let leading: BTreeSet<&NodeId> = self.leaders.values().collect();
+        let leads = |node: &&NodeId| self.leaders.values().any(|leader| leader == *node);
         let state = if served == usize::from(SLOTS) { "ok" } else { "fail" };
         let fields = [
             ("cluster_enabled", "1".to_owned()),
@@ -315,7 +309,7 @@ impl Topology {
             ("cluster_slots_pfail", "0".to_owned()),
             ("cluster_slots_fail", (assigned - served).to_string()),
             ("cluster_known_nodes", self.table.nodes.len().to_string()),
-            ("cluster_size", leading.len().to_string()),
+            ("cluster_size", self.table.nodes.keys().filter(leads).count().to_string()),
             ("cluster_current_epoch", self.table.epoch.0.to_string()),
             ("cluster_my_epoch", self.table.epoch.0.to_string()),
         ];
