@@ -257,6 +257,30 @@ impl FrontEnd {
         arrived + timeout.saturating_sub((timeout / 8).min(ANSWER_MARGIN_MAX))
     }
 
+    /// The context of a gRPC or HTTP request, given the caller's time-out.
+    #[inline]
+    pub(crate) fn context<'a>(
+        &self,
+        sender: Sender<'a>,
+        arrived: Instant,
+        timeout: Option<Duration>,
+        trace: Option<&'a str>,
+    ) -> RequestContext<'a> {
+        RequestContext {
+            arrived,
+            deadline: self.deadline(arrived, timeout),
+            is_default_deadline: timeout.is_none(),
+            trace,
+            activity: sender.activity,
+            authorization: Authorization::Header(sender.authorization),
+            command: None,
+            client: None,
+            recipient: None,
+            continues: false,
+            span: ShardSpan::default(),
+        }
+    }
+
     /// The node's settings, lowered to the limits of the cluster.
     pub fn limits_in_force(&self) -> Limits {
         self.limits.commands.within(self.service.request_limits())

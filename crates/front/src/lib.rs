@@ -38,5 +38,5 @@ mod watch_session;
 pub use front_handle::FrontHandle;
 pub use front_limits::FrontLimits;
 pub use grpc::grpc_server::serve_grpc;
-pub use http::http_server::{serve_http, serve_http_with};
+pub use http::http_server::serve_http;
 pub use resp::resp_server::{RespListeners, serve_resp};

@@ -13,8 +13,8 @@ use raftcache_core::acl::{Access, Denial, Rights};
 use raftcache_core::feed::{
     Content, Cursor, Detail, Effect, FeedEvent, Filter, KeyEffect, KeyMatch, ResyncReason,
 };
-use raftcache_core::types::database::{DATABASES, client_key};
-use raftcache_core::types::{Database, Error, LimitSetting, Reason, SlotSet};
+use raftcache_core::types::database::client_key;
+use raftcache_core::types::{Error, LimitSetting, Reason, SlotSet};
 use raftcache_service::Execute;
 use raftcache_service::feed::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
 use tokio::time::{sleep, sleep_until};
@@ -99,9 +99,7 @@ impl WatchParameters {
                 format!("is longer than {PROGRESS_INTERVAL_MAX:?}"),
             ));
         }
-        let database = Database::new(self.database).ok_or_else(|| {
-            invalid("database", format!("is {}; 0 to {} are allowed", self.database, DATABASES - 1))
-        })?;
+        let database = validate::database(self.database.into())?;
         let detail = if self.values { Detail::Values } else { Detail::Keys };
         Ok(Filter { database: Some(database), keys: self.keys.clone(), detail })
     }

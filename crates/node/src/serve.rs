@@ -23,7 +23,7 @@ use raftcache_front::front_handle::Shutdown;
 use raftcache_front::socket::listen::ClientPort;
 use raftcache_front::socket::unix_socket::{self, SocketFile, UnixPort};
 use raftcache_front::{
-    FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
+    FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http, serve_resp,
 };
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
@@ -131,14 +131,8 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
     }
     let front = front_limits(config);
     let grpc = serve_grpc(grpc, service.clone(), front, &metrics, fronts_cancel.clone());
-    let http = serve_http_with(
-        &config.http,
-        http,
-        service.clone(),
-        front,
-        &metrics,
-        fronts_cancel.clone(),
-    );
+    let http =
+        serve_http(&config.http, http, service.clone(), front, &metrics, fronts_cancel.clone());
     let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());
     let times = config.shutdown;
     Ok(RunningNode { node, data, grpc, http, resp, tasks, fronts_cancel, peers_cancel, times })

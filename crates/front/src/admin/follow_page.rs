@@ -109,7 +109,8 @@ impl Perform for FollowStartOrder {
     type Answer = FollowPage;
 
     fn category(&self) -> Option<Category> {
-        (self.replace_keys || self.accept_data_loss).then_some(Category::FOLLOW_WITH_LOSS)
+        let may_delete = self.replace_keys || self.accept_data_loss;
+        Some(if may_delete { Category::FOLLOW_WITH_LOSS } else { Category::FOLLOW })
     }
 
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {

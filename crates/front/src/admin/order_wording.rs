@@ -10,8 +10,6 @@ use raftcache_core::text::units::size::print_rounded;
 
 use crate::admin::order_event::OrderSummary;
 
-pub(crate) const CHECK: &str = "run a check of the node's replicas";
-pub(crate) const DOCTOR: &str = "run the doctor on the node";
 pub(crate) const CLEAR_SLOW_LOG: &str = "clear the node's slow log";
 pub(crate) const DATA_LOSS: &str = ", accepting data loss";
 const EVICTION: &str = ", allowing eviction";

@@ -31,7 +31,7 @@ pub trait Perform: Summarize {
     /// The body of the response.
     type Answer: Serialize;
 
-    /// What the order needs of its sender, if that is more than its route or RPC needs.
+    /// What the order needs of its sender, if its arguments decide that, and not only its route or RPC.
     fn category(&self) -> Option<Category> {
         None
     }
@@ -159,7 +159,7 @@ impl Perform for NodeOrder {
             check_drain(service, node, order).await?;
         }
         if self.dry_run {
-            return Ok(NodeAnswer::Planned(planned_moves(service, Some(order))?));
+            return Ok(NodeAnswer::Planned(planned_moves(service, order)?));
         }
         let table = service.order(order, deadline).await?;
         Ok(NodeAnswer::Changed(NodesPage::new(&table)))
@@ -177,7 +177,7 @@ impl Perform for LeaderOrder {
         let node = node_id("node", self.node)?;
         let order = Order::TransferLeader(TransferLeader { shard: shard_id(self.shard)?, node });
         if self.dry_run {
-            let plan = Some(planned_moves(service, Some(order))?);
+            let plan = Some(planned_moves(service, order)?);
             return Ok(WithPlan { state: ShardsPage::new(&service.table()), plan });
         }
         Ok(WithPlan { state: ShardsPage::new(&*service.order(order, deadline).await?), plan: None })
@@ -192,7 +192,7 @@ impl Perform for RebalanceOrder {
     /// # Errors
     /// What the service says.
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
-        let moves = planned_moves(service, Some(Order::SpreadLeaders))?;
+        let moves = planned_moves(service, Order::SpreadLeaders)?;
         if !self.dry_run {
             service.order(Order::SpreadLeaders, deadline).await?;
         }
@@ -377,12 +377,12 @@ fn refused_plan(problem: &str) -> Error {
 ///
 /// # Errors
 /// `InvalidArgument` if the order cannot be; `NotReady` before the cluster has formed.
-fn planned_moves(service: &dyn Admin, order: Option<Order>) -> Result<MovesPage, Error> {
+fn planned_moves(service: &dyn Admin, order: Order) -> Result<MovesPage, Error> {
     let (table, status) = (service.table(), service.status());
     if table.cluster_id == 0 {
         return Err(Reason::NotReady.into());
     }
-    let plan = plan(&table, order).map_err(|problem| refused_plan(&problem))?;
+    let plan = plan(&table, Some(order)).map_err(|problem| refused_plan(&problem))?;
     let moves = plan.moves.iter().map(|next| {
         let here = status.replicas.iter().find(|replica| replica.group == next.group);
         let (shard, bytes) = (next.group.shard(), here.map(|replica| replica.bytes));

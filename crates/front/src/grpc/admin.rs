@@ -14,31 +14,55 @@ use raftcache_admin_model::{
     LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder,
     ReplicasPage, SHARD_MEMORY_METADATA, ShardOrder, SlotsOrder, SlotsPage, StatusPage,
 };
+use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_client::pb;
-use raftcache_core::acl::CopyRight;
+use raftcache_core::acl::{CopyRight, Rights};
 use raftcache_core::redis::scripts::functions::encode_payload;
 use raftcache_core::types::{Error, Reason, Version};
 use raftcache_service::Admin;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Response, Status};
 
 use self::conversions::{alarm, start_order};
 use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import};
-use crate::access::Category;
+use crate::access::{Category, Sender};
 use crate::admin::diagnosis::{check_page, doctor_page, log_level_page};
 use crate::admin::follow_page::follow_page_by;
 use crate::admin::hot_keys_page::hot_keys_page;
 use crate::admin::order_event::{OrderOrigin, OrderSummary};
-use crate::admin::order_wording::{CHECK, DOCTOR, Summarize as _};
-use crate::admin::orders::{Perform, change_slots, perform_listed, shard_id};
+use crate::admin::order_wording::Summarize as _;
+use crate::admin::orders::{Perform, change_slots, perform_listed};
 use crate::admin::upgrade_page::upgrade_page;
 use crate::front_end::FrontEnd;
 use crate::function_commands::restore_absent;
 use crate::validate::invalid;
+
+const BACKUP: Category = Category::Copy(CopyRight::Backup);
+
+/// A call without its message, so that the steps which all calls share are compiled once.
+struct AdminCall {
+    metadata: MetadataMap,
+    extensions: Extensions,
+    deadline: Instant,
+    /// The call as the audit log shows it.
+    line: String,
+}
+
+impl AdminCall {
+    fn sender(&self) -> Sender<'_> {
+        sender(self.metadata.as_ref(), &self.extensions)
+    }
+
+    /// The call has no category if the cluster had no users when it began.
+    fn category(&self) -> Category {
+        self.extensions.get().copied().unwrap_or(Category::UNLISTED)
+    }
+}
 
 /// Serves `cache.AdminService`.
 #[derive(Debug)]
@@ -58,29 +82,38 @@ impl AdminGrpc {
         error_status::status(error, &self.front.table())
     }
 
-    async fn audit<Q: Debug>(&self, request: &Request<Q>) -> Result<OrderOrigin<'_>, Status> {
-        self.audit_as(request, format!("{:?}", request.get_ref())).await
+    /// Splits a request whose message is small and holds no secret.
+    fn split<Q: Debug>(&self, request: Request<Q>) -> (AdminCall, Q) {
+        let line = format!("{:?}", request.get_ref());
+        self.split_as(request, line)
     }
 
-    async fn audit_as<Q>(
-        &self,
-        request: &Request<Q>,
-        order: String,
-    ) -> Result<OrderOrigin<'_>, Status> {
-        let sender = sender(request.metadata().as_ref(), request.extensions());
-        // The call has no category if the cluster had no users when it began.
-        let category = request.extensions().get().copied().unwrap_or(Category::UNLISTED);
-        sender.audit(self.admin.auth(), category, order).await.map_err(|error| self.refused(&error))
+    fn split_as<Q>(&self, request: Request<Q>, line: String) -> (AdminCall, Q) {
+        let (metadata, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        (AdminCall { metadata, extensions, deadline, line }, message)
     }
 
-    /// Returns the answer as JSON.
-    async fn perform(
+    async fn audit(&self, call: &AdminCall) -> Result<OrderOrigin<'_>, Status> {
+        self.audit_as(call, call.category()).await.map(|(origin, _)| origin)
+    }
+
+    /// Also returns the caller's user.
+    async fn audit_as(
         &self,
-        order: impl Perform,
-        origin: OrderOrigin<'_>,
-        deadline: Instant,
-    ) -> Result<String, Status> {
-        self.json(perform_listed(order, origin, &*self.admin, deadline).await)
+        call: &AdminCall,
+        category: Category,
+    ) -> Result<(OrderOrigin<'_>, Option<Arc<User>>), Status> {
+        let check = |rights: &Rights| category.check(rights);
+        let audited = call.sender().audit_if(self.admin.auth(), check, call.line.clone()).await;
+        audited.map_err(|error| self.refused(&error))
+    }
+
+    /// Audits and performs an order. Returns the answer as JSON.
+    async fn perform(&self, call: &AdminCall, order: impl Perform) -> Result<String, Status> {
+        let category = order.category().unwrap_or_else(|| call.category());
+        let (origin, _) = self.audit_as(call, category).await?;
+        self.json(perform_listed(order, origin, &*self.admin, call.deadline).await)
     }
 
     fn json(&self, page: Result<impl Serialize, Error>) -> Result<String, Status> {
@@ -113,11 +146,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::AlarmAckRequest>,
     ) -> Result<Response<pb::AlarmAckResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let (call, message) = self.split(request);
+        let origin = self.audit(&call).await?;
         let ack = Ack { ids: message.ids, all: message.all };
-        let acknowledged = perform_listed(ack, origin, &*self.admin, deadline).await;
+        let acknowledged = perform_listed(ack, origin, &*self.admin, call.deadline).await;
         let active = acknowledged.map_err(|error| self.refused(&error))?;
         let alarms = active.iter().map(alarm).collect();
         let move_stalled = self.admin.status().move_stalled.unwrap_or_default();
@@ -126,10 +158,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
 
     async fn node_change(
         &self,
-        mut request: Request<pb::NodeChangeRequest>,
+        request: Request<pb::NodeChangeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         use pb::node_change_request::Change as Wire;
-        let message = request.get_ref();
+        let (call, message) = self.split(request);
         let change = match message.change() {
             Wire::Drain => Change::Drain,
             Wire::Join => Change::Join,
@@ -144,12 +176,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let (node, dry_run) = (message.node_id, message.dry_run);
         let accept_data_loss = message.accept_data_loss;
         let order = NodeOrder { node, change, accept_data_loss, dry_run };
-        if let Some(category) = order.category() {
-            request.extensions_mut().insert(category);
-        }
-        let origin = self.audit(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::NodeChangeResponse { json }))
     }
 
@@ -157,12 +184,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::LeaderTransferRequest>,
     ) -> Result<Response<pb::LeaderTransferResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let (call, message) = self.split(request);
         let order =
             LeaderOrder { shard: message.shard_id.into(), node: message.node_id, dry_run: false };
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::LeaderTransferResponse { json }))
     }
 
@@ -170,14 +195,14 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::RebalanceRequest>,
     ) -> Result<Response<pb::RebalanceResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let (call, message) = self.split(request);
         let order = RebalanceOrder { dry_run: message.dry_run };
-        let json = match order.dry_run {
+        let json = if order.dry_run {
             // No event: the commands that wait for moves poll with it.
-            true => self.json(order.perform(&*self.admin, deadline).await)?,
-            false => self.perform(order, origin, deadline).await?,
+            self.audit(&call).await?;
+            self.json(order.perform(&*self.admin, call.deadline).await)?
+        } else {
+            self.perform(&call, order).await?
         };
         Ok(self.answer(pb::RebalanceResponse { json }))
     }
@@ -196,11 +221,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ReplicasSetRequest>,
     ) -> Result<Response<pb::ReplicasSetResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let pb::ReplicasSetRequest { replicas, dry_run, allow_eviction } = request.into_inner();
+        let (call, pb::ReplicasSetRequest { replicas, dry_run, allow_eviction }) =
+            self.split(request);
         let order = ReplicasOrder { replicas: replicas.into(), dry_run, allow_eviction };
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::ReplicasSetResponse { json }))
     }
 
@@ -208,9 +232,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::CheckRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let event = origin.begin(OrderSummary::new(CHECK));
-        let json = event.end(self.json(Ok(check_page(&*self.admin).await)))?;
+        let (call, _) = self.split(request);
+        let origin = self.audit(&call).await?;
+        let json = self.json(Ok(check_page(&*self.admin, origin).await))?;
         Ok(self.answer(pb::CheckResponse { json }))
     }
 
@@ -218,9 +242,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::DoctorRequest>,
     ) -> Result<Response<pb::DoctorResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let event = origin.begin(OrderSummary::new(DOCTOR));
-        let json = event.end(self.json(Ok(doctor_page(&*self.admin).await)))?;
+        let (call, _) = self.split(request);
+        let origin = self.audit(&call).await?;
+        let json = self.json(Ok(doctor_page(&*self.admin, origin).await))?;
         Ok(self.answer(pb::DoctorResponse { json }))
     }
 
@@ -228,14 +252,12 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::LogLevelRequest>,
     ) -> Result<Response<pb::LogLevelResponse>, Status> {
-        let pb::LogLevelRequest { level, duration } = request.get_ref().clone();
+        let (call, pb::LogLevelRequest { level, duration }) = self.split(request);
         let order = LogLevelOrder { level, duration };
-        let json = self.json(if order.level.is_some() {
-            let event = self.audit(&request).await?.begin(order.summary());
-            event.end(log_level_page(order, &*self.admin))
-        } else {
-            log_level_page(order, &*self.admin)
-        })?;
+        let json = match order.level.is_some() {
+            true => self.perform(&call, order).await?,
+            false => self.json(log_level_page(order, &*self.admin))?,
+        };
         Ok(self.answer(pb::LogLevelResponse { json }))
     }
 
@@ -252,11 +274,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::UpgradeFinishRequest>,
     ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let keep: Result<_, String> = request.get_ref().keep.iter().map(|it| it.parse()).collect();
-        let keep = keep.map_err(|why| self.refused(&invalid("keep", why)))?;
-        let json = self.perform(FinishOrder { keep }, origin, deadline).await?;
+        let (call, message) = self.split(request);
+        let origin = self.audit(&call).await?;
+        let keep: Result<_, String> = message.keep.iter().map(|it| it.parse()).collect();
+        let order = FinishOrder { keep: keep.map_err(|why| self.refused(&invalid("keep", why)))? };
+        let json = self.json(perform_listed(order, origin, &*self.admin, call.deadline).await)?;
         Ok(self.answer(pb::UpgradeFinishResponse { json }))
     }
 
@@ -264,16 +286,14 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::EvictionSetRequest>,
     ) -> Result<Response<pb::EvictionSetResponse>, Status> {
-        let shard_memory = request.metadata().get(SHARD_MEMORY_METADATA);
+        let (mut call, message) = self.split(request);
+        let shard_memory = call.metadata.get(SHARD_MEMORY_METADATA);
         let shard_memory =
             shard_memory.map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned());
-        let more =
-            shard_memory.as_ref().map_or(String::new(), |text| format!(", shard_memory: {text:?}"));
-        let origin = self.audit_as(&request, format!("{:?}{more}", request.get_ref())).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
+        call.line.extend(shard_memory.iter().map(|text| format!(", shard_memory: {text:?}")));
+        let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = message;
         let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory };
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::EvictionSetResponse { json }))
     }
 
@@ -281,8 +301,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::HotKeysRequest>,
     ) -> Result<Response<pb::HotKeysResponse>, Status> {
+        let (call, _) = self.split(request);
         // Checks the right again: the message may have come much later than the head.
-        self.audit(&request).await?;
+        self.audit(&call).await?;
         let json = self.json(Ok(hot_keys_page(&*self.admin)))?;
         Ok(self.answer(pb::HotKeysResponse { json }))
     }
@@ -291,9 +312,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::HotKeyConfigSetRequest>,
     ) -> Result<Response<pb::HotKeyConfigSetResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let given = request.into_inner();
+        let (call, given) = self.split(request);
         let order = HotKeyOrder {
             threshold_requests_per_second: given.threshold_requests_per_second,
             threshold_percent: given.threshold_percent,
@@ -301,7 +320,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             mitigation_strategy: given.mitigation_strategy,
             limit_requests_per_second: given.limit_requests_per_second,
         };
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::HotKeyConfigSetResponse { json }))
     }
 
@@ -309,12 +328,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ControllerRecoverRequest>,
     ) -> Result<Response<pb::ControllerRecoverResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let (call, message) = self.split(request);
         let accept_data_loss = message.accept_data_loss;
         let order = RecoverOrder { gone: message.gone_node_ids, accept_data_loss };
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::ControllerRecoverResponse { json }))
     }
 
@@ -322,15 +339,15 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ShardRecoverRequest>,
     ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let (metadata, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
-        let generation = import::generation(&metadata).map_err(|error| self.refused(&error))?;
+        let (call, message) = self.split(request);
+        let origin = self.audit(&call).await?;
+        let generation =
+            import::generation(&call.metadata).map_err(|error| self.refused(&error))?;
         let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
         let replica = Some(replica_id).filter(|replica| *replica != 0);
         let order =
             ShardOrder { shard: shard_id.into(), empty, generation, replica, next, allow_eviction };
-        let json = self.perform(order, origin, deadline).await?;
+        let json = self.json(perform_listed(order, origin, &*self.admin, call.deadline).await)?;
         Ok(self.answer(pb::ShardRecoverResponse { json }))
     }
 
@@ -339,7 +356,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::SlotsChangeRequest>,
     ) -> Result<Response<pb::SlotsChangeResponse>, Status> {
         use pb::slots_change_request::Change as Wire;
-        let (message, deadline) = (request.get_ref(), deadline(&self.front, request.extensions()));
+        let (call, message) = self.split(request);
         let none = SlotsOrder { allow_eviction: message.allow_eviction, ..SlotsOrder::default() };
         let order = match message.change {
             None => none,
@@ -348,9 +365,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             Some(Wire::SplitShard(shard)) => SlotsOrder { split: Some(shard.into()), ..none },
             Some(Wire::Stop(stop)) => SlotsOrder { stop, ..none },
         };
-        let change = change_slots(order, &*self.admin, deadline);
+        let change = change_slots(order, &*self.admin, call.deadline);
         let table = match message.change {
-            Some(_) => self.audit(&request).await?.begin(order.summary()).end(change.await),
+            Some(_) => self.audit(&call).await?.begin(order.summary()).end(change.await),
             None => change.await,
         };
         let table = table.map_err(|error| self.refused(&error))?;
@@ -366,23 +383,18 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let (origin, _) = self.audit_backup(&request).await?;
-        let event = origin.begin(OrderSummary::background("stream a shard for a backup"));
-        let deadline = deadline(&self.front, request.extensions());
-        let chunks = event.end(match shard_id(request.get_ref().shard_id.into()) {
-            Ok(shard) => self.admin.back_up(shard, None, deadline).await,
-            Err(error) => Err(error),
-        });
-        self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
+        let (call, message) = self.split(request);
+        self.stream_shard(call, message.shard_id.into(), None).await
     }
 
     async fn backup_begin(
         &self,
         request: Request<pb::BackupBeginRequest>,
     ) -> Result<Response<pb::BackupBeginResponse>, Status> {
-        let (origin, _) = self.audit_backup(&request).await?;
+        let (call, _) = self.split(request);
+        let (origin, _) = self.audit_as(&call, BACKUP).await?;
         let event = origin.begin(OrderSummary::background("begin a backup"));
-        let begun = self.admin.begin_backup(deadline(&self.front, request.extensions())).await;
+        let begun = self.admin.begin_backup(call.deadline).await;
         let backup_id = event.end(begun).map_err(|error| self.refused(&error))?;
         Ok(self.answer(pb::BackupBeginResponse { backup_id }))
     }
@@ -393,15 +405,8 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupReadRequest>,
     ) -> Result<Response<Self::BackupReadStream>, Status> {
-        let (origin, _) = self.audit_backup(&request).await?;
-        let event = origin.begin(OrderSummary::step("stream a shard for a backup"));
-        let (deadline, backup) =
-            (deadline(&self.front, request.extensions()), request.get_ref().backup_id);
-        let chunks = event.end(match shard_id(request.get_ref().shard_id.into()) {
-            Ok(shard) => self.admin.back_up(shard, Some(backup), deadline).await,
-            Err(error) => Err(error),
-        });
-        self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
+        let (call, message) = self.split(request);
+        self.stream_shard(call, message.shard_id.into(), Some(message.backup_id)).await
     }
 
     async fn backup_cut(
@@ -433,23 +438,22 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ReplicateRequest>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
-        let (origin, _) =
-            self.audit_copy(&request, CopyRight::Follow, "Replicate".to_owned()).await?;
+        let (call, message) = self.split_as(request, "Replicate".to_owned());
+        let category = Category::Copy(CopyRight::Follow);
+        let (origin, _) = self.audit_as(&call, category).await?;
         let event = origin.begin(OrderSummary::background("stream changes to a follower cluster"));
-        let chunks = event.end(self.admin.replicate(request.get_ref().request.clone()));
-        self.stream_keys(request, CopyRight::Follow, chunks, |chunk| pb::ReplicateChunk { chunk })
+        let chunks = event.end(self.admin.replicate(message.request));
+        self.stream_keys(call, category, chunks, |chunk| pb::ReplicateChunk { chunk })
     }
 
     async fn follow_start(
         &self,
         request: Request<pb::FollowStartRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        let mut request = request.map(start_order);
-        let category = request.get_ref().category().unwrap_or(Category::FOLLOW);
-        request.extensions_mut().insert(category);
-        let origin = self.audit_as(&request, request.get_ref().audited()).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let json = self.perform(request.into_inner(), origin, deadline).await?;
+        let request = request.map(start_order);
+        let line = request.get_ref().audited();
+        let (call, order) = self.split_as(request, line);
+        let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -466,9 +470,8 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowStopRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let json = self.perform(FollowStopOrder {}, origin, deadline).await?;
+        let (call, _) = self.split(request);
+        let json = self.perform(&call, FollowStopOrder {}).await?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -476,9 +479,8 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowPromoteRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let json = self.perform(PromoteOrder {}, origin, deadline).await?;
+        let (call, _) = self.split(request);
+        let json = self.perform(&call, PromoteOrder {}).await?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -486,7 +488,8 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupLibrariesRequest>,
     ) -> Result<Response<pb::BackupLibrariesResponse>, Status> {
-        self.audit_backup(&request).await?;
+        let (call, _) = self.split(request);
+        self.audit_as(&call, BACKUP).await?;
         let payload = encode_payload(&self.admin.table().libraries);
         Ok(self.answer(pb::BackupLibrariesResponse { payload }))
     }
@@ -525,12 +528,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::RestoreLibraryRequest>,
     ) -> Result<Response<pb::RestoreLibraryResponse>, Status> {
-        let order = format!("RestoreLibrary of {} bytes", request.get_ref().code.len());
-        let origin = self.audit_as(&request, order).await?;
-        let deadline = deadline(&self.front, request.extensions());
+        let line = format!("RestoreLibrary of {} bytes", request.get_ref().code.len());
+        let (call, message) = self.split_as(request, line);
+        let origin = self.audit(&call).await?;
         let event = origin.begin(OrderSummary::batch("restore a function library"));
-        let written =
-            restore_absent(&*self.front.service, request.into_inner().code, deadline).await;
+        let written = restore_absent(&*self.front.service, message.code, call.deadline).await;
         let written = event.end_with(written, call_outcomes::of_library);
         let written = written.map_err(|error| self.refused(&error))?;
         Ok(self.answer(pb::RestoreLibraryResponse { written }))
@@ -540,12 +542,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::VersionsRaiseRequest>,
     ) -> Result<Response<pb::VersionsRaiseResponse>, Status> {
-        let origin = self.audit(&request).await?;
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let (call, message) = self.split(request);
+        let origin = self.audit(&call).await?;
         let text = format!("raise the versions of new values above {}", message.above);
         let event = origin.begin(OrderSummary::new(text));
-        let raised = self.admin.raise_versions(Version(message.above), deadline).await;
+        let raised = self.admin.raise_versions(Version(message.above), call.deadline).await;
         let above = event.end(raised).map_err(|error| self.refused(&error))?.0;
         Ok(self.answer(pb::VersionsRaiseResponse { above }))
     }
@@ -561,24 +562,16 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestoreResponse>, Status> {
-        let order = format!("Restore of {} keys", request.get_ref().entries.len());
-        let origin = self.audit_as(&request, order).await?;
-        let (metadata, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
-        let import = import::check(message, &metadata);
-        Ok(self.answer(import::response(self.restore_batch(import, origin, deadline).await?)))
+        let imported = self.restore_batch("Restore", request, import::check).await?;
+        Ok(self.answer(import::response(imported)))
     }
 
     async fn restore_pieces(
         &self,
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestorePiecesResponse>, Status> {
-        let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
-        let origin = self.audit_as(&request, order).await?;
-        let (metadata, extensions, message) = request.into_parts();
-        let import = import::check_pieces(message, &metadata);
-        let imported = self.restore_batch(import, origin, deadline(&self.front, &extensions));
-        Ok(self.answer(import::pieces_response(imported.await?)))
+        let imported = self.restore_batch("RestorePieces", request, import::check_pieces).await?;
+        Ok(self.answer(import::pieces_response(imported)))
     }
 
     async fn import_keys(

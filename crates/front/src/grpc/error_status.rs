@@ -1,7 +1,5 @@
 //! Errors -> gRPC status with a detail that programs can read.
 
-use std::time::Duration;
-
 use prost::Message as _;
 use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
@@ -10,7 +8,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 use super::fields;
-use crate::validate;
+use crate::validate::millis_up;
 
 /// The gRPC code of a reason.
 pub fn code(reason: &Reason) -> Code {
@@ -36,16 +34,11 @@ pub fn detail(error: &Error, table: &RoutingTable) -> pb::ErrorDetail {
     pb::ErrorDetail {
         outcome: outcome.into(),
         reason: error.reason.name().to_owned(),
-        retry_after: error.retry_after.map(|after| fields::ttl_of_ms(retry_ms(after))),
+        retry_after: error.retry_after.map(|after| fields::ttl_of_ms(millis_up(after))),
         leader,
         field: field.to_owned(),
         retryable: error.retryable(),
     }
-}
-
-/// Rounded up: a hint of less than a millisecond must not read as "at once".
-fn retry_ms(after: Duration) -> u64 {
-    validate::millis_up(after)
 }
 
 fn hint(node: NodeId, table: &RoutingTable) -> pb::LeaderHint {
@@ -81,10 +74,10 @@ fn metadata(error: &Error, epoch: RoutingEpoch) -> MetadataMap {
     map.insert("raftcache-outcome", MetadataValue::from_static(error.outcome().name()));
     map.insert("raftcache-reason", MetadataValue::from_static(error.reason.name()));
     if let Some(after) = error.retry_after {
-        map.insert("retry-after-ms", MetadataValue::from(retry_ms(after)));
+        map.insert("retry-after-ms", MetadataValue::from(millis_up(after)));
         if matches!(error.reason, Reason::ResourceExhausted { .. }) {
             // The retry policies of gRPC libraries read this one (gRFC A6).
-            map.insert("grpc-retry-pushback-ms", MetadataValue::from(retry_ms(after)));
+            map.insert("grpc-retry-pushback-ms", MetadataValue::from(millis_up(after)));
         }
     }
     map

@@ -10,7 +10,7 @@ use raftcache_core::types::limits::{ORDINARY_ENTRY_STEPS_MAX, TTL_MS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Error};
 use raftcache_service::{Admin, ImportBatch, ImportEffect, ImportForm, ImportWrite};
-use tonic::Request;
+use tonic::metadata::MetadataMap;
 
 use super::{error_status, fields};
 use crate::front_end::FrontEnd;
@@ -21,11 +21,12 @@ use crate::validate::invalid;
 pub(super) async fn run(
     front: &FrontEnd,
     admin: &dyn Admin,
-    request: Request<pb::ImportKeysRequest>,
+    request: pb::ImportKeysRequest,
+    metadata: &MetadataMap,
     deadline: Instant,
 ) -> Result<pb::ImportKeysResponse, Error> {
     let table = front.table();
-    let effects = admin.import_keys(check(request)?, deadline).await?;
+    let effects = admin.import_keys(check(request, metadata)?, deadline).await?;
     let result = |effect| {
         let written = pb::ImportKeyResult::default();
         match effect {
@@ -47,8 +48,8 @@ pub(super) async fn run(
     })
 }
 
-fn check(request: Request<pb::ImportKeysRequest>) -> Result<ImportBatch, Error> {
-    let policy = match request.metadata().get(SOURCE_POLICY_METADATA) {
+fn check(request: pb::ImportKeysRequest, metadata: &MetadataMap) -> Result<ImportBatch, Error> {
+    let policy = match metadata.get(SOURCE_POLICY_METADATA) {
         None => SourcePolicy::default(),
         Some(name) => name
             .to_str()
@@ -56,8 +57,7 @@ fn check(request: Request<pb::ImportKeysRequest>) -> Result<ImportBatch, Error> 
             .and_then(SourcePolicy::of_name)
             .ok_or_else(|| invalid(SOURCE_POLICY_METADATA, "must be a maxmemory-policy"))?,
     };
-    let pb::ImportKeysRequest { entries, replace_strings, request_id, now_unix_ms } =
-        request.into_inner();
+    let pb::ImportKeysRequest { entries, replace_strings, request_id, now_unix_ms } = request;
     if entries.len() > ORDINARY_ENTRY_STEPS_MAX {
         let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
         return Err(invalid("entries", problem));

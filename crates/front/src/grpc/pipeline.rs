@@ -21,8 +21,8 @@ use tonic::Status;
 use super::commands::{PipelineResult, read};
 use super::stream_window::{StreamWindow, is_overload};
 use super::{error_status, fields};
-use crate::access::Authorization;
-use crate::front_end::{FrontEnd, RequestContext};
+use crate::access::Sender;
+use crate::front_end::FrontEnd;
 use crate::socket::activity::Activity;
 use crate::validate;
 
@@ -271,24 +271,13 @@ async fn answer(
     budget: &ReplyBudget,
 ) -> Result<PipelineResult, Error> {
     let timeout = request.timeout.map(|t| fields::duration("timeout", t)).transpose()?;
-    let deadline = front.deadline(arrived, timeout);
-    let deadline =
-        stream_deadline.map_or(deadline, |stream_deadline| stream_deadline.min(deadline));
-    let (trace, activity) = (caller.trace.as_deref(), caller.activity.as_deref());
-    let authorization = Authorization::Header(&caller.authorization);
-    let call = RequestContext {
-        arrived,
-        deadline,
-        trace,
-        activity,
-        authorization,
-        command: None,
-        client: None,
-        recipient: None,
-        continues: false,
-        is_default_deadline: timeout.is_none() && stream_deadline.is_none(),
-        span: Default::default(),
-    };
+    let sender =
+        Sender { authorization: &caller.authorization, activity: caller.activity.as_deref() };
+    let mut call = front.context(sender, arrived, timeout, caller.trace.as_deref());
+    if let Some(stream_deadline) = stream_deadline {
+        call.deadline = call.deadline.min(stream_deadline);
+        call.is_default_deadline = false;
+    }
     let operation = request.operation.ok_or_else(|| {
         validate::invalid("operation", "is missing, or of a kind that this node does not know")
     })?;

@@ -19,7 +19,7 @@ use super::commands::{KeyRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, routing, stream_buffers, watch_rpc};
-use crate::access::{Authorization, authorization};
+use crate::access::{Sender, authorization};
 use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::socket::tracking::{ConnectionHandle, ResponsePops};
 use crate::{FrontLimits, validate, watch_session};
@@ -93,8 +93,8 @@ impl CacheGrpc {
         &self,
         request: Request<Q>,
     ) -> Result<Response<Q::Response>, Status> {
-        let check = |limits: &FrontLimits, message: Q| {
-            let (operation, request_id) = message.check(limits)?;
+        let check = |message: Q| {
+            let (operation, request_id) = message.check(&self.front.limits)?;
             Ok((operation.into(), request_id))
         };
         let answer = |response: service::Response| Q::response(response.into_shard()?);
@@ -109,8 +109,8 @@ impl CacheGrpc {
         check: impl FnOnce(&FrontLimits, Q) -> Result<CheckedMany, Error>,
     ) -> Result<Response<pb::BatchResponse>, Status> {
         let mut renderers = Vec::new();
-        let check = |limits: &FrontLimits, message| {
-            let (checked, answers) = check(limits, message)?;
+        let check = |message: Q| {
+            let (checked, answers) = check(&self.front.limits, message)?;
             renderers = answers;
             Ok(checked)
         };
@@ -131,19 +131,9 @@ impl CacheGrpc {
 
     /// The context of a unary call.
     fn context<'a>(&self, info: &'a CallInfo, metadata: &'a MetadataMap) -> RequestContext<'a> {
-        RequestContext {
-            arrived: info.arrived,
-            deadline: self.front.deadline(info.arrived, info.timeout),
-            trace: traceparent(metadata),
-            command: None,
-            client: None,
-            recipient: None,
-            continues: false,
-            is_default_deadline: info.timeout.is_none(),
-            span: Default::default(),
-            authorization: Authorization::Header(authorization(metadata.as_ref())),
-            activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
-        }
+        let activity = info.handle.as_ref().map(|handle| handle.0.as_ref());
+        let sender = Sender { authorization: authorization(metadata.as_ref()), activity };
+        self.front.context(sender, info.arrived, info.timeout, traceparent(metadata))
     }
 
     /// Checks, runs and translates one call.
@@ -151,13 +141,13 @@ impl CacheGrpc {
         &self,
         kind: OperationKind,
         request: Request<Q>,
-        check: impl FnOnce(&FrontLimits, Q) -> Result<Checked, Error>,
+        check: impl FnOnce(Q) -> Result<Checked, Error>,
         answer: impl FnOnce(service::Response) -> Result<A, Error>,
     ) -> Result<Response<A>, Status> {
         let (metadata, extensions, message) = request.into_parts();
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
-        let checked = check(&self.front.limits, message);
+        let checked = check(message);
         let results = checked.as_ref().map_or(1, |(operation, _)| operation.weight());
         let budget = self.front.grpc_reply_budget(call.activity, results, reply_max(&metadata));
         let result = self.front.run(kind, checked, call, &budget).await;
@@ -280,39 +270,21 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         &self,
         request: Request<pb::ScanRequest>,
     ) -> Result<Response<pb::ScanResponse>, Status> {
-        self.unary(
-            OperationKind::Scan,
-            request,
-            |_, message| scan::scan(message),
-            scan::scan_response,
-        )
-        .await
+        self.unary(OperationKind::Scan, request, scan::scan, scan::scan_response).await
     }
 
     async fn size(
         &self,
         request: Request<pb::SizeRequest>,
     ) -> Result<Response<pb::SizeResponse>, Status> {
-        self.unary(
-            OperationKind::Size,
-            request,
-            |_, message| scan::size(message),
-            scan::size_response,
-        )
-        .await
+        self.unary(OperationKind::Size, request, scan::size, scan::size_response).await
     }
 
     async fn flush(
         &self,
         request: Request<pb::FlushRequest>,
     ) -> Result<Response<pb::FlushResponse>, Status> {
-        self.unary(
-            OperationKind::Flush,
-            request,
-            |_, message| scan::flush(message),
-            scan::flush_response,
-        )
-        .await
+        self.unary(OperationKind::Flush, request, scan::flush, scan::flush_response).await
     }
 
     async fn multi_get(

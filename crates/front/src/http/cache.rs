@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::batch::{operation, results};
 use super::document::KeyRead;
-use super::handler::{Http, Shared, respond};
+use super::handler::{Http, Shared};
 use super::problem::Problem;
 use super::request::body::{json_or_empty, parsed};
 use super::request::head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
@@ -28,41 +28,71 @@ use crate::validate::invalid;
 
 const RAW: &str = "raw";
 
-pub(super) async fn get(State(http): Shared, request: Request) -> Response {
-    respond(http.get(RequestHead::new(request.into_parts().0)).await)
+pub(super) async fn get(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
+    let parsed =
+        head.call(&http.front).and_then(|call| Ok((GetOptions::of(http.limits(), &head)?, call)));
+    let (options, call) = match parsed {
+        Ok(parsed) => parsed,
+        Err(error) => return Err(http.refused(&head, OperationKind::Get, error).await),
+    };
+    let KeyRead { found, freshness } =
+        http.read_key(&head, &options, call).await.map_err(|error| http.problem(&error))?;
+    let current = found.as_ref().map(|found| found.version);
+    let not_modified = options.conditions.not_modified(current, options.raw)?;
+    let mut response = match &found {
+        None => Problem::absent().into_response(),
+        Some(_) if not_modified => StatusCode::NOT_MODIFIED.into_response(),
+        Some(found) if options.raw => raw(found),
+        Some(found) => http.json(&head, &Entry::of(found), false)?,
+    };
+    describe(response.headers_mut(), found.as_ref(), options.raw, freshness);
+    Ok(response)
 }
 
-pub(super) async fn delete(State(http): Shared, request: Request) -> Response {
-    respond(http.delete(RequestHead::new(request.into_parts().0)).await)
+pub(super) async fn delete(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
+    let operation = delete_of(http.limits(), &head).transpose().ok_or_else(never_matches)?;
+    let checked = operation.and_then(|operation| with_id(&head, operation));
+    match http.run_one(&head, OperationKind::Delete, checked).await? {
+        ShardAnswer::Written(Reply::Deleted { .. }) => Ok(StatusCode::NO_CONTENT.into_response()),
+        ShardAnswer::Written(Reply::NotFound) => Err(Problem::absent()),
+        ShardAnswer::Written(Reply::ConditionFailed { current }) => {
+            Err(Problem::condition("If-Match", current))
+        }
+        _ => Err(http.problem(&ShardAnswer::mismatch())),
+    }
 }
 
-pub(super) async fn increment(State(http): Shared, request: Request) -> Response {
-    respond(http.increment(request).await)
+pub(super) async fn increment(State(http): Shared, request: Request) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let head = RequestHead::new(parts);
+    let options = Parameters::of(head.uri(), &[]).and_then(|_| {
+        Ok((path::key(http.limits(), head.uri())?, precondition::of_put(head.headers())?))
+    });
+    let (key, condition) = match options {
+        Ok((key, precondition::Precondition::If(condition))) => (key, condition),
+        Ok((_, precondition::Precondition::Never)) => return Err(never_matches()),
+        Err(error) => return Err(http.refused(&head, OperationKind::Increment, error).await),
+    };
+    let header_name = if condition == Condition::IfAbsent { "If-None-Match" } else { "If-Match" };
+    let body = http.read_small(&head, body).await?;
+    let command = increment_of(key.clone(), json_or_empty(head.headers(), &body)?);
+    let kind = command.as_ref().map_or(OperationKind::Increment, Command::kind);
+    let checked = command.and_then(|command| with_id(&head, guarded(command, key, condition)));
+    let answer = match http.run(&head, kind, checked).await? {
+        service::Response::Shard(ShardAnswer::Written(Reply::Aborted { current, .. })) => {
+            return Err(Problem::condition(header_name, current));
+        }
+        service::Response::Multi(mut steps) => {
+            steps.pop().unwrap_or_else(|| Err(ShardAnswer::mismatch()))
+        }
+        response => response.into_shard(),
+    };
+    let sum = answer.and_then(|answer| results::sum(&answer));
+    let sum = sum.map_err(|error| http.problem(&error))?;
+    Ok(([(header::ETAG, etag(sum.version.version))], axum::Json(sum)).into_response())
 }
 
 impl Http {
-    async fn get(&self, head: RequestHead) -> Result<Response, Problem> {
-        let parsed = head
-            .call(&self.front)
-            .and_then(|call| Ok((GetOptions::of(self.limits(), &head)?, call)));
-        let (options, call) = match parsed {
-            Ok(parsed) => parsed,
-            Err(error) => return Err(self.refused(&head, OperationKind::Get, error).await),
-        };
-        let KeyRead { found, freshness } =
-            self.read_key(&head, &options, call).await.map_err(|error| self.problem(&error))?;
-        let current = found.as_ref().map(|found| found.version);
-        let not_modified = options.conditions.not_modified(current, options.raw)?;
-        let mut response = match &found {
-            None => Problem::absent().into_response(),
-            Some(_) if not_modified => StatusCode::NOT_MODIFIED.into_response(),
-            Some(found) if options.raw => raw(found),
-            Some(found) => self.json(&head, &Entry::of(found), false)?,
-        };
-        describe(response.headers_mut(), found.as_ref(), options.raw, freshness);
-        Ok(response)
-    }
-
     async fn read_key(
         &self,
         head: &RequestHead,
@@ -78,56 +108,6 @@ impl Http {
             }
             answer => KeyRead::of_string(answer?),
         }
-    }
-
-    async fn delete(&self, head: RequestHead) -> Result<Response, Problem> {
-        let checked = delete_of(self.limits(), &head);
-        if let Ok(None) = checked {
-            return Err(never_matches());
-        }
-        let checked = checked
-            .and_then(|operation| with_id(&head, operation.expect("the other case has returned")));
-        match self.run_one(&head, OperationKind::Delete, checked).await? {
-            ShardAnswer::Written(Reply::Deleted { .. }) => {
-                Ok(StatusCode::NO_CONTENT.into_response())
-            }
-            ShardAnswer::Written(Reply::NotFound) => Err(Problem::absent()),
-            ShardAnswer::Written(Reply::ConditionFailed { current }) => {
-                Err(Problem::condition("If-Match", current))
-            }
-            _ => Err(self.problem(&ShardAnswer::mismatch())),
-        }
-    }
-
-    async fn increment(&self, request: Request) -> Result<Response, Problem> {
-        let (parts, body) = request.into_parts();
-        let head = RequestHead::new(parts);
-        let options = Parameters::of(head.uri(), &[]).and_then(|_| {
-            Ok((path::key(self.limits(), head.uri())?, precondition::of_put(head.headers())?))
-        });
-        let (key, condition) = match options {
-            Ok((key, precondition::Precondition::If(condition))) => (key, condition),
-            Ok((_, precondition::Precondition::Never)) => return Err(never_matches()),
-            Err(error) => return Err(self.refused(&head, OperationKind::Increment, error).await),
-        };
-        let header_name =
-            if condition == Condition::IfAbsent { "If-None-Match" } else { "If-Match" };
-        let body = self.read_small(&head, body).await?;
-        let command = increment_of(key.clone(), json_or_empty(head.headers(), &body)?);
-        let kind = command.as_ref().map_or(OperationKind::Increment, Command::kind);
-        let checked = command.and_then(|command| with_id(&head, guarded(command, key, condition)));
-        let answer = match self.run(&head, kind, checked).await? {
-            service::Response::Shard(ShardAnswer::Written(Reply::Aborted { current, .. })) => {
-                return Err(Problem::condition(header_name, current));
-            }
-            service::Response::Multi(mut steps) => {
-                steps.pop().unwrap_or_else(|| Err(ShardAnswer::mismatch()))
-            }
-            response => response.into_shard(),
-        };
-        let sum = answer.and_then(|answer| results::sum(&answer));
-        let sum = sum.map_err(|error| self.problem(&error))?;
-        Ok(([(header::ETAG, etag(sum.version.version))], axum::Json(sum)).into_response())
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::batch::Bounded;
-use super::handler::{Http, Shared, respond};
+use super::handler::Shared;
 use super::problem::Problem;
 use super::request::body::{is_json, not_json, parsed};
 use super::request::head::{RequestHead, consistency_of};
@@ -23,35 +23,29 @@ use crate::validate::{self, invalid};
 /// `Limits::arguments_max` with the default settings. The limit in force is checked later.
 const ARGUMENTS_MAX: usize = 2 * RequestLimits::DEFAULT.steps + 16;
 
-pub(super) async fn call(State(http): Shared, request: Request) -> Response {
-    respond(http.generic_call(request).await)
-}
-
-impl Http {
-    async fn generic_call(&self, request: Request) -> Result<Response, Problem> {
-        let (parts, body) = request.into_parts();
-        let head = RequestHead::new(parts);
-        if let Err(error) = Parameters::of(head.uri(), &[]) {
-            return Err(self.refused(&head, OperationKind::Call, error).await);
-        }
-        if !is_json(head.headers()) {
-            return Err(not_json());
-        }
-        let body = self.read_data(&head, body, true).await?;
-        let (request, call) = match head.call(&self.front) {
-            Ok(call) => (check(&head, &body), call),
-            Err(error) => (Err(error), head.call_by_default(&self.front)),
-        };
-        drop(body);
-        let reads = request.as_ref().is_ok_and(|request| generic_call::only_reads(&request.args));
-        let mut unsent = None;
-        let reply = generic_call::run(&self.front, request, call, &head.budget, &mut unsent).await;
-        let reply = reply.map_err(|error| self.problem(&error))?;
-        // The reply budget may refuse a read, but the result of a write must be delivered.
-        let mut response = self.json(&head, &CallResult { reply: JsonReply(&reply) }, !reads)?;
-        ResponsePops::attach(unsent, response.extensions_mut());
-        Ok(response)
+pub(super) async fn call(State(http): Shared, request: Request) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let head = RequestHead::new(parts);
+    if let Err(error) = Parameters::of(head.uri(), &[]) {
+        return Err(http.refused(&head, OperationKind::Call, error).await);
     }
+    if !is_json(head.headers()) {
+        return Err(not_json());
+    }
+    let body = http.read_data(&head, body, true).await?;
+    let (request, call) = match head.call(&http.front) {
+        Ok(call) => (check(&head, &body), call),
+        Err(error) => (Err(error), head.call_by_default(&http.front)),
+    };
+    drop(body);
+    let reads = request.as_ref().is_ok_and(|request| generic_call::only_reads(&request.args));
+    let mut unsent = None;
+    let reply = generic_call::run(&http.front, request, call, &head.budget, &mut unsent).await;
+    let reply = reply.map_err(|error| http.problem(&error))?;
+    // The reply budget may refuse a read, but the result of a write must be delivered.
+    let mut response = http.json(&head, &CallResult { reply: JsonReply(&reply) }, !reads)?;
+    ResponsePops::attach(unsent, response.extensions_mut());
+    Ok(response)
 }
 
 #[derive(Deserialize)]

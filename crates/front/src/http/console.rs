@@ -47,10 +47,9 @@ pub(super) async fn file(name: Result<Path<String>, PathRejection>, uri: Uri) ->
 }
 
 fn serve(media_type: &'static str, text: &'static str) -> Response {
-    let headers: [(HeaderName, &str); 5] = [
+    let headers: [(HeaderName, &str); 4] = [
         (header::CONTENT_TYPE, media_type),
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         // With `no-referrer`, a browser may send `Origin: null`, which the node refuses.
         (header::REFERRER_POLICY, "same-origin"),
         // An upgrade changes the files and keeps their names.

@@ -14,7 +14,7 @@ use raftcache_base::runtime::task;
 use raftcache_core::text::units::time;
 use raftcache_core::types::{Error, Reason};
 
-use super::handler::{Http, Shared, respond};
+use super::handler::{Http, Shared};
 use super::problem::{Problem, ProblemKind};
 use super::request::path::Parameters;
 use super::route_access::sender;
@@ -39,36 +39,35 @@ const INDEX: &str = r#"<!doctype html>
 /// A content type, and the function that renders a profile in it.
 type ProfileFormat = (&'static str, fn(&CpuProfile) -> Vec<u8>);
 
-pub(super) async fn index(State(http): Shared) -> Response {
-    http.debug_page(async { Ok(("text/html; charset=utf-8", INDEX.into())) }).await
+pub(super) async fn index(State(http): Shared) -> Result<Response, Problem> {
+    http.check_profiling()?;
+    Ok(debug_page("text/html; charset=utf-8", INDEX.into()))
 }
 
-pub(super) async fn profile(State(http): Shared, head: Parts) -> Response {
-    http.debug_page(async {
-        let refused = |error| http.problem(&error);
-        let (duration, (content_type, render)) = profile_parameters(&head).map_err(refused)?;
-        if head.method == Method::HEAD {
-            return Ok((content_type, Vec::new()));
+pub(super) async fn profile(State(http): Shared, head: Parts) -> Result<Response, Problem> {
+    http.check_profiling()?;
+    let refused = |error| http.problem(&error);
+    let (duration, (content_type, render)) = profile_parameters(&head).map_err(refused)?;
+    if head.method == Method::HEAD {
+        return Ok(debug_page(content_type, Vec::new()));
+    }
+    let order = format!("GET {}", head.uri);
+    let origin = sender(&head)
+        .audit(http.front.service.auth(), Category::OPERATE, order)
+        .await
+        .map_err(refused)?;
+    let text = format!("profile the node's CPU for {} s", duration.as_secs_f64());
+    let mut event = origin.begin(OrderSummary::new(text));
+    match profiler::profile(duration, render).await {
+        Ok(body) => {
+            event.succeed();
+            Ok(debug_page(content_type, body))
         }
-        let order = format!("GET {}", head.uri);
-        let origin = sender(&head)
-            .audit(http.front.service.auth(), Category::OPERATE, order)
-            .await
-            .map_err(refused)?;
-        let text = format!("profile the node's CPU for {} s", duration.as_secs_f64());
-        let mut event = origin.begin(OrderSummary::new(text));
-        match profiler::profile(duration, render).await {
-            Ok(body) => {
-                event.succeed();
-                Ok((content_type, body))
-            }
-            Err(error) => {
-                event.set_outcome((OrderOutcome::Rejected, error.to_string()));
-                Err(ProblemKind::ProfileUnavailable.problem(error.to_string()))
-            }
+        Err(error) => {
+            event.set_outcome((OrderOutcome::Rejected, error.to_string()));
+            Err(ProblemKind::ProfileUnavailable.problem(error.to_string()))
         }
-    })
-    .await
+    }
 }
 
 fn profile_parameters(head: &Parts) -> Result<(Duration, ProfileFormat), Error> {
@@ -85,40 +84,35 @@ fn profile_parameters(head: &Parts) -> Result<(Duration, ProfileFormat), Error> 
     }
 }
 
-pub(super) async fn heap(State(http): Shared) -> Response {
-    http.debug_page(async {
-        let statistics = mimalloc::MiMalloc::stats_json().map_err(|error| http.fault(&error))?;
-        Ok(("application/json", statistics.to_bytes().to_vec()))
-    })
-    .await
+pub(super) async fn heap(State(http): Shared) -> Result<Response, Problem> {
+    http.check_profiling()?;
+    let statistics = mimalloc::MiMalloc::stats_json().map_err(|error| http.fault(&error))?;
+    Ok(debug_page("application/json", statistics.to_bytes().to_vec()))
 }
 
-pub(super) async fn threads(State(http): Shared) -> Response {
-    http.debug_page(async {
-        let dump = task::spawn_blocking(|| threads::dump(&tokio::runtime::Handle::current()));
-        Ok(("text/plain; charset=utf-8", dump.await.map_err(|error| http.fault(&error))?.into()))
-    })
-    .await
+pub(super) async fn threads(State(http): Shared) -> Result<Response, Problem> {
+    http.check_profiling()?;
+    let dump = task::spawn_blocking(|| threads::dump(&tokio::runtime::Handle::current()));
+    let dump = dump.await.map_err(|error| http.fault(&error))?;
+    Ok(debug_page("text/plain; charset=utf-8", dump.into()))
+}
+
+fn debug_page(content_type: &'static str, body: Vec<u8>) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::CONTENT_SECURITY_POLICY, "default-src 'none'"),
+    ];
+    (headers, body).into_response()
 }
 
 impl Http {
-    /// Runs `page`, which yields a content type and a body, if profiling is on.
-    async fn debug_page(
-        &self,
-        page: impl Future<Output = Result<(&'static str, Vec<u8>), Problem>>,
-    ) -> Response {
-        if !self.limits().debug.profiling {
-            let detail = "profiling is off; start the node with debug.profiling = true";
-            return ProblemKind::NoSuchPath.problem(detail).into_response();
+    fn check_profiling(&self) -> Result<(), Problem> {
+        let detail = "profiling is off; start the node with debug.profiling = true";
+        match self.limits().debug.profiling {
+            true => Ok(()),
+            false => Err(ProblemKind::NoSuchPath.problem(detail)),
         }
-        respond(page.await.map(|(content_type, body)| {
-            let headers = [
-                (header::CONTENT_TYPE, content_type),
-                (header::CACHE_CONTROL, "no-store"),
-                (header::CONTENT_SECURITY_POLICY, "default-src 'none'"),
-            ];
-            (headers, body).into_response()
-        }))
     }
 
     fn fault(&self, error: &dyn ToString) -> Problem {

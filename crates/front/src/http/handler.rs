@@ -15,7 +15,7 @@ use raftcache_service::{self as service, Admin};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use super::problem::{Problem, with_nosniff};
+use super::problem::Problem;
 use super::request::body::Bodies;
 use super::request::head::RequestHead;
 use super::scrape::Scrape;
@@ -178,8 +178,4 @@ impl io::Write for Length {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-pub(super) fn respond(result: Result<Response, Problem>) -> Response {
-    with_nosniff(result.unwrap_or_else(IntoResponse::into_response))
 }

@@ -24,21 +24,10 @@ use crate::front_handle::{FrontHandle, grace, quiet_after};
 use crate::socket::listen::{ClientPort, Listener};
 use crate::socket::tracking::{ConnectionHandle, track_request};
 
-/// [`serve_http_with`] the default options.
-pub fn serve_http(
-    listener: ClientPort,
-    service: Arc<dyn Admin>,
-    limits: FrontLimits,
-    metrics: &Arc<Metrics>,
-    cancel: CancellationToken,
-) -> FrontHandle {
-    serve_http_with(&HttpOptions::default(), listener, service, limits, metrics, cancel)
-}
-
 /// Serves `/cache` and the admin pages on `listener` until `cancel` is cancelled. Then each connection closes after its
 /// next response, which announces that, or after `shutdown.quiet` of idleness. HTTP/1.1 has no other way to tell a
 /// client that a request in transit will not be served (RFC 9112, section 9.6).
-pub fn serve_http_with(
+pub fn serve_http(
     options: &HttpOptions,
     listener: ClientPort,
     service: Arc<dyn Admin>,
@@ -116,6 +105,9 @@ async fn pass_gate(State(gate): State<Arc<Gate>>, request: Request, next: Next) 
     } else {
         next.run(Request::from_parts(head, body)).await
     };
+    // A browser must not take a stored value for a page or a script.
+    let nosniff = HeaderValue::from_static("nosniff");
+    answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     if tells && gate.cancel.is_cancelled() {
         answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

@@ -2,7 +2,6 @@
 //! reads a value.
 
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
@@ -14,13 +13,14 @@ use raftcache_core::types::{
     TransactionStep,
 };
 use raftcache_service::{self as service, Multi, Operation, ScanRequest};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use super::handler::{Http, Shared, respond};
+use super::handler::{Http, Shared};
 use super::json_version::VersionMembers;
+use super::problem::Problem;
 use super::request::head::RequestHead;
 use super::request::path::Parameters;
-use super::value::{Base64, of_base64};
+use super::value::{as_base64, of_base64};
 use crate::front_end::RequestContext;
 use crate::validate;
 
@@ -52,10 +52,6 @@ enum KeyName {
     Text(String),
     #[serde(rename = "key_base64", serialize_with = "as_base64")]
     Binary(Vec<u8>),
-}
-
-fn as_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    Base64(bytes).serialize(serializer)
 }
 
 #[derive(Serialize)]
@@ -106,16 +102,13 @@ struct InspectPage {
     found: Option<KeyFacts>,
 }
 
-pub(super) async fn list(State(http): Shared, head: Parts) -> Response {
-    let head = RequestHead::new(head);
-    respond(http.read_result(&head, http.list_keys(&head).await))
+pub(super) async fn list(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
+    http.read_result(&head, http.list_keys(&head).await)
 }
 
-pub(super) async fn inspect(State(http): Shared, request: Request) -> Response {
-    respond(match http.parse_order::<InspectBody>(request).await {
-        Ok((body, head, _)) => http.read_result(&head, http.inspect_key(&head, body).await),
-        Err(problem) => Err(problem),
-    })
+pub(super) async fn inspect(State(http): Shared, request: Request) -> Result<Response, Problem> {
+    let (body, head, _) = http.parse_order::<InspectBody>(request).await?;
+    http.read_result(&head, http.inspect_key(&head, body).await)
 }
 
 impl Http {

@@ -1,6 +1,6 @@
 //! `GET /cache` scans the keys. `DELETE /cache` flushes them.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use raftcache_core::types::{Database, Error, KeyScope, OperationKind, Reply, Sha
 use raftcache_service::{self as service, Operation, ScanRequest};
 use serde::Serialize;
 
-use super::handler::{Http, Shared, respond};
+use super::handler::Shared;
 use super::problem::Problem;
 use super::request::head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
 use super::request::idempotency::with_id;
@@ -23,12 +23,24 @@ const CONFIRM: &str = "confirm";
 /// Keys to look at if the caller does not say.
 const COUNT_DEFAULT: u32 = 100;
 
-pub(super) async fn scan(State(http): Shared, request: Request) -> Response {
-    respond(http.scan(RequestHead::new(request.into_parts().0)).await)
+pub(super) async fn scan(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
+    let checked = scan_of(&head).map(|scan| (Operation::Scan(scan), None));
+    match http.run(&head, OperationKind::Scan, checked).await? {
+        service::Response::Scanned { cursor, keys } => {
+            http.json(&head, &ScanPage::new(cursor, &keys), false)
+        }
+        _ => Err(http.problem(&ShardAnswer::mismatch())),
+    }
 }
 
-pub(super) async fn flush(State(http): Shared, request: Request) -> Response {
-    respond(http.flush(RequestHead::new(request.into_parts().0)).await)
+pub(super) async fn flush(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
+    let checked = confirmed(&head).and_then(|()| with_id(&head, Operation::flush(Database::ZERO)));
+    match http.run(&head, OperationKind::Flush, checked).await? {
+        service::Response::Shard(ShardAnswer::Written(Reply::Done)) => {
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+        _ => Err(http.problem(&ShardAnswer::mismatch())),
+    }
 }
 
 #[derive(Serialize)]
@@ -52,29 +64,6 @@ impl<'a> ScanPage<'a> {
             }
         }
         ScanPage { cursor: (cursor != 0).then(|| cursor.to_string()), keys, keys_base64 }
-    }
-}
-
-impl Http {
-    async fn scan(&self, head: RequestHead) -> Result<Response, Problem> {
-        let checked = scan_of(&head).map(|scan| (Operation::Scan(scan), None));
-        match self.run(&head, OperationKind::Scan, checked).await? {
-            service::Response::Scanned { cursor, keys } => {
-                self.json(&head, &ScanPage::new(cursor, &keys), false)
-            }
-            _ => Err(self.problem(&ShardAnswer::mismatch())),
-        }
-    }
-
-    async fn flush(&self, head: RequestHead) -> Result<Response, Problem> {
-        let checked =
-            confirmed(&head).and_then(|()| with_id(&head, Operation::flush(Database::ZERO)));
-        match self.run(&head, OperationKind::Flush, checked).await? {
-            service::Response::Shard(ShardAnswer::Written(Reply::Done)) => {
-                Ok(StatusCode::NO_CONTENT.into_response())
-            }
-            _ => Err(self.problem(&ShardAnswer::mismatch())),
-        }
     }
 }
 

@@ -6,6 +6,7 @@
 
 pub mod admin;
 mod batch;
+mod boxed_routes;
 mod browser;
 mod cache;
 mod call_route;
@@ -35,10 +36,16 @@ use axum::extract::Request;
 use axum::http::{Method, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get, post};
+use axum::routing::{self, MethodRouter};
+use raftcache_admin_model::{
+    EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder, LogLevelOrder,
+    NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder, ShardOrder, SlotsOrder,
+};
 use raftcache_base::metrics::Metrics;
 use raftcache_service::Admin;
 
+use self::admin::orders::order;
+use self::boxed_routes::{delete, get, post};
 use self::handler::Http;
 use self::problem::{Problem, ProblemKind};
 use crate::FrontLimits;
@@ -49,43 +56,15 @@ pub const OPENAPI: &str = include_str!("../../openapi.json");
 
 /// The front end to `service`, and its pages.
 pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Router {
-    let entry =
-        || -> MethodRouter<Arc<Http>> { get(cache::get).put(put::put).delete(cache::delete) };
-    Router::new()
-        .route("/cache", get(keys::scan).delete(keys::flush))
-        .route("/call", post(call_route::call))
+    let entry = || -> MethodRouter<Arc<Http>> {
+        routing::get(cache::get).put(put::put).delete(cache::delete)
+    };
+    admin_routes()
+        .route("/cache", routing::get(keys::scan).delete(keys::flush))
+        .route("/call", routing::post(call_route::call))
         .route("/keys", get(key_browser::list))
         .route("/keys/inspect", post(key_browser::inspect))
         .route("/watch", get(watch_route::watch))
-        .route("/admin/alarms", get(admin::alarms::list))
-        .route("/admin/alarms/ack", post(admin::alarms::ack))
-        .route("/admin/nodes", get(admin::nodes::list).post(admin::orders::change_node))
-        .route("/admin/eviction", get(admin::orders::eviction).post(admin::orders::set_eviction))
-        .route("/admin/follow", get(admin::follow::status))
-        .route("/admin/follow/start", post(admin::follow::start))
-        .route("/admin/follow/stop", post(admin::orders::stop_following))
-        .route("/admin/follow/promote", post(admin::orders::promote))
-        .route("/admin/hot-keys", get(admin::hot_keys::list))
-        .route("/admin/hot-key-config", get(admin::hot_keys::config).post(admin::hot_keys::set))
-        .route("/admin/circuit-breakers", get(admin::breakers::list))
-        .route("/admin/leaders", post(admin::orders::transfer_leader))
-        .route("/admin/rebalance", post(admin::orders::rebalance))
-        .route("/admin/replicas", get(admin::orders::replicas).post(admin::orders::set_replicas))
-        .route("/admin/check", post(admin::orders::check))
-        .route("/admin/controller/recover", post(admin::orders::recover))
-        .route("/admin/shards/recover", post(admin::orders::recover_shard))
-        .route("/admin/slowlog", get(admin::slowlog::list).delete(admin::slowlog::reset))
-        .route("/admin/top/time", get(admin::top::time))
-        .route("/admin/top/memory", get(admin::top::memory))
-        .route("/admin/slots", post(admin::orders::change_slots))
-        .route("/admin/events", get(admin::timeline::events))
-        .route("/admin/history", get(admin::timeline::history))
-        .route("/admin/placement", get(admin::placement::page))
-        .route("/admin/cluster/status", get(admin::cluster_status::page))
-        .route("/admin/upgrade", get(admin::cluster_status::upgrade))
-        .route("/admin/upgrade/finish", post(admin::orders::finish_upgrade))
-        .route("/admin/doctor", post(admin::diagnosis::doctor))
-        .route("/admin/log-level", get(admin::diagnosis::level).post(admin::orders::set_log_level))
         .route("/debug/pprof", get(debug_pages::index))
         .route("/debug/pprof/", get(debug_pages::index))
         .route("/debug/pprof/profile", get(debug_pages::profile))
@@ -107,10 +86,49 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         // A key may have this name as well.
         .route("/cache/batch", entry().post(batch::batch))
         .route("/cache/{key}", entry())
-        .route("/cache/{key}/increment", post(cache::increment))
+        .route("/cache/{key}/increment", routing::post(cache::increment))
         .fallback(no_such_path)
         .method_not_allowed_fallback(method_not_allowed)
         .with_state(Arc::new(Http::new(service, limits, metrics)))
+}
+
+fn admin_routes() -> Router<Arc<Http>> {
+    Router::new()
+        .route("/admin/alarms", get(admin::alarms::list))
+        .route("/admin/alarms/ack", post(admin::alarms::ack))
+        .route("/admin/nodes", get(admin::nodes::list))
+        .route("/admin/nodes", post(order::<NodeOrder>))
+        .route("/admin/eviction", get(admin::orders::eviction))
+        .route("/admin/eviction", post(order::<EvictionOrder>))
+        .route("/admin/follow", get(admin::follow::status))
+        .route("/admin/follow/start", post(admin::follow::start))
+        .route("/admin/follow/stop", post(order::<FollowStopOrder>))
+        .route("/admin/follow/promote", post(order::<PromoteOrder>))
+        .route("/admin/hot-keys", get(admin::hot_keys::list))
+        .route("/admin/hot-key-config", get(admin::hot_keys::config))
+        .route("/admin/hot-key-config", post(order::<HotKeyOrder>))
+        .route("/admin/circuit-breakers", get(admin::breakers::list))
+        .route("/admin/leaders", post(order::<LeaderOrder>))
+        .route("/admin/rebalance", post(order::<RebalanceOrder>))
+        .route("/admin/replicas", get(admin::orders::replicas))
+        .route("/admin/replicas", post(order::<ReplicasOrder>))
+        .route("/admin/check", post(admin::diagnosis::check))
+        .route("/admin/controller/recover", post(order::<RecoverOrder>))
+        .route("/admin/shards/recover", post(order::<ShardOrder>))
+        .route("/admin/slowlog", get(admin::slowlog::list))
+        .route("/admin/slowlog", delete(admin::slowlog::reset))
+        .route("/admin/top/time", get(admin::top::time))
+        .route("/admin/top/memory", get(admin::top::memory))
+        .route("/admin/slots", post(order::<SlotsOrder>))
+        .route("/admin/events", get(admin::timeline::events))
+        .route("/admin/history", get(admin::timeline::history))
+        .route("/admin/placement", get(admin::placement::page))
+        .route("/admin/cluster/status", get(admin::cluster_status::page))
+        .route("/admin/upgrade", get(admin::cluster_status::upgrade))
+        .route("/admin/upgrade/finish", post(order::<FinishOrder>))
+        .route("/admin/doctor", post(admin::diagnosis::doctor))
+        .route("/admin/log-level", get(admin::diagnosis::level))
+        .route("/admin/log-level", post(order::<LogLevelOrder>))
 }
 
 /// Refuses a condition on a resource that has no version.

@@ -235,13 +235,6 @@ impl IntoResponse for Problem {
         if self.reason == ProblemKind::BodyTooSlow.info().0 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        with_nosniff(response)
+        response
     }
-}
-
-/// Adds the header that every response about a key carries.
-pub(super) fn with_nosniff(mut response: Response) -> Response {
-    let nosniff = HeaderValue::from_static("nosniff");
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
-    response
 }

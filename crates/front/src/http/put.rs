@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::handler::{Http, Shared, respond};
+use super::handler::Shared;
 use super::json_version::VersionString;
 use super::problem::Problem;
 use super::request::body::{is_json, media_type, parsed};
@@ -27,40 +27,33 @@ use crate::validate::{self, invalid};
 
 const TTL: &str = "ttl";
 
-pub(super) async fn put(State(http): Shared, request: Request) -> Response {
-    respond(http.put(request).await)
-}
-
-impl Http {
-    async fn put(&self, request: Request) -> Result<Response, Problem> {
-        let (parts, body) = request.into_parts();
-        let head = RequestHead::new(parts);
-        let options = match PutOptions::of(self.limits(), &head) {
-            Ok(options) => options,
-            // Counted, and refused before the body is read.
-            Err(error) => return Err(self.refused(&head, OperationKind::Set, error).await),
-        };
-        let precondition::Precondition::If(condition) = options.condition.clone() else {
-            return Err(never_matches());
-        };
-        let if_absent = condition == Condition::IfAbsent;
-        let body = self.read_data(&head, body, options.json).await?;
-        let operation = options.operation(self.limits(), condition, body);
-        let checked = operation.and_then(|operation| with_id(&head, operation));
-        let (version, created) = match self.run_one(&head, OperationKind::Set, checked).await? {
-            ShardAnswer::Written(Reply::Set { version, created }) => (version, created),
-            ShardAnswer::Written(Reply::ConditionFailed { current }) => {
-                let what = if if_absent { "If-None-Match" } else { "If-Match" };
-                return Err(Problem::condition(what, current));
-            }
-            _ => return Err(self.problem(&ShardAnswer::mismatch())),
-        };
-        let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-        let digits = VersionString(version);
-        let body =
-            axum::Json(json!({ "version": version, "version_str": digits, "created": created }));
-        Ok((status, [(header::ETAG, etag(version))], body).into_response())
-    }
+pub(super) async fn put(State(http): Shared, request: Request) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let head = RequestHead::new(parts);
+    let options = match PutOptions::of(http.limits(), &head) {
+        Ok(options) => options,
+        // Counted, and refused before the body is read.
+        Err(error) => return Err(http.refused(&head, OperationKind::Set, error).await),
+    };
+    let precondition::Precondition::If(condition) = options.condition.clone() else {
+        return Err(never_matches());
+    };
+    let if_absent = condition == Condition::IfAbsent;
+    let body = http.read_data(&head, body, options.json).await?;
+    let operation = options.operation(http.limits(), condition, body);
+    let checked = operation.and_then(|operation| with_id(&head, operation));
+    let (version, created) = match http.run_one(&head, OperationKind::Set, checked).await? {
+        ShardAnswer::Written(Reply::Set { version, created }) => (version, created),
+        ShardAnswer::Written(Reply::ConditionFailed { current }) => {
+            let what = if if_absent { "If-None-Match" } else { "If-Match" };
+            return Err(Problem::condition(what, current));
+        }
+        _ => return Err(http.problem(&ShardAnswer::mismatch())),
+    };
+    let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+    let digits = VersionString(version);
+    let body = axum::Json(json!({ "version": version, "version_str": digits, "created": created }));
+    Ok((status, [(header::ETAG, etag(version))], body).into_response())
 }
 
 /// The key and options of a PUT, from its path, query and headers.

@@ -82,14 +82,17 @@ pub fn of_base64(field: &'static str, text: &str) -> Result<Bytes, Error> {
     STANDARD.decode(text).map(Bytes::from).map_err(|_| invalid(field, "is not base64"))
 }
 
-/// A stored value as JSON renders it.
-#[derive(Debug)]
+/// A stored value as the member `value` or `value_base64`; for `#[serde(flatten)]`.
+#[derive(Debug, Serialize)]
 pub enum JsonValue<'a> {
     /// It reads as JSON.
+    #[serde(rename = "value")]
     Json(&'a RawValue),
     /// Other text.
+    #[serde(rename = "value")]
     Text(&'a str),
     /// Not UTF-8.
+    #[serde(rename = "value_base64", serialize_with = "as_base64")]
     Bytes(&'a [u8]),
 }
 
@@ -101,24 +104,13 @@ impl<'a> JsonValue<'a> {
             Err(_) => JsonValue::Bytes(data),
         }
     }
-
-    /// The members `value` and `value_base64`, of which one is present.
-    pub(super) fn members(self) -> (Option<OfText<'a>>, Option<Base64<'a>>) {
-        match self {
-            JsonValue::Json(json) => (Some(OfText::Json(json)), None),
-            JsonValue::Text(text) => (Some(OfText::Text(text)), None),
-            JsonValue::Bytes(bytes) => (None, Some(Base64(bytes))),
-        }
-    }
 }
 
 /// A cache entry as JSON shows it: `value`, or `value_base64` if it is not UTF-8.
 #[derive(Debug, Serialize)]
 pub(super) struct Entry<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<OfText<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<Base64<'a>>,
+    #[serde(flatten)]
+    value: JsonValue<'a>,
     #[serde(flatten)]
     version: VersionMembers,
     /// Seconds until the key expires.
@@ -126,17 +118,10 @@ pub(super) struct Entry<'a> {
     ttl: Option<OfMs>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-pub(super) enum OfText<'a> {
-    Json(&'a RawValue),
-    Text(&'a str),
-}
-
 impl<'a> Entry<'a> {
     pub(super) fn of(found: &'a Found) -> Self {
-        let (value, value_base64) = JsonValue::of(&found.value.data).members();
-        Entry { value, value_base64, version: found.version.into(), ttl: found.ttl_ms.map(OfMs) }
+        let value = JsonValue::of(&found.value.data);
+        Entry { value, version: found.version.into(), ttl: found.ttl_ms.map(OfMs) }
     }
 }
 
@@ -148,6 +133,10 @@ impl Serialize for Base64<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
     }
+}
+
+pub(super) fn as_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    Base64(bytes).serialize(serializer)
 }
 
 /// For members of which `null` is a value: given or not.

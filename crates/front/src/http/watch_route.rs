@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
@@ -15,13 +15,13 @@ use raftcache_core::types::database::client_key;
 use raftcache_core::types::{Error, SlotSet};
 use serde::Serialize;
 
-use super::handler::{Http, Shared, respond};
+use super::handler::{Http, Shared};
 use super::json_version::VersionMembers;
 use super::problem::Problem;
 use super::request::head::RequestHead;
 use super::request::path::Parameters;
 use super::seconds;
-use super::value::{Base64, JsonValue, OfText};
+use super::value::{Base64, JsonValue};
 use crate::validate::invalid;
 use crate::watch_session::{self, WatchItem, WatchMessage, WatchMessages, WatchParameters};
 
@@ -31,15 +31,14 @@ const PROGRESS_INTERVAL: &str = "progress_interval";
 /// A stream without progress sends a comment this often, so that proxies keep it and a dead client is noticed.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-pub(super) async fn watch(State(http): Shared, request: Request) -> Response {
-    let head = RequestHead::new(request.into_parts().0);
+pub(super) async fn watch(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
     let messages = match open(&http, &head).await {
         Ok(messages) => messages,
         // An `EventSource` gives up for good after any other status than 200.
         Err(error) if is_reconnection(&head) && is_temporary(&http.problem(&error)) => {
             stream::iter([Err(error)]).boxed()
         }
-        Err(error) => return respond(Err(http.problem(&error))),
+        Err(error) => return Err(http.problem(&error)),
     };
     let frames = messages.map(move |message| match message {
         Ok((message, cursor)) => frame(Some(&cursor), &MessageJson::of(&message)),
@@ -55,7 +54,7 @@ pub(super) async fn watch(State(http): Shared, request: Request) -> Response {
         ("cache-control", "no-store"),
         ("x-accel-buffering", "no"),
     ];
-    respond(Ok((headers, Body::from_stream(body)).into_response()))
+    Ok((headers, Body::from_stream(body)).into_response())
 }
 
 fn is_reconnection(head: &RequestHead) -> bool {
@@ -166,10 +165,8 @@ struct EventJson<'a> {
     key_base64: Option<Base64<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_type: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<OfText<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<Base64<'a>>,
+    #[serde(flatten)]
+    value: Option<JsonValue<'a>>,
     #[serde(flatten)]
     version: Option<VersionMembers>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -196,9 +193,9 @@ impl<'a> EventJson<'a> {
     fn of_key(kind: &'static str, effect: &'a KeyEffect) -> Self {
         let bytes = client_key(&effect.key);
         let key = str::from_utf8(bytes).ok();
-        let (value, value_base64) = match &effect.content {
-            Content::String(value) => JsonValue::of(&value.data).members(),
-            _ => (None, None),
+        let value = match &effect.content {
+            Content::String(value) => Some(JsonValue::of(&value.data)),
+            _ => None,
         };
         EventJson {
             kind,
@@ -206,7 +203,6 @@ impl<'a> EventJson<'a> {
             key_base64: key.is_none().then_some(Base64(bytes)),
             key_type: Some(effect.value_type.name()),
             value,
-            value_base64,
             version: Some(effect.version.into()),
             expire_at_ms: effect.deadline.wall_ms(),
             ..Self::default()

@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
+use crate::http::http_options::HttpOptions;
 use crate::{FrontHandle, FrontLimits, serve_grpc, serve_http};
 
 /// A map with a script.
@@ -307,9 +308,10 @@ impl FrontEnds {
         let http = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (grpc_addr, http_addr) = (grpc.local_addr().unwrap(), http.local_addr().unwrap());
         let service = || Arc::clone(&fake);
+        let options = HttpOptions::default();
         FrontEnds {
             grpc: serve_grpc(grpc.into(), service(), limits, &metrics, cancel.clone()),
-            http: serve_http(http.into(), service(), limits, &metrics, cancel.clone()),
+            http: serve_http(&options, http.into(), service(), limits, &metrics, cancel.clone()),
             fake,
             metrics,
             grpc_addr,

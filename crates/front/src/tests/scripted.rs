@@ -13,6 +13,7 @@ use raftcache_service::{NodeStatus, Request, Response};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::http::http_options::HttpOptions;
 use crate::testing::caller::Caller;
 use crate::{FrontHandle, FrontLimits, serve_http};
 
@@ -86,7 +87,15 @@ impl FrontEnd {
         let (metrics, cancel) = (Metrics::new(), CancellationToken::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let http = Caller::new(listener.local_addr().unwrap().to_string());
-        let handle = serve_http(listener.into(), service.clone(), limits, &metrics, cancel.clone());
+        let options = HttpOptions::default();
+        let handle = serve_http(
+            &options,
+            listener.into(),
+            service.clone(),
+            limits,
+            &metrics,
+            cancel.clone(),
+        );
         FrontEnd { service, metrics, http, cancel, handle }
     }
 

@@ -1,6 +1,5 @@
 //! The calls that copy a cluster: their rights, their streams, and the settings of a backup.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use raftcache_admin_model::SavedSettings;
-use raftcache_base::auth::User;
 use raftcache_base::log_backup::{ProgressPage, ProgressReport, ShardLog};
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
 use raftcache_client::pb;
@@ -20,12 +18,11 @@ use raftcache_core::types::{Error, Generation, Reason};
 use raftcache_service::ControllerContents;
 use tonic::{Request, Response, Status};
 
-use super::AdminGrpc;
+use super::{AdminCall, AdminGrpc, BACKUP};
 use crate::access::Category;
-use crate::admin::order_event::{OrderOrigin, OrderSummary};
+use crate::admin::order_event::OrderSummary;
 use crate::admin::orders::shard_id;
 use crate::grpc::error_status;
-use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
 use crate::validate::invalid;
 
@@ -38,42 +35,20 @@ fn reads_users(rights: &Rights) -> bool {
 }
 
 impl AdminGrpc {
-    pub(super) async fn audit_backup<Q: Debug>(
-        &self,
-        request: &Request<Q>,
-    ) -> Result<(OrderOrigin<'_>, Option<Arc<User>>), Status> {
-        self.audit_copy(request, CopyRight::Backup, format!("{:?}", request.get_ref())).await
-    }
-
-    pub(super) async fn audit_copy<Q>(
-        &self,
-        request: &Request<Q>,
-        right: CopyRight,
-        order: String,
-    ) -> Result<(OrderOrigin<'_>, Option<Arc<User>>), Status> {
-        let sender = sender(request.metadata().as_ref(), request.extensions());
-        let check = |rights: &Rights| Category::Copy(right).check(rights);
-        sender.audit_if(self.admin.auth(), check, order).await.map_err(|error| self.refused(&error))
-    }
-
     /// Streams chunks until their user loses the right, or the node stops.
-    pub(super) fn stream_keys<Q, A: Send + 'static>(
+    pub(super) fn stream_keys<A: Send + 'static>(
         &self,
-        request: Request<Q>,
-        right: CopyRight,
+        call: AdminCall,
+        category: Category,
         chunks: Result<BoxStream<'static, Result<Bytes, Error>>, Error>,
         wrap: fn(Bytes) -> A,
     ) -> Result<Response<BoxStream<'static, Result<A, Status>>>, Status> {
-        let (metadata, extensions, _) = request.into_parts();
-        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
+        let shared = Arc::new((Arc::clone(&self.front), call));
         let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
-            let call = Arc::clone(&call);
+            let shared = Arc::clone(&shared);
             async move {
-                let (front, metadata, extensions) = &*call;
-                let category = Category::Copy(right);
-                let admitted = sender(metadata.as_ref(), extensions)
-                    .admit(front.service.auth(), category)
-                    .await;
+                let (front, call) = &*shared;
+                let admitted = call.sender().admit(front.service.auth(), category).await;
                 admitted
                     .and(chunk)
                     .map(wrap)
@@ -84,13 +59,33 @@ impl AdminGrpc {
         Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
     }
 
+    /// Streams a shard's snapshot for a `backup` that has begun, or else a new one.
+    pub(super) async fn stream_shard(
+        &self,
+        call: AdminCall,
+        shard: u64,
+        backup: Option<u64>,
+    ) -> Result<Response<BoxStream<'static, Result<pb::BackupChunk, Status>>>, Status> {
+        let (origin, _) = self.audit_as(&call, BACKUP).await?;
+        let text = "stream a shard for a backup";
+        let event = origin.begin(match backup {
+            Some(_) => OrderSummary::step(text),
+            None => OrderSummary::background(text),
+        });
+        let chunks = event.end(match shard_id(shard) {
+            Ok(shard) => self.admin.back_up(shard, backup, call.deadline).await,
+            Err(error) => Err(error),
+        });
+        self.stream_keys(call, BACKUP, chunks, |chunk| pb::BackupChunk { chunk })
+    }
+
     pub(super) async fn stream_settings(
         &self,
         request: Request<pb::BackupSettingsRequest>,
     ) -> Result<Response<BoxStream<'static, Result<pb::BackupSettingsChunk, Status>>>, Status> {
-        let (_, caller) = self.audit_backup(&request).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let contents = self.admin.controller_contents(request.get_ref().stale_ok, deadline).await;
+        let (call, message) = self.split(request);
+        let (_, caller) = self.audit_as(&call, BACKUP).await?;
+        let contents = self.admin.controller_contents(message.stale_ok, call.deadline).await;
         let ControllerContents { table, scripts } =
             contents.map_err(|error| self.refused(&error))?;
         if table.shards.is_empty() {
@@ -103,8 +98,8 @@ impl AdminGrpc {
         let first = Bytes::from(self.json(Ok(settings))?);
         let chunks =
             stream::iter(std::iter::once(first).chain(scripts.unwrap_or_default()).map(Ok));
-        self.stream_keys(request, CopyRight::Backup, Ok(chunks.boxed()), |chunk| {
-            pb::BackupSettingsChunk { chunk }
+        self.stream_keys(call, BACKUP, Ok(chunks.boxed()), |chunk| pb::BackupSettingsChunk {
+            chunk,
         })
     }
 
@@ -113,11 +108,11 @@ impl AdminGrpc {
         &self,
         request: Request<pb::BackupCutRequest>,
     ) -> Result<Response<pb::BackupCutResponse>, Status> {
-        let snapshots = request.get_ref().snapshots;
-        let cut = self.admin.cut(snapshots, deadline(&self.front, request.extensions()));
-        let taken = match snapshots {
+        let (call, message) = self.split(request);
+        let cut = self.admin.cut(message.snapshots, call.deadline);
+        let taken = match message.snapshots {
             true => {
-                let (origin, _) = self.audit_backup(&request).await?;
+                let (origin, _) = self.audit_as(&call, BACKUP).await?;
                 origin.begin(OrderSummary::background("begin a backup")).end(cut.await)
             }
             false => cut.await,
@@ -130,17 +125,16 @@ impl AdminGrpc {
         &self,
         request: Request<pb::BackupLogRequest>,
     ) -> Result<Response<BoxStream<'static, Result<pb::BackupChunk, Status>>>, Status> {
-        self.audit_backup(&request).await?;
-        let pb::BackupLogRequest { shard_id: shard, generation, after_index, snapshot } =
-            *request.get_ref();
-        let deadline = deadline(&self.front, request.extensions());
+        let (call, message) = self.split(request);
+        self.audit_as(&call, BACKUP).await?;
+        let pb::BackupLogRequest { shard_id: shard, generation, after_index, snapshot } = message;
         let chunks = async {
             let log =
                 ShardLog { shard: shard_id(shard.into())?, generation: Generation(generation) };
-            self.admin.log_chunks(log, (!snapshot).then_some(after_index), deadline).await
+            self.admin.log_chunks(log, (!snapshot).then_some(after_index), call.deadline).await
         };
         let chunks = chunks.await;
-        self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
+        self.stream_keys(call, BACKUP, chunks, |chunk| pb::BackupChunk { chunk })
     }
 
     /// Not audited either.
@@ -170,11 +164,12 @@ impl AdminGrpc {
         &self,
         request: Request<pb::BackupCompleteRequest>,
     ) -> Result<Response<pb::BackupCompleteResponse>, Status> {
-        let (origin, _) = self.audit_backup(&request).await?;
+        let (call, message) = self.split(request);
+        let (origin, _) = self.audit_as(&call, BACKUP).await?;
         let event = origin.begin(OrderSummary::new("record that a backup is complete"));
-        let deadline = deadline(&self.front, request.extensions());
-        let begun_unix_ms = SystemClock.wall_ms().saturating_sub(request.get_ref().age_ms);
-        event.end(self.order_backup(BackupCommand::Completed { begun_unix_ms }, deadline).await)?;
+        let begun_unix_ms = SystemClock.wall_ms().saturating_sub(message.age_ms);
+        let completed = BackupCommand::Completed { begun_unix_ms };
+        event.end(self.order_backup(completed, call.deadline).await)?;
         Ok(self.answer(pb::BackupCompleteResponse {}))
     }
 

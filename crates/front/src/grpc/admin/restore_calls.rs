@@ -18,10 +18,11 @@ use raftcache_core::cluster::stored_users::{StoredUsers, USERS_BYTES_MAX, UserRe
 use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{Error, Level, Reason, SLOTS};
 use raftcache_service::{Import, Imported};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::{AdminGrpc, call_outcomes};
-use crate::admin::order_event::{OrderOrigin, OrderSummary};
+use crate::admin::order_event::OrderSummary;
 use crate::admin::order_wording::{enumerate, named};
 use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
@@ -82,12 +83,15 @@ fn summary(settings: &SavedSettings, has_scripts: bool, dry_run: bool) -> OrderS
 impl AdminGrpc {
     pub(super) async fn restore_batch(
         &self,
-        import: Result<Import, Error>,
-        origin: OrderOrigin<'_>,
-        deadline: Instant,
+        method: &str,
+        request: Request<pb::RestoreRequest>,
+        check: fn(pb::RestoreRequest, &MetadataMap) -> Result<Import, Error>,
     ) -> Result<Imported, Status> {
-        let event = origin.begin(OrderSummary::batch("restore a batch of keys"));
-        let imported = async { self.admin.import(import?, deadline).await }.await;
+        let line = format!("{method} of {} keys", request.get_ref().entries.len());
+        let (call, message) = self.split_as(request, line);
+        let event = self.audit(&call).await?.begin(OrderSummary::batch("restore a batch of keys"));
+        let import = check(message, &call.metadata);
+        let imported = async { self.admin.import(import?, call.deadline).await }.await;
         event.end_with(imported, call_outcomes::of_restore).map_err(|error| self.refused(&error))
     }
 
@@ -96,13 +100,13 @@ impl AdminGrpc {
         request: Request<pb::ImportKeysRequest>,
     ) -> Result<Response<pb::ImportKeysResponse>, Status> {
         let keys = request.get_ref().entries.len();
-        let order = format!("ImportKeys of {keys} keys");
-        let event = self.audit_as(&request, order).await?.begin(match keys {
+        let (call, message) = self.split_as(request, format!("ImportKeys of {keys} keys"));
+        let event = self.audit(&call).await?.begin(match keys {
             0 => OrderSummary::step("prepare an import"),
             _ => OrderSummary::batch("import a batch of keys"),
         });
-        let deadline = deadline(&self.front, request.extensions());
-        let run = import_keys::run(&self.front, &*self.admin, request, deadline);
+        let run =
+            import_keys::run(&self.front, &*self.admin, message, &call.metadata, call.deadline);
         let answer = event.end_with(run.await, call_outcomes::of_import);
         Ok(self.answer(answer.map_err(|error| self.refused(&error))?))
     }
@@ -111,19 +115,18 @@ impl AdminGrpc {
         &self,
         request: Request<pb::RestoreCheckRequest>,
     ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
-        let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
-        self.audit_as(&request, order).await?;
-        let (metadata, extensions, message) = request.into_parts();
-        let (service, deadline) = (&self.admin, deadline(&self.front, &extensions));
-        let database = import::database(&metadata).map_err(|error| self.refused(&error))?;
+        let line = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
+        let (call, message) = self.split_as(request, line);
+        self.audit(&call).await?;
+        let database = import::database(&call.metadata).map_err(|error| self.refused(&error))?;
         import::check_counts(&message).map_err(|error| self.refused(&error))?;
         let mut answer = pb::RestoreCheckResponse::default();
         if message.keys.is_empty() {
-            answer.json =
-                self.json(Ok(service.check_import(&message.slot_bytes, &message.slot_keys).await))?;
+            let fit = self.admin.check_import(&message.slot_bytes, &message.slot_keys).await;
+            answer.json = self.json(Ok(fit))?;
         } else {
             let keys = Vec::from_iter(message.keys.into_iter().map(|key| database.stored_key(key)));
-            let exist = service.exist(&keys, deadline).await;
+            let exist = self.admin.exist(&keys, call.deadline).await;
             answer.exist = exist.map_err(|error| self.refused(&error))?;
         }
         Ok(self.answer(answer))
@@ -133,17 +136,17 @@ impl AdminGrpc {
         &self,
         request: Request<pb::RestoreReserveRequest>,
     ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
-        let origin = self.audit_as(&request, "RestoreReserve".to_owned()).await?;
+        let (call, message) = self.split_as(request, "RestoreReserve".to_owned());
+        let origin = self.audit(&call).await?;
         let event = origin.begin(OrderSummary::step("change the memory reserved for a restore"));
-        event.end(self.change_reservation(request).await)
+        event.end(self.change_reservation(message, call.deadline).await)
     }
 
     async fn change_reservation(
         &self,
-        request: Request<pb::RestoreReserveRequest>,
+        pb::RestoreReserveRequest { slot_bytes, renew }: pb::RestoreReserveRequest,
+        deadline: Instant,
     ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
-        let deadline = deadline(&self.front, request.extensions());
-        let pb::RestoreReserveRequest { slot_bytes, renew } = request.into_inner();
         if ![0, usize::from(SLOTS)].contains(&slot_bytes.len()) {
             let problem = format!("has {} numbers, not {SLOTS}", slot_bytes.len());
             return Err(self.refused(&invalid("slot_bytes", problem)));

@@ -8,7 +8,7 @@ use raftcache_admin_model::{Ack, AlarmsPage, StatusPage, gather_from};
 use raftcache_core::cluster::machine::alarms::Alarm;
 
 use crate::admin::orders::perform_listed;
-use crate::http::handler::{Http, Shared, respond};
+use crate::http::handler::{Http, Shared};
 use crate::http::problem::Problem;
 
 pub(in crate::http) async fn list(State(http): Shared) -> Response {
@@ -16,18 +16,17 @@ pub(in crate::http) async fn list(State(http): Shared) -> Response {
     http.alarms_page(alarms).await
 }
 
-pub(in crate::http) async fn ack(State(http): Shared, request: Request) -> Response {
-    respond(http.ack(request).await)
+pub(in crate::http) async fn ack(
+    State(http): Shared,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (ack, origin, deadline) = http.read_order::<Ack>(request).await?;
+    let acknowledged = perform_listed(ack, origin, &*http.admin, deadline).await;
+    let alarms = acknowledged.map_err(|error| http.problem(&error))?;
+    Ok(http.alarms_page(alarms).await)
 }
 
 impl Http {
-    async fn ack(&self, request: Request) -> Result<Response, Problem> {
-        let (ack, origin, deadline) = self.read_order::<Ack>(request).await?;
-        let acknowledged = perform_listed(ack, origin, &*self.admin, deadline).await;
-        let alarms = acknowledged.map_err(|error| self.problem(&error))?;
-        Ok(self.alarms_page(alarms).await)
-    }
-
     /// Under too many callers, it asks no other node and lists them as silent. An acknowledgement needs its answer.
     async fn alarms_page(&self, alarms: Vec<Alarm>) -> Response {
         let own = self.admin.status();

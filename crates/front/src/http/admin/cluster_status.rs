@@ -112,19 +112,19 @@ struct Replica {
     digest: Option<String>,
 }
 
-pub(in crate::http) async fn page(State(http): Shared) -> Response {
-    match http.cluster_status().await {
-        Ok(page) => axum::Json(page).into_response(),
-        Err(problem) => problem.into_response(),
-    }
+pub(in crate::http) async fn page(State(http): Shared) -> Result<Response, Problem> {
+    let _permit = http.admit_gather().map_err(|error| http.problem(&error))?;
+    let own = http.admin.status();
+    let answered_by = own.node;
+    let status = http.gather(own).await;
+    let mut page = ClusterStatusPage::new(answered_by, http.admin.auth().has_users(), &status);
+    page.last_backup_unix_ms = http.admin.table().backups.last_unix_ms;
+    Ok(axum::Json(page).into_response())
 }
 
-pub(in crate::http) async fn upgrade(State(http): Shared) -> Response {
-    let _permit = match http.admit_gather() {
-        Ok(permit) => permit,
-        Err(error) => return http.problem(&error).into_response(),
-    };
-    axum::Json(upgrade_page(&*http.admin, now() + 2 * NODE_TIMEOUT).await).into_response()
+pub(in crate::http) async fn upgrade(State(http): Shared) -> Result<Response, Problem> {
+    let _permit = http.admit_gather().map_err(|error| http.problem(&error))?;
+    Ok(axum::Json(upgrade_page(&*http.admin, now() + 2 * NODE_TIMEOUT).await).into_response())
 }
 
 impl Http {
@@ -133,16 +133,6 @@ impl Http {
             self.refused_gathers.inc();
             Error::exhausted(Resource::StatusCallers, GATHERS_MAX)
         })
-    }
-
-    async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
-        let _permit = self.admit_gather().map_err(|error| self.problem(&error))?;
-        let service = &self.admin;
-        let own = service.status();
-        let answered_by = own.node;
-        let status = self.gather(own).await;
-        let page = ClusterStatusPage::new(answered_by, service.auth().has_users(), &status);
-        Ok(ClusterStatusPage { last_backup_unix_ms: service.table().backups.last_unix_ms, ..page })
     }
 
     /// Asks every other node for its status. The caller holds a permit of `admit_gather`.

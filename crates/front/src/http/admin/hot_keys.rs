@@ -3,12 +3,11 @@
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
-pub(in crate::http) use super::orders::set_hot_key_config as set;
 use crate::admin::hot_keys_page::hot_keys_page;
-use crate::http::handler::{Shared, respond};
+use crate::http::handler::Shared;
 
 pub(in crate::http) async fn list(State(http): Shared) -> Response {
-    respond(Ok(axum::Json(hot_keys_page(&*http.admin)).into_response()))
+    axum::Json(hot_keys_page(&*http.admin)).into_response()
 }
 
 pub(in crate::http) async fn config(State(http): Shared) -> Response {

@@ -1,62 +1,30 @@
-//! Operator commands (`front::admin::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`,
-//! `/admin/slots`, `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction`,
-//! `/admin/log-level` and `/admin/check`.
+//! The route of each order of `crate::admin::orders`, `GET /admin/eviction` and `GET /admin/replicas`.
 
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use raftcache_admin_model::{
-    EvictionOrder, EvictionPage, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder,
-    LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder,
-    ReplicasPage, ShardOrder, SlotsOrder,
-};
+use raftcache_admin_model::{EvictionPage, ReplicasPage};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::access::Category;
-use crate::admin::diagnosis::check_page;
-use crate::admin::order_event::{OrderOrigin, OrderSummary};
-use crate::admin::order_wording::CHECK;
+use crate::admin::order_event::OrderOrigin;
 use crate::admin::orders::{Perform, perform_listed};
-use crate::http::handler::{Http, Shared, respond};
+use crate::http::handler::{Http, Shared};
 use crate::http::problem::Problem;
 use crate::http::request::body::{json_or_empty, parsed};
 use crate::http::request::head::RequestHead;
 use crate::http::request::path::Parameters;
 use crate::http::route_access::category;
 
-/// Defines one handler for each order, from its name and body type.
-macro_rules! orders {
-    ($($name:ident: $order:ty;)*) => {$(
-        pub(in crate::http) async fn $name(State(http): Shared, request: Request) -> Response {
-            let answer = match http.read_order::<$order>(request).await {
-                Ok((order, origin, deadline)) => {
-                    http.done(perform_listed(order, origin, &*http.admin, deadline).await)
-                }
-                Err(problem) => Err(problem),
-            };
-            respond(answer)
-        }
-    )*};
-}
-
-orders! {
-    change_node: NodeOrder;
-    transfer_leader: LeaderOrder;
-    rebalance: RebalanceOrder;
-    set_replicas: ReplicasOrder;
-    recover: RecoverOrder;
-    recover_shard: ShardOrder;
-    change_slots: SlotsOrder;
-    finish_upgrade: FinishOrder;
-    set_eviction: EvictionOrder;
-    set_hot_key_config: HotKeyOrder;
-    stop_following: FollowStopOrder;
-    promote: PromoteOrder;
-    set_log_level: LogLevelOrder;
+pub(in crate::http) async fn order<O: Perform + DeserializeOwned>(
+    State(http): Shared,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (order, origin, deadline) = http.read_order::<O>(request).await?;
+    http.done(perform_listed(order, origin, &*http.admin, deadline).await)
 }
 
 pub(in crate::http) async fn eviction(State(http): Shared) -> Response {
@@ -65,18 +33,6 @@ pub(in crate::http) async fn eviction(State(http): Shared) -> Response {
 
 pub(in crate::http) async fn replicas(State(http): Shared) -> Response {
     axum::Json(ReplicasPage::new(&http.front.table())).into_response()
-}
-
-pub(in crate::http) async fn check(State(http): Shared, head: Parts) -> Response {
-    match http.audit(&RequestHead::new(head), &[], None).await {
-        Ok(origin) => {
-            let mut event = origin.begin(OrderSummary::new(CHECK));
-            let page = check_page(&*http.admin).await;
-            event.succeed();
-            axum::Json(page).into_response()
-        }
-        Err(problem) => problem.into_response(),
-    }
 }
 
 impl Http {
@@ -96,13 +52,18 @@ impl Http {
         &self,
         request: Request,
     ) -> Result<(T, RequestHead, Bytes), Problem> {
+        let (head, body) = self.read_plain(request).await?;
+        let order = parsed::<T>(json_or_empty(head.headers(), &body)?);
+        Ok((order.map_err(|error| self.problem(&error))?, head, body))
+    }
+
+    /// The part of `parse_order` that is compiled once: it reads a small request without query parameters.
+    async fn read_plain(&self, request: Request) -> Result<(RequestHead, Bytes), Problem> {
         let (parts, body) = request.into_parts();
         let head = RequestHead::new(parts);
-        let refused = |error| self.problem(&error);
-        Parameters::of(head.uri(), &[]).map_err(refused)?;
+        Parameters::of(head.uri(), &[]).map_err(|error| self.problem(&error))?;
         let body = self.read_small(&head, body).await?;
-        let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
-        Ok((order, head, body))
+        Ok((head, body))
     }
 
     /// Checks and logs an order. It needs the category of its route, unless it has its `own`.
@@ -112,15 +73,22 @@ impl Http {
         body: &[u8],
         own: Option<Category>,
     ) -> Result<OrderOrigin<'_>, Problem> {
-        let of_route = || category(head.method(), head.uri().path());
-        let category = own.or_else(of_route).unwrap_or(Category::UNLISTED);
         // Without white space, which could push the order out of the line.
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
-        let order = format!("{} {} {body}", head.method(), head.uri().path());
-        head.sender()
-            .audit(self.admin.auth(), category, order)
-            .await
-            .map_err(|error| self.problem(&error))
+        self.audit_as(head, format!("{} {} {body}", head.method(), head.uri().path()), own).await
+    }
+
+    /// `audit` with the given text of the order.
+    pub(super) async fn audit_as(
+        &self,
+        head: &RequestHead,
+        order: String,
+        own: Option<Category>,
+    ) -> Result<OrderOrigin<'_>, Problem> {
+        let of_route = || category(head.method(), head.uri().path());
+        let category = own.or_else(of_route).unwrap_or(Category::UNLISTED);
+        let origin = head.sender().audit(self.admin.auth(), category, order).await;
+        origin.map_err(|error| self.problem(&error))
     }
 
     pub(in crate::http) fn done(

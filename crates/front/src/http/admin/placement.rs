@@ -1,7 +1,7 @@
 //! `GET /admin/placement`: the owner of each slot, and the slots and replicas that have yet to move.
 
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use raftcache_admin_model::SlotsPage;
 use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::preview::{Move, plan};
@@ -10,6 +10,7 @@ use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch, ShardId, Slot};
 use serde::Serialize;
 
 use crate::http::handler::Shared;
+use crate::http::problem::Problem;
 
 #[derive(Serialize)]
 struct PlacementPage {
@@ -40,7 +41,7 @@ struct PendingMove {
     running: bool,
 }
 
-pub(in crate::http) async fn page(State(http): Shared) -> Response {
+pub(in crate::http) async fn page(State(http): Shared) -> Result<Response, Problem> {
     let shared = std::sync::Arc::clone(&http);
     // Planning thousands of moves would hold up a worker. The permit outlives a caller that gives up.
     let page = task::spawn_blocking(move || {
@@ -48,10 +49,7 @@ pub(in crate::http) async fn page(State(http): Shared) -> Response {
         PlacementPage::new(&shared.front.table())
     });
     let failed = |detail| Err(Reason::Internal { detail }.into());
-    match page.await.unwrap_or_else(|error| failed(error.to_string())) {
-        Ok(page) => axum::Json(page).into_response(),
-        Err(error) => http.problem(&error).into_response(),
-    }
+    http.done(page.await.unwrap_or_else(|error| failed(error.to_string())))
 }
 
 impl PlacementPage {

@@ -1,7 +1,6 @@
 //! `GET /admin/slowlog` lists this node's slow requests. `DELETE` forgets them.
 
 use axum::extract::State;
-use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{SlowLogPage, SlowLogRow, StageRow};
@@ -9,6 +8,7 @@ use raftcache_base::trace::{SlowEntry, SlowLog};
 
 use crate::admin::order_wording::CLEAR_SLOW_LOG;
 use crate::http::handler::Shared;
+use crate::http::problem::Problem;
 use crate::http::request::head::RequestHead;
 use crate::http::request::path::Parameters;
 
@@ -47,24 +47,20 @@ fn row(log: &SlowLog, (id, request): SlowEntry) -> SlowLogRow {
     }
 }
 
-pub(in crate::http) async fn list(State(http): Shared, uri: Uri) -> Response {
-    let count = match Parameters::of(&uri, &["count"]).and_then(|given| given.number("count")) {
-        Ok(count) => count.unwrap_or(COUNT_DEFAULT),
-        Err(error) => return http.problem(&error).into_response(),
-    };
+pub(in crate::http) async fn list(State(http): Shared, uri: Uri) -> Result<Response, Problem> {
+    let count = Parameters::of(&uri, &["count"]).and_then(|given| given.number("count"));
+    let count: usize = count.map_err(|error| http.problem(&error))?.unwrap_or(COUNT_DEFAULT);
     let (node, log) = (http.front.tracer.node, &http.front.tracer.slow_log);
     let entries = log.newest(count).into_iter().map(|entry| row(log, entry)).collect();
-    axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response()
+    Ok(axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response())
 }
 
-pub(in crate::http) async fn reset(State(http): Shared, head: Parts) -> Response {
-    if let Err(error) = Parameters::of(&head.uri, &[]) {
-        return http.problem(&error).into_response();
-    }
-    match http.audit(&RequestHead::new(head), &[], None).await {
-        Ok(origin) => origin.done(CLEAR_SLOW_LOG),
-        Err(problem) => return problem.into_response(),
-    }
+pub(in crate::http) async fn reset(
+    State(http): Shared,
+    head: RequestHead,
+) -> Result<StatusCode, Problem> {
+    Parameters::of(head.uri(), &[]).map_err(|error| http.problem(&error))?;
+    http.audit(&head, &[], None).await?.done(CLEAR_SLOW_LOG);
     http.front.tracer.slow_log.reset();
-    StatusCode::NO_CONTENT.into_response()
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -1,7 +1,6 @@
 //! `GET /admin/events` and `GET /admin/history`. Both answer from this node's memory, so they need no quorum.
 
 use axum::extract::State;
-use axum::http::request::Parts;
 use axum::response::Response;
 use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, EVENTS_OF_KIND_MAX};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
@@ -9,7 +8,8 @@ use raftcache_core::acl::OrderRight;
 use raftcache_core::types::Error;
 use serde::Serialize;
 
-use crate::http::handler::{Http, Shared, respond};
+use crate::http::handler::{Http, Shared};
+use crate::http::problem::Problem;
 use crate::http::request::head::RequestHead;
 use crate::http::request::path::Parameters;
 
@@ -21,15 +21,19 @@ struct EventsPage {
     orders_hidden: bool,
 }
 
-pub(in crate::http) async fn events(State(http): Shared, head: Parts) -> Response {
-    let head = RequestHead::new(head);
-    respond(http.read_result(&head, events_page(&http, &head).await))
+pub(in crate::http) async fn events(
+    State(http): Shared,
+    head: RequestHead,
+) -> Result<Response, Problem> {
+    http.read_result(&head, events_page(&http, &head).await)
 }
 
-pub(in crate::http) async fn history(State(http): Shared, head: Parts) -> Response {
-    let head = RequestHead::new(head);
+pub(in crate::http) async fn history(
+    State(http): Shared,
+    head: RequestHead,
+) -> Result<Response, Problem> {
     let page = Parameters::of(head.uri(), &[]).map(|_| http.history.page(SystemClock.wall_ms()));
-    respond(http.read_result(&head, page))
+    http.read_result(&head, page)
 }
 
 async fn events_page(http: &Http, head: &RequestHead) -> Result<EventsPage, Error> {

@@ -1,7 +1,6 @@
 //! `GET /admin/top/time` and `/admin/top/memory`: what takes the time and the memory of the whole cluster.
 
 use axum::extract::State;
-use axum::http::request::Parts;
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use raftcache_admin_model::{
@@ -13,21 +12,26 @@ use raftcache_core::types::{Error, Resource};
 use raftcache_service::{KeyBytes, LargeKey, TOP_ROWS_MAX};
 
 use crate::admin::hot_keys_page::escaped;
-use crate::http::handler::{Http, Shared, WALKS_MAX, respond};
+use crate::http::handler::{Http, Shared, WALKS_MAX};
+use crate::http::problem::Problem;
 use crate::http::request::head::RequestHead;
 use crate::http::request::path::Parameters;
 use crate::validate;
 
 const COUNT_DEFAULT: usize = 10;
 
-pub(in crate::http) async fn time(State(http): Shared, head: Parts) -> Response {
-    let head = RequestHead::new(head);
-    respond(http.read_result(&head, time_page(&http, &head).await))
+pub(in crate::http) async fn time(
+    State(http): Shared,
+    head: RequestHead,
+) -> Result<Response, Problem> {
+    http.read_result(&head, time_page(&http, &head).await)
 }
 
-pub(in crate::http) async fn memory(State(http): Shared, head: Parts) -> Response {
-    let head = RequestHead::new(head);
-    respond(http.read_result(&head, memory_page(&http, &head).await))
+pub(in crate::http) async fn memory(
+    State(http): Shared,
+    head: RequestHead,
+) -> Result<Response, Problem> {
+    http.read_result(&head, memory_page(&http, &head).await)
 }
 
 fn count(head: &RequestHead) -> Result<usize, Error> {

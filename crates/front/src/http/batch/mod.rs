@@ -19,7 +19,7 @@ use serde::{Deserialize, Deserializer};
 
 use self::operation::{BatchOperation, Verb, key_of, of_operation};
 use self::results::results;
-use super::handler::{Http, Shared, respond};
+use super::handler::Shared;
 use super::json_version::VersionArgument;
 use super::problem::Problem;
 use super::request::body::{is_json, not_json, parsed};
@@ -32,39 +32,33 @@ use crate::FrontLimits;
 use crate::front_end::Checked;
 use crate::validate::{invalid, over_limit};
 
-pub(super) async fn batch(State(http): Shared, request: Request) -> Response {
-    respond(http.batch(request).await)
-}
-
-impl Http {
-    async fn batch(&self, request: Request) -> Result<Response, Problem> {
-        let (parts, body) = request.into_parts();
-        precondition::of_unversioned(&parts.method, &parts.headers)?;
-        let head = RequestHead::new(parts);
-        if let Err(error) = Parameters::of(head.uri(), &[]) {
-            return Err(self.refused(&head, OperationKind::Multi, error).await);
+pub(super) async fn batch(State(http): Shared, request: Request) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    precondition::of_unversioned(&parts.method, &parts.headers)?;
+    let head = RequestHead::new(parts);
+    if let Err(error) = Parameters::of(head.uri(), &[]) {
+        return Err(http.refused(&head, OperationKind::Multi, error).await);
+    }
+    if !is_json(head.headers()) {
+        return Err(not_json());
+    }
+    let body = http.read_data(&head, body, true).await?;
+    let mut verbs = Vec::new();
+    let checked = check_counts(&http.front.limits_in_force(), &body)
+        .and_then(|()| operation(http.limits(), &head, &body, &mut verbs));
+    drop(body);
+    let kind = checked.as_ref().map_or(OperationKind::Multi, |(operation, _)| operation.kind());
+    match http.run(&head, kind, checked).await? {
+        service::Response::Multi(all) if all.len() == verbs.len() => {
+            let table = http.front.table();
+            // The reply budget may refuse a read, but the result of a write must be delivered.
+            let writes = all.iter().flatten().any(|a| !matches!(a, ShardAnswer::Read { .. }));
+            http.json(&head, &results(verbs.into_iter().zip(&all), &table), writes)
         }
-        if !is_json(head.headers()) {
-            return Err(not_json());
+        service::Response::Shard(ShardAnswer::Written(Reply::Aborted { watch, current })) => {
+            Err(Problem::condition(&format!("watches[{watch}]"), current))
         }
-        let body = self.read_data(&head, body, true).await?;
-        let mut verbs = Vec::new();
-        let checked = check_counts(&self.front.limits_in_force(), &body)
-            .and_then(|()| operation(self.limits(), &head, &body, &mut verbs));
-        drop(body);
-        let kind = checked.as_ref().map_or(OperationKind::Multi, |(operation, _)| operation.kind());
-        match self.run(&head, kind, checked).await? {
-            service::Response::Multi(all) if all.len() == verbs.len() => {
-                let table = self.front.table();
-                // The reply budget may refuse a read, but the result of a write must be delivered.
-                let writes = all.iter().flatten().any(|a| !matches!(a, ShardAnswer::Read { .. }));
-                self.json(&head, &results(verbs.into_iter().zip(&all), &table), writes)
-            }
-            service::Response::Shard(ShardAnswer::Written(Reply::Aborted { watch, current })) => {
-                Err(Problem::condition(&format!("watches[{watch}]"), current))
-            }
-            _ => Err(self.problem(&ShardAnswer::mismatch())),
-        }
+        _ => Err(http.problem(&ShardAnswer::mismatch())),
     }
 }
 

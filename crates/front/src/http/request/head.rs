@@ -1,9 +1,10 @@
 //! The head of a request: its connection, time-out, read consistency and trace.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ConnectInfo;
+use axum::extract::{ConnectInfo, FromRequest, Request};
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use raftcache_base::reply_budget::ReplyBudget;
@@ -11,7 +12,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Error};
 
 use super::path::Parameters;
-use crate::access::{Authorization, Sender, authorization};
+use crate::access::{Sender, authorization};
 use crate::front_end::{FrontEnd, RequestContext};
 use crate::http::{route_access, seconds};
 use crate::socket::activity::Activity;
@@ -30,6 +31,15 @@ pub(in crate::http) struct RequestHead {
     parts: Parts,
     handle: Option<ConnectionHandle>,
     pub(in crate::http) budget: ReplyBudget,
+}
+
+/// For the handlers that read no body.
+impl<S: Send + Sync> FromRequest<S> for RequestHead {
+    type Rejection = Infallible;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Infallible> {
+        Ok(RequestHead::new(request.into_parts().0))
+    }
 }
 
 impl RequestHead {
@@ -77,19 +87,9 @@ impl RequestHead {
     fn call_within(&self, front: &FrontEnd, timeout: Option<Duration>) -> RequestContext<'_> {
         // Queueing starts when the last byte was read. The time to send the body is the client's own.
         let arrived = self.handle.as_ref().map_or_else(now, |handle| handle.0.read_at());
-        RequestContext {
-            arrived,
-            deadline: front.deadline(arrived, timeout),
-            trace: self.text("traceparent"),
-            command: None,
-            client: None,
-            recipient: None,
-            continues: false,
-            is_default_deadline: timeout.is_none(),
-            span: Default::default(),
-            authorization: Authorization::Header(authorization(self.headers())),
-            activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
-        }
+        let activity = self.handle.as_ref().map(|handle| handle.0.as_ref());
+        let sender = Sender { authorization: authorization(self.headers()), activity };
+        front.context(sender, arrived, timeout, self.text("traceparent"))
     }
 
     fn text(&self, name: &str) -> Option<&str> {
