@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
-use raftcache_admin_model::{Fault, GatherAdvice, LoadProgress, SurvivorStatus};
+use raftcache_admin_model::Fault;
 use raftcache_base::diagnostics::finding::Finding;
-use raftcache_controller::{Controller, JoinState, MoveAlarm};
-use raftcache_core::types::{Level, NodeId};
-use raftcache_service::follow::{FeederStatus, Feeders};
+use raftcache_controller::{Controller, MoveAlarm};
+use raftcache_core::types::Level;
+use raftcache_service::follow::Feeders;
 use raftcache_service::{
-    FatalEntry, NodeLevels, ReplicaStatus, ShutdownPhase, StatusSource, Verified,
+    FatalEntry, NodeStatus, ReplicaStatus, ShutdownPhase, StatusSource, Verified,
 };
 
 use crate::above_quota;
@@ -52,7 +52,7 @@ impl StatusSource for NodeStatusSource {
         reasons.extend(self.controller.below_floor());
         reasons.extend(self.controller.stale_table());
         reasons.extend(self.host.start_progress().map(|start| start.text));
-        if self.stops() != ShutdownPhase::No {
+        if *self.stops.lock() != ShutdownPhase::No {
             reasons.push("the node is leaving".to_owned());
         }
         reasons
@@ -62,109 +62,66 @@ impl StatusSource for NodeStatusSource {
         self.host.out_of_reach()
     }
 
-    fn peers(&self) -> (usize, Vec<NodeId>) {
-        let table = Arc::clone(&self.controller.table().borrow());
-        let others = || table.nodes.keys().filter(|node| **node != self.host.node);
-        let unreachable = others().filter(|node| !self.host.transport.is_connected(**node));
-        (others().count(), unreachable.copied().collect())
-    }
-
-    fn presents_cluster(&self) -> bool {
-        self.presents_cluster
-    }
-
     fn tier_bytes_max(&self) -> Option<u64> {
         self.tier_bytes_max
     }
 
-    fn gather_advice(&self) -> Option<GatherAdvice> {
-        self.controller.gather_advice()
-    }
-
-    fn has_auto_shards(&self) -> bool {
-        self.controller.has_auto_shards()
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (key, replica) in self.host.shortened.subscribe().borrow().iter() {
-            warnings.push(format!("replica {key} on {} is lost: {}", replica.node, replica.why));
+    fn details(&self) -> NodeStatus {
+        let (host, controller) = (&self.host, &self.controller);
+        let table = Arc::clone(&controller.table().borrow());
+        let move_stalled = self.move_alarm.get();
+        let mut warnings = host.warnings();
+        warnings.extend(controller.ignored_settings());
+        warnings.extend(move_stalled.clone());
+        warnings.extend(above_quota::warnings(&table, &host.registry));
+        warnings.extend(above_quota::tier_warning(&table, host.node, self.tier_bytes_max));
+        let groups = host.registry.all().into_iter();
+        let locked = groups
+            .flat_map(|(id, group)| group.locked_batches().into_iter().map(move |one| (id, one)));
+        let (peers, peers_unreachable) = host.peers();
+        // In a field of the literal, each lock would be held until its end.
+        let stops = *self.stops.lock();
+        let survivors = host.survivors.lock().values().cloned().collect();
+        NodeStatus {
+            stops,
+            warnings,
+            faults: host.own_faults(&table),
+            transactions_blocked: locked.filter_map(|(id, one)| one.alarm(id.shard()?)).collect(),
+            survivors,
+            feeders: self.feeders.status(),
+            loading: host.start_progress().into_iter().chain(host.copy_progress()).collect(),
+            move_stalled,
+            durability: host.durability().to_owned(),
+            presents_cluster: self.presents_cluster,
+            peers,
+            peers_connected: peers - peers_unreachable.len(),
+            peers_unreachable,
+            snapshot_rate_max: host.settings.snapshot_rate_max,
+            auto_shards: controller.has_auto_shards(),
+            gather_advice: controller.gather_advice(),
+            levels: controller.levels(),
+            ..NodeStatus::default()
         }
-        warnings.extend(self.controller.ignored_settings());
-        warnings.extend(self.move_stalled());
-        let table = Arc::clone(&self.controller.table().borrow());
-        warnings.extend(above_quota::warnings(&table, &self.host.registry));
-        warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
-        warnings
-    }
-
-    fn faults(&self) -> Vec<Fault> {
-        let table = Arc::clone(&self.controller.table().borrow());
-        self.host.own_faults(&table)
     }
 
     fn refuses_writes(&self) -> Vec<Fault> {
         self.host.refusals()
     }
 
-    fn transactions_blocked(&self) -> Vec<String> {
-        let groups = self.host.registry.all().into_iter();
-        let locked = groups
-            .flat_map(|(id, group)| group.locked_batches().into_iter().map(move |one| (id, one)));
-        locked.filter_map(|(id, batch)| batch.alarm(id.shard()?)).collect()
-    }
-
     fn fatal_entries(&self) -> Vec<FatalEntry> {
         self.host.held_entries()
-    }
-
-    fn survivors(&self) -> Vec<SurvivorStatus> {
-        self.host.survivors.lock().values().cloned().collect()
-    }
-
-    fn loading(&self) -> Vec<LoadProgress> {
-        self.host.start_progress().into_iter().chain(self.host.copy_progress()).collect()
-    }
-
-    fn feeders(&self) -> Vec<FeederStatus> {
-        self.feeders.status()
-    }
-
-    fn levels(&self) -> NodeLevels {
-        self.controller.levels()
     }
 
     fn possible_level(&self) -> Option<Level> {
         self.controller.possible_level()
     }
 
-    fn move_stalled(&self) -> Option<String> {
-        self.move_alarm.get()
-    }
-
-    fn durability(&self) -> &'static str {
-        match (self.host.durable(), self.host.storage.health.unflushed()) {
-            (false, _) => "memory",
-            (true, false) => "wal",
-            (true, true) => "wal-async",
-        }
-    }
-
-    fn snapshot_rate_max(&self) -> u64 {
-        self.host.settings.snapshot_rate_max
-    }
-
-    fn stops(&self) -> ShutdownPhase {
-        *self.stops.lock()
-    }
-
     fn has_lost_store(&self) -> bool {
-        matches!(*self.controller.join_state().borrow(), JoinState::StoreLost { .. })
+        self.host.has_lost_store()
     }
 
     fn storage_problem(&self) -> Option<String> {
-        let stall = self.host.storage.health.stall().filter(|_| self.host.durable())?;
-        Some(format!("{}: {}", self.host.node, stall.why))
+        self.host.storage_problem()
     }
 
     fn redis_addrs(&self) -> Vec<(String, String)> {

@@ -384,8 +384,4 @@ impl StatusSource for NoStatus {
     fn not_ready_because(&self) -> Vec<String> {
         Vec::new()
     }
-
-    fn durability(&self) -> &'static str {
-        ""
-    }
 }

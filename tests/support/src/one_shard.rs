@@ -13,7 +13,7 @@ use raftcache_front::resp::resp_options::Redirect;
 use raftcache_front::resp::resp_server::serve_resp;
 use raftcache_front::{FrontHandle, FrontLimits};
 use raftcache_service::testing::{MachineGroup, MachineGroupOptions, standalone};
-use raftcache_service::{Registry, ReplicaStatus, Service, ServiceParts, StatusSource};
+use raftcache_service::{NodeStatus, Registry, ReplicaStatus, Service, ServiceParts, StatusSource};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -63,8 +63,8 @@ impl StatusSource for ShardStatus {
         Vec::new()
     }
 
-    fn durability(&self) -> &'static str {
-        "memory"
+    fn details(&self) -> NodeStatus {
+        NodeStatus { durability: "memory".to_owned(), ..NodeStatus::default() }
     }
 }
 

@@ -3,8 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::{
-    FatalEntry, Fault, FaultKind, FeederStatus, GatherAdvice, LoadProgress, NodeLevels, NodeStatus,
-    ReplicaStatus, ShutdownPhase, Verified,
+    FatalEntry, Fault, FaultKind, FeederStatus, NodeStatus, ReplicaStatus, Verified,
 };
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
@@ -26,24 +25,10 @@ pub trait StatusSource: Send + Sync + 'static {
         std::collections::BTreeSet::new()
     }
 
-    /// The number of other nodes of the cluster, and those of them that are not connected.
-    fn peers(&self) -> (usize, Vec<NodeId>) {
-        (0, Vec::new())
-    }
-
-    /// Problems that need an operator, although the node serves, other than its `faults`.
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// See `NodeStatus::transactions_blocked`.
-    fn transactions_blocked(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// See `NodeStatus::faults`. Those of `refuses_writes` and `fatal_entries` are not among them.
-    fn faults(&self) -> Vec<Fault> {
-        Vec::new()
+    /// The fields of the status for which this trait has no method. Its `faults` lack those of `refuses_writes` and
+    /// `fatal_entries`. Its `warnings` repeat no fault and no feeder.
+    fn details(&self) -> NodeStatus {
+        NodeStatus::default()
     }
 
     /// See `NodeStatus::fatal_entries`.
@@ -51,59 +36,9 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// See `NodeStatus::survivors`.
-    fn survivors(&self) -> Vec<raftcache_admin_model::SurvivorStatus> {
-        Vec::new()
-    }
-
     /// See `NodeStatus::refuses_writes`.
     fn refuses_writes(&self) -> Vec<Fault> {
         Vec::new()
-    }
-
-    /// See `NodeStatus::loading`.
-    fn loading(&self) -> Vec<LoadProgress> {
-        Vec::new()
-    }
-
-    fn feeders(&self) -> Vec<FeederStatus> {
-        Vec::new()
-    }
-
-    fn levels(&self) -> NodeLevels {
-        NodeLevels::default()
-    }
-
-    /// See `NodeStatus::move_stalled`.
-    fn move_stalled(&self) -> Option<String> {
-        None
-    }
-
-    /// Durability of the shards, as the configuration names it; empty if that is not known.
-    fn durability(&self) -> &'static str;
-
-    fn stops(&self) -> ShutdownPhase {
-        ShutdownPhase::No
-    }
-
-    /// Rate limit of snapshot transfers, bytes per second; 0 if unknown.
-    fn snapshot_rate_max(&self) -> u64 {
-        0
-    }
-
-    /// See `NodeStatus::gather_advice`.
-    fn gather_advice(&self) -> Option<GatherAdvice> {
-        None
-    }
-
-    /// See `NodeStatus::auto_shards`.
-    fn has_auto_shards(&self) -> bool {
-        false
-    }
-
-    /// See `NodeStatus::presents_cluster`.
-    fn presents_cluster(&self) -> bool {
-        false
     }
 
     /// See `NodeStatus::tier_bytes_max`.
@@ -197,11 +132,11 @@ pub(crate) fn assemble(
     not_ready_because: Vec<String>,
     source: &dyn StatusSource,
 ) -> NodeStatus {
-    let (peers, peers_unreachable) = source.peers();
-    let (mut warnings, feeders) = (source.warnings(), source.feeders());
-    warnings.extend(feeders.iter().filter_map(FeederStatus::warning));
+    let details = source.details();
+    let mut warnings = details.warnings;
+    warnings.extend(details.feeders.iter().filter_map(FeederStatus::warning));
     let fatal_entries = source.fatal_entries();
-    let (mut faults, refusals) = (source.faults(), source.refuses_writes());
+    let (mut faults, refusals) = (details.faults, source.refuses_writes());
     faults
         .extend(fatal_entries.iter().map(|it| Fault::new(FaultKind::FatalEntry, it.warning(node))));
     let text = |fault: &Fault| fault.text.clone();
@@ -213,32 +148,15 @@ pub(crate) fn assemble(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         build: build_id().map(str::to_owned),
         ready: not_ready_because.is_empty(),
-        stops: source.stops(),
         not_ready_because,
         warnings,
-        advisories: Vec::new(),
         refuses_writes: refusals.iter().map(text).collect(),
-        transactions_blocked: source.transactions_blocked(),
         slow_because: faults.iter().filter(is_slow).map(text).collect(),
         faults: [faults, refusals].concat(),
         fatal_entries,
-        survivors: source.survivors(),
-        feeders,
-        loading: source.loading(),
-        move_stalled: source.move_stalled(),
-        durability: source.durability().to_owned(),
-        linearizable_reads: Default::default(),
-        presents_cluster: source.presents_cluster(),
-        peers,
-        peers_connected: peers - peers_unreachable.len(),
-        peers_unreachable,
-        snapshot_rate_max: source.snapshot_rate_max(),
         tier_bytes_max: source.tier_bytes_max(),
-        auto_shards: source.has_auto_shards(),
-        gather_advice: source.gather_advice(),
-        levels: source.levels(),
         replicas: source.replicas(),
-        counters: None,
+        ..details
     }
 }
 

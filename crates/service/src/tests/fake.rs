@@ -243,10 +243,6 @@ impl StatusSource for FakeStatus {
     fn out_of_reach(&self) -> BTreeSet<GroupId> {
         self.out_of_reach.lock().clone()
     }
-
-    fn durability(&self) -> &'static str {
-        ""
-    }
 }
 
 /// Nodes 1..=n, one shard with replicas on some of them.
