@@ -11,25 +11,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
-use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Command, Condition, Consistency, Database, Error, Expiry, Fill, FillAnswer, GetOrFill,
-    Inspect, Outcome, Query, Reason, Reply, RequestLimits, Resource, RestorePiece, Set,
-    ShardAnswer, ShardOp, TransactionStep,
+    Answer, Command, Consistency, Database, Error, Fill, FillAnswer, GetOrFill, Inspect, Outcome,
+    Query, Reason, RequestLimits, Resource, ShardAnswer, ShardOp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::import_keys::replace_by_staged;
+use super::import_keys::{
+    ImportEffect, ImportForm, ImportWrite, effect, effects, expiry_of, pipeline, remaining_ms,
+};
 use crate::execute::Inner;
-use crate::request::{Multi, Operation, Request, Response};
+use crate::request::{Operation, Request, Response};
 use crate::routing::local_group::LocalGroup;
 
 /// Least pause before refused entries are tried again.
@@ -85,15 +84,7 @@ struct QueuedImport {
     reaches_closed: bool,
 }
 
-/// What one attempt did with an entry.
-#[derive(Clone, Copy)]
-enum Stored {
-    Written,
-    Present,
-    NeedsPiece(u64),
-}
-
-type Attempted = Vec<(QueuedImport, Result<Stored, Error>)>;
+type Attempted = Vec<(QueuedImport, Result<ImportEffect, Error>)>;
 
 impl QueuedImport {
     /// Only a fill stores a soft expiry and a cost. The cost matters only to a value that is ever refreshed.
@@ -105,43 +96,15 @@ impl QueuedImport {
             && (stale_at_ms.is_some() || (cost_ms > 0 && expire_at_ms.is_some()))
     }
 
-    fn expiry(&self, now_unix_ms: u64) -> Expiry {
-        match self.entry.expire_at_ms {
-            None => Expiry::Never,
-            Some(at_ms) if self.relative => Expiry::AfterMs(remaining_ms(at_ms, now_unix_ms)),
-            Some(at_ms) => Expiry::AtMs(at_ms),
-        }
-    }
-
-    /// Returns the number of added steps.
-    fn add_steps(&self, now_unix_ms: u64, steps: &mut Vec<TransactionStep>) -> usize {
-        let (key, before) = (self.entry.key.clone(), steps.len());
-        if self.replaces && self.entry.form != ExportedForm::String {
-            let staging = staging_key(&key);
-            steps.push(TransactionStep::Write(self.set(staging.clone(), now_unix_ms)));
-            steps.extend(replace_by_staged(staging, key).map(TransactionStep::Write));
-        } else {
-            steps.push(TransactionStep::Write(self.set(key, now_unix_ms)));
-        }
-        steps.len() - before
-    }
-
-    fn set(&self, key: Bytes, now_unix_ms: u64) -> Command {
-        let (value, expiry) = (self.entry.value.clone(), self.expiry(now_unix_ms));
-        let condition = if self.replaces { Condition::Always } else { Condition::IfAbsent };
-        let is_kept = self.entry.is_kept;
-        match self.entry.form {
-            ExportedForm::String => {
-                Command::Set(Set { key, value, expiry, condition, keep: is_kept.into() })
-            }
-            ExportedForm::Piece | ExportedForm::Tree(_) => {
-                let piece = match self.relative {
-                    true => CollectionPiece::dated(value.data, now_unix_ms),
-                    false => value.data,
-                };
-                Command::RestorePiece(RestorePiece { key, piece, expiry, is_kept })
-            }
-        }
+    fn commands(&self, now_unix_ms: u64) -> Vec<Command> {
+        let ExportedEntry { key, value, expire_at_ms, is_kept, .. } = self.entry.clone();
+        let form = match self.entry.form {
+            ExportedForm::String => ImportForm::String { replaces: self.replaces },
+            _ if self.replaces => ImportForm::ReplacingPiece { staging_key: staging_key(&key) },
+            _ => ImportForm::Piece,
+        };
+        let write = ImportWrite { key, value: value.data, form, expire_at_ms, is_kept };
+        write.commands(value.kind, self.relative.then_some(now_unix_ms))
     }
 
     fn fill(&self, token: u64, now_unix_ms: u64) -> Command {
@@ -149,7 +112,7 @@ impl QueuedImport {
             key: self.entry.key.clone(),
             value: self.entry.value.clone(),
             soft_ms: self.entry.stale_at_ms.map(|at_ms| remaining_ms(at_ms, now_unix_ms)),
-            expiry: self.expiry(now_unix_ms),
+            expiry: expiry_of(self.entry.expire_at_ms, self.relative.then_some(now_unix_ms)),
             cost_ms: self.entry.cost_ms.into(),
             token,
             since: None,
@@ -177,33 +140,21 @@ fn staging_key(key: &[u8]) -> Bytes {
         .stored_key([b"{", &key_in_slot(slot_of(key))[..], name.as_bytes()].concat().into())
 }
 
-/// At least 1: commands refuse a time to live of 0.
-fn remaining_ms(at_ms: u64, now_unix_ms: u64) -> u64 {
-    at_ms.saturating_sub(now_unix_ms).max(1)
-}
-
-fn stored(answer: Result<ShardAnswer, Error>) -> Result<Stored, Error> {
-    match answer? {
-        ShardAnswer::Written(Reply::Set { .. }) => Ok(Stored::Written),
-        ShardAnswer::Written(Reply::ConditionFailed { .. }) => Ok(Stored::Present),
-        ShardAnswer::Written(Reply::Integer { value, .. }) => {
-            Ok(Stored::NeedsPiece(value.cast_unsigned()))
-        }
-        _ => Err(ShardAnswer::mismatch()),
-    }
-}
-
 impl Imported {
     /// Counts the result of an attempt. Returns the entry and the error if the entry is to be tried again.
     fn count(
         &mut self,
         mut pending: QueuedImport,
-        result: Result<Stored, Error>,
+        result: Result<ImportEffect, Error>,
     ) -> Option<(QueuedImport, Error)> {
         match result {
-            Ok(Stored::Written) => self.written += 1,
-            Ok(Stored::NeedsPiece(number)) => self.incomplete.push((pending.position, number)),
-            Ok(Stored::Present) | Err(Error { reason: Reason::WrongKind, .. }) => self.present += 1,
+            Ok(ImportEffect::Written) => self.written += 1,
+            Ok(ImportEffect::NeedsPiece(number)) => {
+                self.incomplete.push((pending.position, number))
+            }
+            Ok(ImportEffect::Present) | Err(Error { reason: Reason::WrongKind, .. }) => {
+                self.present += 1
+            }
             // A second write could undo a delete that followed the first. The caller decides.
             Err(error) if error.outcome() == Outcome::Unknown => {
                 self.unfinished.push(pending.position);
@@ -260,6 +211,13 @@ impl<G: LocalGroup> Inner<G> {
         }
     }
 
+    /// The most steps of one pipeline that the node sends for an operator.
+    pub(super) fn batch_steps_max(&self) -> usize {
+        let options = &self.dispatcher.options;
+        let limits = options.limits.within(RequestLimits::SMALL);
+        limits.transaction_operations_max.min(options.admission.requests_max)
+    }
+
     /// One attempt for each entry.
     async fn attempt_all(
         &self,
@@ -267,15 +225,9 @@ impl<G: LocalGroup> Inner<G> {
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
-        let options = &self.dispatcher.options;
-        let batch_max = options
-            .limits
-            .within(RequestLimits::SMALL)
-            .transaction_operations_max
-            .min(options.admission.requests_max);
         let steps_each =
             if pending.iter().any(|entry| entry.replaces) { STEPS_OF_STAGED } else { 1 };
-        let batch_max = (batch_max / steps_each).max(1);
+        let batch_max = (self.batch_steps_max() / steps_each).max(1);
         let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
         for entry in pending {
             if entry.needs_fill() {
@@ -305,34 +257,22 @@ impl<G: LocalGroup> Inner<G> {
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
+        let mut writes = Vec::from_iter(batch.iter().map(|entry| entry.commands(now_unix_ms)));
+        let reaches_closed = batch.iter().all(|entry| entry.reaches_closed);
         // The largest piece exceeds the limit of a request with several operations.
-        if let [only] = &batch[..]
+        let results = if let [only] = &batch[..]
             && only.entry.form == ExportedForm::Piece
             && !only.replaces
         {
-            let piece = only.set(only.entry.key.clone(), now_unix_ms);
-            let answer = self.execute_unchanged(piece.into(), only.reaches_closed, deadline).await;
-            return batch
-                .into_iter()
-                .zip([stored(answer.and_then(Response::into_shard))])
-                .collect();
-        }
-        let mut steps = Vec::with_capacity(batch.len());
-        let counts =
-            Vec::from_iter(batch.iter().map(|entry| entry.add_steps(now_unix_ms, &mut steps)));
-        let count = steps.len();
-        let operation = Operation::Multi(Multi { steps, ..Multi::default() });
-        let reaches_closed = batch.iter().all(|entry| entry.reaches_closed);
-        let answers = match self.execute_unchanged(operation, reaches_closed, deadline).await {
-            Ok(Response::Multi(answers)) if answers.len() == count => answers,
-            Ok(_) => vec![Err(ShardAnswer::mismatch()); count],
-            Err(error) => vec![Err(error); count],
+            let piece = writes[0].remove(0);
+            let answer = self.execute_unchanged(piece.into(), reaches_closed, deadline).await;
+            vec![effect(answer.and_then(Response::into_shard))]
+        } else {
+            let (operation, counts) = pipeline(writes);
+            let response = self.execute_unchanged(operation, reaches_closed, deadline).await;
+            let results = response.and_then(|response| effects(response, &counts));
+            results.unwrap_or_else(|error| vec![Err(error); counts.len()])
         };
-        let mut left = &answers[..];
-        let results = counts.into_iter().map(|steps| {
-            let own = left.split_off(..steps).expect("each step has an answer");
-            stored(own.iter().find(|answer| answer.is_err()).unwrap_or(&own[0]).clone())
-        });
         batch.into_iter().zip(results).collect()
     }
 
@@ -352,13 +292,13 @@ impl<G: LocalGroup> Inner<G> {
         entry: &mut QueuedImport,
         now_unix_ms: u64,
         deadline: Instant,
-    ) -> Result<Stored, Error> {
+    ) -> Result<ImportEffect, Error> {
         if entry.token.is_none() {
             entry.token = self.token_if_absent(entry, deadline).await?;
         }
-        let Some(token) = entry.token else { return Ok(Stored::Present) };
+        let Some(token) = entry.token else { return Ok(ImportEffect::Present) };
         let fill = entry.fill(token, now_unix_ms).into();
-        stored(self.execute_unchanged(fill, entry.reaches_closed, deadline).await?.into_shard())
+        effect(self.execute_unchanged(fill, entry.reaches_closed, deadline).await?.into_shard())
     }
 
     /// A fill token; `None` if the key exists.
@@ -401,19 +341,7 @@ impl<G: LocalGroup> Inner<G> {
             RequestLimits::CEILING;
         let limits = Limits { value_max, request_max, ttl_max: Duration::MAX, ..Limits::default() };
         let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.dispatcher.options.cache };
-        let (arrived, budget) = (now(), ReplyBudget::default());
-        let request = Request {
-            operation,
-            request_id: None,
-            arrived,
-            deadline,
-            extension_s: 0,
-            span: Default::default(),
-            trace: 0,
-            is_redis: false,
-            recipient: None,
-            budget,
-        };
+        let request = Request::internal(operation, deadline);
         self.execute_with(request, (&limits, &cache), None, reaches_closed).await
     }
 }

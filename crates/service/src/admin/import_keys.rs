@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::{
@@ -60,53 +60,79 @@ pub enum ImportEffect {
 }
 
 impl ImportWrite {
-    /// Returns the number of added steps.
-    fn add_steps(self, now_unix_ms: Option<u64>, steps: &mut Vec<TransactionStep>) -> usize {
-        let (ImportWrite { key, value, form, expire_at_ms, is_kept }, before) = (self, steps.len());
-        let expiry = match (expire_at_ms, now_unix_ms) {
-            (None, _) => Expiry::Never,
-            (Some(at_ms), None) => Expiry::AtMs(at_ms),
-            (Some(at_ms), Some(now_ms)) => Expiry::AfterMs(at_ms.saturating_sub(now_ms).max(1)),
-        };
+    /// `kind` is that of a string's value. With `now_unix_ms`, deadlines become TTLs.
+    pub(super) fn commands(self, kind: ValueKind, now_unix_ms: Option<u64>) -> Vec<Command> {
+        let ImportWrite { key, value, form, expire_at_ms, is_kept } = self;
+        let expiry = expiry_of(expire_at_ms, now_unix_ms);
         let restore = |key, piece| {
             let piece = now_unix_ms.into_iter().fold(piece, CollectionPiece::dated);
             Command::RestorePiece(RestorePiece { key, piece, expiry, is_kept })
         };
-        let mut add = |command| steps.push(TransactionStep::Write(command));
         match form {
             ImportForm::String { replaces } => {
                 let condition = if replaces { Condition::Always } else { Condition::IfAbsent };
-                let value = Value { data: value, kind: ValueKind::Bytes };
-                add(Command::Set(Set { key, value, expiry, condition, keep: is_kept.into() }));
+                let value = Value { data: value, kind };
+                vec![Command::Set(Set { key, value, expiry, condition, keep: is_kept.into() })]
             }
-            ImportForm::Piece => add(restore(key, value)),
-            ImportForm::ReplacingPiece { staging_key } => {
-                add(restore(staging_key.clone(), value));
-                replace_by_staged(staging_key, key).into_iter().for_each(add);
-            }
+            ImportForm::Piece => vec![restore(key, value)],
+            // The last two change nothing until the last piece has made the staging key.
+            ImportForm::ReplacingPiece { staging_key } => vec![
+                restore(staging_key.clone(), value),
+                // The rename fails if the key is a lock.
+                Command::Rename(CopyKey {
+                    key: staging_key.clone(),
+                    to: key,
+                    condition: Condition::Always,
+                }),
+                Command::Delete(Delete { key: staging_key, condition: Condition::Always }),
+            ],
         }
-        steps.len() - before
     }
 }
 
-/// The steps behind each piece of a replacing collection. They change nothing until the last piece has made `staging`.
-pub(super) fn replace_by_staged(staging: Bytes, key: Bytes) -> [Command; 2] {
-    // The rename fails if the key is a lock.
-    [
-        Command::Rename(CopyKey { key: staging.clone(), to: key, condition: Condition::Always }),
-        Command::Delete(Delete { key: staging, condition: Condition::Always }),
-    ]
+/// With `now_unix_ms`, the deadline becomes a TTL.
+pub(super) fn expiry_of(expire_at_ms: Option<u64>, now_unix_ms: Option<u64>) -> Expiry {
+    match (expire_at_ms, now_unix_ms) {
+        (None, _) => Expiry::Never,
+        (Some(at_ms), None) => Expiry::AtMs(at_ms),
+        (Some(at_ms), Some(now_ms)) => Expiry::AfterMs(remaining_ms(at_ms, now_ms)),
+    }
 }
 
-/// `answers` are those of one write's steps.
-fn effect(answers: &[Result<ShardAnswer, Error>]) -> Result<ImportEffect, Error> {
-    if let Some(error) = answers.iter().find_map(|answer| answer.as_ref().err()) {
-        return Err(error.clone());
-    }
-    match answers.first() {
-        Some(Ok(ShardAnswer::Written(Reply::Set { .. }))) => Ok(ImportEffect::Written),
-        Some(Ok(ShardAnswer::Written(Reply::ConditionFailed { .. }))) => Ok(ImportEffect::Present),
-        Some(Ok(ShardAnswer::Written(Reply::Integer { value, .. }))) => {
+/// At least 1: commands refuse a time to live of 0.
+pub(super) fn remaining_ms(at_ms: u64, now_unix_ms: u64) -> u64 {
+    at_ms.saturating_sub(now_unix_ms).max(1)
+}
+
+/// One pipeline for the commands of several writes, and the number of steps of each write.
+pub(super) fn pipeline(writes: Vec<Vec<Command>>) -> (Operation, Vec<usize>) {
+    let counts = writes.iter().map(Vec::len).collect();
+    let steps = writes.into_iter().flatten().map(TransactionStep::Write).collect();
+    (Operation::Multi(Multi { steps, ..Multi::default() }), counts)
+}
+
+/// The effect of each write of a `pipeline`: its first error, or else that of its first step.
+pub(super) fn effects(
+    response: Response,
+    counts: &[usize],
+) -> Result<Vec<Result<ImportEffect, Error>>, Error> {
+    let answers = match response {
+        Response::Multi(answers) if answers.len() == counts.iter().sum::<usize>() => answers,
+        _ => return Err(ShardAnswer::mismatch()),
+    };
+    let mut left = &answers[..];
+    let effects = counts.iter().map(|steps| {
+        let own = left.split_off(..*steps).expect("each step has an answer");
+        effect(own.iter().find(|answer| answer.is_err()).unwrap_or(&own[0]).clone())
+    });
+    Ok(effects.collect())
+}
+
+pub(super) fn effect(answer: Result<ShardAnswer, Error>) -> Result<ImportEffect, Error> {
+    match answer? {
+        ShardAnswer::Written(Reply::Set { .. }) => Ok(ImportEffect::Written),
+        ShardAnswer::Written(Reply::ConditionFailed { .. }) => Ok(ImportEffect::Present),
+        ShardAnswer::Written(Reply::Integer { value, .. }) => {
             Ok(ImportEffect::NeedsPiece(value.cast_unsigned()))
         }
         _ => Err(ShardAnswer::mismatch()),
@@ -124,32 +150,13 @@ impl<G: LocalGroup> Inner<G> {
         if writes.is_empty() {
             return Ok(Vec::new());
         }
-        let mut steps = Vec::with_capacity(writes.len());
-        let counts = Vec::from_iter(
-            writes.into_iter().map(|write| write.add_steps(now_unix_ms, &mut steps)),
-        );
+        let commands = |write: ImportWrite| write.commands(ValueKind::Bytes, now_unix_ms);
+        let (operation, counts) = pipeline(writes.into_iter().map(commands).collect());
         let options = &self.dispatcher.options;
         // As for `EXPIREAT` and `PERSIST`.
         let limits = Limits { ttl_max: Duration::MAX, ..options.limits };
         let cache = CacheSettings { default_ttl: Duration::ZERO, ..options.cache };
-        let request = Request {
-            operation: Operation::Multi(Multi { steps, ..Multi::default() }),
-            request_id,
-            arrived: now(),
-            deadline,
-            extension_s: 0,
-            span: Default::default(),
-            trace: 0,
-            is_redis: false,
-            recipient: None,
-            budget: Default::default(),
-        };
-        let Response::Multi(answers) =
-            self.execute_with(request, (&limits, &cache), None, false).await?
-        else {
-            return Err(ShardAnswer::mismatch());
-        };
-        let mut left = &answers[..];
-        Ok(counts.into_iter().map(|n| effect(left.split_off(..n).unwrap_or_default())).collect())
+        let request = Request { request_id, ..Request::internal(operation, deadline) };
+        effects(self.execute_with(request, (&limits, &cache), None, false).await?, &counts)
     }
 }

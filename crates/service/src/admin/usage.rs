@@ -12,7 +12,7 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Answer, Error, Inspect, Query, Reason, RequestLimits, ShardAnswer, ShardId, TransactionStep,
+    Answer, Error, Inspect, Query, Reason, ShardAnswer, ShardId, TransactionStep,
 };
 
 use crate::execute::Inner;
@@ -120,14 +120,8 @@ impl<G: LocalGroup> Inner<G> {
         keys: &[Bytes],
         deadline: Instant,
     ) -> Result<Vec<bool>, Error> {
-        let options = &self.dispatcher.options;
-        let batch_max = options
-            .limits
-            .within(RequestLimits::SMALL)
-            .transaction_operations_max
-            .min(options.admission.requests_max);
         let mut exist = Vec::with_capacity(keys.len());
-        for keys in keys.chunks(batch_max) {
+        for keys in keys.chunks(self.batch_steps_max()) {
             let inspect =
                 |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
             let multi = Multi { steps: keys.iter().map(inspect).collect(), ..Multi::default() };

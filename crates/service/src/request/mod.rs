@@ -12,7 +12,7 @@ use std::sync::Arc;
 use raftcache_base::caller::delivery::Recipient;
 use raftcache_base::caller::presence::ClientPresence;
 use raftcache_base::reply_budget::ReplyBudget;
-use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 pub use raftcache_core::types::request::{
     KeysRequest, Multi, MultiKind, Operation, Response, ScanRequest, ShardSpan,
@@ -44,6 +44,24 @@ pub struct Request {
     pub recipient: Option<Arc<Recipient>>,
     /// The budget that the response is charged to.
     pub budget: ReplyBudget,
+}
+
+impl Request {
+    /// A request of the node itself, which arrives now.
+    pub(crate) fn internal(operation: Operation, deadline: Instant) -> Self {
+        Request {
+            operation,
+            request_id: None,
+            arrived: now(),
+            deadline,
+            extension_s: 0,
+            span: ShardSpan::default(),
+            trace: 0,
+            is_redis: false,
+            recipient: None,
+            budget: ReplyBudget::default(),
+        }
+    }
 }
 
 /// The caller's context of an operation.
