@@ -122,9 +122,8 @@ impl WatchParameters {
     }
 
     fn options(&self, filter: &Filter, after: Option<Cursor>) -> WatchOptions {
-        let start = if self.list { WatchStart::Listing } else { WatchStart::Now };
         let mut options =
-            WatchOptions::new(filter.clone(), after.map_or(start, WatchStart::Cursor));
+            WatchOptions::new(filter.clone(), after.map_or(WatchStart::Now, WatchStart::Cursor));
         options.list = self.list;
         options.progress_interval = self.progress_interval.unwrap_or(options.progress_interval);
         options

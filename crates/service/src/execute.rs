@@ -34,8 +34,8 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
-    Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
-    RequestLimits, RoutingEpoch, ShardId, ShardOp, Slot, Write,
+    Command, Error, GroupId, Level, NodeId, RequestId, RequestLimits, RoutingEpoch, ShardId,
+    ShardOp, Slot, Write,
 };
 use raftcache_raft::metrics::RaftMetrics;
 
@@ -64,7 +64,7 @@ use crate::metrics::ServiceMetrics;
 use crate::replica_counts::ReplicaCounter;
 use crate::request::check::{choose_read_mode, compress, stamp_and_check};
 use crate::request::deadlines::split_request;
-use crate::request::{Caller, Operation, Request, Response};
+use crate::request::{Operation, Request, Response};
 use crate::retries::request_ids::RequestIds;
 use crate::routing::busy_shards::BusyShards;
 use crate::routing::local_group::LocalGroup;
@@ -208,44 +208,8 @@ impl<G: LocalGroup> Service<G> {
         Arc::clone(&self.inner.feed)
     }
 
-    pub fn coordinator(&self) -> &Arc<Coordinator> {
-        &self.inner.dispatcher.coordinator
-    }
-
     pub fn hot_keys(&self) -> &Arc<HotKeys> {
         &self.inner.hot_keys
-    }
-
-    /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
-    ///
-    /// # Errors
-    /// Fails as any other operation does.
-    pub async fn run_internal(
-        &self,
-        shard: ShardId,
-        command: Command,
-        deadline: Instant,
-    ) -> Result<Reply, Error> {
-        self.inner.dispatcher.run_internal(shard, command, deadline).await
-    }
-
-    /// Whether a shard serves the slots of a query.
-    ///
-    /// # Errors
-    /// The shard cannot be read now.
-    pub async fn serves_slots(
-        &self,
-        shard: ShardId,
-        query: Query,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        let operation = ShardOp::Read { query, consistency };
-        match self.inner.dispatcher.ask_shard(shard, operation, Caller::internal(deadline)).await {
-            Ok(_) => Ok(true),
-            Err(Error { reason: Reason::NotOwner { .. }, .. }) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Admission control; its `stop` and `drain` implement a graceful stop.

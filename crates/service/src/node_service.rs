@@ -7,12 +7,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::transport::PeerRefusal;
-use raftcache_core::types::{Command, Consistency, Error, GroupId, NodeId, Query, Reply, ShardId};
+use raftcache_core::types::{
+    Command, Consistency, Error, GroupId, NodeId, Query, Reason, Reply, ShardId, ShardOp,
+};
 use raftcache_raft::shard_group::ShardGroup;
 
 use crate::feed::FeedHub;
 use crate::forward::spread;
 use crate::hot_keys::HotKeys;
+use crate::request::Caller;
 use crate::{Admin, Admission, Coordinator, Registry, Service, ServiceParts};
 
 pub type SharedService = Arc<dyn NodeService>;
@@ -27,7 +30,7 @@ impl ServiceParts<ShardGroup> {
     }
 }
 
-/// The calls that no front end makes. Each is described at the method of [`Service`] with its name.
+/// The calls that no front end makes. Most are described at the method of [`Service`] with their name.
 #[async_trait]
 pub trait NodeService: Admin {
     fn registry(&self) -> &Registry<ShardGroup>;
@@ -42,6 +45,7 @@ pub trait NodeService: Admin {
 
     fn report_busy_functions(&self) -> Bytes;
 
+    /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
     async fn run_internal(
         &self,
         shard: ShardId,
@@ -49,6 +53,7 @@ pub trait NodeService: Admin {
         deadline: Instant,
     ) -> Result<Reply, Error>;
 
+    /// Whether a shard serves the slots of a query. Fails if the shard cannot be read now.
     async fn serves_slots(
         &self,
         shard: ShardId,
@@ -92,7 +97,7 @@ impl NodeService for Service<ShardGroup> {
     }
 
     fn coordinator(&self) -> &Arc<Coordinator> {
-        Service::coordinator(self)
+        &self.inner.dispatcher.coordinator
     }
 
     fn report_busy_functions(&self) -> Bytes {
@@ -109,7 +114,7 @@ impl NodeService for Service<ShardGroup> {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        Service::run_internal(self, shard, command, deadline).await
+        self.inner.dispatcher.run_internal(shard, command, deadline).await
     }
 
     async fn serves_slots(
@@ -119,7 +124,12 @@ impl NodeService for Service<ShardGroup> {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        Service::serves_slots(self, shard, query, consistency, deadline).await
+        let operation = ShardOp::Read { query, consistency };
+        match self.inner.dispatcher.ask_shard(shard, operation, Caller::internal(deadline)).await {
+            Ok(_) => Ok(true),
+            Err(Error { reason: Reason::NotOwner { .. }, .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     fn handle_forward(

@@ -189,8 +189,7 @@ impl SimWatcher<'_> {
             (Some(cursor), _) => {
                 (WatchStart::Cursor(cursor.parse().unwrap()), Observation::Resumed)
             }
-            (None, true) => (WatchStart::Listing, Observation::Opened { lists: true }),
-            (None, false) => (WatchStart::Now, Observation::Opened { lists: false }),
+            (None, lists) => (WatchStart::Now, Observation::Opened { lists }),
         };
         let options = WatchOptions { list: self.lists, ..options(start) };
         let watch =

@@ -37,7 +37,7 @@ impl OwnSources {
     }
 
     /// The users in force on this node. A node with a password never serves without one only because its cluster has
-    /// none: the founders may be about to import theirs, and level 1 stores no users.
+    /// none: the founders may be about to import theirs.
     pub(super) fn over(&self, cluster: &StoredUsers) -> StoredUsers {
         self.merge(cluster, self.skipped_users())
     }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use raftcache_core::types::Reason;
 
+use super::WithZeros as _;
 use crate::runtime::clock::{Clock as _, Instant, SystemClock, now};
 
 /// Both as in Redis.
@@ -52,10 +53,14 @@ pub struct DenialLog {
 
 impl DenialLog {
     pub(super) fn new(total: IntCounterVec) -> Self {
-        // `rate()` misses the first denial unless the series starts at 0.
-        for reason in ["auth", "channel", "command", "key", "protected_mode", "unauthenticated"] {
-            total.with_label_values(&[reason]);
-        }
+        let total = total.with_zeros([
+            "auth",
+            "channel",
+            "command",
+            "key",
+            "protected_mode",
+            "unauthenticated",
+        ]);
         DenialLog { entries: Mutex::default(), next_id: AtomicU64::new(0), total }
     }
 

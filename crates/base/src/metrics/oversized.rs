@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use raftcache_core::types::{ErrorText, LimitSetting};
 
+use super::WithZeros as _;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::log_limit::LogLimit;
 
@@ -25,10 +26,7 @@ pub struct OversizedRequests {
 
 impl OversizedRequests {
     pub(super) fn new(counts: IntCounterVec) -> Self {
-        // An alert sees the first refusal only if its series exists before.
-        for setting in LimitSetting::ALL {
-            counts.with_label_values(&[setting.name()]).inc_by(0);
-        }
+        let counts = counts.with_zeros(LimitSetting::ALL.map(|setting| setting.name()));
         OversizedRequests { counts, log: LogLimit::new(LOG_INTERVAL), last: Mutex::default() }
     }
 

@@ -1,7 +1,5 @@
 //! Rate limit for log lines, so that a repeating line does not bury the others.
 
-use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,10 +14,10 @@ const SUBJECTS_MAX: usize = 256;
 pub struct LogLimit<K> {
     every: Duration,
     /// When each subject was last logged. Held briefly, never across an await.
-    last_logged: Mutex<BTreeMap<K, Instant>>,
+    last_logged: Mutex<Vec<(K, Instant)>>,
 }
 
-impl<K: Ord + Debug> LogLimit<K> {
+impl<K: PartialEq> LogLimit<K> {
     pub fn new(every: Duration) -> Self {
         LogLimit { every, last_logged: Mutex::default() }
     }
@@ -28,11 +26,13 @@ impl<K: Ord + Debug> LogLimit<K> {
     pub fn allows(&self, subject: K) -> bool {
         let at = now();
         let mut last_logged = self.last_logged.lock();
-        last_logged.retain(|_, last| at < *last + self.every);
-        if last_logged.contains_key(&subject) || last_logged.len() >= SUBJECTS_MAX {
+        last_logged.retain(|(_, last)| at < *last + self.every);
+        if last_logged.iter().any(|(known, _)| *known == subject)
+            || last_logged.len() >= SUBJECTS_MAX
+        {
             return false;
         }
-        last_logged.insert(subject, at);
+        last_logged.push((subject, at));
         true
     }
 }

@@ -216,9 +216,6 @@ pub enum Error {
 #[error("{0}")]
 pub struct PeerRefusal(pub String);
 
-/// How a refusal of an unknown `FrameKind` begins, in every build.
-pub const UNKNOWN_KIND: &str = "unknown frame kind";
-
 /// Version of the hello and of the frame header. Nodes with different versions refuse each other, so it never changes:
 /// new payloads belong to a level.
 pub const PROTOCOL_VERSION: u32 = 19;

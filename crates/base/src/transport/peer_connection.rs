@@ -15,7 +15,6 @@ use futures_util::stream::{FuturesUnordered, Stream as _};
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
 
-use super::UNKNOWN_KIND;
 use super::frame::{Frame, PAYLOAD_BYTES_MAX, Status};
 use super::frame_socket::FrameSocket;
 use super::transport_options::PeerOptions;
@@ -131,7 +130,7 @@ impl InboundConnection {
             }
             let (id, size_bytes) = (frame.id, frame.charged_bytes());
             let Some(kind) = FrameKind::from_tag(frame.kind) else {
-                let refusal = PeerRefusal(format!("{UNKNOWN_KIND} {}", frame.kind));
+                let refusal = PeerRefusal(format!("unknown frame kind {}", frame.kind));
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             };

@@ -167,7 +167,7 @@ pub trait Admin: Execute {
     /// Asks another node for its status over the peer connection; the error says why it gave none.
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String>;
 
-    /// Asks another node for its status, with its counters if its build has them. The error says why it gave no status.
+    /// Asks another node for its status, with its counters. The error says why it gave no status.
     async fn peer_status_with_counters(
         &self,
         node: NodeId,

@@ -78,7 +78,7 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error> {
         self.inner.wait_until_serving(deadline).await?;
-        self.inner.begin_backup(deadline).await
+        self.inner.cut(true, deadline).await.map(|(backup, _)| backup)
     }
 
     async fn back_up(
@@ -225,7 +225,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
-        self.inner.dispatcher.router.peer_status(node, &[], deadline).await
+        self.inner.dispatcher.router.peer_status(node, deadline).await
     }
 
     async fn peer_status_with_counters(
@@ -233,7 +233,7 @@ impl<G: LocalGroup> Admin for Service<G> {
         node: NodeId,
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
-        self.inner.dispatcher.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
+        self.inner.dispatcher.router.peer_report(node, NodeStatus::WITH_COUNTERS, deadline).await
     }
 }
 

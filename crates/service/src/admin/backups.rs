@@ -1,6 +1,5 @@
 //! Shard backups, and raising versions before a restore (docs/adr/0015-backups.md).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
@@ -20,29 +19,19 @@ use crate::execute::Inner;
 use crate::routing::local_group::LocalGroup;
 
 impl<G: LocalGroup> Inner<G> {
-    /// See `Admin::begin_backup`.
-    pub(crate) async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error> {
-        self.dispatcher.placed(deadline).await?;
-        self.snapshot_all(deadline).await.map(|(backup, _)| backup)
-    }
-
-    async fn snapshot_all(&self, deadline: Instant) -> Result<(u64, Cut), Error> {
-        self.dispatcher.router.table().check_all_open()?;
-        let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
-        begin_backup(&*peers, self.dispatcher.node, deadline).await
-    }
-
     /// See `Admin::cut`.
     pub(crate) async fn cut(
         &self,
         snapshots: bool,
         deadline: Instant,
     ) -> Result<(u64, Cut), Error> {
-        self.dispatcher.placed(deadline).await?;
-        match snapshots {
-            true => self.snapshot_all(deadline).await,
-            false => self.dispatcher.coordinator.cut(deadline).await.map(|cut| (0, cut)),
+        let table = self.dispatcher.placed(deadline).await?;
+        if !snapshots {
+            return self.dispatcher.coordinator.cut(deadline).await.map(|cut| (0, cut));
         }
+        table.check_all_open()?;
+        let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
+        begin_backup(&*peers, self.dispatcher.node, deadline).await
     }
 
     /// See `Admin::local_logs`.
@@ -96,7 +85,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Version, Error> {
         let epoch = version_epoch(above) + 1;
         let above = Version(versions_from(epoch));
-        let mut raised: BTreeSet<ShardId> = BTreeSet::new();
+        let mut raised: Vec<ShardId> = Vec::new();
         loop {
             // First in the table, for later generations; then in each group, including those added meanwhile.
             // An empty shard gets the versions with its slots.

@@ -40,7 +40,7 @@ impl<G: LocalGroup> Inner<G> {
         let until = deadline.min(now() + STATUS_TIMEOUT);
         let peers = placement.all().map(|placed| placed.node).filter(|node| *node != own);
         let asks =
-            Vec::from_iter(peers.map(|node| self.dispatcher.router.peer_status(node, &[], until)));
+            Vec::from_iter(peers.map(|node| self.dispatcher.router.peer_status(node, until)));
         let mut statuses = Vec::from_iter(join_all(asks).await.into_iter().flatten());
         statuses.push(status::assemble(own, Vec::new(), self.dispatcher.status.as_ref()));
         let refused = |problem| Error::from(Reason::InvalidArgument { field: "shard", problem });

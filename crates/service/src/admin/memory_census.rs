@@ -4,7 +4,7 @@
 //! Writes go on meanwhile, so a key that is rewritten during the walk may be missed or counted twice.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::AddAssign;
 
 use raftcache_base::metrics::heaviest::{Heaviest, Weight, ranked};
@@ -82,15 +82,11 @@ impl MemoryReport {
 
     /// Drops each prefix that says no more than a longer one.
     pub(super) fn drop_redundant_prefixes(&mut self) {
-        let all = BTreeMap::from_iter(self.prefixes.iter().cloned());
-        self.prefixes.retain(|(name @ (database, prefix), sum)| {
-            let is_longer =
-                |(of, other): &(u8, Vec<u8>)| of == database && other.starts_with(prefix);
-            let mut longer = all
-                .range::<(u8, Vec<u8>), _>(name..)
-                .skip(1)
-                .take_while(|(other, _)| is_longer(other));
-            prefix.is_empty() || longer.all(|(_, part)| part != sum)
+        let all = self.prefixes.clone();
+        self.prefixes.retain(|((database, prefix), sum)| {
+            let mut alike = all.iter().filter(|((of, _), part)| of == database && part == sum);
+            prefix.is_empty()
+                || !alike.any(|((_, other), _)| other != prefix && other.starts_with(prefix))
         });
     }
 }

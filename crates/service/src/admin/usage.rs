@@ -32,7 +32,7 @@ impl<G: LocalGroup> Inner<G> {
             .keys()
             .filter(|node| **node != self.dispatcher.node && router.is_connected(**node));
         // A node that is down says nothing; the other replicas of its shards do.
-        let others = join_all(others.map(|node| router.peer_status(*node, &[], until))).await;
+        let others = join_all(others.map(|node| router.peer_status(*node, until))).await;
         let tiers = others.iter().flatten().map(|of| (of.node, of.tier_bytes_max));
         let tiers = tiers
             .chain([(self.dispatcher.node, self.dispatcher.status.tier_bytes_max())])
@@ -68,8 +68,7 @@ impl<G: LocalGroup> Inner<G> {
         let nodes = Vec::from_iter(
             table.nodes.keys().copied().filter(|node| *node != self.dispatcher.node),
         );
-        let answers =
-            join_all(nodes.iter().map(|node| router.peer_status(*node, &[], until))).await;
+        let answers = join_all(nodes.iter().map(|node| router.peer_status(*node, until))).await;
         let shortage = |node, tier_bytes| tier_shortage(&table, node, bytes, tier_bytes);
         let of_peers = nodes.into_iter().zip(answers).find_map(|(node, answer)| match answer {
             Ok(status) => shortage(node, status.tier_bytes_max),

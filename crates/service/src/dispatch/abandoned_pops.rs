@@ -14,7 +14,7 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use raftcache_base::caller::delivery::{Recipient, UndeliveredPop};
-use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::{Metrics, WithZeros as _};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::cluster::pop_delivery::PopDelivery;
@@ -78,11 +78,7 @@ pub(crate) struct AbandonedPops {
 
 impl AbandonedPops {
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let results = metrics.of::<ServiceMetrics>().abandoned_pops.clone();
-        // An alert on an increase needs the series before the first failure.
-        for result in RESULTS {
-            results.with_label_values(&[result]);
-        }
+        let results = metrics.of::<ServiceMetrics>().abandoned_pops.clone().with_zeros(RESULTS);
         AbandonedPops { tasks: Mutex::default(), delivered: Mutex::default(), results }
     }
 

@@ -434,16 +434,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// The routing table, once shards are placed.
     pub(crate) async fn placed(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        loop {
-            let (seen, table) = (self.router.seen(), self.router.table());
-            if !table.slots.is_empty() {
-                return Ok(table);
-            }
-            if now() >= deadline {
-                return Err(Reason::NotReady.into());
-            }
-            self.router.changed(None, None, seen, deadline).await;
-        }
+        self.router.wait_for_table(&|table: &RoutingTable| !table.slots.is_empty(), deadline).await
     }
 }
 

@@ -95,7 +95,7 @@ impl<G: LocalGroup> Service<G> {
     pub fn report_busy_functions(&self) -> Bytes {
         let groups =
             self.registry().all().into_iter().filter_map(|(_, group)| group.busy_function());
-        let all = Vec::from_iter(groups.chain(self.coordinator().busy_function()));
+        let all = Vec::from_iter(groups.chain(self.inner.dispatcher.coordinator.busy_function()));
         postcard::to_stdvec(&all).expect("plain data into a vector cannot fail").into()
     }
 }
@@ -120,12 +120,8 @@ impl<G: LocalGroup> Inner<G> {
     async fn wait_in_force(&self, epoch: RoutingEpoch, deadline: Instant) -> bool {
         let router = &self.dispatcher.router;
         let lineage = router.table().lineage();
-        loop {
-            let (seen, table) = (router.seen(), router.table());
-            if table.libraries_in_force >= epoch || now() >= deadline {
-                return table.libraries_in_force >= epoch && table.lineage() == lineage;
-            }
-            router.changed(None, None, seen, deadline).await;
-        }
+        let is_in_force = |table: &RoutingTable| table.libraries_in_force >= epoch;
+        let table = router.wait_for_table(&is_in_force, deadline).await;
+        table.is_ok_and(|table| table.lineage() == lineage)
     }
 }

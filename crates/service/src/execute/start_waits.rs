@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::{Error, GroupId, Level, Reason};
 
@@ -55,17 +56,11 @@ impl<G: LocalGroup> Inner<G> {
 
     /// Holds a request until the routing table reaches the floor.
     pub(crate) async fn wait_for_floor(&self, deadline: Instant) -> Result<(), Error> {
-        let router = &self.dispatcher.router;
-        loop {
-            let seen = router.seen();
-            if router.reaches_floor() {
-                return Ok(());
-            }
-            if now() >= deadline {
-                return Err(Reason::NotReady.into());
-            }
-            router.changed(None, None, seen, deadline).await;
-        }
+        self.dispatcher
+            .router
+            .wait_for_table(&RoutingTable::reaches_floor, deadline)
+            .await
+            .map(drop)
     }
 
     /// Holds a call that needs the floor and the cluster's users. Calls for nodes, migrations and recovery need only the

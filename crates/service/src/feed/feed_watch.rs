@@ -107,9 +107,7 @@ impl FeedWatch {
         let (filter, reader_options) = (options.filter.clone(), options.reader_options());
         let slots = options.slots.intersection(&filter.slots());
         let reader = match &options.start {
-            WatchStart::Now | WatchStart::Listing => {
-                Reader::new(table.cluster_id, slots.clone(), reader_options.clone())
-            }
+            WatchStart::Now => Reader::new(table.cluster_id, slots.clone(), reader_options.clone()),
             WatchStart::Cursor(cursor) => {
                 Reader::resume(table.cluster_id, slots.clone(), cursor, reader_options.clone())
             }

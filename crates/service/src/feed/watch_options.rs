@@ -43,8 +43,6 @@ pub struct WatchOptions {
 #[derive(Clone, Debug)]
 pub enum WatchStart {
     Now,
-    /// `Now` with `WatchOptions::list`.
-    Listing,
     Cursor(Cursor),
 }
 
@@ -57,7 +55,7 @@ impl WatchOptions {
     pub(super) fn reader_options(&self) -> ReaderOptions {
         ReaderOptions {
             filter: self.filter.clone(),
-            list: self.list || matches!(self.start, WatchStart::Listing),
+            list: self.list,
             halt_on_loss: self.halt_on_loss,
             bytes_max: match self.filter.detail {
                 Detail::Keys | Detail::Values => UPDATE_BYTES,

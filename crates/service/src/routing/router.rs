@@ -11,7 +11,9 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
-use raftcache_core::types::{GroupId, Level, NodeId, RequestLimits, RoutingEpoch, ShardId, Slot};
+use raftcache_core::types::{
+    Error, GroupId, Level, NodeId, Reason, RequestLimits, RoutingEpoch, ShardId, Slot,
+};
 use tokio::time::sleep_until;
 
 use crate::routing::breakers::PeerBreakers;
@@ -220,10 +222,9 @@ impl<G: LocalGroup> Router<G> {
     pub(crate) async fn peer_status(
         &self,
         node: NodeId,
-        payload: &'static [u8],
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
-        self.peer_report(node, payload, deadline).await
+        self.peer_report(node, b"".as_slice(), deadline).await
     }
 
     /// Sends a status frame, whose `payload` selects the JSON of the answer.
@@ -360,6 +361,24 @@ impl<G: LocalGroup> Router<G> {
             () = self.registry.changed(seen.registry) => true,
             _ = leader_changed => true,
             () = sleep_until(until) => false,
+        }
+    }
+
+    /// The first routing table that meets a condition. Fails with `NotReady` at the deadline.
+    pub(crate) async fn wait_for_table(
+        &self,
+        is_met: &(dyn Fn(&RoutingTable) -> bool + Sync),
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        loop {
+            let (seen, table) = (self.seen(), self.table());
+            if is_met(&table) {
+                return Ok(table);
+            }
+            if now() >= deadline {
+                return Err(Reason::NotReady.into());
+            }
+            self.changed(None, None, seen, deadline).await;
         }
     }
 

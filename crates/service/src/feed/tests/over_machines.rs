@@ -113,7 +113,12 @@ async fn a_listing_joins_the_feed_and_follows_its_slot_to_another_shard() {
     let pair = pair(FeedLimits::default());
     put(&pair, "{b}", "0").await;
     let filter = prefix("{b}", Detail::Values);
-    let mut watch = open(&pair.nodes[0], filter.clone(), WatchStart::Listing).await;
+    let listing = WatchOptions {
+        list: true,
+        progress_interval: Duration::from_millis(250),
+        ..WatchOptions::new(filter.clone(), WatchStart::Now)
+    };
+    let mut watch = pair.nodes[0].watch(listing, now(), soon()).await.unwrap();
     assert!(!watch.is_synced());
     assert_eq!(drain(&mut watch).await, ["listed {b}=0"]);
     assert!(watch.is_synced());
