@@ -20,7 +20,6 @@ use raftcache_raft::replica::holders::{
 use tokio::sync::Semaphore;
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::routing::router::Target;
 use crate::routing::shard_access::ShardAccess;
 
 /// Calls in flight from this node. They share the peer connections with Raft (INV-8).
@@ -77,11 +76,7 @@ impl ReplicaCounter {
         let _permit = self.calls.acquire().await.expect("the semaphore is never closed");
         let target = self.shards.seek_leader(shard, state.failures);
         state.failures = state.failures.wrapping_add(1);
-        let node = match target {
-            Target::Local => self.node,
-            Target::Remote(node) => node,
-            Target::Nowhere => return,
-        };
+        let Some(node) = target else { return };
         let group = GroupId::of_shard(shard);
         let answer = self.call(node, group, query).await;
         let answer = answer.map_err(|detail| Error::from(Reason::ReadFailed { detail }));

@@ -16,8 +16,8 @@ pub async fn doctor_page(service: &dyn Admin, origin: OrderOrigin<'_>) -> Doctor
     let (started_us, node) = (SystemClock.wall_us(), service.status().node);
     let resp_addr = service.table().nodes.get(&node).map(|info| info.resp_addr.clone());
     let resp_addr = resp_addr.filter(|addr| !addr.is_empty());
-    let findings = service.examine().await;
-    let redis_addrs = service.redis_addrs().into_iter().collect();
+    let findings = service.status_source().examine().await;
+    let redis_addrs = service.status_source().redis_addrs().into_iter().collect();
     let finished_us = SystemClock.wall_us();
     event.succeed();
     DoctorPage { node, started_us, finished_us, resp_addr, redis_addrs, findings }
@@ -36,7 +36,7 @@ pub fn log_level_page(order: LogLevelOrder, service: &dyn Execute) -> Result<Log
 /// Verifies the replicas of the node behind `service`.
 pub async fn check_page(service: &dyn Admin, origin: OrderOrigin<'_>) -> CheckPage {
     let mut event = origin.begin(OrderSummary::new("run a check of the node's replicas"));
-    let page = CheckPage { node: service.status().node, replicas: service.verify().await };
+    let page = CheckPage { node: service.status().node, replicas: service.status_source().verify().await };
     event.succeed();
     page
 }

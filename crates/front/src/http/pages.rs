@@ -62,7 +62,7 @@ pub(super) async fn ready(State(http): Shared, head: Parts) -> Response {
 
 /// 200 at the master and 503 elsewhere, so that a load balancer sends all clients to one node.
 pub(super) async fn master(State(http): Shared) -> Response {
-    let is_master = http.admin.is_master();
+    let is_master = http.admin.status_source().is_master();
     let code = if is_master { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(json!({ "master": is_master }))).into_response()
 }

@@ -5,10 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use raftcache_admin_model::{
-    ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage, Verified,
-};
-use raftcache_base::diagnostics::finding::Finding;
+use raftcache_admin_model::{ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage};
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::Instant;
@@ -30,6 +27,7 @@ use crate::control::cluster_control::ControllerContents;
 use crate::follow::Replication;
 use crate::hot_keys::HotView;
 use crate::routing::breakers::Breakers;
+use crate::routing::status::StatusSource;
 
 /// Administration: alarms, orders, recovery, backup and import. The gRPC and HTTP servers offer it; RESP does not.
 #[async_trait]
@@ -152,17 +150,8 @@ pub trait Admin: Execute {
     /// This node's circuit breakers.
     fn breakers(&self) -> Breakers;
 
-    /// The open Redis and Sentinel ports of this node: the key in `advertise`, and the address.
-    fn redis_addrs(&self) -> Vec<(String, String)>;
-
-    /// Answers a load balancer's check: whether this node names itself as the master.
-    fn is_master(&self) -> bool;
-
-    /// Runs the checks of `raftcache doctor` on this machine.
-    async fn examine(&self) -> Vec<Finding>;
-
-    /// Verifies the memory of the local replicas; returns one result for each.
-    async fn verify(&self) -> Vec<Verified>;
+    /// The node's own view of itself: its ports, its role for load balancers, and the checks of its machine.
+    fn status_source(&self) -> &dyn StatusSource;
 
     /// Asks another node for its status over the peer connection; the error says why it gave none.
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String>;

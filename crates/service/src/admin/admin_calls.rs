@@ -5,10 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use raftcache_admin_model::{
-    ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage, Verified,
-};
-use raftcache_base::diagnostics::finding::Finding;
+use raftcache_admin_model::{ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage};
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -36,6 +33,7 @@ use crate::follow::{self, Replication};
 use crate::hot_keys::HotView;
 use crate::routing::breakers::Breakers;
 use crate::routing::local_group::LocalGroup;
+use crate::routing::status::StatusSource;
 
 #[async_trait]
 impl<G: LocalGroup> Admin for Service<G> {
@@ -208,20 +206,8 @@ impl<G: LocalGroup> Admin for Service<G> {
         }
     }
 
-    fn redis_addrs(&self) -> Vec<(String, String)> {
-        self.inner.dispatcher.status.redis_addrs()
-    }
-
-    fn is_master(&self) -> bool {
-        self.inner.dispatcher.status.is_master()
-    }
-
-    async fn examine(&self) -> Vec<Finding> {
-        self.inner.dispatcher.status.examine().await
-    }
-
-    async fn verify(&self) -> Vec<Verified> {
-        self.inner.dispatcher.status.verify().await
+    fn status_source(&self) -> &dyn StatusSource {
+        self.inner.dispatcher.status.as_ref()
     }
 
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {

@@ -34,7 +34,6 @@ use tokio_util::sync::CancellationToken;
 use self::renewals::{RENEWAL_INTERVAL, ShardPlaces, Vacancies};
 use super::wait_list::{QueueName, WAKE_ALL, WaitList};
 use crate::metrics::ServiceMetrics;
-use crate::routing::router::Target;
 use crate::routing::shard_access::ShardAccess;
 
 /// The deadline of one check, and of one frame of notices.
@@ -234,11 +233,8 @@ impl Waiters {
             return Err(Reason::NotReady.into());
         }
         self.shards.routing_table().check_open(shard)?;
-        let mut node = match self.shards.seek_leader(shard, failures) {
-            Target::Local => self.node,
-            Target::Remote(node) => node,
-            Target::Nowhere => return Err(Reason::NoLeader { group }.into()),
-        };
+        let mut node =
+            self.shards.seek_leader(shard, failures).ok_or(Reason::NoLeader { group })?;
         for _ in 0..2 {
             let answer = timeout_at(deadline, self.check_at(node, group, &check, deadline)).await;
             let answer = answer.unwrap_or_else(|_| Err(Reason::NoLeader { group }.into()));

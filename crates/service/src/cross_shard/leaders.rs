@@ -11,7 +11,6 @@ use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use raftcache_raft::cross_shard::{Message, Participants, Response, call};
 use raftcache_raft::shard_group::ShardGroup;
 
-use crate::routing::router::Target;
 use crate::routing::shard_access::ShardAccess;
 
 /// Nodes that are asked in one search for a leader.
@@ -63,11 +62,8 @@ impl ShardLeaders {
     ) -> Result<(NodeId, Response), Error> {
         let (group, mut hint, mut no_quorum) = (GroupId::of_shard(shard), None, None);
         for failures in 0..SEARCHED_NODES_MAX {
-            let node = match (hint.take(), self.shards.seek_leader(shard, failures)) {
-                (Some(node), _) | (None, Target::Remote(node)) => node,
-                (None, Target::Local) => self.node,
-                (None, Target::Nowhere) => continue,
-            };
+            let sought = hint.take().or_else(|| self.shards.seek_leader(shard, failures));
+            let Some(node) = sought else { continue };
             let result = self.send_to(node, shard, message.clone(), deadline).await;
             self.shards.learn(group, node, result.as_ref().err());
             match result {

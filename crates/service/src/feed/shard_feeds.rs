@@ -13,7 +13,6 @@ use raftcache_core::types::{Error, FeedMode, GroupId, NodeId, Reason, ShardAnswe
 use tokio::time::timeout;
 
 use crate::routing::feed_replica::FeedReplica;
-use crate::routing::router::Target;
 use crate::routing::shard_access::ShardAccess;
 
 /// The deadline of one call to one replica.
@@ -49,11 +48,8 @@ impl ShardFeeds {
         failures: u32,
     ) -> Result<ServedReply, Error> {
         let group = GroupId::of_shard(request.shard);
-        let mut node = match self.shards.seek_leader(request.shard, failures) {
-            Target::Local => self.node,
-            Target::Remote(node) => node,
-            Target::Nowhere => return Err(Reason::NoLeader { group }.into()),
-        };
+        let sought = self.shards.seek_leader(request.shard, failures);
+        let mut node = sought.ok_or(Reason::NoLeader { group })?;
         for _ in 0..2 {
             let reply = self.read_at(node, mode, request).await;
             self.shards.learn(group, node, reply.as_ref().err());

@@ -33,7 +33,7 @@ pub(crate) enum Route {
 
 /// This node's view of where shards and their leaders are.
 pub(crate) struct Router<G> {
-    node: NodeId,
+    pub(super) node: NodeId,
     registry: Registry<G>,
     /// Knows which peers are connected.
     pub(crate) transport: SharedTransport,

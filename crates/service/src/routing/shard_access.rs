@@ -19,7 +19,7 @@ pub(crate) trait ShardAccess: Send + Sync {
     fn routing_table(&self) -> Arc<RoutingTable>;
 
     /// Where the leader is sought after so many failures in a row.
-    fn seek_leader(&self, shard: ShardId, failures: u32) -> Target;
+    fn seek_leader(&self, shard: ShardId, failures: u32) -> Option<NodeId>;
 
     /// Learns from a check at `node`.
     fn learn(&self, group: GroupId, node: NodeId, error: Option<&Error>);
@@ -52,9 +52,13 @@ impl<G: LocalGroup> ShardAccess for Router<G> {
         self.table()
     }
 
-    fn seek_leader(&self, shard: ShardId, failures: u32) -> Target {
-        let at = self.locate(Route::Shard(shard));
-        at.map_or(Target::Nowhere, |at| self.to_leader(&at, None, failures, failures > 0))
+    fn seek_leader(&self, shard: ShardId, failures: u32) -> Option<NodeId> {
+        let at = self.locate(Route::Shard(shard)).ok()?;
+        match self.to_leader(&at, None, failures, failures > 0) {
+            Target::Local => Some(self.node),
+            Target::Remote(node) => Some(node),
+            Target::Nowhere => None,
+        }
     }
 
     fn learn(&self, group: GroupId, node: NodeId, error: Option<&Error>) {

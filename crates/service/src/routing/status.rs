@@ -66,7 +66,7 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// See `Admin::is_master`.
+    /// Answers a load balancer's check: whether this node names itself as the master.
     fn is_master(&self) -> bool {
         false
     }

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::MissingNode;
 use raftcache_base::auth::{Authenticator, UserChange};
-use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::pubsub::Broker;
@@ -37,10 +36,11 @@ use crate::follow::Replication;
 use crate::hot_keys::HotView;
 use crate::key_census::KeyStatistics;
 use crate::routing::breakers::Breakers;
+use crate::routing::status::StatusSource;
 use crate::{
     AccessControl, Admin, ClusterView, Configure, EvictionChanged, Execute, Import, ImportCheck,
     Imported, LibraryStore, Messaging, NodeStatus, Permit, RecoverShard, Request, Response,
-    Scripting, ShardRecovery, ShardUsage, Shedder, Verified,
+    Scripting, ShardRecovery, ShardUsage, Shedder,
 };
 
 /// Makes a test double an [`Execute`] and an [`Admin`] without users or limits. Calls that are not listed here fail
@@ -383,20 +383,8 @@ impl<T: FakeService> Admin for T {
         Breakers::default()
     }
 
-    fn redis_addrs(&self) -> Vec<(String, String)> {
-        Vec::new()
-    }
-
-    fn is_master(&self) -> bool {
-        false
-    }
-
-    async fn examine(&self) -> Vec<Finding> {
-        Vec::new()
-    }
-
-    async fn verify(&self) -> Vec<Verified> {
-        Vec::new()
+    fn status_source(&self) -> &dyn StatusSource {
+        &super::NoStatus
     }
 
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {

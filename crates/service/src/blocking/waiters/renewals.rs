@@ -25,7 +25,6 @@ use tokio::time::timeout_at;
 
 use super::{FRAME_TIMEOUT, OwnWaiter, Waiters, WaitersState, missed_window};
 use crate::blocking::wait_list::{PLACE_TTL_US, QueueName};
-use crate::routing::router::Target;
 
 /// The most that a lost notice, a new leader or a move delays a resting waiter.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_millis(900);
@@ -220,12 +219,11 @@ impl Waiters {
         deadline: Instant,
     ) -> Option<Vec<RenewalVerdict>> {
         let group = GroupId::of_shard(shard);
-        match self.shards.seek_leader(shard, 0) {
-            Target::Local if leader == self.node => {
-                return Some(self.serve_renewals((leader, group), renewals, deadline).await);
-            }
-            Target::Remote(node) if node == leader => {}
-            Target::Local | Target::Remote(_) | Target::Nowhere => return None,
+        if self.shards.seek_leader(shard, 0) != Some(leader) {
+            return None;
+        }
+        if leader == self.node {
+            return Some(self.serve_renewals((leader, group), renewals, deadline).await);
         }
         let permits = self.state.lock().permits_at(leader);
         let _permit = permits.acquire().await.expect("it is never closed");
