@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use raftcache_admin_model::Fault;
 use raftcache_base::diagnostics::finding::Finding;
-use raftcache_controller::{Controller, MoveAlarm};
+use raftcache_controller::{Controller, JoinState, MoveAlarm};
 use raftcache_core::types::Level;
 use raftcache_service::follow::Feeders;
 use raftcache_service::{
@@ -70,7 +70,10 @@ impl StatusSource for NodeStatusSource {
         let (host, controller) = (&self.host, &self.controller);
         let table = Arc::clone(&controller.table().borrow());
         let move_stalled = self.move_alarm.get();
-        let mut warnings = host.warnings();
+        let mut warnings = Vec::new();
+        for (key, replica) in host.shortened.subscribe().borrow().iter() {
+            warnings.push(format!("replica {key} on {} is lost: {}", replica.node, replica.why));
+        }
         warnings.extend(controller.ignored_settings());
         warnings.extend(move_stalled.clone());
         warnings.extend(above_quota::warnings(&table, &host.registry));
@@ -78,7 +81,14 @@ impl StatusSource for NodeStatusSource {
         let groups = host.registry.all().into_iter();
         let locked = groups
             .flat_map(|(id, group)| group.locked_batches().into_iter().map(move |one| (id, one)));
-        let (peers, peers_unreachable) = host.peers();
+        let peers = || table.nodes.keys().copied().filter(|node| *node != host.node);
+        let (connected, peers_unreachable): (Vec<_>, Vec<_>) =
+            peers().partition(|node| host.transport.is_connected(*node));
+        let durability = match (host.durable(), host.storage.health.unflushed()) {
+            (false, _) => "memory",
+            (true, false) => "wal",
+            (true, true) => "wal-async",
+        };
         // In a field of the literal, each lock would be held until its end.
         let stops = *self.stops.lock();
         let survivors = host.survivors.lock().values().cloned().collect();
@@ -91,10 +101,10 @@ impl StatusSource for NodeStatusSource {
             feeders: self.feeders.status(),
             loading: host.start_progress().into_iter().chain(host.copy_progress()).collect(),
             move_stalled,
-            durability: host.durability().to_owned(),
+            durability: durability.to_owned(),
             presents_cluster: self.presents_cluster,
-            peers,
-            peers_connected: peers - peers_unreachable.len(),
+            peers: peers().count(),
+            peers_connected: connected.len(),
             peers_unreachable,
             snapshot_rate_max: host.settings.snapshot_rate_max,
             auto_shards: controller.has_auto_shards(),
@@ -117,11 +127,12 @@ impl StatusSource for NodeStatusSource {
     }
 
     fn has_lost_store(&self) -> bool {
-        self.host.has_lost_store()
+        matches!(*self.controller.join_state().borrow(), JoinState::StoreLost { .. })
     }
 
     fn storage_problem(&self) -> Option<String> {
-        self.host.storage_problem()
+        let stall = self.host.storage.health.stall().filter(|_| self.host.durable())?;
+        Some(format!("{}: {}", self.host.node, stall.why))
     }
 
     fn redis_addrs(&self) -> Vec<(String, String)> {

@@ -26,7 +26,7 @@ pub struct OversizedRequests {
 
 impl OversizedRequests {
     pub(super) fn new(counts: IntCounterVec) -> Self {
-        let counts = counts.with_zeros(LimitSetting::ALL.map(|setting| setting.name()));
+        let counts = counts.with_zeros(LimitSetting::ALL.iter().map(|setting| setting.name()));
         OversizedRequests { counts, log: LogLimit::new(LOG_INTERVAL), last: Mutex::default() }
     }
 

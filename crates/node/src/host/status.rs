@@ -2,19 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use raftcache_controller::JoinState;
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::migration::ownership;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::ids::names;
-use raftcache_core::types::{GroupId, MigrationId, NodeId, ShardId};
+use raftcache_core::types::{GroupId, MigrationId, ShardId};
 use raftcache_raft::apply::state_machine::StateMachine;
 use raftcache_raft::apply::summary::Summary;
 use raftcache_raft::election::quorum::{Quorum, QuorumState};
 use raftcache_raft::replica::Replica;
-use raftcache_raft::replication::lost_replicas::LostReplica;
 use raftcache_service::ReplicaStatus;
 
 use crate::host::Host;
@@ -62,10 +61,6 @@ fn unserved(quorums: &[(GroupId, Quorum)], out_of_reach: &BTreeSet<GroupId>) -> 
         ));
     }
     reasons
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The controller's figures on keys are 0.
@@ -180,6 +175,7 @@ impl Host {
         arriving.chain(controller.map(|_| GroupId::CONTROLLER)).collect()
     }
 
+    /// The replicas that run here, the controller's included.
     pub(crate) fn replicas(&self) -> Vec<ReplicaStatus> {
         let controller = self.controller_replica();
         let mut all: Vec<_> = controller.iter().map(replica_status).collect();
@@ -249,46 +245,12 @@ impl Host {
         reasons.extend(self.fenced_slots());
         reasons
     }
-
-    /// The number of other nodes of the cluster, and those of them that are not connected.
-    pub(crate) fn peers(&self) -> (usize, Vec<NodeId>) {
-        let Some(table) = self.current_table() else { return (0, Vec::new()) };
-        let others = || table.nodes.keys().filter(|node| **node != self.node);
-        let unreachable = others().filter(|node| !self.transport.is_connected(**node));
-        (others().count(), unreachable.copied().collect())
-    }
-
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (key, replica) in self.shortened.subscribe().borrow().iter() {
-            let LostReplica { node, why } = replica;
-            warnings.push(format!("replica {key} on {node} is lost: {why}"));
-        }
-        warnings
-    }
-
-    /// Durability of the shards, as the configuration names it.
-    pub(crate) fn durability(&self) -> &'static str {
-        match (self.durable(), self.storage.health.unflushed()) {
-            (false, _) => "memory",
-            (true, false) => "wal",
-            (true, true) => "wal-async",
-        }
-    }
-
-    pub(crate) fn has_lost_store(&self) -> bool {
-        let join_state = self.join_state.get().map(|join_state| join_state.borrow().clone());
-        matches!(join_state, Some(JoinState::StoreLost { .. }))
-    }
-
-    pub(crate) fn storage_problem(&self) -> Option<String> {
-        let stall = self.storage.health.stall().filter(|_| self.durable())?;
-        Some(format!("{}: {}", self.node, stall.why))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// What a shard's replica knows: since when of a majority, and since when of a leader.
