@@ -36,7 +36,8 @@ pub fn log_level_page(order: LogLevelOrder, service: &dyn Execute) -> Result<Log
 /// Verifies the replicas of the node behind `service`.
 pub async fn check_page(service: &dyn Admin, origin: OrderOrigin<'_>) -> CheckPage {
     let mut event = origin.begin(OrderSummary::new("run a check of the node's replicas"));
-    let page = CheckPage { node: service.status().node, replicas: service.status_source().verify().await };
+    let page =
+        CheckPage { node: service.status().node, replicas: service.status_source().verify().await };
     event.succeed();
     page
 }

@@ -17,7 +17,7 @@ use crate::feed::{
     Content, Cursor, Detail, FeedEvent, FeedReply, Filter, Reader, ReaderOptions, Topology,
     TreeReply, TreeRequest,
 };
-use crate::shard::follower::{SourceUpdate, UpdateError, UpdatePacker, key_effect};
+use crate::shard::follower::{UpdateError, UpdatePacker, key_effect};
 use crate::shard::keyspace::EntryRef;
 use crate::shard::machine::commands::tests::{get, put, version};
 use crate::shard::machine::versions_from;
