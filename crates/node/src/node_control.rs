@@ -33,18 +33,16 @@ impl ClusterControl for NodeControl {
         &self,
         which: AckAlarms,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Vec<Alarm>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.acknowledge(which, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Vec<Alarm>, Error>> {
+        self.controller.acknowledge(which, deadline).boxed()
     }
 
     fn order(
         &self,
         order: Order,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.order(order, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
+        self.controller.order(order, deadline).boxed()
     }
 
     fn recover(
@@ -52,12 +50,11 @@ impl ClusterControl for NodeControl {
         gone: BTreeSet<NodeId>,
         accept_data_loss: bool,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let (controller, host) = (self.controller.clone(), Arc::clone(&self.host));
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
         Box::pin(async move {
-            let owners = Box::pin(owner_survey::ask(&host, &gone));
-            let remains = Remains { table_copy: host.table_of_lost_controller(), owners };
-            controller.recover(&gone, accept_data_loss, remains, deadline).await
+            let owners = Box::pin(owner_survey::ask(&self.host, &gone));
+            let remains = Remains { table_copy: self.host.table_of_lost_controller(), owners };
+            self.controller.recover(&gone, accept_data_loss, remains, deadline).await
         })
     }
 
@@ -65,18 +62,16 @@ impl ClusterControl for NodeControl {
         &self,
         defaults: Option<Choices>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.finish_upgrade(defaults, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
+        self.controller.finish_upgrade(defaults, deadline).boxed()
     }
 
     fn report_lost(
         &self,
         replicas: Vec<ReplicaId>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.report_lost(replicas, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
+        self.controller.report_lost(replicas, deadline).boxed()
     }
 
     fn survivor(
@@ -84,76 +79,64 @@ impl ClusterControl for NodeControl {
         shard: ShardId,
         replica: Option<ReplicaId>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Survivor, Error>> {
-        let host = Arc::clone(&self.host);
-        async move { host.survivor(shard, replica, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Survivor, Error>> {
+        self.host.survivor(shard, replica, deadline).boxed()
     }
 
     fn load_script(
         &self,
         load: LoadScript,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.load_script(load, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<RoutingEpoch, Error>> {
+        self.controller.load_script(load, deadline).boxed()
     }
 
     fn find_script(
         &self,
         sha: ScriptSha,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.find_script(sha, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<ScriptLookup, Error>> {
+        self.controller.find_script(sha, deadline).boxed()
     }
 
     fn contents(
         &self,
         stale_ok: bool,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<ControllerContents, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.contents(stale_ok, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<ControllerContents, Error>> {
+        self.controller.contents(stale_ok, deadline).boxed()
     }
 
-    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
-        let controller = self.controller.clone();
-        async move { controller.flush_scripts(deadline).await }.boxed()
+    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        self.controller.flush_scripts(deadline).boxed()
     }
 
-    fn current_table(
-        &self,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.read_table(deadline).await }.boxed()
+    fn current_table(&self, deadline: Instant) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
+        self.controller.read_table(deadline).boxed()
     }
 
     fn edit_libraries(
         &self,
         edit: LibraryEdit,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.edit_libraries(edit, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Option<RoutingEpoch>, Error>> {
+        self.controller.edit_libraries(edit, deadline).boxed()
     }
 
     fn change_follow(
         &self,
         order: FollowOrder,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<(), Error>> {
-        let controller = self.controller.clone();
-        async move { controller.change_follow(order, deadline).await.map(drop) }.boxed()
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        async move { self.controller.change_follow(order, deadline).await.map(drop) }.boxed()
     }
 
     fn follow_secret(
         &self,
         epoch: RoutingEpoch,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.follow_secret(epoch, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+        self.controller.follow_secret(epoch, deadline).boxed()
     }
 
     fn dialer(&self) -> Result<&dyn SourceDialer, Error> {
@@ -168,8 +151,7 @@ impl ClusterControl for NodeControl {
         &self,
         change: UserChange,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<usize, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.change_users(&change, deadline).await }.boxed()
+    ) -> BoxFuture<'_, Result<usize, Error>> {
+        async move { self.controller.change_users(&change, deadline).await }.boxed()
     }
 }

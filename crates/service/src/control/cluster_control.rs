@@ -46,7 +46,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         which: AckAlarms,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Vec<Alarm>, Error>>;
+    ) -> BoxFuture<'_, Result<Vec<Alarm>, Error>>;
 
     /// Carries out an operator's order; returns the resulting routing table.
     ///
@@ -56,7 +56,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         order: Order,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>>;
 
     /// Forces a new controller on this node, because the disks of the nodes in `gone` are lost; returns its table.
     ///
@@ -67,7 +67,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         gone: BTreeSet<NodeId>,
         accept_data_loss: bool,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>>;
 
     /// Raises the cluster to the highest level of this build; returns the resulting routing table.
     ///
@@ -77,7 +77,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         defaults: Option<Choices>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>>;
 
     /// Reports replicas of any node as lost for good; returns the resulting routing table.
     ///
@@ -87,7 +87,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         replicas: Vec<ReplicaId>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>>;
 
     /// Loads a replica of the shard that was set aside on this node, by default the latest.
     ///
@@ -98,7 +98,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         shard: ShardId,
         replica: Option<ReplicaId>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Survivor, Error>>;
+    ) -> BoxFuture<'_, Result<Survivor, Error>>;
 
     /// Stores a script; returns the routing epoch at which it was stored.
     ///
@@ -108,7 +108,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         load: LoadScript,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>>;
+    ) -> BoxFuture<'_, Result<RoutingEpoch, Error>>;
 
     /// Reads a stored script, linearizably.
     ///
@@ -118,47 +118,44 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         sha: ScriptSha,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<ScriptLookup, Error>>;
+    ) -> BoxFuture<'_, Result<ScriptLookup, Error>>;
 
     /// Reads the settings and scripts linearizably, on the controller's leader. With `stale_ok`, any node answers.
     fn contents(
         &self,
         stale_ok: bool,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<ControllerContents, Error>>;
+    ) -> BoxFuture<'_, Result<ControllerContents, Error>>;
 
     /// Drops all stored scripts; returns once this node's routing table shows that.
     ///
     /// # Errors
     /// Any error of the controller's group.
-    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>>;
+    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'_, Result<(), Error>>;
 
     /// A routing table with every change from before this call. Each error is `Rejected`.
-    fn current_table(
-        &self,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+    fn current_table(&self, deadline: Instant) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>>;
 
     /// Returns the epoch of the edit; `None` if the libraries or the cluster's role had changed, and it was not applied.
     fn edit_libraries(
         &self,
         edit: LibraryEdit,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>>;
+    ) -> BoxFuture<'_, Result<Option<RoutingEpoch>, Error>>;
 
     /// Changes the cluster's role as a follower. Returns once every shard has logged the change.
     fn change_follow(
         &self,
         order: FollowOrder,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<(), Error>>;
+    ) -> BoxFuture<'_, Result<(), Error>>;
 
     /// The stored credentials for the source, if the cluster's role still has this epoch.
     fn follow_secret(
         &self,
         epoch: RoutingEpoch,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, Error>>;
+    ) -> BoxFuture<'_, Result<Bytes, Error>>;
 
     /// This node's way to other clusters.
     fn dialer(&self) -> Result<&dyn SourceDialer, Error>;
@@ -171,7 +168,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         &self,
         change: UserChange,
         deadline: Instant,
-    ) -> BoxFuture<'static, Result<usize, Error>>;
+    ) -> BoxFuture<'_, Result<usize, Error>>;
 }
 
 /// For a service without a cluster around it.
@@ -183,7 +180,7 @@ impl ClusterControl for NoController {
         &self,
         _replicas: Vec<ReplicaId>,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -191,14 +188,11 @@ impl ClusterControl for NoController {
         &self,
         _stale_ok: bool,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<ControllerContents, Error>> {
+    ) -> BoxFuture<'_, Result<ControllerContents, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
-    fn current_table(
-        &self,
-        _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+    fn current_table(&self, _deadline: Instant) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -206,7 +200,7 @@ impl ClusterControl for NoController {
         &self,
         _edit: LibraryEdit,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>> {
+    ) -> BoxFuture<'_, Result<Option<RoutingEpoch>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -214,7 +208,7 @@ impl ClusterControl for NoController {
         &self,
         _order: FollowOrder,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<(), Error>> {
+    ) -> BoxFuture<'_, Result<(), Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -222,7 +216,7 @@ impl ClusterControl for NoController {
         &self,
         _epoch: RoutingEpoch,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -238,7 +232,7 @@ impl ClusterControl for NoController {
         &self,
         _change: UserChange,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<usize, Error>> {
+    ) -> BoxFuture<'_, Result<usize, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -246,7 +240,7 @@ impl ClusterControl for NoController {
         &self,
         _which: AckAlarms,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Vec<Alarm>, Error>> {
+    ) -> BoxFuture<'_, Result<Vec<Alarm>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -254,7 +248,7 @@ impl ClusterControl for NoController {
         &self,
         _order: Order,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -263,7 +257,7 @@ impl ClusterControl for NoController {
         _gone: BTreeSet<NodeId>,
         _accept_data_loss: bool,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -271,7 +265,7 @@ impl ClusterControl for NoController {
         &self,
         _defaults: Option<Choices>,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+    ) -> BoxFuture<'_, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -280,7 +274,7 @@ impl ClusterControl for NoController {
         _shard: ShardId,
         _replica: Option<ReplicaId>,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<Survivor, Error>> {
+    ) -> BoxFuture<'_, Result<Survivor, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -288,7 +282,7 @@ impl ClusterControl for NoController {
         &self,
         _load: LoadScript,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>> {
+    ) -> BoxFuture<'_, Result<RoutingEpoch, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
@@ -296,11 +290,11 @@ impl ClusterControl for NoController {
         &self,
         _sha: ScriptSha,
         _deadline: Instant,
-    ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
+    ) -> BoxFuture<'_, Result<ScriptLookup, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 
-    fn flush_scripts(&self, _deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
+    fn flush_scripts(&self, _deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 }
