@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache_cli::connection::http_client::http_get;
 use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_front::testing::grpc_json::Reflection;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::commands::{grpcurls, readme, run};
 use raftcache_test_support::dev::Dev;
+use raftcache_test_support::http_calls::http_get;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 

@@ -3,8 +3,8 @@
 use std::io::Read as _;
 use std::process::Command;
 
-use raftcache_cli::connection::http_client::{http_call, http_get};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::http_calls::{http_call, http_get};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 

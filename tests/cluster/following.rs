@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use raftcache_admin_model::FollowPage;
-use raftcache_cli::connection::http_client::http_call;
 use raftcache_client::{CallReply, Client};
 use raftcache_service::follow::FeederState;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::http_calls::http_call;
 use raftcache_test_support::process::until;
 
 use crate::backup::connect;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
-use raftcache_cli::connection::http_client::http_get;
 use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::http_calls::http_get;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic_health::pb::HealthCheckRequest;

@@ -6,8 +6,8 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_cli::connection::http_client::http_get;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::http_calls::http_get;
 use raftcache_test_support::process::until;
 use serde_json::Value;
 

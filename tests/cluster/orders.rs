@@ -6,10 +6,10 @@ use std::process::{Child, Command, Output, Stdio};
 
 use bytes::Bytes;
 use http::Method;
-use raftcache_cli::connection::http_client::http_call;
 use raftcache_core::types::GroupId;
 use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::http_calls::http_call;
 use raftcache_test_support::process::until;
 
 use crate::half_a_turn;

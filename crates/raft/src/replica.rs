@@ -396,6 +396,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Purges the log up to the last snapshot, so that a follower behind it needs the snapshot.
+    #[cfg(any(test, feature = "testing"))]
     pub async fn purge_to_snapshot(&self) -> Result<(), Error> {
         let index = self.progress().snapshot_index;
         self.inner.raft.trigger().purge_log(index).await.map_err(internal)

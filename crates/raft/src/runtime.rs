@@ -24,6 +24,7 @@ thread_local! {
 
 /// Makes every random number that the Raft layer draws on this thread a function of `seed`:
 /// election time-outs, fill tokens.
+#[cfg(any(test, feature = "testing"))]
 pub fn seed_thread(seed: u64) {
     SEED.with(|cell| cell.set(Some(seed)));
 }

@@ -65,9 +65,7 @@ pub use api::{
     AccessControl, ClusterView, Configure, Execute, LibraryStore, Messaging, Scripting,
     admit_waiter,
 };
-pub use control::cluster_control::{
-    ClusterControl, ControllerContents, NoController, ScriptLookup,
-};
+pub use control::cluster_control::{ClusterControl, ControllerContents, ScriptLookup};
 pub use control::script_store::ScriptStore;
 pub use control::survivor_cache::{Survivor, SurvivorCache, SurvivorPermit, SurvivorState};
 pub use cross_shard::Coordinator;

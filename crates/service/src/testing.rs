@@ -2,6 +2,7 @@
 
 mod blocking_call;
 mod fake_service;
+mod no_controller;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +28,11 @@ use raftcache_core::types::{
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch, KeyWatches};
 
 use crate::routing::feed_replica::FeedReplica;
-use crate::{
-    LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
-};
+use crate::{LocalGroup, Options, Registry, ReplicaStatus, ServiceParts, StatusSource};
 
 pub use blocking_call::run_blocking;
 pub use fake_service::FakeService;
+pub(crate) use no_controller::NoController;
 
 /// How a [`MachineGroup`] behaves.
 #[derive(Clone, Debug)]

@@ -197,7 +197,8 @@ impl StorageHealth {
 }
 
 impl Reporter {
-    /// A reporter that nobody observes, for tests and tools that run replicas without a node.
+    /// A reporter that nobody observes, for tests that run replicas without a node.
+    #[cfg(any(test, feature = "testing"))]
     pub fn unwatched(metrics: Arc<Metrics>) -> Self {
         StorageHealth::new(metrics, false).reporter()
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
-use raftcache_cli::connection::http_client::http_get;
 use raftcache_test_support::client::{client, get, set, value, within};
+use raftcache_test_support::http_calls::http_get;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 

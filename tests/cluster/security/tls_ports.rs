@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use bytes::Bytes;
+use http::Method;
 use raftcache_base::tls::{NODE_NAME, TlsSettings};
 use raftcache_cli::connection::http_client::HttpClient;
 use raftcache_client::shared::stream::Stream;
@@ -73,7 +75,8 @@ pub(super) fn launch(cluster: &mut ProcessCluster, at: usize, tls: &TlsSettings,
 
 pub(super) async fn page_has(address: &str, security: &Security, path: &str, text: &str) {
     until(&format!("{path} has {text:?}"), FORMS, async || {
-        let (code, body) = HttpClient { security, timeout: FORMS }.get(address, path).await.ok()?;
+        let client = HttpClient { security, timeout: FORMS };
+        let (code, body) = client.call(address, Method::GET, path, Bytes::new()).await.ok()?;
         (code == 200 && String::from_utf8_lossy(&body).contains(text)).then_some(())
     })
     .await;

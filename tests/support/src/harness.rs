@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::now;
-use raftcache_cli::connection::http_client::{fetch, http_get};
 use raftcache_core::types::limits::SHARDS_DEFAULT;
 
+use crate::http_calls::http_get;
 use crate::mount::Mount;
 use crate::ports::free_ports;
 use crate::process::{Process, until};
@@ -269,7 +269,9 @@ impl ProcessCluster {
 
     /// What a node that runs says of itself.
     pub async fn status(&self, at: usize) -> StatusPage {
-        fetch(&self.members[at].http, PAGE).await.unwrap()
+        let (code, page) = self.page(at, "/status").await;
+        assert_eq!(code, 200, "{page}");
+        serde_json::from_str(&page).unwrap()
     }
 
     /// Positions of nodes that run.

@@ -7,6 +7,7 @@ pub mod commands;
 pub mod dev;
 pub mod fuzz_targets;
 pub mod harness;
+pub mod http_calls;
 pub mod mount;
 pub mod one_shard;
 pub mod oracle;

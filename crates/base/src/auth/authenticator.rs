@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -83,17 +83,6 @@ impl Authenticator {
             denials: Arc::clone(&metrics.denials),
             events: Arc::clone(&metrics.events),
         }
-    }
-
-    /// For a service without a cluster around it.
-    pub fn without_users() -> &'static Arc<Authenticator> {
-        static OPEN: LazyLock<Arc<Authenticator>> = LazyLock::new(|| {
-            let open = Authenticator::new(&AuthSettings::default(), &Metrics::new());
-            open.install(Vec::new());
-            open.confirm();
-            Arc::new(open)
-        });
-        &OPEN
     }
 
     /// Replaces all users. `default` is open unless it is among them.

@@ -9,6 +9,8 @@ mod known_users;
 mod own_sources;
 pub mod password;
 mod sources;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 mod user;
 
 pub use auth_settings::AuthSettings;

@@ -12,7 +12,6 @@ use http::{Method, Request, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use raftcache_admin_model::StatusPage;
 use raftcache_client::Security;
 use raftcache_client::shared::stream::Stream;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
@@ -27,29 +26,6 @@ pub struct HttpClient<'a> {
 }
 
 impl HttpClient<'_> {
-    /// One node's page.
-    ///
-    /// # Errors
-    /// Fails as `call` does, or if the node's answer is not a status page.
-    pub async fn fetch(self, http_addr: &str) -> anyhow::Result<StatusPage> {
-        let (code, body) = self.get(http_addr, "/status").await?;
-        if code != 200 {
-            let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-            let text = String::from_utf8_lossy(&body);
-            let detail = problem["detail"].as_str().or(text.lines().next()).unwrap_or("no body");
-            bail!("{http_addr} answered {code}: {detail:.200}");
-        }
-        serde_json::from_slice(&body).with_context(|| format!("{http_addr} sent no status page"))
-    }
-
-    /// `GET path`.
-    ///
-    /// # Errors
-    /// Fails as `call` does.
-    pub async fn get(self, http_addr: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
-        self.call(http_addr, Method::GET, path, Bytes::new()).await
-    }
-
     /// Any call with a JSON body, or none: the code and the body, of at most `FRAME_BYTES_MAX` bytes.
     ///
     /// # Errors
@@ -115,29 +91,4 @@ impl HttpClient<'_> {
             .with_context(|| format!("{http_addr} did not answer in {timeout:?}"))?
             .map_err(|error| anyhow!("cannot ask {http_addr}: {}", error.root_cause()))
     }
-}
-
-/// [`HttpClient::fetch`] in plaintext and without a user.
-pub async fn fetch(http_addr: &str, timeout: Duration) -> anyhow::Result<StatusPage> {
-    HttpClient { security: &Security::default(), timeout }.fetch(http_addr).await
-}
-
-/// [`HttpClient::get`] in plaintext and without a user.
-pub async fn http_get(
-    http_addr: &str,
-    path: &str,
-    timeout: Duration,
-) -> anyhow::Result<(u16, Bytes)> {
-    HttpClient { security: &Security::default(), timeout }.get(http_addr, path).await
-}
-
-/// [`HttpClient::call`] in plaintext and without a user.
-pub async fn http_call(
-    http_addr: &str,
-    method: Method,
-    path: &str,
-    body: Bytes,
-    timeout: Duration,
-) -> anyhow::Result<(u16, Bytes)> {
-    HttpClient { security: &Security::default(), timeout }.call(http_addr, method, path, body).await
 }

@@ -25,6 +25,8 @@ mod scripts;
 mod slot_locks;
 mod step_runner;
 mod store;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 mod value_pins;
 mod walk;
 
@@ -49,10 +51,12 @@ pub use outgoing::MigrationLag;
 pub use overlay::ShardSource;
 pub use read::late_answer::LateAnswer;
 pub use read::refill::{Refillable, Refilled};
-pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
+pub use read::{DatabaseStats, Due, MachineStats, TTL_LAG_MS_MAX, byte_range};
 pub use relocate::RelocateCursor;
 pub use scripts::batch::{ScriptBatch, ScriptMessages, ScriptsRun};
 pub use scripts::host::{NoServerReply, ScriptEnvironment, ScriptOutcome, ServerCall};
+#[cfg(any(test, feature = "testing"))]
+pub use testing::Lookup;
 
 use self::budgets::call_budget::CallBudget;
 use self::budgets::trial::Fit;

@@ -121,7 +121,9 @@ impl Pinned for Machine {
         let call = decode_call(encoded.clone()).unwrap();
         assert_eq!(encode_call(&call), encoded);
         encode_answer(&Ok(match call {
-            FeedCall::Read(_, request) => FeedAnswer::Read(self.read_feed(&request)),
+            FeedCall::Read(_, request) => {
+                FeedAnswer::Read(self.read_feed_where(&request, &mut |_| true).fill_blocking())
+            }
             FeedCall::Tree(request) => FeedAnswer::Tree(self.read_tree(&request)),
         }))
     }

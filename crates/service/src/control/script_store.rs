@@ -252,7 +252,7 @@ mod tests {
     use raftcache_base::runtime::clock::now;
 
     use super::*;
-    use crate::NoController;
+    use crate::testing::NoController;
 
     struct Fixture {
         store: ScriptStore,

@@ -208,6 +208,7 @@ impl Keyspace {
     }
 
     /// Bytes of the slab's pages, without the data of large entries.
+    #[cfg(test)]
     pub fn slab_bytes(&self) -> usize {
         self.slab.bytes()
     }

@@ -151,6 +151,7 @@ impl Slab {
     }
 
     /// Bytes of all pages.
+    #[cfg(test)]
     pub fn bytes(&self) -> usize {
         (self.pages.len() - self.vacant.len()) * PAGE_BYTES
     }

@@ -139,13 +139,6 @@ impl ExportClock {
 }
 
 impl Machine {
-    /// The slab ids from the oldest tick on: under LRU, the next victim first. Locks are not included.
-    pub fn ids_in_eviction_order(&self) -> Vec<EntryId> {
-        let mut places: Vec<EntryId> = self.order.by_recency(&self.keyspace).collect();
-        places.reverse();
-        places
-    }
-
     /// `ExportClock::log_time_at`, for a state taken at wall time `taken_ms`.
     pub fn log_time_at(&self, wall_ms: u64, taken_ms: u64) -> u64 {
         self.export_clock(taken_ms).log_time_at(wall_ms)

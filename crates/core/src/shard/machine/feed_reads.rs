@@ -73,13 +73,8 @@ fn fill_listed(reply: &mut FeedReply, index: usize, stored: Bytes) {
 }
 
 impl Machine {
-    /// Answers a request, and blocks on cold values. The caller checks its shard, its generation and `confirm`.
-    pub fn read_feed(&self, request: &FeedRequest) -> FeedReply {
-        self.read_feed_where(request, &mut |_| true).fill_blocking()
-    }
-
-    /// Answers a feed request (see `read_feed`), and skips the effects on stored keys that are not wanted. Those cost no
-    /// allocation. Only a listing can need cold values.
+    /// Answers a feed request, and skips the effects on stored keys that are not wanted. Those cost no allocation. Only a
+    /// listing can need cold values. The caller checks its shard, its generation and `confirm`.
     pub fn read_feed_where(
         &self,
         request: &FeedRequest,

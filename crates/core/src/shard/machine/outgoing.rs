@@ -66,12 +66,6 @@ impl Machine {
         Some(writer.finish())
     }
 
-    /// Reads the next parts of a migration (see `next_parts_lazily`), and blocks on cold values.
-    pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
-        let parts = self.next_parts_lazily(migration, number)?;
-        Some(parts.into_iter().map(Unfilled::fill_blocking).collect())
-    }
-
     /// Reads about one page: the target inserts its elements one by one.
     fn read_trees(&mut self, outgoing: &mut OutgoingMigration, writer: &mut PartWriter) {
         let (mut bytes, was_sending) = (0, outgoing.trees.is_sending());

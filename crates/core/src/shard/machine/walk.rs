@@ -92,9 +92,4 @@ impl Machine {
     pub fn build_places(&self) {
         self.keyspace.build_places();
     }
-
-    /// Pre-images waiting to be written; 0 if no walk is under way.
-    pub fn snapshot_preimages(&self) -> usize {
-        self.walk.as_ref().map_or(0, SnapshotWalk::preimages)
-    }
 }

@@ -243,7 +243,7 @@ impl Machine {
         packed
     }
 
-    /// Answers a call of `read_all`, whose calls have done `work` so far.
+    /// Answers a call of `read_all_lazily`, whose calls have done `work` so far.
     #[inline(never)]
     pub(in crate::shard::machine) fn read_call_among(
         &self,

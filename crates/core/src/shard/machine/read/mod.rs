@@ -31,16 +31,6 @@ use crate::types::{
     Answer, CollectionMeta, Deadline, Found, GetRange, Meta, Query, Refusal, Value, Version,
 };
 
-/// The result of looking up a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Lookup {
-    Found(Found),
-    /// There is no such key, or its deadline is not after log time.
-    Absent,
-    /// See `Due`.
-    DueAt(u64),
-}
-
 /// A log time (milliseconds) that the leader's clock has passed and that decides the answer or its remaining time
 /// to live. The caller proposes a `Tick`, waits until it is applied, and reads again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,17 +66,8 @@ fn copy_values(values: &[&[u8]], answers: &mut [Answer]) {
 }
 
 impl Machine {
-    /// Looks a key up. A key is alive iff its deadline is after log time. `leader_now_ms` is the
-    /// leader's clock; followers pass 0 and never see `DueAt`.
-    pub fn get(&self, key: &[u8], leader_now_ms: u64) -> Lookup {
-        match self.lookup(key, leader_now_ms) {
-            Err(Due(deadline_ms)) => Lookup::DueAt(deadline_ms),
-            Ok(None) => Lookup::Absent,
-            Ok(Some(entry)) => Lookup::Found(self.to_found(&entry, entry.value(), leader_now_ms)),
-        }
-    }
-
-    /// Answers a read. `leader_now_ms` as in `get`.
+    /// Answers a read. A key is alive iff its deadline is after log time. `leader_now_ms` is the leader's clock; followers
+    /// pass 0 and never see `Due`.
     ///
     /// # Errors
     /// `Due` if a deadline that decides the answer lies between log time and the leader's clock.
@@ -112,22 +93,8 @@ impl Machine {
     /// keys that were found and want a touch, with their hashes, some at a time. Once the calls have done the work of one log
     /// entry, further calls are `Deferred`.
     ///
-    /// # Errors
-    /// `Due` if a deadline that decides an answer lies between log time and the leader's clock.
-    pub fn read_all(
-        &self,
-        queries: &[Query],
-        leader_now_ms: u64,
-        touch: impl FnMut(&[(u32, &[u8])]),
-    ) -> Result<Vec<Answer>, Due> {
-        let mut late = Vec::new();
-        let mut answers = self.read_all_lazily(queries, leader_now_ms, true, touch, &mut late)?;
-        late.into_iter().for_each(|late| late.finish(&mut answers));
-        Ok(answers)
-    }
-
-    /// Answers each query (see `read_all`), but leaves out cold and compressed values. `late` is set to the answers that the
-    /// caller must finish. Without `are_uses`, the keys stay idle.
+    /// Cold and compressed values are left out: `late` is set to the answers that the caller must finish. Without
+    /// `are_uses`, the keys stay idle.
     ///
     /// # Errors
     /// `Due` if a deadline that decides an answer lies between log time and the leader's clock.
@@ -449,16 +416,6 @@ impl Machine {
                 self.copy.digest(self.uploads.digest()).wrapping_add(self.assembly.digest()),
             ]))
         }
-    }
-
-    /// Hash of the recency order alone.
-    pub fn recency_digest(&self) -> u64 {
-        self.order_digest
-    }
-
-    /// Keys from the most to the least recent, those not yet reaped included.
-    pub fn keys_by_recency(&self) -> impl Iterator<Item = &[u8]> {
-        self.order.by_recency(&self.keyspace).map(|id| self.keyspace.get(id).key())
     }
 
     /// Entries evicted, and expired and reaped, since this replica started.

@@ -34,14 +34,6 @@ impl Machine {
         self.keyspace.hash_of(key)
     }
 
-    /// Looks a key up for a caller that may fill it. `leader_now_ms` as in `get`.
-    ///
-    /// # Errors
-    /// Fails as `read` does.
-    pub fn refillable(&self, key: &[u8], leader_now_ms: u64) -> Result<Refillable, Due> {
-        self.refillable_with(key, leader_now_ms, |entry| entry.value())
-    }
-
     /// Looks a key up for a caller that may fill it. A cold or compressed value comes separately; its data is left empty.
     ///
     /// # Errors
@@ -63,7 +55,7 @@ impl Machine {
         Ok((refillable, late))
     }
 
-    fn refillable_with(
+    pub(in crate::shard::machine) fn refillable_with(
         &self,
         key: &[u8],
         leader_now_ms: u64,
