@@ -3,7 +3,6 @@
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
 use super::commands::fields::get_count;
 use super::limits::SHARDS_MAX;
@@ -64,7 +63,7 @@ impl Participant {
 }
 
 /// A superset of some shards, in constant space.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardMask(pub u64);
 
 impl ShardMask {
@@ -109,7 +108,7 @@ impl OverdueBatches {
 }
 
 /// The state of a batch at one participant, after a record was applied.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CommitVote {
     Prepared {
         /// The participants that the shard has recorded as lost.
@@ -123,7 +122,7 @@ pub enum CommitVote {
 }
 
 /// Why a shard votes no. It decides nothing. The numbers are tags between nodes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum NoCause {
     /// It was never prepared, was aborted, or has finished at all participants.
     NotPrepared = 1,

@@ -3,9 +3,7 @@
 use super::Level;
 
 /// The type of a collection. The numbers are part of the formats. 6 marks the pages of a string.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CollectionType {
     Hash = 1,
     List = 2,

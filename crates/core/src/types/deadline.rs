@@ -1,10 +1,8 @@
 //! The expiry time of a key or a lock.
 
-use serde::{Deserialize, Serialize};
-
 /// An expiry time. Log time decides; the wall time is for display (docs/adr/0005-log-time.md). Only two words, because
 /// millions of replies hold one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deadline {
     /// Milliseconds of log time; `u64::MAX` means never.
     log_ms: u64,

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::ids::RequestId;
 use super::limits::{DEADLINE_MS_MAX, SESSION_IDLE_MS_MAX};
 
@@ -69,7 +67,7 @@ impl Sent {
 }
 
 /// Who assigned a request id. Each origin has its own memory of replies, so neither evicts the other's.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Origin {
     /// A node, for its own retries.
     Node,

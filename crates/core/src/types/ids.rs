@@ -111,7 +111,7 @@ impl GroupId {
 }
 
 /// Names one replica's log and snapshots on a node's disk.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LogKey {
     /// Group the log belongs to.
     pub group: GroupId,

@@ -1,7 +1,5 @@
 //! What `TYPE`, `SCAN` and `OBJECT ENCODING` know of a value.
 
-use serde::{Deserialize, Serialize};
-
 use super::{CollectionType, Level};
 
 /// The type of a key: `None` for a string or a lock.
@@ -38,7 +36,7 @@ const ENCODINGS: [&str; 8] =
 const OMITTED_ENCODING: u8 = 7;
 
 /// The metadata that only a collection has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CollectionMeta {
     pub of: CollectionType,
     /// Invariant: an index of `ENCODINGS`.

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
 use crate::section;
 use crate::text::units::{size, time};
@@ -24,7 +23,7 @@ const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
 const CEILING: RequestLimits = RequestLimits::CEILING;
 
 /// A value and its kind, so that text is read back as text.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Value {
     pub data: Bytes,
     pub kind: ValueKind,
@@ -32,7 +31,7 @@ pub struct Value {
 
 /// Whether the client wrote bytes or text, and whether the data is in the form of `types::compression`. Replies have only
 /// the plain kinds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ValueKind {
     /// Arbitrary bytes.
     Bytes,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
 use super::Command;
 use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
@@ -337,7 +336,7 @@ impl CommandBody for ScriptResult {
 }
 
 /// Why a script was stopped. The numbers are tags in the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StopCause {
     Time = 1,
     Memory = 2,

@@ -11,7 +11,6 @@ pub mod reply_record;
 pub mod resp_value;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use self::packed_resp::PackedResp;
 use self::postponed::Postponed;
@@ -29,7 +28,7 @@ use super::limits::{FIELD_WORK, POP_REPLIES_BYTES_MAX};
 use super::validate::invalid;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     /// The write took effect.
     Set {
@@ -200,7 +199,7 @@ impl Reply {
 }
 
 /// Why a write was refused at apply.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// This group does not own the slot under its epoch.
     NotOwner {
@@ -246,7 +245,7 @@ pub enum Refusal {
         bytes_max: u64,
     },
     /// The script or cross-shard request has had no effect, and must run again.
-    Postponed(#[serde(skip)] Postponed),
+    Postponed(Postponed),
     /// The script used a key of another shard.
     ForeignKey { slot: u16 },
     /// The script met a limit, or was killed.
@@ -352,7 +351,7 @@ impl From<Refusal> for Error {
 }
 
 /// What a read found.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// The value for `Get`, or its part for `GetRange`; `None` if the key is absent.
     Value(Option<Found>),
@@ -444,7 +443,7 @@ impl Answer {
 }
 
 /// A value with its version and time to live.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     pub value: Value,
     pub version: Version,
@@ -460,7 +459,7 @@ impl Found {
 }
 
 /// The metadata of a cache entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Meta {
     pub version: Version,
     /// Bytes of the value; the logical size of a collection.
@@ -484,7 +483,7 @@ impl Keys {
 }
 
 /// Keys that a scan found.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Keys {
     /// In the order of their positions.
     pub keys: Vec<Bytes>,

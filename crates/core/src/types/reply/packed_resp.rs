@@ -3,7 +3,6 @@
 //! A value is a tag and its content. Tags are append only.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
 use crate::types::script::REPLY_DEPTH_MAX;
 use crate::types::wire::{self, get_bytes, get_u8, get_u64, get_varint, put_bytes, put_varint};
@@ -17,11 +16,11 @@ const ERROR_TAG: u8 = 2;
 pub const INLINE_BYTES_MAX: usize = 22;
 
 /// An encoded [`RespValue`]. It keeps no other buffer alive.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PackedResp(Packed);
 
 /// Invariant: `Heap` only for more than `INLINE_BYTES_MAX` bytes.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 enum Packed {
     Inline(u8, [u8; INLINE_BYTES_MAX]),
     Heap(Box<Bytes>),
