@@ -87,14 +87,14 @@ pub(crate) fn load_small<T>(
 }
 
 /// Prepends a checksum. The small files of a data directory all use this framing.
-pub(crate) fn seal(body: &[u8]) -> Vec<u8> {
+pub fn seal(body: &[u8]) -> Vec<u8> {
     let mut out = crc32c::crc32c(body).to_le_bytes().to_vec();
     out.extend_from_slice(body);
     out
 }
 
 /// Verifies and strips the checksum.
-pub(crate) fn unseal(bytes: Vec<u8>) -> Result<Bytes, wire::Error> {
+pub fn unseal(bytes: Vec<u8>) -> Result<Bytes, wire::Error> {
     let mut input = Bytes::from(bytes);
     let crc = wire::get_u32(&mut input, "checksum")?;
     if crc == crc32c::crc32c(&input) {

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +12,8 @@ use raftcache_core::cluster::machine::{ClusterCommand, Founder, NODE_ID_MAX, Rec
 use raftcache_core::codec::cluster_record;
 use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::CONTROLLER_REPLICAS_MAX;
+use raftcache_storage::disk::{self, RealDisk};
+use raftcache_storage::identity::{seal, unseal};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -115,29 +117,15 @@ fn damaged(path: &Path) -> io::Error {
 }
 
 fn read(path: &Path) -> io::Result<Option<Bytes>> {
-    let bytes = match fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let (crc, body) = bytes.split_first_chunk::<4>().ok_or_else(|| damaged(path))?;
-    match u32::from_le_bytes(*crc) == crc32c::crc32c(body) {
-        true => Ok(Some(Bytes::copy_from_slice(body))),
-        false => Err(damaged(path)),
-    }
+    let sealed = disk::read_small(&RealDisk, path, u64::MAX)?;
+    sealed.map(unseal).transpose().map_err(|_| damaged(path))
 }
 
 fn write(path: &Path, body: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(&crc32c::crc32c(body).to_le_bytes())?;
-    file.write_all(body)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
+    disk::replace(&RealDisk, path, &seal(body))
 }
 
-/// A rename or removal is durable only after its directory is synced.
+/// A removal is durable only after its directory is synced.
 fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
