@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_core::types::wire::{self, get_bytes, get_u8, get_u64, get_varint};
+use raftcache_core::types::wire::{self, get_bytes, get_u8, get_u64, get_u128, get_varint};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, SLOTS, ShardId, Slot, SlotSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::data_dir::OldReplica;
-use super::log_entry::{get_list, get_u128};
+use super::log_entry::get_list;
 
 const NODES_MAX: usize = 256;
 const SHARDS_MAX: u16 = 1024;
@@ -115,11 +115,8 @@ impl OldCluster {
     }
 
     pub(super) fn slots_of(&self, shard: ShardId) -> SlotSet {
-        let mut slots = SlotSet::empty();
-        for (slot, _) in (0..SLOTS).zip(&self.owners).filter(|(_, owner)| **owner == shard) {
-            slots.insert(Slot(slot));
-        }
-        slots
+        let owned = (0..SLOTS).zip(&self.owners).filter(|(_, owner)| **owner == shard);
+        owned.map(|(slot, _)| Slot(slot)).collect()
     }
 
     fn apply(&mut self, mut payload: Bytes) -> anyhow::Result<()> {
@@ -147,9 +144,10 @@ impl OldCluster {
 
     fn form(&mut self, input: &mut Bytes) -> anyhow::Result<()> {
         let what = "formation";
-        let id = get_u128(input)?;
-        let founders =
-            get_list(input, NODES_MAX, |input| Ok((get_varint(input, what)?, get_u128(input)?)))?;
+        let id = get_u128(input, "id")?;
+        let founders = get_list(input, NODES_MAX, |input| {
+            Ok((get_varint(input, what)?, get_u128(input, "id")?))
+        })?;
         let mut small = || anyhow::Ok(u16::try_from(get_varint(input, what)?)?);
         let (nodes_min, shards, replicas) = (small()?, small()?, small()?);
         let (bytes_max, seed) = (get_varint(input, what)?, get_u64(input, what)?);
@@ -165,7 +163,7 @@ impl OldCluster {
 
     fn register(&mut self, input: &mut Bytes) -> Result<(), wire::Error> {
         let what = "registration";
-        let (node, store_id) = (get_varint(input, what)?, get_u128(input)?);
+        let (node, store_id) = (get_varint(input, what)?, get_u128(input, "id")?);
         // Four addresses and the zone.
         for _ in 0..5 {
             get_bytes(input, what)?;

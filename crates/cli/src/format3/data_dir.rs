@@ -1,6 +1,5 @@
 //! One stopped data directory of format 3. It is only read: the engines write when they open, so they get a copy.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -10,13 +9,13 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
-use raftcache_core::types::wire::{self, get_bytes, get_u8, get_u32, get_u64, get_varint};
+use raftcache_core::types::wire::{self, get_bytes, get_u8, get_u64, get_varint};
 use raftcache_core::types::{GroupId, LogKey};
 use raftcache_storage::disk::{self, RealDisk};
 use raftcache_storage::engine::Engine as _;
 use raftcache_storage::engine::raft_engine_wal::{self, RaftEngine};
 use raftcache_storage::engine::sled_wal::{self, Sled};
-use raftcache_storage::identity::boot_id;
+use raftcache_storage::identity::{boot_id, unseal};
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
 use raftcache_storage::snapshot::files::{SnapshotFile, SnapshotFiles};
@@ -52,7 +51,7 @@ pub(super) struct OldDirectory {
     pub(super) node: u64,
     pub(super) store_id: u128,
     /// The replicas that could vote: their logs are complete.
-    voters: BTreeSet<LogKey>,
+    voters: Vec<LogKey>,
     controller_logs: Arc<dyn Wal>,
     shard_logs: Arc<dyn Wal>,
     /// Declared after the logs, which must close first.
@@ -167,11 +166,10 @@ fn read_identity(dir: &Path) -> anyhow::Result<(u64, u128)> {
     let bytes = disk::read_small(&RealDisk, &dir.join("identity"), IDENTITY_BYTES_MAX)
         .map_err(|error| usage(format!("cannot read {name}: {error}")))?
         .ok_or_else(|| usage(format!("{name} is not a data directory: it has no file identity")))?;
-    let input = &mut Bytes::from(bytes);
-    let what = "identity";
-    if get_u32(input, what).ok() != Some(crc32c::crc32c(input)) || input.is_empty() {
+    let Some(mut body) = unseal(bytes).ok().filter(|body| !body.is_empty()) else {
         bail!("{}: the file identity is damaged", damaged(dir));
-    }
+    };
+    let (input, what) = (&mut body, "identity");
     let format = get_u8(input, what)?;
     if format != FORMAT {
         return Err(usage(format!(
@@ -195,10 +193,10 @@ fn read_identity(dir: &Path) -> anyhow::Result<(u64, u128)> {
 }
 
 /// The replicas that have a log, without those that the node knew to be incomplete.
-fn voters(dir: &Path, stores: [&Arc<dyn Wal>; 2]) -> anyhow::Result<BTreeSet<LogKey>> {
+fn voters(dir: &Path, stores: [&Arc<dyn Wal>; 2]) -> anyhow::Result<Vec<LogKey>> {
     let started = ReplicasStarted::read(Arc::new(RealDisk), dir)?;
-    let shortened: BTreeSet<_> = ShortenedReplicas::open(Arc::new(RealDisk), dir)?.keys().collect();
-    let mut keys = BTreeSet::new();
+    let shortened: Vec<_> = ShortenedReplicas::open(Arc::new(RealDisk), dir)?.keys().collect();
+    let mut keys = Vec::new();
     for store in stores {
         keys.extend(store.keys()?);
     }

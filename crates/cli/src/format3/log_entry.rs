@@ -1,7 +1,9 @@
 //! The log entries of a shard in format 3.
 
 use bytes::Bytes;
-use raftcache_core::types::wire::{Error, finish, get_bytes, get_u8, get_u32, get_u64, get_varint};
+use raftcache_core::types::wire::{
+    Error, finish, get_bytes, get_u8, get_u32, get_u64, get_u128, get_varint,
+};
 use raftcache_core::types::{Value, ValueKind};
 
 /// Most writes of an entry, and most steps or watches of a transaction.
@@ -180,10 +182,6 @@ fn signed(input: &mut Bytes) -> Result<i64, Error> {
     get_u64(input, "number").map(u64::cast_signed)
 }
 
-pub(super) fn get_u128(input: &mut Bytes) -> Result<u128, Error> {
-    Ok(u128::from(get_u64(input, "id")?) | u128::from(get_u64(input, "id")?) << 64)
-}
-
 pub(super) fn get_option(input: &mut Bytes) -> Result<Option<u64>, Error> {
     match get_u8(input, "option")? {
         0 => Ok(None),
@@ -224,7 +222,7 @@ fn get_request_id(input: &mut Bytes) -> Result<Option<OldRequestId>, Error> {
     };
     Ok(Some(OldRequestId {
         of_caller: flags & 2 != 0,
-        session: get_u128(input)?,
+        session: get_u128(input, "id")?,
         sequence: number(input)?,
         part: if flags & 4 == 0 { 0 } else { number(input)? },
         age_ms_max: if flags & 8 == 0 { None } else { Some(number(input)?) },

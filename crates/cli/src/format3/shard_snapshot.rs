@@ -7,10 +7,10 @@
 use anyhow::{Context as _, ensure};
 use bytes::{Buf as _, Bytes};
 use raftcache_core::types::Value;
-use raftcache_core::types::wire::{Error, get_bytes, get_u8, get_u32, get_u64};
+use raftcache_core::types::wire::{Error, get_bytes, get_u8, get_u32, get_u64, get_u128};
 use raftcache_storage::snapshot::files::SnapshotFile;
 
-use super::log_entry::{WRITES_MAX, get_kind, get_list, get_option, get_u128, number, unknown};
+use super::log_entry::{WRITES_MAX, get_kind, get_list, get_option, number, unknown};
 use super::request_memory::{OldSession, REQUESTS_MAX};
 use super::shard_state::{OldEntry, REMOVAL_BUCKETS, Role, ShardState};
 
@@ -85,7 +85,7 @@ fn load_record(state: &mut ShardState, input: &mut Bytes) -> Result<(), Error> {
         2 => {
             let memory = state.requests.get_mut(usize::from(get_u8(input, WHAT)?));
             let memory = memory.ok_or(Error::Malformed { what: "session" })?;
-            memory.insert(get_u128(input)?, get_session(input)?);
+            memory.insert(get_u128(input, "id")?, get_session(input)?);
         }
         5 => {
             let pair = |input: &mut Bytes| Ok((number(input)?, number(input)?));
