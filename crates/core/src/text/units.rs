@@ -246,6 +246,7 @@ pub mod time {
     }
 
     /// Whole milliseconds, saturating.
+    #[inline]
     pub fn millis(time: Duration) -> u64 {
         u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
     }

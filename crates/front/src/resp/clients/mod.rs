@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
@@ -25,6 +24,7 @@ use raftcache_base::caller::presence::ClientPresence;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{Database, RespValue};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -403,10 +403,6 @@ impl Clients {
         }
         usage
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Client {

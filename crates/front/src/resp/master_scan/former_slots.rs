@@ -11,6 +11,7 @@ use raftcache_service::Execute;
 /// tag gets its keys twice.
 const RECENT: Duration = Duration::from_secs(120);
 
+#[derive(Default)]
 pub(super) struct FormerSlots {
     /// The table and the shards that gave `current`.
     source: Option<(RoutingEpoch, BTreeSet<ShardId>)>,
@@ -19,17 +20,6 @@ pub(super) struct FormerSlots {
     earlier: VecDeque<(Instant, SlotSet)>,
     /// All values of `current` together.
     pub(super) since_start: SlotSet,
-}
-
-impl Default for FormerSlots {
-    fn default() -> Self {
-        FormerSlots {
-            source: None,
-            current: SlotSet::empty(),
-            earlier: VecDeque::new(),
-            since_start: SlotSet::empty(),
-        }
-    }
 }
 
 impl FormerSlots {

@@ -10,6 +10,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::types::{Reason, RespValue};
 
 use super::client_tracking;
+use crate::publishing::count_reply;
 use crate::resp::action::Action;
 use crate::resp::clients::ClientState;
 use crate::resp::clients::filter::ClientFilter;
@@ -23,9 +24,7 @@ const NAME_BYTES_MAX: usize = 256;
 pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) -> Action {
     let first = args.get(2);
     let reply = match (command.name, first) {
-        ("client|id", _) => {
-            RespValue::Integer(i64::try_from(session.registration.client.id).unwrap_or(i64::MAX))
-        }
+        ("client|id", _) => count_reply(session.registration.client.id),
         ("client|getname", _) => match session.registration.client.state().name {
             name if name.is_empty() => RespValue::Null,
             name => RespValue::text(name),
@@ -114,7 +113,7 @@ fn kill(resp: &Resp, session: &mut Session, args: &[Bytes]) -> RespValue {
     // The reply is still sent.
     session.close_after_reply |= own;
     match others + usize::from(own) {
-        killed if counts => RespValue::Integer(i64::try_from(killed).unwrap_or(i64::MAX)),
+        killed if counts => count_reply(killed as u64),
         0 => RespValue::error("ERR No such client"),
         _ => RespValue::OK,
     }

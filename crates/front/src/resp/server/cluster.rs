@@ -28,6 +28,7 @@ use raftcache_core::types::{
 use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{Operation, Response};
 
+use crate::publishing::count_reply;
 use crate::resp::action::Action;
 use crate::resp::dispatch;
 use crate::resp::redirect::{address, master};
@@ -102,7 +103,7 @@ fn count_keys(database: Database, args: &[Bytes]) -> Action {
     };
     let render = |result: Result<Response, Error>| match result {
         Ok(Response::Shard(ShardAnswer::Read { answer: Answer::Size(keys), .. })) => {
-            RespValue::Integer(i64::try_from(keys).unwrap_or(i64::MAX))
+            count_reply(keys)
         }
         other => unexpected_reply(other),
     };

@@ -10,6 +10,7 @@ use raftcache_core::redis::syntax;
 use raftcache_core::text::glob;
 use raftcache_core::types::RespValue;
 
+use crate::publishing::count_reply;
 use crate::validate;
 
 pub(in crate::resp) fn run(table: &[&'static Row], command: &Row, args: &[Bytes]) -> RespValue {
@@ -21,7 +22,7 @@ pub(in crate::resp) fn run(table: &[&'static Row], command: &Row, args: &[Bytes]
             names.len(),
             table.len()
         )),
-        "command|count" => RespValue::Integer(i64::try_from(table.len()).unwrap_or(i64::MAX)),
+        "command|count" => count_reply(table.len() as u64),
         "command|list" => list(table, names).unwrap_or_else(|error| error),
         "command|info" if !names.is_empty() => {
             let info = |name| find(table, name).map_or(RespValue::Null, info);

@@ -10,6 +10,7 @@ use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
 use raftcache_core::types::RespValue;
 
 use super::client::set_name;
+use crate::publishing::count_reply;
 use crate::resp::action::Action;
 use crate::resp::session::Session;
 
@@ -168,13 +169,12 @@ pub(in crate::resp) fn greet(
         subscriptions.feed.set_protocol(protocol);
     }
     session.registration.client.update(|state| state.protocol = protocol);
-    let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
     let pair = |key: &str, value| (RespValue::text(key), value);
     let mut fields = vec![
         pair("server", RespValue::text("redis")),
         pair("version", RespValue::text(REDIS_VERSION)),
         pair("proto", RespValue::Integer(protocol.number())),
-        pair("id", RespValue::Integer(id)),
+        pair("id", count_reply(session.registration.client.id)),
         pair("mode", RespValue::text(mode)),
     ];
     fields.extend(role.map(|role| pair("role", RespValue::text(role))));

@@ -5,6 +5,7 @@ use raftcache_core::redis::parse::{is, printable};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
+use crate::publishing::count_reply;
 use crate::resp::shared::Resp;
 use crate::resp::statistics::usage::Calls;
 
@@ -43,10 +44,10 @@ fn histograms(resp: &Resp, names: &[Bytes]) -> RespValue {
 }
 
 fn histogram(calls: &Calls) -> RespValue {
-    let integer = |value: u64| RespValue::Integer(i64::try_from(value).unwrap_or(i64::MAX));
-    let buckets = calls.cumulative().map(|(bound_us, count)| (integer(bound_us), integer(count)));
+    let buckets =
+        calls.cumulative().map(|(bound_us, count)| (count_reply(bound_us), count_reply(count)));
     RespValue::Map(vec![
-        (RespValue::text("calls"), integer(calls.calls)),
+        (RespValue::text("calls"), count_reply(calls.calls)),
         (RespValue::text("histogram_usec"), RespValue::Map(buckets.collect())),
     ])
 }

@@ -12,6 +12,7 @@ use raftcache_service::NodeStatus;
 use raftcache_service::follow::{FeederState, FeederStatus};
 use raftcache_service::replica_counts::connected_followers;
 
+use crate::resp::redirect::split_address;
 use crate::resp::sentinel::HostPort;
 use crate::resp::sentinel::view::{MonitoredNode, SentinelView};
 use crate::resp::shared::{Resp, RespPortKind};
@@ -134,10 +135,7 @@ fn follower_fields(
 
 /// Where the source serves Redis clients; `?` and 0 if that is unknown.
 fn host_and_port(source: &FollowedSource) -> (&str, u16) {
-    let parts = source.redis_addr().and_then(|addr| addr.rsplit_once(':'));
-    parts
-        .and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse().ok()?)))
-        .unwrap_or(("?", 0))
+    source.redis_addr().and_then(split_address).unwrap_or(("?", 0))
 }
 
 /// The worst state of the shards that this node leads, in the words of `ROLE`.
