@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use prometheus::Histogram;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::text::units::time::micros;
 use raftcache_core::time::queue_delay::{DelayLimits, QueueDelay, QueueVerdict};
 use raftcache_core::types::{Error, Resource};
 
@@ -20,10 +21,6 @@ pub struct DelayWatch {
     /// The resource that refusals name.
     what: Resource,
     waited_seconds: Histogram,
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl DelayWatch {

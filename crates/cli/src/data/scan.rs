@@ -97,7 +97,7 @@ pub(crate) fn escaped(key: &[u8]) -> String {
                 c => text.extend(c.escape_debug()),
             }
         }
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
     text
 }

@@ -251,6 +251,12 @@ pub mod time {
         u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Whole microseconds, saturating.
+    #[inline]
+    pub fn micros(time: Duration) -> u64 {
+        u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+    }
+
     /// Prints a duration in whole milliseconds or a larger unit.
     pub fn print(time: Duration) -> String {
         super::print(millis(time), &TIMES)

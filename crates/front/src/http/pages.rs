@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{ReadyPage, StatusPage};
 use raftcache_base::runtime::watchdog;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::Reason;
 use raftcache_service::{Execute, NodeStatus};
 use serde_json::{Value, json};
@@ -39,9 +40,8 @@ fn liveness(status: &NodeStatus, standstill: Option<Duration>) -> (StatusCode, V
     match standstill {
         None => (StatusCode::OK, json!({ "status": "ok", "node": node, "version": version })),
         Some(still) => {
-            let still_ms = u64::try_from(still.as_millis()).unwrap_or(u64::MAX);
             let page = json!({
-                "status": "stalled", "node": node, "version": version, "stalled_ms": still_ms
+                "status": "stalled", "node": node, "version": version, "stalled_ms": millis(still)
             });
             (StatusCode::SERVICE_UNAVAILABLE, page)
         }

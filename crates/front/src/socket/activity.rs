@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use raftcache_base::reply_budget::ConnectionReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::text::units::time::micros;
 use raftcache_core::types::{Error, Resource};
 
 use super::client_identity::ClientIdentity;
@@ -40,10 +41,10 @@ impl ConnTimeouts {
     /// The time-outs from `limits`. `greeting_bytes` is the length of the protocol's preface, if it has one.
     pub fn new(limits: &ClientLimits, greeting_bytes: Option<usize>) -> Self {
         ConnTimeouts {
-            handshake_us: us(limits.handshake_timeout.duration()),
-            idle_us: us(limits.idle_timeout.duration()),
-            stall_us: us(limits.stall_timeout),
-            request_us: us(limits.deadline_max),
+            handshake_us: micros(limits.handshake_timeout.duration()),
+            idle_us: micros(limits.idle_timeout.duration()),
+            stall_us: micros(limits.stall_timeout),
+            request_us: micros(limits.deadline_max),
             greeting_bytes,
         }
     }
@@ -52,15 +53,11 @@ impl ConnTimeouts {
     /// has set close one.
     pub fn keeping_quiet(limits: &ClientLimits) -> Self {
         ConnTimeouts {
-            handshake_us: limits.handshake_timeout.explicit().map_or(u64::MAX, us),
-            idle_us: limits.idle_timeout.explicit().map_or(u64::MAX, us),
+            handshake_us: limits.handshake_timeout.explicit().map_or(u64::MAX, micros),
+            idle_us: limits.idle_timeout.explicit().map_or(u64::MAX, micros),
             ..ConnTimeouts::new(limits, None)
         }
     }
-}
-
-fn us(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Why a connection is closed; names in metrics.
@@ -157,7 +154,7 @@ impl Activity {
 
     /// Microseconds since the connection was accepted.
     pub fn now_us(&self) -> u64 {
-        us(now().saturating_duration_since(self.accepted))
+        micros(now().saturating_duration_since(self.accepted))
     }
 
     /// The instant `us` microseconds after the connection was accepted.
@@ -221,7 +218,7 @@ impl Activity {
     }
 
     pub(crate) fn request_ended_at(&self, at: Instant) {
-        self.used_us.store(us(at.saturating_duration_since(self.accepted)), Ordering::Relaxed);
+        self.used_us.store(micros(at.saturating_duration_since(self.accepted)), Ordering::Relaxed);
         let before = self.requests.fetch_sub(1, Ordering::Relaxed);
         assert!(before > 0, "a request ended that had not begun");
     }

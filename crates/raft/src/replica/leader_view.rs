@@ -8,6 +8,7 @@ use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::metrics::RaftServerMetrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{Error, Reason};
 
 use super::{Inner, Leader, Replica, StateMachine};
@@ -58,7 +59,7 @@ impl<M: StateMachine> Replica<M> {
     /// The error for a request that is rejected for lack of a quorum.
     pub(crate) fn no_quorum(&self) -> Error {
         let silent = self.quorum().age.unwrap_or_else(|| self.inner.settings.no_quorum_after());
-        let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
+        let silent_ms = millis(silent);
         let reason = Reason::NoQuorum { group: self.inner.key.group, silent_ms };
         Error::from(reason).retry_after(crate::settings::NO_QUORUM_RETRY_AFTER)
     }

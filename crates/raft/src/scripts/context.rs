@@ -21,7 +21,7 @@ use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{NoServerReply, ScriptEnvironment, ScriptOutcome, ServerCall};
-use raftcache_core::text::units::time::millis;
+use raftcache_core::text::units::time::{micros, millis};
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
@@ -192,7 +192,7 @@ impl<S> ScriptEnvironment for ScriptContext<S> {
     }
 
     fn now_us(&self) -> u64 {
-        u64::try_from(now().saturating_duration_since(self.began).as_micros()).unwrap_or(u64::MAX)
+        micros(now().saturating_duration_since(self.began))
     }
 
     fn is_killed(&self, ran_ms: u64) -> bool {

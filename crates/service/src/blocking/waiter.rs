@@ -10,6 +10,7 @@ use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::text::units::time::micros;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::slot::slot_of;
@@ -412,7 +413,7 @@ impl Waiter {
         };
         WaitCheck {
             waiter: self.number,
-            age_us: u64::try_from((now() - self.began).as_micros()).unwrap_or(u64::MAX),
+            age_us: micros(now() - self.began),
             awaited: self.command.awaited,
             reader: self.command.reader.clone(),
             keys: indices.iter().map(key).collect(),

@@ -15,6 +15,7 @@ use raftcache_base::trace::{self, Stage, Tracer};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -525,7 +526,7 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
 
     /// Shortens the wait of `ask` by the time spent at a former leader.
     fn with_wait_left(&self, ask: &GetOrFill) -> GetOrFill {
-        let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let waited_ms = millis(self.began.elapsed());
         GetOrFill { wait_ms: ask.wait_ms.saturating_sub(waited_ms), ..ask.clone() }
     }
 

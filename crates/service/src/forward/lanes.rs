@@ -23,6 +23,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request, Response};
 use raftcache_core::codec::forward_timing::{RunTimes, ServedTimes};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
@@ -518,7 +519,7 @@ pub(super) async fn response_of(
 }
 
 pub(super) fn left_ms(at: Instant, deadline: Instant) -> u64 {
-    u64::try_from(deadline.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
+    millis(deadline.saturating_duration_since(at))
 }
 
 #[cfg(test)]

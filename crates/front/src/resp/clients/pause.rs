@@ -29,19 +29,12 @@ struct Paused {
     all: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::resp) struct Pause {
     paused: watch::Sender<Option<Paused>>,
     /// Whether a pause may be active; saves each batch of commands a lock. Changed under the lock of `paused`.
     any: AtomicBool,
     waiting: AtomicUsize,
-}
-
-impl Default for Pause {
-    fn default() -> Self {
-        let paused = watch::Sender::new(None);
-        Pause { paused, any: AtomicBool::new(false), waiting: AtomicUsize::new(0) }
-    }
 }
 
 /// A client that waits: shown as blocked and counted, until dropped.

@@ -16,6 +16,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
 use raftcache_core::codec::wait_frames;
 use raftcache_core::redis::blocking_command::readiness_query;
+use raftcache_core::text::units::time::micros;
 use raftcache_core::types::limits::{CALL_KEYS_MAX, WAIT_RENEWALS_MAX};
 use raftcache_core::types::waiting::{
     Awaited, RenewalVerdict, Succession, WaitNotice, WaitRenewal,
@@ -259,10 +260,9 @@ fn batches_of<'a>(waiters: impl Iterator<Item = (&'a u64, &'a OwnWaiter)>) -> Ve
     let (at, mut full) = (now(), Vec::new());
     let mut open = BTreeMap::<(ShardId, NodeId), Vec<WaitRenewal>>::new();
     for (number, own) in waiters {
-        let succession = own.predecessor.map(|predecessor| Succession {
-            predecessor,
-            age_us: u64::try_from((at - own.began).as_micros()).unwrap_or(u64::MAX),
-        });
+        let succession = own
+            .predecessor
+            .map(|predecessor| Succession { predecessor, age_us: micros(at - own.began) });
         for ShardPlaces { shard, leader, keys, .. } in own.rests_at.iter().copied() {
             let batch = open.entry((shard, leader)).or_default();
             if batch.len() == WAIT_RENEWALS_MAX {
