@@ -23,7 +23,6 @@ use crate::access::Category;
 use crate::admin::order_event::OrderSummary;
 use crate::admin::orders::shard_id;
 use crate::grpc::error_status;
-use crate::grpc::service::deadline;
 use crate::validate::invalid;
 
 /// How long `BackupProgress` waits for a flush.

@@ -1,7 +1,7 @@
 //! The keyspace events of each command.
 
 use super::*;
-use crate::redis::command_table::{find, row_of};
+use crate::redis::command_table::row_of;
 use crate::shard::machine::tests::restored_payloads::{dump, restore};
 use crate::types::RespValue;
 
@@ -161,15 +161,12 @@ fn events(machine: &Machine, from: Point) -> String {
 
 #[test]
 fn commands_have_the_events_of_redis() {
-    [Level::TWO, Level::MAX].into_iter().for_each(check_session);
+    [Level::FLOOR, Level::MAX].into_iter().for_each(check_session);
 }
 
 fn check_session(level: Level) {
     let mut machine = Machine { level, ..shard() };
     for (line, expected) in SESSION.lines().map(|line| line.split_once(" =>").unwrap()) {
-        if find(line.split(' ').next().unwrap().as_bytes()).unwrap().level > level {
-            continue;
-        }
         let from = end(&machine);
         assert!(!matches!(redis(&mut machine, line), RespValue::Error(_)), "{line}");
         assert_eq!(events(&machine, from), expected.trim(), "{line}");
