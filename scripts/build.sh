@@ -8,6 +8,10 @@ read -ra cargo <<< "${CARGO:-cargo}"
 
 package="${1:?usage: scripts/build.sh PACKAGE}"
 selection=(--package "$package")
-if [[ "${FOR_TESTS:-}" == 1 && "${PROFILE:-}" == dev ]]; then selection=(--workspace --bins --test features); fi
-"${cargo[@]}" build --profile "${PROFILE:-release}" --locked "${selection[@]}" --message-format json-render-diagnostics |
+profile="${PROFILE:-release}"
+if [[ "${FOR_TESTS:-}" == 1 && "$profile" == dev ]]; then
+  selection=(--workspace --bins --test features)
+  profile="test"
+fi
+"${cargo[@]}" build --profile "$profile" --locked "${selection[@]}" --message-format json-render-diagnostics |
   sed -nE 's|.*"executable":"([^"]*/'"$package"')".*|\1|p'

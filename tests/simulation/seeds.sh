@@ -13,7 +13,7 @@ dir=$(dirname "$ledger")
 mkdir -p "$dir"
 
 if [[ -z "${SIMULATION:-}" ]]; then
-  if [[ "${PROFILE:-dev}" == release ]]; then profile=simulation; else profile=dev; fi
+  if [[ "${PROFILE:-dev}" == release ]]; then profile=simulation; else profile="test"; fi
   SIMULATION=$(${CARGO:-cargo} test --workspace --locked --profile "$profile" --test simulation --no-run \
     --message-format json-render-diagnostics | sed -nE 's/.*"executable":"([^"]*\/simulation-[0-9a-f]*)".*/\1/p')
 fi
