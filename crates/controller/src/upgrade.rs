@@ -170,7 +170,7 @@ impl Controller {
             };
             let Err(error) = attempt else { continue };
             if now() >= warn_at {
-                tracing::warn!(%error, "cannot raise the level to the floor; will retry");
+                tracing::warn!(%error, "cannot raise the cluster to the minimum level; will retry");
                 warn_at = now() + WARN_EVERY;
             }
             *self.inner.floor_obstacle.lock() = Some(error.to_string());
@@ -214,7 +214,10 @@ impl Controller {
         let defaults = Some(Choices::default());
         self.raise_cluster(Level::FLOOR, defaults, &left_out, now() + REPORT_TIMEOUT).await?;
         for node in left_out {
-            tracing::info!(peer = node.0, "the raise to the floor has left out a silent node");
+            tracing::info!(
+                peer = node.0,
+                "the raise to the minimum level has left out a silent node"
+            );
         }
         Ok(())
     }

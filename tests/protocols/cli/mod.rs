@@ -80,7 +80,7 @@ fn config_check_says_ok_or_everything_that_is_wrong() {
     let output = check(lone, &[("RAFTCACHE_NODE__ID", "1")]);
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(0), "OK\n".to_owned()));
 
-    let output = check("[raft]\nheartbeat_ms = 5\nelection_min = 300\n", &[]);
+    let output = check("[raft]\nheartbeat = \"5ms\"\nelection_min = 300\n", &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(output.stdout.is_empty());
     let said = text(&output.stderr);

@@ -234,7 +234,7 @@ impl<M: StateMachine> Replica<M> {
         let refuses = self.is_reluctant() && !self.inner.pressure.leaves.load(Ordering::Acquire);
         if refuses && *request.to_node_id() == self.inner.key.replica {
             return Err(PeerRefusal(
-                "it is slow, lacks space, has a wrong clock or is below the floor: it does not take over".to_owned(),
+                "it is slow, lacks space, has a wrong clock or is below the minimum level: it does not take over".to_owned(),
             ));
         }
         Ok(())
