@@ -117,12 +117,13 @@ fn counted(info: &str, command: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_are_counted_as_redis_does() {
     let Some(redis) = Redis::start().await else { return };
-    let node = ours::serve().await;
+    // Only a real leader runs the transactions of a pipeline.
+    let (_node, own_port) = super::lua::node().await;
     let script = "SET k v\nGET k\nGET k\nGET\nINCR k\nINCR n\nMULTI\nSET a 1\nINCR k\nGET a\nEXEC\n\
                   MULTI\nSET\nEXEC\nEXEC x\nOBJECT ENCODING k\nOBJECT ENCODING\nOBJECT nosuch k\nOBJECT";
     let commands: Vec<Words> = script.lines().map(words).collect();
     let mut told = Vec::new();
-    for port in [node.port, redis.port] {
+    for port in [own_port, redis.port] {
         let mut client = Client::fresh(port, "2").await;
         client.ask_all(&commands, commands.len()).await;
         told.push(client.ask(&words("INFO commandstats")).await.text());

@@ -1,16 +1,14 @@
 //! Commands that are past a limit of ours, and bytes that are no command: what Redis serves behind them is served.
 
-use std::time::Duration;
-
 use raftcache_test_support::one_shard as ours;
 
 use crate::resp_differential::both::{differences, ways};
 use crate::resp_differential::client::{Client, Words, words};
 use crate::resp_differential::redis::Redis;
 
-/// More than a command has words for by default.
+/// Their pairs are more than 65,536 words.
 const KEYS: usize = 33_000;
-/// More than a word has by default.
+/// More than 4 MiB.
 const LONG_BYTES: usize = 5 << 20;
 
 fn keys() -> Words {
@@ -30,14 +28,8 @@ fn with(text: &str, more: Words) -> Words {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_commands_are_answered_as_redis_does_within_its_limits() {
     let Some(redis) = Redis::start().await else { return };
-    let node = ours::serve_with(|limits| {
-        limits.resp.command.arguments_max = 1 << 20;
-        limits.resp.command.bulk_max = 1 << 29;
-        limits.resp.command.request_max = 1 << 29;
-        // Thousands of keys take their time on a busy machine.
-        limits.clients.deadline_default = Duration::from_secs(60);
-    })
-    .await;
+    // Only a real leader writes long entries.
+    let (_node, port) = super::lua::node().await;
     let commands = [
         with("MSET", pairs()),
         words("DBSIZE"),
@@ -48,12 +40,12 @@ async fn long_commands_are_answered_as_redis_does_within_its_limits() {
         with("PING", vec![vec![b'v'; LONG_BYTES]]),
         words("DBSIZE"),
     ];
-    let differ = differences(node.port, redis.port, &commands).await;
+    let differ = differences(port, redis.port, &commands).await;
     assert!(differ.is_empty(), "{}", differ.join("\n"));
-    // As many words as can be allowed.
+    // A million words.
     let mut most = words("CLIENT LIST ID");
     most.resize(1 << 20, b"999999".to_vec());
-    let ours = Client::fresh(node.port, "2").await.ask(&most).await;
+    let ours = Client::fresh(port, "2").await.ask(&most).await;
     assert_eq!(ours, Client::fresh(redis.port, "2").await.ask(&most).await);
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ParserLimits};
 use raftcache_core::redis::command_table;
+use raftcache_core::redis::row::Row;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -176,9 +177,10 @@ pub fn commands() -> Target {
             request.get(1).is_some_and(|word| fewer.iter().any(|f| word.eq_ignore_ascii_case(f)))
         };
         requests.retain(|request| !switches(request));
-        // A blocking command may wait for ever.
+        // A blocking command may wait for ever. So does a script, for the controller that this service lacks.
+        let waits = |row: &Row| row.blocks || row.is_in("@scripting");
         requests.retain(
-            |request| !matches!(command_table::resolve(request), Some(Ok(row)) if row.blocks),
+            |request| !matches!(command_table::resolve(request), Some(Ok(row)) if waits(row)),
         );
         // These answer once for each channel.
         for request in &mut requests {
