@@ -17,18 +17,16 @@ pub enum Error {
     Damaged,
 }
 
-/// The text with each marker on a line of its own, which files lack that were indented, joined or folded. The parser
-/// silently skips a block that begins elsewhere, or has OpenSSL's label `X509 CERTIFICATE`.
+/// The blocks with each marker on a line of its own, which files lack that were indented, joined or folded. The parser
+/// silently skips a block that begins elsewhere, or has OpenSSL's label `X509 CERTIFICATE`. It knows no space beyond ASCII.
 fn normalized(file: &[u8]) -> String {
     let (text, ..) = encoding_rs::UTF_8.decode(file);
-    let on_own_line = |part: &str| {
-        if part.starts_with("BEGIN ") || part.starts_with("END ") {
-            format!("\n-----{}-----\n", part.replace("X509 CERTIFICATE", "CERTIFICATE"))
-        } else {
-            part.to_owned()
-        }
+    let text = text.replace(char::is_whitespace, " ").replace("X509 CERTIFICATE", "CERTIFICATE");
+    let in_lines = |block: &str| {
+        let block = block.replacen("-----", "-----\n", 1).replacen("-----END ", "\n-----END ", 1);
+        format!("-----BEGIN {block}\n")
     };
-    text.split("-----").map(on_own_line).collect()
+    text.split("-----BEGIN ").skip(1).map(in_lines).collect()
 }
 
 /// All certificates, in their order; at least one.
@@ -76,6 +74,9 @@ mod tests {
             chain.replace('\n', "\n\t ").into_bytes(),
             chain.replace("\r\n", " ").into_bytes(),
             chain.replace("\r\n", "\t\n").into_bytes(),
+            chain.replace('\n', "\n\u{a0}\u{a0}").into_bytes(),
+            chain.replace("\r\n", "\u{2028}").into_bytes(),
+            format!("BEGIN of the chain --{chain}").into_bytes(),
             chain.replacen("CERTIFICATE", "X509 CERTIFICATE", 2).into_bytes(),
             format!("\u{feff}{leaf}\r\n\u{feff}{issuer}").into_bytes(),
             [&b"Z\xfcrich\n"[..], chain.as_bytes()].concat(),

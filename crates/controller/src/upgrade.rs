@@ -173,7 +173,10 @@ impl Controller {
                 tracing::warn!(%error, "cannot raise the cluster to the minimum level; will retry");
                 warn_at = now() + WARN_EVERY;
             }
-            *self.inner.floor_obstacle.lock() = Some(error.to_string());
+            *self.inner.floor_obstacle.lock() = Some(match error.reason {
+                Reason::UpgradeWaits { detail } => detail,
+                other => other.to_string(),
+            });
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -46,10 +46,11 @@ impl StatusSource for NodeStatusSource {
         {
             reasons.push(format!("the shards are not placed, waiting for {what}"));
         }
-        if self.host.is_registered() {
+        if let Some(below_floor) = self.controller.below_floor() {
+            reasons.push(below_floor);
+        } else if self.host.is_registered() {
             reasons.extend(self.controller.users_not_ready().map(str::to_owned));
         }
-        reasons.extend(self.controller.below_floor());
         reasons.extend(self.controller.stale_table());
         reasons.extend(self.host.start_progress().map(|start| start.text));
         if *self.stops.lock() != ShutdownPhase::No {

@@ -134,6 +134,9 @@ fn backups_and_logs_are_local_and_private() {
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("is a URL") && !said.contains("hush"), "{said}");
     assert!(!dir.path().join("gs:").exists());
+    for line in ["backup create s3:/bucket/monday", "backup create me@host:/backups"] {
+        assert_eq!(run(line).status.code(), Some(2), "{line}");
+    }
     for line in [
         "set s3://key s3://value --timeout-ms 1m",
         "health --timeout-ms 1m",

@@ -30,6 +30,9 @@ pub fn read_text(path: &Path) -> Result<(String, bool), String> {
         return Err(format!("is larger than {}", size::print(FILE_BYTES_MAX)));
     }
     let (text, _, has_errors) = encoding_rs::UTF_8.decode(&bytes);
+    if text.contains('\0') {
+        return Err("has NUL bytes, as UTF-16 without a byte order mark: save it as UTF-8".into());
+    }
     Ok((text.replace("\r\n", "\n").replace('\r', "\n"), !has_errors))
 }
 

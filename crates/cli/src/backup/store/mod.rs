@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raftcache_storage::disk::FileReader;
-use reqwest::Url;
 
 use crate::exit::Error;
 
@@ -42,9 +41,13 @@ impl Location {
                 "the location is empty: give a directory or s3://BUCKET/PREFIX".to_owned(),
             )),
             // A backup that is meant for another machine must not stay on this one.
-            None if Url::parse(&self.to_string()).is_ok_and(|url| url.has_authority()) => {
+            None if self
+                .to_string()
+                .split_once('/')
+                .is_some_and(|(first, _)| first.ends_with(':')) =>
+            {
                 Err(Error::Usage(
-                    "the location is a URL, but not s3://BUCKET/PREFIX; \
+                    "the location is a URL or names a host, but is not s3://BUCKET/PREFIX; \
                      AWS_ENDPOINT_URL selects another provider"
                         .to_owned(),
                 ))

@@ -16,7 +16,7 @@ pub struct LeaderTime {
     pub term: u64,
     /// The leader's log time when it sent the append.
     pub time_us: u64,
-    /// The leader's band: see `HeartbeatPace::band_us`. Its lowest bit is `is_own_clock`. Or `STEP_BACK`.
+    /// The leader's band: see `HeartbeatPace::band_us`. Or `STEP_BACK`.
     pub band_us: u64,
     /// Upper bound of how long the append was on its way; `u64::MAX` if unknown.
     pub age_us: u64,
@@ -24,15 +24,8 @@ pub struct LeaderTime {
 
 impl LeaderTime {
     /// In place of the band: log time has stepped back, and no estimate may lead `time_us`. A follower cannot tell that
-    /// from a delay of the append. No band is this small, and earlier releases take it as one.
+    /// from a delay of the append. No band is this small.
     pub(super) const STEP_BACK: u64 = BAND_US_MIN - 1;
-
-    /// Whether `time_us` is the leader's own clock. A leader of an earlier release sends what its followers answered
-    /// before, which raises no estimate again that decayed or was lowered. Its band is always even: a sum of doubled
-    /// round trips and of multiples of 500 microseconds.
-    fn is_own_clock(&self) -> bool {
-        self.band_us & 1 == 1
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +35,7 @@ struct Chain {
     /// Log time was at least `time_us` when the boot clock showed `at_us`.
     time_us: u64,
     at_us: u64,
-    /// Boot clock at the last append that carried the leader's own clock. Invariant: not before `at_us`.
+    /// Boot clock at the last append. Invariant: not before `at_us`.
     last_append_us: u64,
 }
 
@@ -88,13 +81,10 @@ impl Estimate {
             }
             return;
         };
-        if leader.is_own_clock() {
-            chain.last_append_us = chain.last_append_us.max(boot_us);
-        }
+        chain.last_append_us = chain.last_append_us.max(boot_us);
         let own_us = chain.at(boot_us);
-        let lead_us = if leader.is_own_clock() { age_us } else { band_us.max(age_us) };
-        let mut next_us = own_us.min(time_us.saturating_add(lead_us));
-        if leader.is_own_clock() && (term > chain.term || next_us < own_us) {
+        let mut next_us = own_us.min(time_us.saturating_add(age_us));
+        if term > chain.term || next_us < own_us {
             // The leader began behind its predecessor, or has corrected its clock, and times to live count from its
             // stamps. The band limits the time that a long-delayed append loses.
             next_us = next_us.saturating_sub(band_us);
@@ -109,7 +99,7 @@ impl Estimate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{HeartbeatPace, MS, SECOND};
+    use super::super::{MS, SECOND};
     use super::*;
 
     const BAND: u64 = 250 * MS + 1;
@@ -164,7 +154,6 @@ mod tests {
         assert_eq!(estimate.at(5 * SECOND), Some(SECOND));
         estimate.on_leader_time(6 * SECOND, LeaderTime { term: 1, ..step });
         assert_eq!(estimate.at(6 * SECOND), Some(2 * SECOND), "of an earlier term");
-        assert!(step.is_own_clock());
     }
 
     #[test]
@@ -175,22 +164,6 @@ mod tests {
         assert_eq!(estimate.at(SECOND), Some(940 * MS));
         estimate.on_leader_time(SECOND, told(1, SECOND, 0));
         assert_eq!(estimate.at(SECOND), Some(940 * MS));
-    }
-
-    #[test]
-    fn it_loses_no_time_under_leaders_that_send_its_own_answers_back() {
-        let pace = HeartbeatPace { beat_us: 150 * MS, round_trip_us: 333 };
-        assert_eq!(pace.band_to_send_us(), BAND);
-        let (mut estimate, mut answered_us) = (Estimate::default(), 0);
-        for beat in 0..1_000 {
-            let echo = told(1 + beat / 100, answered_us, pace.beat_us);
-            estimate.on_leader_time(
-                beat * pace.beat_us,
-                LeaderTime { band_us: pace.band_us(), ..echo },
-            );
-            answered_us = estimate.at(beat * pace.beat_us).expect("a chain");
-            assert_eq!(answered_us, beat * pace.beat_us);
-        }
     }
 
     #[test]

@@ -44,8 +44,7 @@ impl HeartbeatPace {
         band_us.clamp(BAND_US_MIN, BAND_US_MAX.max(self.beat_us.saturating_mul(2)))
     }
 
-    /// The band as appends carry it: odd, which says that the time beside it is the leader's own clock
-    /// (`LeaderTime::is_own_clock`).
+    /// The band as appends carry it: odd, which tells a node of 0.1.5 that the time beside it is the leader's own clock.
     pub fn band_to_send_us(&self) -> u64 {
         self.band_us() | 1
     }

@@ -307,6 +307,9 @@ fn the_file_is_read_as_editors_save_it() {
     }
     let error = with_file(b"node.zone = \"Z\xfcrich\"", &[]).unwrap_err().to_string();
     assert!(error.contains("not UTF-8 in the value of node.zone"), "{error}");
+    let unmarked = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    let error = with_file(&unmarked, &[]).unwrap_err().to_string();
+    assert!(error.contains("UTF-16 without a byte order mark"), "{error}");
 }
 
 #[test]
