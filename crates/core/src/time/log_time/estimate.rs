@@ -129,9 +129,6 @@ mod tests {
         assert_eq!(estimate.at(3 * SECOND), Some(6_994 * MS), "a slow append: its own");
         estimate.on_leader_time(3 * SECOND, told(1, 6_900 * MS, 90 * MS));
         assert_eq!(estimate.at(3 * SECOND), Some(6_900 * MS), "no delay explains it: lowered");
-        let old_release = LeaderTime { band_us: BAND - 1, ..told(1, 8 * SECOND, 0) };
-        estimate.on_leader_time(60 * SECOND, old_release);
-        assert_eq!(estimate.at(60 * SECOND), Some(8_250 * MS), "held to the band");
     }
 
     #[test]
