@@ -1,7 +1,7 @@
 //! Instructions that the hot pieces take, counted by callgrind: `make bench-instructions`.
 //!
 //! A count does not depend on what else the machine does, so continuous integration can hold it against a number. It
-//! depends on compiler and profile: the numbers are those of Rust 1.95 on x86-64 in the profile of the tests, which is
+//! depends on compiler and profile: the numbers are those of Rust 1.100 on x86-64 in the profile of the tests, which is
 //! built there anyway. Each piece runs once without operations and once with; the difference is its own.
 
 use std::hint::black_box;

@@ -88,7 +88,7 @@ LOADS = {
     "alone": Load(1, 1, at_leader=True),
     "alone and forwarded": Load(1, 1, at_leader=False),
 }
-# Rust 1.95 on x86-64, the server of the tests, built incrementally.
+# Rust 1.100 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
     ("SET", "pipelined"): Cost(42_600, 4.2),
     ("GET", "pipelined"): Cost(11_200, 1.2),

@@ -5,7 +5,7 @@
 # It needs a registry for the first stage. Without one, `make image` builds the last stage alone, with
 # what deploy/rootfs.sh lays out on the machine: what follows `FROM scratch` must stay free of
 # anything but COPY and metadata.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # Luau is C++, and the slim image has only a C compiler. deploy/rootfs.sh copies libstdc++ into the image.
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates g++
 WORKDIR /src

@@ -8,8 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
 use mimalloc::MiMalloc;
+use mimalloc::sys::{
+    mi_collect, mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default,
+    mi_thread_init,
+};
 use raftcache_base::metrics::heap;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
@@ -17,8 +20,6 @@ use raftcache_base::runtime::task;
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// `mi_option_purge_delay` in `mimalloc.h` of mimalloc 3; the crate has no name for it.
-const PURGE_DELAY: mi_option_t = 15;
 /// Delay before freed memory returns to the system. Until then it adds to the memory that the budgets allow (INV-8).
 const PURGE_DELAY_MS: i64 = 10;
 /// mimalloc checks that delay only while the process allocates much. An idle process purges at this interval.
@@ -26,8 +27,6 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Least time between two purges of one blocking thread.
 const THREAD_PURGE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// `mi_option_page_max_reclaim`, likewise.
-const PAGE_MAX_RECLAIM: mi_option_t = 41;
 /// A thread that frees a block takes its page back only while it has at most this many of that size. Without a limit it
 /// owns all sparse pages, which no other thread can fill or release (docs/adr/0069-defragmentation.md).
 const RECLAIMED_PAGES_MAX: i64 = 2;
@@ -108,36 +107,15 @@ fn count(bytes: isize) {
     }
 }
 
-/// Runs before `main`, because Rust's runtime already allocates.
-// SAFETY: the section holds pointers to C functions, and this one needs nothing of Rust's runtime.
-#[cfg(target_os = "linux")]
-#[unsafe(link_section = ".init_array")]
-#[used]
-static BEFORE_MAIN: extern "C" fn() = disable_huge_pages;
-
-/// One live byte keeps a transparent huge page of 2 MiB resident, and the kernel fills purged ranges again to form one.
-#[cfg(target_os = "linux")]
-extern "C" fn disable_huge_pages() {
-    let (on, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
-    // SAFETY: the name is a C string, no other thread runs yet, and this `prctl` takes no pointer.
-    unsafe {
-        if libc::getenv(c"MIMALLOC_ALLOW_THP".as_ptr()).is_null() {
-            // If a sandbox refuses the call, the process only takes more memory.
-            libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused);
-        }
-    }
-}
-
 /// Call it first in `main`.
 ///
 /// # Errors
 /// No thread can be started.
 pub fn start() -> io::Result<()> {
-    // SAFETY: each call sets one entry of mimalloc's option table, and no other thread runs yet. mimalloc ignores
-    // unknown options.
+    // SAFETY: each call sets one entry of mimalloc's option table, and no other thread runs yet.
     unsafe {
-        mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
-        mi_option_set_default(PAGE_MAX_RECLAIM, RECLAIMED_PAGES_MAX);
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);
+        mi_option_set_default(mi_option_page_max_reclaim, RECLAIMED_PAGES_MAX);
     }
     heap::PURGE.get_or_init(|| purge);
     task::AFTER_BLOCKING.get_or_init(|| purge_if_due);
@@ -194,9 +172,7 @@ mod tests {
     #[test]
     fn blocks_count_as_mimalloc_rounds_them() {
         for size in (9..=CLASS_BYTES_MAX).step_by(7).chain([64, 65, 16_384, CLASS_BYTES_MAX]) {
-            // SAFETY: the call only computes.
-            let rounded = unsafe { libmimalloc_sys::mi_good_size(size) };
-            assert_eq!(block_bytes(size), rounded.cast_signed(), "{size}");
+            assert_eq!(block_bytes(size), mimalloc::good_size(size).cast_signed(), "{size}");
         }
     }
 

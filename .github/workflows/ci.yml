@@ -26,7 +26,7 @@ jobs:
     timeout-minutes: 120
     # .ci/install needs root and the packages of Debian 12. The instruction counts are those of this compiler.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Without an init process, a killed node whose parent has ended would stay as a zombie.
       options: --init --shm-size 1g
     steps:
@@ -56,7 +56,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v5
         with:
@@ -71,7 +71,7 @@ jobs:
     timeout-minutes: 180
     # The binary links the C library and libstdc++ of this distribution.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5

@@ -155,7 +155,7 @@ impl<B: Borrow<ByteBudget>> ReservedBytes<B> {
     pub fn try_grow(&mut self, more: usize) -> bool {
         let budget = self.budget();
         let fitting = |used: usize| used.checked_add(more).filter(|total| budget.allows(*total));
-        let fits = budget.0.used.fetch_update(Relaxed, Relaxed, fitting).is_ok();
+        let fits = budget.0.used.try_update(Relaxed, Relaxed, fitting).is_ok();
         self.bytes += if fits { more } else { 0 };
         fits
     }

@@ -111,7 +111,7 @@ pub struct UsersMessage {
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    postcard::to_stdvec(message).expect("plain data into a vector cannot fail").into()
+    postcard::to_vec(message).expect("plain data into a vector cannot fail").into()
 }
 
 /// Decodes a peer's message. Trailing bytes are an error.

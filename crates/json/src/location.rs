@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 /// The positions on the way from the root to a value, in arrays and objects alike. Sorts in document order.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Location(SmallVec<[u32; 5]>);
+pub struct Location(SmallVec<u32, 5>);
 
 impl Location {
     #[inline]
@@ -25,7 +25,7 @@ impl Location {
 
     pub fn child(&self, position: usize) -> Location {
         let mut child = Location(SmallVec::with_capacity(self.depth() + 1));
-        child.0.extend_from_slice(&self.0);
+        child.0.extend(&self.0);
         child.push(position);
         child
     }

@@ -41,7 +41,7 @@ struct Packer {
     depth: usize,
     depth_max: usize,
     /// The hashes of the member names in all open objects.
-    name_hashes: SmallVec<[u64; 16]>,
+    name_hashes: SmallVec<u64, 16>,
     may_have_duplicates: bool,
 }
 

@@ -13,7 +13,7 @@ pub fn used(pids: &[u32]) -> anyhow::Result<Duration> {
     let wanted = ProcessRefreshKind::nothing().with_cpu().without_tasks();
     let mut sum_ms = 0;
     for pid in pids.iter().copied().map(Pid::from_u32) {
-        let mut system = System::new();
+        let mut system = System::new()?;
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, wanted);
         let missing = || format!("--pids: no process {pid} runs on this machine");
         sum_ms += system.process(pid).with_context(missing)?.accumulated_cpu_time();

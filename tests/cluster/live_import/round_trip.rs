@@ -68,7 +68,7 @@ impl SourceLoad {
                 let next = |round: u64| {
                     (round < since.load(Ordering::Relaxed) + keys / 10).then_some(round + 1)
                 };
-                rounds.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+                rounds.try_update(Ordering::Relaxed, Ordering::Relaxed, next)
             }) {
                 std::thread::sleep(ROUND_PAUSE);
                 let Ok(round) = round else { continue };

@@ -62,10 +62,17 @@ pub fn resident_with_files_bytes() -> Option<u64> {
     read_process(ProcessRefreshKind::nothing().with_memory().without_tasks(), Process::memory)
 }
 
+/// The machine's memory in bytes; 0 on a system that does not tell it.
+pub fn machine_bytes() -> u64 {
+    let Ok(mut system) = System::new() else { return 0 };
+    system.refresh_memory();
+    system.total_memory()
+}
+
 /// Applies `read` to this process, of which the kernel is asked for the `wanted` parts.
 fn read_process<T>(wanted: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
     let own = sysinfo::get_current_pid().ok()?;
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, wanted);
     system.process(own).map(read)
 }

@@ -66,7 +66,7 @@ impl HeldReplyBytes {
     #[inline]
     pub(super) fn spend_grant(&self, bytes: usize) {
         let spend = |unspent: usize| (unspent > 0).then(|| unspent.saturating_sub(bytes));
-        if let Ok(unspent) = self.grant.unspent_bytes.fetch_update(Relaxed, Relaxed, spend) {
+        if let Ok(unspent) = self.grant.unspent_bytes.try_update(Relaxed, Relaxed, spend) {
             self.share.replies.all.subtract(unspent.min(bytes));
         }
     }

@@ -75,7 +75,7 @@ impl Interruptions {
             self.observe(at_ms);
             self.alive_ms.store(if nodes() > 1 { at_ms } else { NEVER }, SeqCst);
             let count_down = |left: u64| (left > 0).then(|| left.saturating_sub(SAMPLE_MS));
-            let left = self.silence_left_ms.fetch_update(Relaxed, Relaxed, count_down);
+            let left = self.silence_left_ms.try_update(Relaxed, Relaxed, count_down);
             if nodes() <= 2 {
                 self.fell_silent_ms.store(0, Relaxed);
             } else if left.is_ok_and(|left| left <= SAMPLE_MS) {

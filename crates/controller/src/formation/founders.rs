@@ -138,7 +138,7 @@ impl FoundersStore for FoundersFile {
     }
 
     fn save(&self, founders: &Founders) -> io::Result<()> {
-        write(&self.path, &postcard::to_stdvec(founders).map_err(io::Error::other)?)
+        write(&self.path, &postcard::to_vec(founders).map_err(io::Error::other)?)
     }
 
     fn load_recovery(&self) -> io::Result<Option<Bytes>> {

@@ -29,7 +29,7 @@ pub struct OwnerReport {
 
 impl OwnerReport {
     pub fn encode_all(reports: &[OwnerReport]) -> Vec<u8> {
-        postcard::to_stdvec(reports).expect("plain data into a vector cannot fail")
+        postcard::to_vec(reports).expect("plain data into a vector cannot fail")
     }
 
     /// `None` if the input is malformed.

@@ -70,7 +70,7 @@ impl StoredUsers {
     }
 
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("plain data into a vector cannot fail").into()
+        postcard::to_vec(self).expect("plain data into a vector cannot fail").into()
     }
 
     /// # Errors

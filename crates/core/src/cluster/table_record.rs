@@ -72,7 +72,7 @@ fn encode_settings(table: &RoutingTable, out: &mut Vec<u8>) {
         });
         let settings: SettingsRecord = (table.hot_keys, table.eviction, shards.collect());
         out.push(SETTINGS_TAG);
-        out.extend(postcard::to_stdvec(&settings).expect("plain data into a vector cannot fail"));
+        out.extend(postcard::to_vec(&settings).expect("plain data into a vector cannot fail"));
     }
 }
 
@@ -103,7 +103,7 @@ fn encode_roles(table: &RoutingTable, out: &mut Vec<u8>) {
         let shards = table.shards.values().map(|of| (of.genesis.role.clone(), of.role));
         let roles: RolesRecord = (table.follow.clone(), shards.collect());
         out.push(ROLES_TAG);
-        out.extend(postcard::to_stdvec(&roles).expect("plain data into a vector cannot fail"));
+        out.extend(postcard::to_vec(&roles).expect("plain data into a vector cannot fail"));
     }
 }
 
@@ -126,7 +126,7 @@ fn decode_roles<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8
 fn encode_field<T: Serialize + Default + PartialEq>(tag: [u8; 3], field: &T, out: &mut Vec<u8>) {
     if *field != T::default() {
         out.extend(tag);
-        out.extend(postcard::to_stdvec(field).expect("plain data into a vector cannot fail"));
+        out.extend(postcard::to_vec(field).expect("plain data into a vector cannot fail"));
     }
 }
 
@@ -148,7 +148,7 @@ fn encode_resizes(table: &RoutingTable, out: &mut Vec<u8>) {
             table.groups().filter_map(|(id, of)| Some((id, of.replacing?.resize.as_ref()?)));
         let record = (table.replicas_epoch, Vec::from_iter(running));
         out.extend(RESIZES_TAG);
-        out.extend(postcard::to_stdvec(&record).expect("plain data into a vector cannot fail"));
+        out.extend(postcard::to_vec(&record).expect("plain data into a vector cannot fail"));
     }
 }
 
@@ -169,7 +169,7 @@ fn encode_libraries(table: &RoutingTable, out: &mut Vec<u8>) {
     if table.libraries.epoch > RoutingEpoch(0) {
         let record = (&*table.libraries, table.libraries_in_force);
         out.extend(LIBRARIES_TAG);
-        out.extend(postcard::to_stdvec(&record).expect("plain data into a vector cannot fail"));
+        out.extend(postcard::to_vec(&record).expect("plain data into a vector cannot fail"));
     }
 }
 
@@ -208,7 +208,7 @@ fn decode_tagged<'a>(table: &mut RoutingTable, mut rest: &'a [u8]) -> Option<&'a
 
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
-    let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
+    let mut out = postcard::to_vec(record).expect("plain data into a vector cannot fail");
     if let Some(table) = table.filter(|table| table.level.has_table_extension()) {
         encode_extension(table, &mut out);
     }

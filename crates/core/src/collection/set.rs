@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::element::Element;
 use super::forms::{Collection, CollectionRef, ElementIter, Form, IndexedRef, typed_access};
@@ -88,7 +88,7 @@ impl SetMut<'_> {
         edit: fn(&mut Self, &mut usize, &[u8]) -> bool,
     ) {
         while let Some(first) = members.next() {
-            let mut batch: SmallVec<[&[u8]; 4]> = smallvec![first];
+            let mut batch: SmallVec<&[u8], 4> = SmallVec::inline([first]);
             if matches!(self.0.form, Form::Small(_)) {
                 batch.extend(members.by_ref().take(BATCH_MEMBERS_MAX - 1));
                 batch.sort_unstable_by(|a, b| small::compare_members(a, b));

@@ -274,7 +274,7 @@ mod tests {
             set.encode(&mut encoded);
             prop_assert!(encoded.len() <= set.encoded_bytes());
             prop_assert_eq!(SlotSet::decode(&mut encoded.freeze()), Ok(set.clone()));
-            let stored = postcard::to_stdvec(&set).expect("plain data");
+            let stored = postcard::to_vec(&set).expect("plain data");
             prop_assert_eq!(postcard::from_bytes::<SlotSet>(&stored), Ok(set));
         }
 

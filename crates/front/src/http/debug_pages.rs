@@ -86,8 +86,9 @@ fn profile_parameters(head: &Parts) -> Result<(Duration, ProfileFormat), Error> 
 
 pub(super) async fn heap(State(http): Shared) -> Result<Response, Problem> {
     http.check_profiling()?;
-    let statistics = mimalloc::MiMalloc::stats_json().map_err(|error| http.fault(&error))?;
-    Ok(debug_page("application/json", statistics.to_bytes().to_vec()))
+    let statistics =
+        mimalloc::stats_json().ok_or_else(|| http.fault(&"the allocator has no statistics"))?;
+    Ok(debug_page("application/json", statistics.as_bytes().to_vec()))
 }
 
 pub(super) async fn threads(State(http): Shared) -> Result<Response, Problem> {

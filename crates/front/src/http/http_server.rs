@@ -39,7 +39,7 @@ pub fn serve_http(
     let listener = Listener::new(listener, "http", None, limits.clients, metrics, quiet.clone());
     let gate = Gate {
         service: Arc::clone(&service),
-        browsers: BrowserPolicy::new(options, sysinfo::System::host_name()),
+        browsers: BrowserPolicy::new(options, sysinfo::System::host_name().ok()),
         refused: metrics.refused.with_label_values(&["browser"]),
         cancel: cancel.clone(),
     };

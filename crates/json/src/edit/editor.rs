@@ -178,8 +178,7 @@ fn edit_children(
     };
     let position = |edit: &LocatedEdit<'_>| edit.0.steps()[depth] as usize;
     let mut by_child = edits.chunk_by(|a, b| position(a) == position(b));
-    let positions: SmallVec<[usize; 4]> =
-        by_child.clone().map(|edits| position(&edits[0])).collect();
+    let positions: SmallVec<usize, 4> = by_child.clone().map(|edits| position(&edits[0])).collect();
     let mut edit = |store: &mut PageStore<'_>, old: &[u8], out: &mut Vec<u8>| {
         edit_subtree(store, old, depth + 1, by_child.next().ok_or(Error::InvalidEdit)?, out)
     };

@@ -57,7 +57,7 @@ pub fn merge(
     };
     store.budget.charge_work(len * EDIT_WORK + copy_work(old.len()))?;
     store.budget.charge_scratch(len.saturating_sub(UNCHARGED_MEMBERS_MAX) * PATCH_MEMBER_BYTES)?;
-    let mut members = SmallVec::<[_; FEW_MEMBERS]>::with_capacity(len);
+    let mut members = SmallVec::<_, FEW_MEMBERS>::with_capacity(len);
     for _ in 0..len {
         let member = Layout::Members.take(&mut entries)?;
         let name = packed::decode_as(member.name, Kind::String)?.map(|name| name.contents);
@@ -109,7 +109,7 @@ pub fn set_members(
     }
 
     members.sort_unstable_by_key(|member| member.position);
-    let positions: SmallVec<[usize; FEW_MEMBERS]> =
+    let positions: SmallVec<usize, FEW_MEMBERS> =
         members.iter().filter_map(|member| member.position).collect();
     let mut found = members[members.len() - positions.len()..].iter();
     let mut edit = |store: &mut PageStore<'_>, old: &[u8], out: &mut Vec<u8>| {

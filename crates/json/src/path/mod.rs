@@ -110,10 +110,10 @@ impl<'p> Path<'p> {
     }
 
     /// All matches in the order of Redis. A value that the path reaches twice is listed twice.
-    pub fn select<'a>(&self, root: Node<'a>) -> Result<SmallVec<[Node<'a>; 1]>, Error> {
+    pub fn select<'a>(&self, root: Node<'a>) -> Result<SmallVec<Node<'a>, 1>, Error> {
         if self.is_static() {
             let found = evaluator::follow(&self.segments, &root)?;
-            return Ok(found.map_or_else(SmallVec::new, |node| SmallVec::from_buf([node])));
+            return Ok(found.map_or_else(SmallVec::new, |node| SmallVec::inline([node])));
         }
         let mut nodes = SmallVec::new();
         Evaluator::new(root, &self.patterns).walk(&self.segments, &root, &mut |_, node| {
@@ -125,12 +125,12 @@ impl<'p> Path<'p> {
     }
 
     /// The matches of `select` with their locations.
-    pub fn locate<'a>(&self, root: Node<'a>) -> Result<SmallVec<[Match<'a>; 1]>, Error> {
+    pub fn locate<'a>(&self, root: Node<'a>) -> Result<SmallVec<Match<'a>, 1>, Error> {
         self.locate_segments(&self.segments, root)
     }
 
     /// The matches of the path without its last segment. The root has no parent.
-    pub fn locate_parents<'a>(&self, root: Node<'a>) -> Result<SmallVec<[Match<'a>; 1]>, Error> {
+    pub fn locate_parents<'a>(&self, root: Node<'a>) -> Result<SmallVec<Match<'a>, 1>, Error> {
         match self.segments.split_last() {
             Some((_, parents)) => self.locate_segments(parents, root),
             None => Ok(SmallVec::new()),
@@ -141,7 +141,7 @@ impl<'p> Path<'p> {
         &self,
         mut segments: &[Segment<'_>],
         root: Node<'a>,
-    ) -> Result<SmallVec<[Match<'a>; 1]>, Error> {
+    ) -> Result<SmallVec<Match<'a>, 1>, Error> {
         let mut matches = SmallVec::new();
         if syntax::is_static(segments) {
             let mut found = Match { node: root, location: Location::root() };

@@ -9,7 +9,7 @@ use crate::Value;
 /// Segments that a path holds without allocation.
 pub(super) const INLINE_SEGMENTS: usize = 8;
 
-pub(super) type Segments<'p> = SmallVec<[Segment<'p>; INLINE_SEGMENTS]>;
+pub(super) type Segments<'p> = SmallVec<Segment<'p>, INLINE_SEGMENTS>;
 
 pub(super) enum Segment<'p> {
     Child(Key<'p>),

@@ -32,7 +32,7 @@ pub(crate) fn limit(process_max: u64) -> u64 {
     if process_max > 0 {
         return process_max;
     }
-    let mut system = System::new();
+    let Ok(mut system) = System::new() else { return 0 };
     system.refresh_memory();
     let machine = system.total_memory();
     let own = sysinfo::get_current_pid().ok();

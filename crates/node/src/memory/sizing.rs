@@ -1,9 +1,9 @@
 //! How much data, and how large a request, this node's memory can take (docs/adr/0037-memory.md).
 
+use raftcache_base::metrics::process::machine_bytes;
 use raftcache_core::cluster::sizing::NodeMemory;
 use raftcache_core::text::units::size::print_rounded;
 use raftcache_core::types::RequestLimits;
-use sysinfo::System;
 
 use crate::config::Config;
 use crate::guards::memory_guard;
@@ -33,10 +33,8 @@ pub(crate) fn needed_for(data_bytes: u64) -> u64 {
 /// Adds what this machine or container offers. A simulated node has no such figures.
 pub(crate) fn sized(mut config: Config) -> Config {
     let limit = memory_guard::limit(config.memory.process_max);
-    let mut system = System::new();
-    system.refresh_memory();
     let shares_machine =
-        config.memory.process_max == 0 && limit == memory_guard::share(system.total_memory(), None);
+        config.memory.process_max == 0 && limit == memory_guard::share(machine_bytes(), None);
     config.cluster.node_memory = offer(&config, limit, shares_machine);
     config
 }

@@ -33,7 +33,7 @@ pub trait Recorded: Sized {
 
 /// Encodes any Raft message other than an append, a membership, or a snapshot's metadata.
 pub fn encode<T: Recorded>(message: &T) -> Bytes {
-    postcard::to_stdvec(&message.to_record()).expect("records are plain data").into()
+    postcard::to_vec(&message.to_record()).expect("records are plain data").into()
 }
 
 /// The inverse of `encode`; `what` names the message in errors. Ignores trailing bytes: an entry may follow a vote

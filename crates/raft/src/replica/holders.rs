@@ -31,7 +31,7 @@ pub enum HoldersCall {
 
 impl HoldersCall {
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("numbers always encode").into()
+        postcard::to_vec(self).expect("numbers always encode").into()
     }
 }
 

@@ -21,7 +21,7 @@ impl ShardGroup {
                 HoldersCall::Count(query) => {
                     let count = self.count_holders(query).await;
                     let count = count.map_err(|error| PeerRefusal(error.to_string()))?;
-                    Ok(postcard::to_stdvec(&count).expect("numbers always encode").into())
+                    Ok(postcard::to_vec(&count).expect("numbers always encode").into())
                 }
             }
         })

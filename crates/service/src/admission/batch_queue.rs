@@ -157,7 +157,7 @@ impl Drop for BatchPermit {
             false => (size + growth).min(window.size_max),
         };
         let (Ok(before) | Err(before)) =
-            window.size.fetch_update(Relaxed, Relaxed, |size| Some(resize(size)));
+            window.size.try_update(Relaxed, Relaxed, |size| Some(resize(size)));
         window.room.add_permits(self.cost + resize(before) - before);
     }
 }

@@ -373,7 +373,7 @@ impl<G: LocalGroup> Dispatcher<G> {
 }
 
 fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("numbers always encode").into()
+    postcard::to_vec(message).expect("numbers always encode").into()
 }
 
 fn refusal(why: impl ToString) -> PeerRefusal {

@@ -96,7 +96,7 @@ impl<G: LocalGroup> Service<G> {
         let groups =
             self.registry().all().into_iter().filter_map(|(_, group)| group.busy_function());
         let all = Vec::from_iter(groups.chain(self.inner.dispatcher.coordinator.busy_function()));
-        postcard::to_stdvec(&all).expect("plain data into a vector cannot fail").into()
+        postcard::to_vec(&all).expect("plain data into a vector cannot fail").into()
     }
 }
 

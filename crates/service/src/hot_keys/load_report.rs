@@ -84,8 +84,9 @@ impl LoadReport {
     }
 
     pub(super) fn encode(&self, node: &NodeActivity) -> Bytes {
-        let encoded = postcard::to_allocvec(self).and_then(|out| node.encode(out));
-        encoded.expect("numbers and bytes can be encoded").into()
+        let mut out = postcard::to_vec(self).expect("numbers and bytes can be encoded");
+        node.encode(&mut out);
+        out.into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, NodeActivity)> {

@@ -70,9 +70,10 @@ pub struct ProcessLoad {
 }
 
 impl NodeActivity {
-    pub(super) fn encode(&self, out: Vec<u8>) -> postcard::Result<Vec<u8>> {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let ProcessLoad { apply_percent_total, allows_gathering, .. } = self.process;
         postcard::to_extend(&(self, apply_percent_total, allows_gathering, self.writes), out)
+            .expect("numbers can be encoded");
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {

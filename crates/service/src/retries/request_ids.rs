@@ -117,7 +117,7 @@ impl Pool {
         if self.available.is_empty() {
             let one_more = |count: usize| (count < POOL_SESSIONS_MAX).then_some(count + 1);
             let session =
-                sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+                sessions.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
             self.available.push(self.windows.len());
             self.windows.push(SessionWindow { session, ..SessionWindow::default() });
         }

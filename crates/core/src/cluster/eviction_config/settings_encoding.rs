@@ -122,7 +122,7 @@ mod tests {
         value: T,
         bytes: &'static [u8],
     ) {
-        assert_eq!(postcard::to_stdvec(&value).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&value).unwrap(), bytes);
         assert_eq!(postcard::from_bytes(bytes), Ok(value));
     }
 

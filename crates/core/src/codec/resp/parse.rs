@@ -58,7 +58,7 @@ impl ParserLimits {
 }
 
 /// The arguments of a command. Those of `GET` and of a plain `SET` need no allocation.
-pub type Arguments = SmallVec<[Bytes; 3]>;
+pub type Arguments = SmallVec<Bytes, 3>;
 
 /// One parsed request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -258,7 +258,7 @@ impl Parser {
                 self.refuse(OverLimit::ArgumentCount { count });
             }
             self.missing = count;
-            if count > self.arguments.inline_size() && count <= ARGUMENTS_RESERVED_MAX {
+            if count > Arguments::inline_size() && count <= ARGUMENTS_RESERVED_MAX {
                 self.arguments.reserve_exact(count);
             }
         }

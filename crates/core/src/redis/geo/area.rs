@@ -3,7 +3,7 @@
 use std::f64::consts::FRAC_PI_2;
 use std::ops::{Range, RangeInclusive};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::location::{
     EARTH_RADIUS_M, GeoPoint, LATITUDE, LONGITUDE, RADIANS_PER_DEGREE, cell_of, interleave,
@@ -120,7 +120,7 @@ pub(super) fn centroid(vertices: &[GeoPoint]) -> GeoPoint {
 /// The cells around an area.
 pub(super) struct BoundingBox {
     /// Two ranges if the area crosses the 180th meridian.
-    columns: SmallVec<[RangeInclusive<u32>; 2]>,
+    columns: SmallVec<RangeInclusive<u32>, 2>,
     rows: RangeInclusive<u32>,
 }
 
@@ -128,7 +128,7 @@ impl BoundingBox {
     fn new([west, east]: [f64; 2], [south, north]: [f64; 2]) -> Self {
         let (west, east) = (west - MARGIN_DEGREES, east + MARGIN_DEGREES);
         let turned = |by: f64| LONGITUDE.cell(west + by)..=LONGITUDE.cell(east + by);
-        let mut columns: SmallVec<_> = smallvec![turned(0.0)];
+        let mut columns = SmallVec::inline([turned(0.0)]);
         columns.extend(
             (west < -180.0)
                 .then(|| turned(360.0))
@@ -146,7 +146,7 @@ impl BoundingBox {
     }
 
     /// Disjoint, ascending ranges with all scores of the box. An aligned square of 2^n by 2^n cells is one range.
-    pub(super) fn cover(&self) -> SmallVec<[Range<u64>; 9]> {
+    pub(super) fn cover(&self) -> SmallVec<Range<u64>, 9> {
         let squares =
             |cells: &RangeInclusive<u32>, n: u32| cells.start() >> n..(cells.end() >> n) + 1;
         let is_too_fine = |n: &u32| {
@@ -154,7 +154,7 @@ impl BoundingBox {
             axes.any(|cells| squares(cells, *n).len() > SQUARES_PER_AXIS as usize)
         };
         let n = (0..26).take_while(is_too_fine).count() as u32;
-        let mut codes = SmallVec::<[u64; 18]>::new();
+        let mut codes = SmallVec::<u64, 18>::new();
         for column in self.columns.iter().flat_map(|columns| squares(columns, n)) {
             codes.extend(squares(&self.rows, n).map(|row| interleave(column, row)));
         }

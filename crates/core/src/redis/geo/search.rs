@@ -34,7 +34,7 @@ fn members_inside<'a>(
     area: &SearchArea,
     limit: usize,
 ) -> Result<Vec<GeoMatch<'a>>, RespValue> {
-    let (bounds, mut ranges) = (area.bounding_box(), SmallVec::<[_; 9]>::new());
+    let (bounds, mut ranges) = (area.bounding_box(), SmallVec::<_, 9>::new());
     if set.len() <= SCANNED_MEMBERS_MAX {
         ranges.push(0..set.len());
     } else {

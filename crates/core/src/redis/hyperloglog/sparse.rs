@@ -16,7 +16,7 @@ pub(super) const EMPTY: [u8; 2] = [0x7f, 0xff];
 pub(super) const RANK_MAX: u8 = 32;
 const RANKED_RUN_MAX: usize = 4;
 
-type Opcodes = SmallVec<[u8; 16]>;
+type Opcodes = SmallVec<u8, 16>;
 
 #[derive(Clone, Copy)]
 struct RegisterRun {
@@ -102,7 +102,7 @@ pub(super) fn raised(opcodes: &[u8], index: usize, rank: u8) -> Option<(Range<us
     // The runs of both neighbouring registers may join the new one.
     let (mut rest, mut first) = seek(opcodes, index.saturating_sub(1));
     let start = opcodes.len() - rest.len();
-    let mut parts = SmallVec::<[RegisterRun; 5]>::new();
+    let mut parts = SmallVec::<RegisterRun, 5>::new();
     while first <= index + 1
         && let Some(run) = take(&mut rest)
     {

@@ -23,7 +23,7 @@ struct GetArguments<'a> {
     layout: TextFormat<'a>,
     format: ValueFormat,
     /// Invariant: not empty.
-    paths: SmallVec<[&'a [u8]; 2]>,
+    paths: SmallVec<&'a [u8], 2>,
 }
 
 impl<'a> GetArguments<'a> {

@@ -6,7 +6,7 @@ use std::mem::take;
 use bytes::Bytes;
 use raftcache_json::path::{self, Match, Path};
 use raftcache_json::{Budget, Edit, Editor, Kind, Location, Node};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::document::{DocumentChange, ViewBudget, records_at};
 use super::errors::no_key;
@@ -18,10 +18,10 @@ use crate::types::limits::WORK_LOOKUP_BYTES;
 /// Scratch memory of the edit of one match, with its part of the buffers for sorting.
 const EDIT_BYTES: usize = 128;
 
-pub(super) type EditList<'v> = SmallVec<[(Location, Edit<'v>); 1]>;
+pub(super) type EditList<'v> = SmallVec<(Location, Edit<'v>), 1>;
 
 /// One result for each match, in the path's order. `None` for a value of a kind that the command does not edit.
-pub(super) type MatchResults = SmallVec<[Option<RespValue>; 1]>;
+pub(super) type MatchResults = SmallVec<Option<RespValue>, 1>;
 
 type ReadMatchFn<'f> = &'f dyn Fn(Node<'_>) -> Result<RespValue, RespValue>;
 
@@ -97,7 +97,7 @@ fn charge_edits(budget: &dyn Budget, count: usize) -> Result<(), RespValue> {
 /// Pairs the location of each match with `edit`.
 pub(super) fn edits_of<'v>(
     budget: &dyn Budget,
-    matches: SmallVec<[Match<'_>; 1]>,
+    matches: SmallVec<Match<'_>, 1>,
     edit: Edit<'v>,
 ) -> Result<EditList<'v>, RespValue> {
     charge_edits(budget, matches.len())?;
@@ -149,7 +149,7 @@ fn plan_edits(
     let mut matches = path.locate(Node::root(&records, &budget)?)?;
     charge_edits(&budget, matches.len())?;
     charge_elements(view, matches.len())?;
-    let mut results: MatchResults = smallvec![None; matches.len()];
+    let mut results: MatchResults = smallvec::from_elem(None, matches.len());
     let mut editor = Editor::new(&records, &budget);
     let mut is_changed = false;
     let order = schedule(&matches, kinds);
@@ -186,9 +186,9 @@ struct ScheduledEdit {
 
 /// Orders the matches of `kinds` into rounds without overlaps. Deeper matches come first, so no edit moves a later one. A
 /// repeated match is edited again, as in Redis. Most paths need one round.
-fn schedule(matches: &[Match<'_>], kinds: &[Kind]) -> SmallVec<[ScheduledEdit; 1]> {
+fn schedule(matches: &[Match<'_>], kinds: &[Kind]) -> SmallVec<ScheduledEdit, 1> {
     let location = |edit: &ScheduledEdit| &matches[edit.at].location;
-    let mut order: SmallVec<[ScheduledEdit; 1]> = (0..matches.len())
+    let mut order: SmallVec<ScheduledEdit, 1> = (0..matches.len())
         .filter(|at| kinds.contains(&matches[*at].node.kind()))
         .map(|at| ScheduledEdit { round: (Reverse(0), 0), at })
         .collect();

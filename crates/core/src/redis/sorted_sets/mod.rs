@@ -256,7 +256,7 @@ fn add(
     let key = &keys[0];
     let (flags, pairs) = AddFlags::parse(args, incr)?;
     let members = pairs.iter().map(|[score, member]| Some((&member[..], parse_double(score)?)));
-    let members: smallvec::SmallVec<[_; 4]> = members
+    let members: smallvec::SmallVec<_, 4> = members
         .collect::<Option<_>>()
         .ok_or_else(|| RespValue::error("ERR value is not a valid float"))?;
     add_members(db, key, &members, flags)

@@ -56,7 +56,7 @@ impl Slots {
 
     /// An empty iterator gives `All`.
     pub fn from_slots(unsorted: impl Iterator<Item = Slot>) -> Self {
-        let mut slots = SmallVec::<[Slot; 64]>::new();
+        let mut slots = SmallVec::<Slot, 64>::new();
         unsorted.for_each(|slot| slots.push(slot));
         if slots.len() > LISTED_SLOTS_MAX {
             slots = distinct(&slots).into();

@@ -42,7 +42,7 @@ impl IdleTimer {
 
     fn sweep(&self) {
         let advance = |state| matches!(state, STARTED | SWEPT_ONCE).then(|| state + 1);
-        if self.state.fetch_update(Relaxed, Relaxed, advance) == Ok(SWEPT_ONCE)
+        if self.state.try_update(Relaxed, Relaxed, advance) == Ok(SWEPT_ONCE)
             && let Some(connection) = self.connection.get()
         {
             connection.wake_by_ref();

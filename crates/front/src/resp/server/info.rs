@@ -129,7 +129,8 @@ fn module(name: &str) -> (String, String) {
 }
 
 fn server(resp: &Resp, status: &NodeStatus) -> Fields {
-    static KERNEL: LazyLock<String> = LazyLock::new(sysinfo::System::kernel_long_version);
+    static KERNEL: LazyLock<String> =
+        LazyLock::new(|| sysinfo::System::kernel_long_version().unwrap_or_default());
     static PROGRAM: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
     let path = |path: Option<&PathBuf>| path.map(|it| it.display().to_string()).unwrap_or_default();
     let build = fields! {

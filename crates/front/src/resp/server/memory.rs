@@ -30,9 +30,9 @@ pub(super) fn run(resp: &Resp, session: &Session, command: &Row) -> Action {
                 RespValue::OK
             }
         },
-        "memory|malloc-stats" => match mimalloc::MiMalloc::stats_json() {
-            Ok(json) => RespValue::verbatim(String::from_utf8_lossy(json.to_bytes()).into_owned()),
-            Err(error) => RespValue::error(format!("ERR {error}")),
+        "memory|malloc-stats" => match mimalloc::stats_json() {
+            Some(json) => RespValue::verbatim(json.as_str().to_owned()),
+            None => RespValue::error("ERR the allocator has no statistics"),
         },
         _ => report(resp, command),
     })

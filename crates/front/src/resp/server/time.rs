@@ -22,7 +22,7 @@ pub(super) fn time(resp: &Resp) -> RespValue {
     let (Ok(last_us) | Err(last_us)) =
         resp.clients
             .last_time_us
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last_us| Some(after(last_us)));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |last_us| Some(after(last_us)));
     RespValue::time(after(last_us))
 }
 

@@ -27,7 +27,7 @@ impl Rate {
             Some(number << COUNT_BITS | (counted + count).min(u64::from(u32::MAX)))
         };
         // Cannot fail: there is always a next value.
-        let _ = sample.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let _ = sample.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 
     pub(in crate::resp) fn reset(&self) {

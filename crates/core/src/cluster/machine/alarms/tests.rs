@@ -220,7 +220,7 @@ fn bytes_are_golden() {
     };
     for (kind, tag) in AlarmKind::ALL.into_iter().zip(1..) {
         let alarms = Alarms { last_id: 1, active: vec![alarm(kind)] };
-        let bytes = postcard::to_stdvec(&alarms).unwrap();
+        let bytes = postcard::to_vec(&alarms).unwrap();
         assert_eq!(bytes, [1, 1, 1, tag - 1, 2, 3, 4, 1, 5, 6, 7, 8, 9]);
         assert_eq!(postcard::from_bytes::<Alarms>(&bytes), Ok(alarms));
         assert_eq!((kind.tag(), AlarmKind::from_tag(tag)), (tag, Some(kind)));

@@ -64,7 +64,7 @@ impl ShardRole {
     }
 
     pub fn write(&self, out: &mut BytesMut) {
-        put_bytes(out, &postcard::to_stdvec(self).expect("plain data into a vector cannot fail"));
+        put_bytes(out, &postcard::to_vec(self).expect("plain data into a vector cannot fail"));
     }
 
     /// # Errors

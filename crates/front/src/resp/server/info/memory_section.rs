@@ -10,11 +10,7 @@ use raftcache_service::metrics::ServiceMetrics;
 use super::{Fields, human};
 use crate::resp::shared::Resp;
 
-static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| {
-    let mut system = sysinfo::System::new();
-    system.refresh_memory();
-    system.total_memory()
-});
+static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(raftcache_base::metrics::process::machine_bytes);
 
 /// 0 if `whole` is.
 fn ratio(part: u64, whole: u64) -> f64 {
