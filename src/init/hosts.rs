@@ -22,7 +22,7 @@ impl Host {
         let bare = if bare == "localhost" { "127.0.0.1" } else { bare };
         let ip = bare.parse().ok().map(|ip: IpAddr| ip.to_canonical());
         let name = match ip {
-            Some(ip) => Some(ip.to_string()).filter(|_| !ip.is_unspecified() && !ip.is_multicast()),
+            Some(ip) => (!ip.is_unspecified() && !ip.is_multicast()).then(|| ip.to_string()),
             None => cert::host(bare).ok().filter(|name| !name.starts_with(['*', '-'])),
         };
         let name = name.ok_or_else(|| {

@@ -123,7 +123,7 @@ impl Controller {
     async fn check_table(&self) {
         let mut peer_epochs = self.inner.peer_epoch.subscribe();
         let mut backoff = BACKOFF;
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             let (peer_epoch, source) = *peer_epochs.borrow_and_update();
             if peer_epoch > self.epoch() {
                 // Usually the table is already on its way.

@@ -90,7 +90,7 @@ fn told(reply: &Reply) -> String {
             sorted(&fields[at.expect("flags") + 1])
         })
         .collect();
-    let told = format!("{:?} {:?} {:?} {uses:?}", &fields[1], &fields[3..6], sorted(&fields[6]));
+    let told = format!("{:?} {:?} {:?} {uses:?}", fields[1], &fields[3..6], sorted(&fields[6]));
     if !["@hash", "@list", "@set", "@sortedset", "@stream"].iter().any(|group| told.contains(group))
     {
         return told;

@@ -44,7 +44,7 @@ async fn is_refused(cluster: &Cluster, node: u64, turn: u64) -> bool {
 }
 
 async fn use_counters(cluster: &Cluster, node: u64, first_turn: u64, refusals: &Cell<u32>) {
-    for turn in first_turn.. {
+    for turn in first_turn..=u64::MAX {
         if cluster.life(node).is_some() && is_refused(cluster, node, turn).await {
             refusals.set(refusals.get() + 1);
         }

@@ -21,3 +21,6 @@ use std::path::PathBuf;
 pub fn binary() -> PathBuf {
     std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("raftcache")
 }
+
+// A dependency only for its feature `testing`, which the server under test needs.
+use raftcache_node as _;

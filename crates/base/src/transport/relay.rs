@@ -92,7 +92,7 @@ impl RelayTransport {
 
     /// Keeps routes among `nodes` until dropped. Each round sends one probe for each disconnected peer.
     pub async fn find_routes(&self, nodes: impl Fn() -> Vec<NodeId>) {
-        for turn in 0_usize.. {
+        for turn in 0..=usize::MAX {
             tokio::time::sleep(PROBE_EVERY).await;
             let (connected, cut): (Vec<_>, Vec<_>) = nodes()
                 .into_iter()

@@ -168,7 +168,7 @@ impl KeyReader {
             self.has_deadlines.set(is_absolute && !lacks_command(before));
             self.can_dump.set(!lacks_command(payload));
         }
-        let read = |replies: &mut [Value]| {
+        let read = |replies: &mut [Value; 3]| {
             let [Value::Int(before), Value::BulkString(payload), Value::Int(after)] = replies
             else {
                 return None;
@@ -187,7 +187,7 @@ impl KeyReader {
             };
             self.found_in(std::mem::take(payload).into(), deadline_ms)
         };
-        Ok(replies.chunks_exact_mut(3).map(read).collect())
+        Ok(replies.as_chunks_mut::<3>().0.iter_mut().map(read).collect())
     }
 
     /// `None` if only ordinary commands show the whole value.

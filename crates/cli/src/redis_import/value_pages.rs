@@ -222,7 +222,7 @@ impl KeyReader {
         if let Some(mut list) = value.list_mut() {
             bulks(&page.elements)?.iter().for_each(|element| list.push_back(element));
         } else if let Some(mut sorted_set) = value.sorted_set_mut() {
-            for pair in bulks(&page.elements)?.chunks_exact(2) {
+            for pair in bulks(&page.elements)?.as_chunks::<2>().0 {
                 sorted_set.insert(&pair[0], parse_double(&pair[1]).context(UNEXPECTED)?);
             }
         } else if let Some(mut set) = value.set_mut() {
@@ -236,7 +236,7 @@ impl KeyReader {
             let fields = Vec::from_iter(pairs.iter().step_by(2).cloned());
             let Some(ttls) = self.field_ttls(key, &fields).await? else { return Ok(false) };
             let now_ms = self.source_now_ms();
-            for (pair, ttl_ms) in pairs.chunks_exact(2).zip(ttls) {
+            for (pair, ttl_ms) in pairs.as_chunks::<2>().0.iter().zip(ttls) {
                 hash.insert(&pair[0], &pair[1]);
                 if let Some(ttl_ms) = ttl_ms {
                     hash.expire_after(&pair[0], now_ms, ttl_ms);

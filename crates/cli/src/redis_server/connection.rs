@@ -362,7 +362,7 @@ pub(crate) fn bulk(reply: &Value) -> anyhow::Result<Bytes> {
 }
 
 pub(crate) fn field<'a>(map: &'a [Value], name: &str) -> Option<&'a Value> {
-    let mut pairs = map.chunks_exact(2);
+    let mut pairs = map.as_chunks::<2>().0.iter();
     pairs.find(|pair| bulk(&pair[0]).is_ok_and(|found| found == name)).map(|pair| &pair[1])
 }
 

@@ -148,7 +148,8 @@ fn put_edit(out: &mut Vec<u8>, new: &[u8], from: usize, count: usize) {
 /// How many of the first bytes of `new` the base has at `from`.
 fn match_at(base: &[u8], from: usize, new: &[u8]) -> usize {
     let base = base.get(from..).unwrap_or_default();
-    let blocks = base.chunks_exact(BLOCK_BYTES).zip(new.chunks_exact(BLOCK_BYTES));
+    let blocks =
+        base.as_chunks::<BLOCK_BYTES>().0.iter().zip(new.as_chunks::<BLOCK_BYTES>().0.iter());
     let equal = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
     let padded = base[equal..].iter().chain(std::iter::repeat(&0));
     equal + padded.zip(&new[equal..]).take_while(|(a, b)| a == b).count()

@@ -70,7 +70,7 @@ fn child_that_writes_until_it_is_killed() {
                 let found = wal.open(key(replica)).unwrap();
                 let purged = found.purged.as_ref().map_or(0, |p| p.0 + 1);
                 let start = found.records.last().map_or(purged, |r| r.index + 1);
-                for index in start.. {
+                for index in start..=u64::MAX {
                     let op = WalOp::Append(vec![record_at(index)]);
                     write(wal.as_ref(), replica, op);
                     writeln!(out.lock(), "acknowledged {replica} {index}").unwrap();

@@ -195,8 +195,11 @@ fn parse_line(line: &[u8]) -> Option<(Bytes, u64, u8)> {
     let Parsed::Arguments(words) = parsed else { return None };
     // A key that repeats belongs to another line, whose file would be missed.
     let value = |key: &str| {
-        let mut pairs =
-            words.chunks_exact(2).filter(|pair| pair[0].eq_ignore_ascii_case(key.as_bytes()));
+        let mut pairs = words
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .filter(|pair| pair[0].eq_ignore_ascii_case(key.as_bytes()));
         pairs.next().filter(|_| pairs.next().is_none()).map(|pair| pair[1].clone())
     };
     let [kind @ (b'b' | b'i' | b'h')] = value("type")?[..] else { return None };

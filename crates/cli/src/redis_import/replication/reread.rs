@@ -32,7 +32,7 @@ async fn within_size<'k>(
         [command!["SELECT", key.database.to_string()], command!["MEMORY", "USAGE", key.name]]
     });
     let (replies, mut bytes) = (master.pipeline(&Vec::from_iter(asks)).await?, 0_i64);
-    let fitting = replies.chunks_exact(2).take_while(|replies| {
+    let fitting = replies.as_chunks::<2>().0.iter().take_while(|replies| {
         bytes = bytes.saturating_add(match replies[1] {
             Value::Nil => 0,
             Value::Int(size) => size,

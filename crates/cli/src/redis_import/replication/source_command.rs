@@ -130,7 +130,9 @@ impl SourceCommand {
         let sets = |pairs: &[Bytes], options: &[Bytes]| {
             Self::Writes(
                 pairs
-                    .chunks_exact(2)
+                    .as_chunks::<2>()
+                    .0
+                    .iter()
                     .map(|pair| SourceWrite::set(database, pair, options))
                     .collect(),
             )

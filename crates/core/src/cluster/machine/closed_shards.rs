@@ -303,7 +303,7 @@ mod tests {
             table.close(ShardId(0));
             let successor = table.shards[&ShardId(0)].replacing.as_ref().unwrap().joins;
             let listed = table.closed[&ShardId(0)].replicas.iter().find(|it| it.node == NodeId(1));
-            assert_eq!(listed, Some(&successor).filter(|_| has_successor));
+            assert_eq!(listed, has_successor.then_some(&successor));
         }
     }
 

@@ -71,7 +71,11 @@ impl<'a> Idempotence<'a> {
 
 /// A digest of the pairs, in any order.
 fn name_of(fields: &[Bytes]) -> [u8; 16] {
-    let pairs = fields.chunks_exact(2).map(|pair| xxh3_128_with_seed(&pair[1], xxh3_64(&pair[0])));
+    let pairs = fields
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .map(|pair| xxh3_128_with_seed(&pair[1], xxh3_64(&pair[0])));
     pairs.fold(0, u128::wrapping_add).to_le_bytes()
 }
 

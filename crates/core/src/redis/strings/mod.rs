@@ -402,7 +402,7 @@ fn mset_ex(
         return Err(syntax_error());
     }
     let expiry = options.expiry(command.name, context)?;
-    let steps = pairs.chunks_exact(2).map(|pair| {
+    let steps = pairs.as_chunks::<2>().0.iter().map(|pair| {
         let (key, value) = (key(&pair[0], context)?, value(&pair[1], context)?);
         let set = Set::new(key, value, expiry, Condition::Always);
         Ok(TransactionStep::Write(Command::Set(set)))
@@ -426,7 +426,7 @@ fn sets(
     if args.len().is_multiple_of(2) {
         return Err(command.wrong_arity());
     }
-    let pairs = args[1..].chunks_exact(2);
+    let pairs = args[1..].as_chunks::<2>().0.iter();
     pairs.map(|pair| Ok(steps::set(key(&pair[0], context)?, value(&pair[1], context)?))).collect()
 }
 

@@ -26,9 +26,10 @@ impl<T: Ord + Copy> BucketSet<T> {
     pub fn from_sorted(items: &[T]) -> Self {
         debug_assert!(items.is_sorted_by(|a, b| a < b), "the items ascend");
         // As full as buckets are on average, so that the next inserts do not split them all.
-        let chunks = items.chunks_exact(BUCKET_MAX / 4 * 3);
-        let last = joined(chunks.remainder(), &[]);
-        let buckets = chunks.map(|chunk| (chunk[chunk.len() - 1], joined(chunk, &[]))).collect();
+        let (chunks, rest) = items.as_chunks::<{ BUCKET_MAX / 4 * 3 }>();
+        let last = joined(rest, &[]);
+        let buckets =
+            chunks.iter().map(|chunk| (chunk[chunk.len() - 1], joined(chunk, &[]))).collect();
         BucketSet { buckets, last, len: items.len() }
     }
 
