@@ -31,7 +31,7 @@ const THREAD_PURGE_INTERVAL: Duration = Duration::from_millis(250);
 /// owns all sparse pages, which no other thread can fill or release (docs/adr/0069-defragmentation.md).
 const RECLAIMED_PAGES_MAX: i64 = 2;
 /// mimalloc rounds up to a size class up to here.
-const CLASS_BYTES_MAX: usize = 512 * 1024;
+const CLASS_BYTES_MAX: usize = 80 * 1024;
 /// A thread adds its allocations to the process's count in portions of this size.
 const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
 

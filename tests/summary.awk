@@ -38,7 +38,7 @@ repeats { next }
   next
 }
 
-# cargo: "     Running unittests src/lib.rs (target/debug/deps/x-0)", which each crate has, "   Doc-tests x"
+# cargo: "     Running unittests src/lib.rs (target/debug/build/x/0/out/x-0)", which each crate has, "   Doc-tests x"
 /^ +Running unittests .*\(.*\)$/ {
   path = $3; sub(/.*\//, ""); sub(/-[0-9a-f]+\)$/, ""); current = $0 " " path; next
 }

@@ -17,9 +17,11 @@ pub mod skip;
 
 use std::path::PathBuf;
 
-/// The `raftcache` program that cargo built with the running test, which lies in `deps/` beside it.
+/// The `raftcache` program that cargo built with the running test, in a directory above it.
 pub fn binary() -> PathBuf {
-    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("raftcache")
+    let test = std::env::current_exe().unwrap();
+    let mut places = test.ancestors().map(|directory| directory.join("raftcache"));
+    places.find(|program| program.is_file()).expect("cargo has built the server")
 }
 
 // A dependency only for its feature `testing`, which the server under test needs.

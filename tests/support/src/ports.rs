@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 /// Takes the next `span` ports from a counter that all test processes of this build share. A port that is free now
 /// may belong to another test, whose node has not started yet or is down.
 fn reserve(span: u16) -> u16 {
-    let path = std::env::current_exe().unwrap().with_file_name("next-port");
+    let path = crate::binary().with_file_name("next-port");
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
     let file = file.unwrap();
     file.lock().unwrap();
