@@ -30,13 +30,13 @@ const TOLERANCE_PERCENT: usize = 3;
 type Piece = (&'static str, usize, fn(&mut Machine, &Batch));
 
 const PIECES: [Piece; 7] = [
-    ("parse a SET", 1_257, |_, _| {
+    ("parse a SET", 1_295, |_, _| {
         let one = [b"*3\r\n$3\r\nSET\r\n$8\r\nkey-0001\r\n$64\r\n", VALUE, b"\r\n"].concat();
         let mut input = BytesMut::from(&one.repeat(KEYS)[..]);
         let mut parser = Parser::new(ParserLimits::default());
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
-    ("encode a set for the log", 851, |_, batch| drop(black_box(encode_batch(batch)))),
+    ("encode a set for the log", 490, |_, batch| drop(black_box(encode_batch(batch)))),
     ("apply a set", 3_503, |machine, batch| machine.apply(batch, &mut Vec::new())),
     ("evict for a set by lru", 6_846, |machine, batch| evict(machine, batch, EvictionPolicy::Lru)),
     ("evict for a set by default", 7_169, |machine, batch| {
@@ -47,7 +47,7 @@ const PIECES: [Piece; 7] = [
             black_box(machine.get(key, 0));
         }
     }),
-    ("encode a reply", 428, |_, _| {
+    ("encode a reply", 412, |_, _| {
         let mut output = Output::default();
         for _ in 0..KEYS {
             output.put(RespValue::Bulk(Bytes::from_static(VALUE)), Protocol::default());

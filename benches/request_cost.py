@@ -47,7 +47,7 @@ SETTINGS: dict[str, object] = {
 UNCOUNTED = re.compile(r"<?(openraft|validit)::")
 RUSTIX_CLOCK = re.compile(r"^(\w+) [bB] \w*rustix\w*13CLOCK_GETTIME", re.MULTILINE)
 OWN_COUNTS = re.compile(r"^[-+*\d]+ (\d+)$", re.MULTILINE)
-ALLOCATIONS = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
+ALLOCATIONS = re.compile(r"^cfn=mi_w?(?:m|z|re)alloc(?:_small|_aligned)?\ncalls=(\d+)", re.MULTILINE)
 
 
 class Cost(NamedTuple):
@@ -90,13 +90,13 @@ LOADS = {
 }
 # Rust 1.100 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(42_600, 4.2),
-    ("GET", "pipelined"): Cost(11_200, 1.2),
-    ("SET", "unpipelined"): Cost(77_200, 9.3),
-    ("GET", "unpipelined"): Cost(34_900, 4.5),
-    ("HGET", "unpipelined"): Cost(42_000, 11.5),
-    ("SET", "forwarded"): Cost(86_000, 9.5),
-    ("GET", "forwarded"): Cost(42_800, 7.3),
+    ("SET", "pipelined"): Cost(40_400, 4.3),
+    ("GET", "pipelined"): Cost(10_700, 1.2),
+    ("SET", "unpipelined"): Cost(73_700, 9.2),
+    ("GET", "unpipelined"): Cost(32_800, 4.5),
+    ("HGET", "unpipelined"): Cost(39_200, 11.5),
+    ("SET", "forwarded"): Cost(81_700, 9.5),
+    ("GET", "forwarded"): Cost(40_400, 7.2),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.03

@@ -19,7 +19,7 @@ pub static ALLOCATED_BYTES: AtomicIsize = AtomicIsize::new(0);
 /// Returns the free pages of this thread, and those of no thread, to the system. The program sets it for its allocator.
 pub static PURGE: OnceLock<fn()> = OnceLock::new();
 
-/// No other thread can release the free pages of this one, and the blocks of one size keep up to 4 MiB
+/// No other thread can release the free pages of this one, and the blocks of one size keep up to 512 KiB
 /// (docs/adr/0017-allocator.md).
 pub fn release_free_pages() {
     if let Some(purge) = PURGE.get() {
