@@ -124,6 +124,16 @@ def reads(ports, clients, length, value_bytes, tags):
     return tally
 
 
+def count_read(tally, reply, expected):
+    """Both are results of `RawClient.checksum`."""
+    if reply == expected:
+        tally.acknowledged += 1
+    elif isinstance(reply, bytes) and reply.startswith(b"-"):
+        tally.fail(reply[1:].decode())
+    else:
+        tally.lost += 1
+
+
 def read_value(tally, ports, clients, length, key, value):
     commands, expected = encode(b"GET", key) * length, zlib.crc32(value)
     with inspector(ports[0]) as server:
@@ -132,12 +142,6 @@ def read_value(tally, ports, clients, length, key, value):
     async def read(client, _number):
         await client.send(commands)
         for _ in range(length):
-            reply = await client.checksum()
-            if reply == expected:
-                tally.acknowledged += 1
-            elif isinstance(reply, bytes) and reply.startswith(b"-"):
-                tally.fail(reply[1:].decode())
-            else:
-                tally.lost += 1
+            count_read(tally, await client.checksum(), expected)
 
     at_once(tally, ports, clients, read)

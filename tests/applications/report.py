@@ -1,17 +1,20 @@
 """Prints the table, a line for each client and event, and remembers what failed."""
 
+import math
 import time
 import traceback
 from contextlib import contextmanager
 
 from programs import Unavailable
 
-COLUMNS = ("answered", "errors", "closed", "exited", "lost", "doubled", "returned", "lost jobs", "longest wait")
+COLUMNS = ("answered", "errors", "closed", "exited", "lost", "doubled", "returned", "lost jobs", "longest wait", "limit")
+# A bystander may wait so many times as long as on the control, and always so many seconds.
+CONTROL_FACTOR, WAIT_ALLOWED_S = 3, 1
 
 
 def print_line(verdict, server, event, client, cells):
     figures = "".join(f"{cell:>{max(len(title), 7) + 1}}" for cell, title in zip(cells, COLUMNS, strict=True))
-    print(f"{verdict:7}{server:10}{event:16}{client:22}{figures}")
+    print(f"{verdict:7}{server:10}{event:16}{client:26}{figures}")
 
 
 def note(text):
@@ -21,6 +24,8 @@ def note(text):
 class Report:
     def __init__(self):
         self.failures = []
+        # By event and kind of bystander, the longest wait on the control.
+        self.control_waits_s = {}
         print_line("", "server", "event", "client", COLUMNS)
 
     @contextmanager
@@ -46,16 +51,24 @@ class Report:
                 raise
             finally:
                 for tally in tallies:
+                    if tally.kind:
+                        self.compare_wait(servers, (name, tally.kind), tally)
                     self.add(servers.label, name, tally)
             note(f"{name}: {time.monotonic() - started:.1f} s; peak RSS of the nodes in MiB: {servers.peaks_mib()}")
+
+    def compare_wait(self, servers, key, tally):
+        """The control runs first. Without it, a wait has no limit."""
+        if servers.is_control:
+            self.control_waits_s[key] = max(self.control_waits_s.get(key, 0), tally.longest_s)
+        elif key in self.control_waits_s:
+            tally.wait_max_s = max(CONTROL_FACTOR * self.control_waits_s[key], WAIT_ALLOWED_S)
 
     def add(self, server, event, tally):
         cells = [tally.acknowledged, tally.errors.total(), tally.closed.total(), tally.exited]
         cells += [tally.lost, tally.doubled, tally.returned, tally.lost_jobs, f"{tally.longest_s:.2f} s"]
+        cells.append(f"{tally.wait_max_s:.2f} s" if math.isfinite(tally.wait_max_s) else "-")
         print_line("ok" if tally.passes() else "FAILED", server, event, tally.client, cells)
         if not tally.passes():
             self.failures.append(f"{server}, {event}, {tally.client}")
-            if tally.is_late():
-                note(f"the limit for a wait is {tally.wait_max_s} s")
             for text, count in (tally.errors + tally.closed).most_common():
                 note(f"{count} x {text}")

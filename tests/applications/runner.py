@@ -93,8 +93,9 @@ def run_sick_nodes(report, make, options, names):
             note(f"{name} for {length_s:g} s:")
             with report.event(servers, name) as tallies, Traffic(clients, tallies) as traffic:
                 sick_nodes.EVENTS[name](servers, traffic, length_s)
-                for tally in tallies if options.idle else ():
-                    tally.wait_max_s = sick_nodes.WAIT_MAX_S
+                for tally in tallies:
+                    if options.idle and not tally.may_close:
+                        tally.wait_max_s = sick_nodes.WAIT_MAX_S
             clients = [client for client in clients if not client.has_exited()]
 
 

@@ -5,9 +5,13 @@ from contextlib import ExitStack
 import giving_up
 import killed_pops
 import loads
+import sick_nodes
+import slow_clients
+import subscribers
 from clients.counters import Bystander
 from clients.jobs import Celery, Rq
 from report import note
+from servers import PLAIN
 from tally import Tally
 from traffic import Traffic
 
@@ -27,8 +31,8 @@ class Stage(ExitStack):
         self.nodes = servers.writable if options.all_nodes else servers.writable[:1]
         self.ports = [servers.port_of(node) for node in self.nodes]
 
-    def start(self, kind, node):
-        client = self.enter_context(kind(self.servers, node=node))
+    def start(self, kind, node=None, mode=PLAIN):
+        client = self.enter_context(kind(self.servers, mode, node))
         client.start()
         client.await_ready()
         return client
@@ -92,7 +96,10 @@ SCENARIOS = {
 }
 # These must also hold in every variant.
 VARIED = [name for name in SCENARIOS if name not in ("long-pipeline", "dead-shard", "killed-pops")]
-SCENARIOS |= giving_up.SCENARIOS
-NEED_SHARDS = {"dead-shard", "killed-pops"}
+# So must these, in which the control limits the waits of bystanders.
+ISOLATION = slow_clients.SCENARIOS | subscribers.SCENARIOS | {"starved-master": sick_nodes.starved_master}
+VARIED += ISOLATION
+SCENARIOS |= ISOLATION | giving_up.SCENARIOS
+NEED_SHARDS = {"dead-shard", "killed-pops", "hung-leader"}
 # With three replicas on three nodes, no shard can be down alone.
 SETTINGS = {"dead-shard": {"cluster.replicas": 1}}

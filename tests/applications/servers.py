@@ -52,7 +52,7 @@ class Servers:
 
 
 class Raftcache(Servers, Cluster):
-    master_name, has_shards = "mymaster", True
+    master_name, has_shards, is_control = "mymaster", True, False
 
     def __init__(self, binary, ports, directory):
         super().__init__(binary, None, ports, directory)
@@ -129,7 +129,7 @@ class Raftcache(Servers, Cluster):
 class Valkey(Servers, RedisDeployment):
     """The master saves when it stops, and returns before the Sentinels' default timeout. So it stays the master."""
 
-    label, master_name, has_shards = "Valkey", NAME, False
+    label, master_name, has_shards, is_control = "Valkey", NAME, False, True
     program, password, down_after_ms, save = "valkey-server", None, 30_000, "3600 1"
 
     def __init__(self, ports, directory):

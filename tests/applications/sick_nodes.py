@@ -4,8 +4,10 @@ import time
 from functools import partial
 
 import faults
-from clients.counters import BulkWriter
-from servers import CLUSTER
+from clients.counters import BulkWriter, PhpRedis, RedisPy
+from clients.values import Setter
+from report import note
+from servers import BY_SENTINEL, CLUSTER
 from traffic import Traffic
 
 # Longer than a request's deadline without a quorum, and than the default timeouts of redis-py and go-redis.
@@ -14,6 +16,8 @@ LENGTH_S = 8
 LENGTHS_S = {"own-cut-off": (2.5, LENGTH_S, 20)}
 # On an idle machine, a sick node delays the clients of the others by at most this.
 WAIT_MAX_S = 3
+# A starved master has so long to hand over, and then stays starved for so long.
+ONSET_S, STARVED_S = 8, 16
 
 
 def with_lengths(names, chosen_s):
@@ -50,6 +54,19 @@ def own_node(fault, servers, traffic, length_s):
             with fault(servers, node):
                 time.sleep(length_s)
             faults.await_recovery(servers, node)
+
+
+def starved_master(stage):
+    """A scenario. A node needs some seconds to find that it starves. After them, Sentinel clients must be served as on the control."""
+    servers, node = stage.servers, stage.servers.master()
+    servers.lead_all(node)
+    kinds = (RedisPy, PhpRedis, *[partial(Setter, size_bytes=100)] * stage.scale)
+    clients = [stage.start(kind, mode=BY_SENTINEL) for kind in kinds]
+    with Traffic(clients, stage.tallies) as traffic, traffic.failing(traffic.writers):
+        traffic.compare_waits(after_s=ONSET_S)
+        with faults.starved(servers, node):
+            time.sleep(ONSET_S + max(stage.lengths_s, default=STARVED_S))
+    note(f"the longest wait, with the first {ONSET_S} s: {max(writer.whole_wait_s for writer in traffic.writers):.2f} s")
 
 
 # In this order: Sentinel clients may stay with a former master, which would then be their own node.

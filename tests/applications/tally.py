@@ -25,6 +25,8 @@ class Tally:
     # Whether the fault is within the window in which an abandoned write may run late.
     may_return: bool = False
     wait_max_s: float = math.inf
+    # For a bystander, its library and mode. The clients of that kind on the control set its `wait_max_s`.
+    kind: tuple | None = None
     acknowledged: int = 0
     errors: Counter = field(default_factory=Counter)
     closed: Counter = field(default_factory=Counter)
@@ -55,7 +57,7 @@ class Tally:
         return self.errors if self.may_close else self.errors + self.closed
 
     def is_late(self):
-        return self.longest_s > self.wait_max_s and not self.may_close
+        return self.longest_s > self.wait_max_s
 
     def passes(self):
         damage = self.exited + self.lost + self.doubled - self.resent + self.lost_jobs + (0 if self.may_return else self.returned)

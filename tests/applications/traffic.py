@@ -25,6 +25,8 @@ class Writer(threading.Thread):
         self.added, self.removed = {}, set()
         # The tokens that were under way while the client's node failed.
         self.is_failing, self.in_doubt = False, set()
+        # The tally leaves out the part of a wait that lies before this time.
+        self.timed_from, self.whole_wait_s = 0, 0
         self.stopping, self.succeeded, self.turn = threading.Event(), threading.Event(), threading.Lock()
 
     def attempt(self, action, token):
@@ -35,7 +37,8 @@ class Writer(threading.Thread):
             self.tally.fail(error)
             return False
         finally:
-            self.tally.waited(time.monotonic() - started)
+            self.whole_wait_s = max(self.whole_wait_s, time.monotonic() - started)
+            self.tally.waited(time.monotonic() - max(started, self.timed_from))
         self.tally.acknowledged += 1
         self.succeeded.set()
         return True
@@ -104,6 +107,13 @@ class Traffic:
         if not failure:
             with ThreadPoolExecutor(len(self.writers)) as pool:
                 list(pool.map(Writer.check, self.writers))
+
+    def compare_waits(self, after_s=0):
+        """The clients are bystanders, which may not wait much longer than on the control."""
+        for writer in self.writers:
+            if after_s:
+                writer.timed_from, writer.tally.longest_s = time.monotonic() + after_s, 0
+            writer.tally.kind = (writer.client.library, writer.client.mode)
 
     def await_progress(self, but=()):
         for writer in self.writers:

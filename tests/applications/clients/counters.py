@@ -57,8 +57,14 @@ class RedisPy(Client):
             client = redis.RedisCluster(startup_nodes=[redis.cluster.ClusterNode(HOST, port) for port in self.ports])
         else:
             client = redis.Redis(HOST, self.ports[0])
+        self.client = client
         self.callback(client.close)
-        self.add, self.remove = client.incr, client.delete
+
+    def add(self, token):
+        self.client.incr(token)
+
+    def remove(self, token):
+        self.client.delete(token)
 
 
 class PhpRedis(Program):
