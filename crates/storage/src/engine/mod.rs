@@ -3,12 +3,13 @@
 //! Every engine stores the same numbered, checksummed records (`store_record`), heads and manifests, so that
 //! planning (`flusher`, `log_state`), replay and the checks at open (`engine_wal`) are shared.
 //!
-//! Three files complete raft-engine: `raft_engine_files.rs` validates its files, `raft_engine_directory.rs` maps logs
-//! to its regions, and `raft_engine_zeros.rs` writes zeros ahead of its log. `sled_files.rs` makes sled's flush
-//! durable.
+//! Four files complete raft-engine: `raft_engine_files.rs` validates its files, `raft_engine_directory.rs` maps logs
+//! to its regions, `raft_engine_io.rs` lets it read past damage, and `raft_engine_zeros.rs` writes zeros ahead of its
+//! log. `sled_files.rs` makes sled's flush durable.
 
 pub(crate) mod raft_engine_directory;
 mod raft_engine_files;
+mod raft_engine_io;
 pub mod raft_engine_wal;
 mod raft_engine_zeros;
 mod sled_files;
@@ -99,7 +100,7 @@ pub trait Engine: Send + Sync + Sized + 'static {
         Ok(())
     }
 
-    /// Visits all parts of a log; none if the log does not exist.
+    /// Visits all parts of a log; none if the log does not exist. The visitor finds a damaged record by its checksum.
     fn read(&self, log: LogKey, visit: Visit<'_>) -> Result<(), Error>;
 
     /// The keys of all stored logs.

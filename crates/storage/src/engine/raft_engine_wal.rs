@@ -15,11 +15,13 @@
 //! - It caches the last block that a thread read by file number, offset and length, regardless of the store. So
 //!   each store is read and written on threads of its own.
 //! - It trusts some bytes without a checksum, and a corrupt one can abort the process (`raft_engine_files`).
+//! - It checks a block of records only when it reads or rewrites one of them, and then fails (`raft_engine_io`).
 //! - A read fails if the file of its record is deleted between the look-up and the read.
 //! - A failed sync panics: the flusher treats that as a failure of the store.
 //! - The record of a deletion may be dropped before the last copy of what it deletes, so old records may come back
 //!   after a restart: those below the head are skipped.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -34,7 +36,7 @@ use raftcache_core::types::LogKey;
 use rustix::io::Errno;
 
 use crate::engine::raft_engine_directory::{self as directory, Directory, META};
-use crate::engine::raft_engine_zeros::ZeroingFiles;
+use crate::engine::raft_engine_io::EngineFiles;
 use crate::engine::{
     Change, Engine, LogPart, Numbered, ReclaimSizes, Visit, WriteLevel, raft_engine_files as files,
 };
@@ -45,10 +47,6 @@ use crate::wal::{Error, FlushMode, Wal, store_record as record};
 const HEAD: &[u8] = b"head";
 /// Key of a dummy value that forces a sync.
 const SYNCED: &[u8] = b"synced";
-/// Records read at a time.
-const READ_RECORDS: u64 = 64;
-/// Bytes read at a time, or one larger record.
-const READ_BYTES: usize = 2 << 20;
 
 /// Write-ahead log of a node on raft-engine.
 pub type RaftEngineWal = EngineWal<RaftEngine>;
@@ -89,13 +87,31 @@ impl MessageExt for Records {
     }
 }
 
+/// Reads an entry whatever number it holds. raft-engine asserts that the number is the one that was asked for, so a
+/// damaged one would panic. A record's checksum covers its number.
+#[derive(Debug)]
+struct AskedRecord;
+
+thread_local! {
+    /// The number of the entry that this thread reads.
+    static ASKED: Cell<u64> = const { Cell::new(0) };
+}
+
+impl MessageExt for AskedRecord {
+    type Entry = BytesValue;
+
+    fn index(_: &BytesValue) -> u64 {
+        ASKED.get()
+    }
+}
+
 fn entry(value: Numbered) -> BytesValue {
     BytesValue { value: value.into_bytes(), ..BytesValue::default() }
 }
 
 /// One store of raft-engine.
 pub struct RaftEngine {
-    engine: raft_engine::Engine<ZeroingFiles>,
+    engine: raft_engine::Engine<EngineFiles>,
     path: PathBuf,
     sizes: Sizes,
     /// Changed by the flusher alone; held briefly.
@@ -198,6 +214,17 @@ impl RaftEngine {
         Ok(changed)
     }
 
+    /// An entry whose framing is damaged is empty, which fails the record's checksum.
+    fn read_entry(&self, region: u64, seq: u64) -> Result<Vec<u8>, Error> {
+        ASKED.set(seq);
+        match self.engine.get_entry::<AskedRecord>(region, seq) {
+            Ok(Some(entry)) => Ok(entry.value),
+            Ok(None) => Err(self.damaged(format!("region {region} has no entry {seq}"))),
+            Err(raft_engine::Error::Protobuf(_)) => Ok(Vec::new()),
+            Err(error) => Err(self.error(error)),
+        }
+    }
+
     /// Visits the entries of a region from number `from` on, without the numbers.
     fn entries(
         &self,
@@ -207,27 +234,13 @@ impl RaftEngine {
     ) -> Result<(), Error> {
         let span = (self.engine.first_index(region), self.engine.last_index(region));
         let (Some(first), Some(last)) = span else { return Ok(()) };
-        let mut next = from.max(first);
-        let mut found = Vec::new();
-        while next <= last {
-            let end = last.saturating_add(1).min(next + READ_RECORDS);
-            let fetch = |found: &mut Vec<BytesValue>| {
-                found.clear();
-                self.engine.fetch_entries_to::<Records>(region, next, end, Some(READ_BYTES), found)
-            };
-            if fetch(&mut found).is_err() {
-                // The records may have been rewritten meanwhile. Damage fails a second time.
+        for seq in from.max(first)..=last {
+            let found = self.read_entry(region, seq).or_else(|_| {
+                // The record may have been rewritten meanwhile.
                 let _no_reclaim = self.reclaiming.lock();
-                fetch(&mut found).map_err(|e| self.error(e))?;
-            }
-            if found.is_empty() {
-                return Err(self.damaged(format!("region {region} has no entry {next}")));
-            }
-            for entry in found.drain(..) {
-                let seq = Records::index(&entry);
-                visit(seq, entry.value.get(8..).unwrap_or_default())?;
-                next = next.max(seq.saturating_add(1));
-            }
+                self.read_entry(region, seq)
+            })?;
+            visit(seq, found.get(8..).unwrap_or_default())?;
         }
         Ok(())
     }
@@ -283,8 +296,10 @@ impl Engine for RaftEngine {
             enable_log_recycle: false,
             ..Config::default()
         };
-        let engine = raft_engine::Engine::open_with_file_system(config, Arc::new(ZeroingFiles))
+        let file_system = Arc::new(EngineFiles::new(path));
+        let engine = raft_engine::Engine::open_with_file_system(config, Arc::clone(&file_system))
             .map_err(|e| engine_error(path, e))?;
+        file_system.on_recovered();
         File::open(&dir)?.sync_all()?;
         let directory = match engine.get(META, directory::KEY) {
             None => Directory::default(),

@@ -4,10 +4,8 @@
 //! also write. A preallocated block reads as zeros too, so recovery sees the same bytes with and without this module.
 
 use std::io::{self, Seek, SeekFrom, Write};
-use std::path::Path;
-use std::sync::Arc;
 
-use raft_engine::env::{DefaultFileSystem, FileSystem, Permission, WriteExt};
+use raft_engine::env::{DefaultFileSystem, FileSystem, WriteExt};
 
 /// Zeros written at once. They delay one flush.
 const AHEAD_BYTES: u64 = 256 << 10;
@@ -15,40 +13,6 @@ const AHEAD_BYTES: u64 = 256 << 10;
 const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Small batches in a row before zeros are written. Commit indexes also come between large batches.
 const SMALL_BATCHES_MIN: u8 = 8;
-
-/// raft-engine's default file system with `ZeroingWriter`.
-pub(crate) struct ZeroingFiles;
-
-impl FileSystem for ZeroingFiles {
-    type Handle = <DefaultFileSystem as FileSystem>::Handle;
-    type Reader = <DefaultFileSystem as FileSystem>::Reader;
-    type Writer = ZeroingWriter;
-
-    fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<Self::Handle> {
-        DefaultFileSystem.create(path)
-    }
-
-    fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<Self::Handle> {
-        DefaultFileSystem.open(path, permission)
-    }
-
-    fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
-        DefaultFileSystem.delete(path)
-    }
-
-    fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
-        DefaultFileSystem.rename(from, to)
-    }
-
-    fn new_reader(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Reader> {
-        DefaultFileSystem.new_reader(handle)
-    }
-
-    fn new_writer(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Writer> {
-        let file = DefaultFileSystem.new_writer(handle)?;
-        Ok(ZeroingWriter { file, allocated_end: 0, zeroed_end: 0, small_batches: 0 })
-    }
-}
 
 /// For appends only: it may clear the bytes after a write.
 pub(crate) struct ZeroingWriter {
@@ -58,6 +22,12 @@ pub(crate) struct ZeroingWriter {
     allocated_end: u64,
     zeroed_end: u64,
     small_batches: u8,
+}
+
+impl ZeroingWriter {
+    pub(crate) fn new(file: <DefaultFileSystem as FileSystem>::Writer) -> Self {
+        ZeroingWriter { file, allocated_end: 0, zeroed_end: 0, small_batches: 0 }
+    }
 }
 
 impl Write for ZeroingWriter {
@@ -107,6 +77,10 @@ impl WriteExt for ZeroingWriter {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use raft_engine::env::Permission;
+
     use super::*;
 
     const ALLOCATED_BYTES: usize = 400_000;
@@ -116,8 +90,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         std::fs::write(&path, vec![0xff; ALLOCATED_BYTES]).unwrap();
-        let handle = ZeroingFiles.open(&path, Permission::ReadWrite).unwrap();
-        let mut writer = ZeroingFiles.new_writer(Arc::new(handle)).unwrap();
+        let handle = DefaultFileSystem.open(&path, Permission::ReadWrite).unwrap();
+        let mut writer =
+            ZeroingWriter::new(DefaultFileSystem.new_writer(Arc::new(handle)).unwrap());
         writer.allocate(0, ALLOCATED_BYTES).unwrap();
         let batches = Vec::from_iter(batches.iter().zip(1_u8..).map(|(len, n)| vec![n; *len]));
         batches.iter().for_each(|batch| writer.write_all(batch).unwrap());

@@ -1,7 +1,7 @@
 //! sled 0.34.7 as the engine of the write-ahead log, with the `fdatasync` that it leaves out
 //! (`sled_files`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -126,6 +126,11 @@ impl Engine for Sled {
             found.push((batch, value.to_vec()));
         }
         Ok(found)
+    }
+
+    /// Reads every page. A page holds records of several logs, and sled can neither skip nor delete a damaged one.
+    fn expect(&self, _: &BTreeMap<LogKey, u64>) -> Result<(), Error> {
+        self.logs().map(drop)
     }
 
     fn read(&self, log: LogKey, visit: Visit<'_>) -> Result<(), Error> {

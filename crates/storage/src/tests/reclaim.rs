@@ -24,7 +24,7 @@ use crate::wal::{Error, FlushMode, Wal, WalOp};
 /// Ends a test that would otherwise hang.
 const HANG: Duration = Duration::from_secs(60);
 const FILE_BYTES: u64 = 64 << 10;
-const ENTRY_BYTES: usize = 1 << 10;
+pub(super) const ENTRY_BYTES: usize = 1 << 10;
 
 fn sizes() -> Sizes {
     Sizes { file_bytes: FILE_BYTES, purge_bytes: 8 * FILE_BYTES }
@@ -36,11 +36,11 @@ fn submit(wal: &dyn Wal, log: LogKey, op: WalOp) -> Receiver<Result<(), Error>> 
     receiver
 }
 
-fn write(wal: &dyn Wal, log: LogKey, op: WalOp) -> Result<(), Error> {
+pub(super) fn write(wal: &dyn Wal, log: LogKey, op: WalOp) -> Result<(), Error> {
     submit(wal, log, op).recv_timeout(HANG).expect("the change is acknowledged")
 }
 
-fn append(index: u64) -> WalOp {
+pub(super) fn append(index: u64) -> WalOp {
     WalOp::Append(entries(1, index, 1, ENTRY_BYTES))
 }
 
@@ -229,10 +229,10 @@ fn rewritten_bytes(dir: &Path) -> u64 {
 }
 
 /// Entries at which a log is purged to half: 16 files of each of three logs.
-const LOG_ENTRIES_MAX: u64 = 1024;
+pub(super) const LOG_ENTRIES_MAX: u64 = 1024;
 
 /// Appends to three logs and purges them, as busy shards do. Returns the peak of the disk use.
-fn overwrite(wal: &dyn Wal, dir: &Path) -> u64 {
+pub(super) fn overwrite(wal: &dyn Wal, dir: &Path) -> u64 {
     let logs = [key(1, 1), key(2, 2), key(3, 3)];
     for log in logs {
         wal.open(log).unwrap();
@@ -257,11 +257,11 @@ fn overwrite(wal: &dyn Wal, dir: &Path) -> u64 {
 }
 
 /// The bound of docs/operate/deploy.md, for the sizes of these tests.
-fn disk_bytes_max(kept_entries: u64) -> u64 {
+pub(super) fn disk_bytes_max(kept_entries: u64) -> u64 {
     2 * sizes().purge_bytes + 3 * kept_entries * ENTRY_BYTES as u64
 }
 
-fn open(dir: &Path) -> Arc<RaftEngineWal> {
+pub(super) fn open(dir: &Path) -> Arc<RaftEngineWal> {
     let mode = FlushMode::Every(Duration::from_secs(3600));
     RaftEngineWal::open_with(dir, Metrics::new(), mode, &sizes()).unwrap()
 }
@@ -309,8 +309,9 @@ fn a_small_store_shrinks_beside_appends_and_keeps_its_records() {
             wal.wait_reclaimed();
             RealDisk.used_bytes(dir.path()).unwrap() < 8 << 20
         };
-        wal.shrink(if round == 0 { 0 } else { u64::MAX });
-        assert!(!is_small(), "the disk is full, or a log is not open");
+        // After the first round, the small log is not open yet, and needs more than the 64 KiB beside a new file.
+        wal.shrink(if round == 0 { 0 } else { (2 << 20) + (64 << 10) });
+        assert!(!is_small(), "the live records do not fit");
         wal.open(small).unwrap();
         for index in 100 * round..100 * round + 100 {
             if index % 100 == 50 {

@@ -4,6 +4,7 @@
 //! can take seconds, so it runs beside the flusher. The flusher waits for it only when the files
 //! have reached their bound (INV-8).
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -11,9 +12,10 @@ use std::thread::JoinHandle;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use raftcache_base::metrics::heap::release_free_pages;
 use raftcache_base::runtime::task;
+use raftcache_core::types::LogKey;
 
 use crate::disk::{Disk as _, RealDisk};
-use crate::engine::{Engine, ReclaimSizes};
+use crate::engine::{Engine, LogPart, ReclaimSizes};
 use crate::wal::Error;
 use crate::wal::flusher::{FlusherShared, PURGE_INTERVAL, catch_panic};
 
@@ -174,12 +176,44 @@ impl<E> Drop for Reclaimer<E> {
     }
 }
 
+/// The sizes of the logs that are not open: those of replicas that are set aside, or have not started yet.
+#[derive(Default)]
+struct UnopenedLogs(BTreeMap<LogKey, u64>);
+
+impl UnopenedLogs {
+    /// Their bytes in all. Reads each log once.
+    fn bytes<E: Engine>(&mut self, engine: &E, shared: &FlusherShared) -> Result<u64, Error> {
+        let mut unopened = engine.logs()?;
+        unopened.retain(|log| !shared.logs.lock().contains_key(log));
+        self.0.retain(|log, _| unopened.remove(log));
+        for log in unopened {
+            let mut bytes = 0;
+            engine.read(log, &mut |(LogPart::Head(part) | LogPart::Record(_, part))| {
+                bytes += part.len() as u64;
+                Ok(())
+            })?;
+            self.0.insert(log, bytes);
+        }
+        Ok(self.0.values().sum())
+    }
+}
+
 /// A pass on a nearly full disk. It does nothing unless most of the files is garbage, and the rest fits the disk again.
-fn shrink<E: Engine>(engine: &E, shared: &FlusherShared, free_bytes: u64) -> Result<(), Error> {
-    // The size of a log is known only once it is open.
-    let are_open = engine.logs()?.iter().all(|log| shared.logs.lock().contains_key(log));
-    let live_bytes = shared.live_bytes();
-    let fits = are_open && live_bytes + live_bytes / 2 + NEW_FILE_BYTES <= free_bytes;
+fn shrink<E: Engine>(
+    engine: &E,
+    shared: &FlusherShared,
+    unopened: &mut UnopenedLogs,
+    free_bytes: u64,
+) -> Result<(), Error> {
+    let live_bytes = match unopened.bytes(engine, shared) {
+        Ok(bytes) => bytes + shared.live_bytes(),
+        // A log may be removed or cut during its read. The request is repeated while the disk is nearly full.
+        Err(error) => {
+            tracing::debug!(%error, "cannot measure a log that is not open");
+            return Ok(());
+        }
+    };
+    let fits = live_bytes + live_bytes / 2 + NEW_FILE_BYTES <= free_bytes;
     if !fits || RealDisk.used_bytes(&shared.path)? <= 2 * live_bytes + 4 * NEW_FILE_BYTES {
         return Ok(());
     }
@@ -191,6 +225,7 @@ fn shrink<E: Engine>(engine: &E, shared: &FlusherShared, free_bytes: u64) -> Res
 }
 
 fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
+    let mut unopened = UnopenedLogs::default();
     while shared.passes.begin_next() {
         let free_bytes = shared.passes.state.lock().shrink.take();
         // A store that has failed is not written again.
@@ -198,7 +233,7 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
             let _timer = shared.metrics.reclaim_seconds.start_timer();
             // A failure is recorded in `shared`, and the next change returns it.
             let _ = catch_panic::<E>(shared, || match free_bytes {
-                Some(free_bytes) => shrink(engine, shared, free_bytes),
+                Some(free_bytes) => shrink(engine, shared, &mut unopened, free_bytes),
                 // A pass may rewrite every live record. If that fills the disk, nothing can free it.
                 None if RealDisk
                     .free_bytes(&shared.path)?
