@@ -1,5 +1,7 @@
 //! One damaged byte in a snapshot or a log, on a single node or on two of three. No shard serves without its keys.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use raftcache_base::runtime::task::spawn;
@@ -203,6 +205,45 @@ async fn a_single_node_with_a_damaged_log_opens_its_old_snapshot_only_on_request
     assert!(output.status.success() && warning.contains("later writes are LOST"), "{output:?}");
     let jobs = call(&mut connect(&cluster, 0).await, "LLEN {b}jobs").await.unwrap();
     assert!(matches!(jobs, Value::Int(1..=COUNT)), "{jobs:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_record_costs_one_shard_only_its_later_writes() {
+    let _turn = half_a_turn().await;
+    let mut cluster = start(1, "wal-async").await;
+    call(&mut connect(&cluster, 0).await, &format!("INCR {HEALTHY_KEY}")).await.unwrap();
+    damage(&mut cluster, 1, "wal");
+    assert_closed(&mut cluster).await;
+    let said = refusal(&cluster, &["shard", "recover"]);
+    let advice = said.split_once("To take that replica, run raftcache ").expect(&said).1;
+    raftcache(&cluster, 0, &Vec::from_iter(advice.lines().next().unwrap().split(' ')));
+    let mut redis = connect(&cluster, 0).await;
+    assert_eq!(call(&mut redis, "LLEN {b}jobs").await.unwrap(), Value::Int(COUNT));
+    assert_eq!(call(&mut redis, "GET {b}last").await.unwrap(), Value::Nil);
+    assert_eq!(call(&mut redis, &format!("INCR {HEALTHY_KEY}")).await.unwrap(), Value::Int(3));
+}
+
+/// The shard is idle, so its log asks for no other snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_replaces_its_damaged_snapshot_for_a_new_replica() {
+    let _turn = half_a_turn().await;
+    let mut cluster = start(3, "wal-async").await;
+    // A chunk is checked during the transfer, and the header before it.
+    for offset in [100_000, 20] {
+        cluster.kill(0);
+        std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+        for at in 1..3 {
+            let path = largest(&cluster.data_dir(at).join("snapshots"), "snap").unwrap();
+            let file = File::options().write(true).open(path).unwrap();
+            file.write_all_at(b"damage", offset).unwrap();
+        }
+        cluster.launch(0);
+        let copy = async || largest(&cluster.data_dir(0).join("snapshots"), "snap");
+        until("node 1 has a snapshot", FORMS, copy).await;
+        cluster.all_ready().await;
+        cluster.converged().await;
+    }
+    assert_whole(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -129,4 +129,8 @@ async fn a_replica_with_flipped_bits_is_rebuilt() {
     client.set("key-0", large_value(0)).await.unwrap();
     check_values(&cluster).await;
     cluster.all_ready().await;
+    cluster.converged().await;
+    let said = cluster.process(0).err();
+    assert!(said.contains("the disk tier failed; the replica stops"), "{said}");
+    assert!(!said.contains("everything durable on this node stops"), "{said}");
 }

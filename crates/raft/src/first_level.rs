@@ -35,10 +35,10 @@ impl LevelBounds {
     }
 }
 
-/// Reads the whole log of a shard's replica that has no snapshot. Blocks on the disk.
+/// Reads the log of a shard's replica that has no snapshot, up to any damage. Blocks on the disk.
 ///
 /// # Errors
-/// If the disk fails or the log is damaged.
+/// If the disk fails, or an entry cannot be decoded.
 pub fn first_level(key: LogKey, wal: &dyn Wal, newest_genesis: Level) -> io::Result<Level> {
     let mut bounds = LevelBounds::default();
     for_each_entry(key, wal, 0, |entry| {

@@ -50,6 +50,7 @@ use crate::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENE
 use crate::replication::send_rate::SendRate;
 use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
+use crate::snapshot::build::BuildStatus;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, stored_file};
 use crate::snapshot::send::send_snapshot;
 use crate::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
@@ -63,6 +64,7 @@ pub struct NetworkContext {
     pub(crate) group: GroupId,
     pub(crate) transport: SharedTransport,
     pub(crate) files: Arc<SnapshotFiles>,
+    pub(crate) builds: Arc<BuildStatus>,
     pub(crate) send_rate: SendRate,
     pub(crate) copies: Arc<Copies>,
     pub(crate) digests: Arc<Digests>,
@@ -174,7 +176,7 @@ impl NetworkContext {
     pub(crate) fn new(
         key: LogKey,
         (transport, send_rate, copies): (SharedTransport, SendRate, Copies),
-        files: Arc<SnapshotFiles>,
+        (files, builds): (Arc<SnapshotFiles>, Arc<BuildStatus>),
         digests: Arc<Digests>,
         applied: Arc<dyn Fn() -> Option<LogId> + Send + Sync>,
         log: LogStore,
@@ -186,6 +188,7 @@ impl NetworkContext {
             pacing: Arc::new(FollowerPacing::new(key, log.clone(), Arc::clone(&clock))),
             transport,
             files,
+            builds,
             send_rate,
             copies: Arc::new(copies),
             digests,
@@ -544,6 +547,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         let (meta, ttl) = (snapshot.meta.clone(), option.soft_ttl());
         let send = async move {
             let stored = stored_file(&context.files, own, snapshot).await;
+            let stored = stored.inspect_err(|error| context.builds.on_read_failed(error));
             let (meta, file) = stored.map_err(failed)?;
             send_snapshot(context, peer, vote, &meta, file, ttl).await
         };

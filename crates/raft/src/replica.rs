@@ -212,7 +212,7 @@ impl<M: StateMachine> Replica<M> {
         let context = NetworkContext::new(
             key,
             (Arc::clone(&deps.transport), deps.send_rate.clone(), Copies::new(&deps.metrics)),
-            Arc::clone(&deps.files),
+            (Arc::clone(&deps.files), Arc::clone(&builds)),
             Arc::clone(&digests),
             applied_of(&machine),
             log.clone(),
@@ -285,7 +285,7 @@ impl<M: StateMachine> Replica<M> {
                 task::restarted("leader watch", || publish_leader_view(&this, &leader_view));
             cancel.run_until_cancelled(watch).await;
             if let Some(inner) = this.upgrade().filter(|inner| inner.tier.broken.is_cancelled()) {
-                inner.is_suspect.store(true, Ordering::Relaxed);
+                inner.is_suspect.fetch_or(inner.tier.failure().is_none(), Ordering::Relaxed);
                 leader_view.send_replace(LeaderView::default());
                 // openraft would go on leading until its next entry.
                 if let Err(error) = inner.raft.shutdown().await {

@@ -21,7 +21,7 @@ pub struct SurvivorStatus {
 #[serde(rename_all = "snake_case")]
 pub enum SurvivorCondition {
     Intact,
-    /// Its log is gone and only its snapshot is left, or it was still being copied. It may lack any number of writes.
+    /// Its log is gone or damaged, or it was still being copied. It may lack any number of writes.
     Partial,
     /// Nothing is left of it.
     Missing,

@@ -167,8 +167,8 @@ async fn choose_source(
     );
     let error = match (find_survivor(target, shard, from).await?, from) {
         (Ok(ChosenSurvivor { node, is_partial: true, .. }), None) => Error::Usage(format!(
-            "{shard} stays closed: the fullest replica, on {node}, is outdated, because its log is lost or its copy was not \
-             finished. {alternatives}. To take that replica, run raftcache shard recover {number} --from {}",
+            "{shard} stays closed: the fullest replica, on {node}, is outdated, because its log is lost or damaged, or its \
+             copy was not finished. {alternatives}. To take that replica, run raftcache shard recover {number} --from {}",
             node.0
         )),
         (Ok(ChosenSurvivor { node, replica, is_partial, entries_behind }), _) => {

@@ -1,15 +1,18 @@
 //! Watches the node's disk: tells the replicas while space is low, stops the durable replicas when the disk fails,
-//! and restarts them when it accepts writes again.
+//! and restarts them when it accepts writes again. A replica that cannot read a value from the tier restarts alone.
 //!
 //! That restart takes the crash recovery path: the logs are opened and checked, and the replicas recover under their
 //! old ids and do not vote for one election time-out. See `docs/adr/0003-crash-only-storage.md`.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::types::LogKey;
 use raftcache_storage::disk::offload;
 use raftcache_storage::health::{LowSpace, TIER_STALL};
 use tokio::time::sleep;
@@ -54,7 +57,9 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     let mut polls = 0u32;
     let (mut backoff, mut healed): (Backoff, Option<Instant>) = (BACKOFF, None);
     let mut tier_pauses = TierPauses::default();
+    let mut restarted = BTreeMap::new();
     loop {
+        restart_unreadable(&host, &mut restarted).await;
         if let Some(stall) = host.storage.health.stall() {
             let pause = (stall.what == TIER_STALL).then(|| tier_pauses.after_failure(now()));
             if healed.is_none_or(|at| now() >= at + BACKOFF_RESET_AFTER) {
@@ -78,6 +83,22 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     }
 }
 
+/// Restarts each replica that the tier has failed. A restart writes all its values anew, so a second failure is not
+/// damage, but the disk's.
+async fn restart_unreadable(host: &Host, restarted: &mut BTreeMap<LogKey, Instant>) {
+    restarted.retain(|_, at| now() < *at + TIER_PAUSE_RESET_AFTER);
+    for (_, group) in host.registry.all() {
+        let Some(why) = group.replica().tier_failure() else { continue };
+        let key = group.replica().key();
+        if restarted.insert(key, now()).is_some() {
+            // This kind says that the write-ahead log has lost nothing, also in `wal-async`.
+            host.storage.health.reporter().failed(TIER_STALL, why, io::ErrorKind::StorageFull);
+            return;
+        }
+        host.stop_for_restart(key).await;
+    }
+}
+
 /// Checks the free space; with `measure`, also updates the usage metrics.
 async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
     let at = Arc::clone(host);
@@ -90,7 +111,7 @@ async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
         if let Err(error) = measured {
             tracing::warn!(%error, "cannot measure the disk usage of the logs");
         }
-        std::io::Result::Ok((storage.free_bytes()?, storage.disk.size_bytes(&storage.data_dir)?))
+        io::Result::Ok((storage.free_bytes()?, storage.disk.size_bytes(&storage.data_dir)?))
     });
     let space = space.await;
     {

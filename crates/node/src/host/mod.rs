@@ -318,6 +318,22 @@ impl Host {
         }
     }
 
+    /// Stops a durable replica and releases its log. The driver then starts it again.
+    pub(crate) async fn stop_for_restart(&self, key: LogKey) {
+        // Held to the end: a start must not read the log before its last changes.
+        let _alone = self.closed.write().await;
+        let Some(group) = self.running_group(key) else { return };
+        self.registry.remove(key.group);
+        group.shutdown().await;
+        let Some(Ok(wal)) = self.storage.shard_wal.as_ref().map(|slot| slot.get()) else { return };
+        let (sender, released) = tokio::sync::oneshot::channel();
+        wal.release(key, Box::new(move |result| drop(sender.send(result))));
+        // A store that has failed is reported by its slot. Reopening it releases all logs.
+        if let Ok(Err(error)) = released.await {
+            tracing::debug!(replica = %key, %error, "the log is not released");
+        }
+    }
+
     /// Stops every shard replica. With `for_good`, none starts again.
     pub(crate) async fn stop_all(&self, for_good: bool) -> usize {
         let mut closed = self.closed.write().await;

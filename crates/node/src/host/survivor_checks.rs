@@ -67,13 +67,14 @@ impl Host {
                 Some(wal) => !wal.keys().ok()?.contains(&key),
                 None => false,
             };
-            let Inspection { last, was_voter, damage } = inspect(key, &files, wal.as_deref());
+            let Inspection { last, was_voter, is_cut_short, damage } =
+                inspect(key, &files, wal.as_deref());
             let condition = match damage {
                 Some(error) => {
                     tracing::error!(replica = %key, %error, "the replica of a closed shard is damaged");
                     SurvivorCondition::Damaged
                 }
-                None if has_lost_log || !was_voter => SurvivorCondition::Partial,
+                None if has_lost_log || is_cut_short || !was_voter => SurvivorCondition::Partial,
                 None => SurvivorCondition::Intact,
             };
             Some((condition, last))

@@ -258,8 +258,8 @@ impl<M: StateMachine> StateStore<M> {
     /// Starts to write a snapshot for a follower. Requests during the build share it.
     fn begin_on_demand(&mut self) -> Option<SnapshotOf<M>> {
         self.shared.read().applied?;
-        let promised = self.promised;
-        let build = match self.on_demand_build.take().filter(|build| build.serves(promised)) {
+        let (promised, is_damaged) = (self.promised, self.builds.is_file_damaged());
+        let build = match self.on_demand_build.take().filter(|it| it.serves(promised, is_damaged)) {
             Some(build) => build,
             None => {
                 let builder = self.builder(true);
@@ -558,7 +558,17 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         if self.on_demand {
             return Ok(self.begin_on_demand());
         }
-        current_snapshot(&self.files, self.key).await.map_err(|error| self.fatal(error))
+        let current = current_snapshot(&self.files, self.key).await;
+        // A replica that runs has the state in memory, so only this transfer fails.
+        if let Err(error) = &current
+            && error.kind() == io::ErrorKind::InvalidData
+            && self.shared.applied().is_some()
+        {
+            self.builds.on_read_failed(error);
+            let meta = SnapshotMeta::default();
+            return Ok(Some(Snapshot { meta, snapshot: SnapshotData::Nothing }));
+        }
+        current.map_err(|error| self.fatal(error))
     }
 }
 

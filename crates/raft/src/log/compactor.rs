@@ -223,6 +223,9 @@ pub async fn run<M: StateMachine>(
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
         };
+        if builds.is_file_damaged() && log.is_durable() && !builds.backups.is_announced() {
+            raft.trigger().snapshot().await?;
+        }
         if let Some(index) = trim_point.filter(|index| *index > log.purged_index()) {
             trim(&raft, log.purged_index(), index, &builds).await?;
         }

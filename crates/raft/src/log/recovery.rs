@@ -124,31 +124,37 @@ fn overwrite(log: &mut MemoryLog, entry: Entry) {
     log.push(entry);
 }
 
-/// Visits the entries of a stopped replica from index `from` on, one in memory at a time. Blocks on the device.
+/// Visits the entries of a stopped replica from index `from` on, one in memory at a time. Ends at a damaged record, and
+/// returns that damage. Blocks on the device.
 pub(crate) fn for_each_entry(
     key: LogKey,
     wal: &dyn Wal,
     from: u64,
     mut visit: impl FnMut(Entry) -> io::Result<()> + Send,
-) -> io::Result<()> {
+) -> io::Result<Option<Error>> {
     // The first scan finds the index at which each term begins, so that the second can skip replaced entries.
-    let mut terms = BTreeMap::new();
+    let (mut terms, mut last_read) = (BTreeMap::new(), None);
     let scanned = wal.scan(key, LogAccess::Read, &mut |record| {
+        last_read = Some(record.index);
         drop(terms.split_off(&record.index));
         if terms.values().next_back() != Some(&record.term) {
             terms.insert(record.index, record.term);
         }
         Ok(())
     });
-    let scanned = scanned.map_err(io::Error::other)?;
-    let first = scanned.marks.purged.map_or(0, |(index, _)| index + 1);
+    let (purged, last_index) = match scanned {
+        Ok(scanned) => (scanned.marks.purged, scanned.last_index),
+        Err(Error::Damaged { .. }) => (None, last_read),
+        Err(error) => return Err(io::Error::other(error)),
+    };
+    let first = purged.map_or(0, |(index, _)| index + 1);
     if from < first {
         let last = from.saturating_sub(1);
         let what =
             format!("the log of replica {key} begins at {first}, its snapshot ends at {last}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
-    let end = scanned.last_index.map_or(0, |index| index + 1).max(from);
+    let end = last_index.map_or(0, |index| index + 1).max(from);
     let (mut next, mut visited) = (from, Ok(()));
     let scanned = wal.scan(key, LogAccess::Read, &mut |record| {
         let term = terms.range(..=next).next_back().map(|(_, term)| *term);
@@ -159,5 +165,9 @@ pub(crate) fn for_each_entry(
         Ok(())
     });
     visited?;
-    scanned.and_then(|_| check_index(key, next, end)).map_err(io::Error::other)
+    match scanned.and_then(|_| check_index(key, next, end)) {
+        Ok(()) => Ok(None),
+        Err(damage @ Error::Damaged { .. }) => Ok(Some(damage)),
+        Err(error) => Err(io::Error::other(error)),
+    }
 }

@@ -130,6 +130,11 @@ impl<M: StateMachine> Replica<M> {
         self.inner.is_suspect.store(true, Ordering::Relaxed);
     }
 
+    /// Why the replica has stopped, if a restart from its own snapshot and log would repair it.
+    pub fn tier_failure(&self) -> Option<&str> {
+        self.inner.tier.failure()
+    }
+
     /// True once after a panic in the machine: its memory should be verified.
     pub fn take_suspicion(&self) -> bool {
         self.inner.is_suspect.swap(false, Ordering::Relaxed)

@@ -9,7 +9,7 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_storage::fatal_entries::EntryMarker;
 use raftcache_storage::snapshot::files::SnapshotFiles;
-use raftcache_storage::wal::{LogAccess, Wal};
+use raftcache_storage::wal::{self, LogAccess, Wal};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Replica, StateMachine};
@@ -21,16 +21,17 @@ use crate::snapshot::meta::{encode_meta, stored_meta};
 use crate::tier::cold_streams::fill;
 use crate::tier::replica_tier::{ReplicaTier, unloaded};
 use crate::tier::residency::Residency;
-use crate::types::{Entry, Payload, SnapshotMeta, StoredMembership, term_of};
+use crate::types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, term_of};
 
 /// Entries that are read from the disk ahead of apply.
 const READ_AHEAD_ENTRIES: usize = 8;
 
 /// Restores the replica's snapshot, or starts from `empty`, and applies all later entries of its log. That includes
-/// uncommitted entries: it is no longer known which were acknowledged. It skips the fatal entries of `marker`.
+/// uncommitted entries: it is no longer known which were acknowledged. It skips the fatal entries of `marker`, and ends
+/// at a damaged record.
 ///
 /// # Errors
-/// If a disk fails, the data is damaged, or the tier has no room for it.
+/// If a disk fails, the snapshot is damaged, or the tier has no room for it.
 pub async fn recover_machine<M: StateMachine>(
     key: LogKey,
     files: &Arc<SnapshotFiles>,
@@ -57,11 +58,15 @@ pub async fn recover_machine<M: StateMachine>(
     let (sender, mut entries) = mpsc::channel(ahead);
     let read = files.offload(move || {
         let Some(wal) = wal else { return Ok(()) };
-        for_each_entry(key, wal.as_ref(), applied.map_or(0, |id| id.index + 1), |entry| {
+        let damage = for_each_entry_after(key, wal.as_ref(), applied, |entry| {
             let sent =
                 sender.try_send(entry).or_else(|full| sender.blocking_send(full.into_inner()));
             sent.map_err(|_| io::ErrorKind::Interrupted.into())
-        })
+        })?;
+        if let Some(error) = damage {
+            tracing::warn!(replica = %key, %error, "recovering a replica only up to its damage");
+        }
+        Ok::<_, io::Error>(())
     });
     let replay = async {
         // No replica runs that an unreadable value could stop.
@@ -86,6 +91,22 @@ pub async fn recover_machine<M: StateMachine>(
     Ok(Arc::into_inner(state).expect("the replay has ended").into_inner().machine)
 }
 
+/// Visits the entries that continue `snapshot`, and returns the damage that ended them. The damage may hide that the
+/// snapshot has replaced entries of an earlier term.
+fn for_each_entry_after(
+    key: LogKey,
+    wal: &dyn Wal,
+    snapshot: Option<LogId>,
+    mut visit: impl FnMut(Entry) -> io::Result<()> + Send,
+) -> io::Result<Option<wal::Error>> {
+    let (term, from) = snapshot.map_or((0, 0), |id| (term_of(&id), id.index + 1));
+    let mut continues = true;
+    for_each_entry(key, wal, from, |entry| {
+        continues &= term_of(&entry.log_id) >= term;
+        if continues { visit(entry) } else { Ok(()) }
+    })
+}
+
 /// What a stopped replica has left on the disk.
 #[derive(Debug, Default)]
 pub struct Inspection {
@@ -93,6 +114,9 @@ pub struct Inspection {
     pub last: (u64, u64),
     /// It has been a voter, so it was no longer being copied.
     pub was_voter: bool,
+    /// The log goes on after `last`, with a damaged record.
+    pub is_cut_short: bool,
+    /// Why nothing can be recovered.
     pub damage: Option<io::Error>,
 }
 
@@ -100,23 +124,25 @@ pub struct Inspection {
 pub fn inspect(key: LogKey, files: &SnapshotFiles, wal: Option<&dyn Wal>) -> Inspection {
     let mut found = Inspection::default();
     let mut read = || -> Result<(), io::Error> {
-        let mut from = 0;
+        let mut snapshot = None;
         if let Some(file) = files.current(key)? {
             let meta = stored_meta(key, &file)?;
             found.was_voter = meta.last_membership.voter_ids().any(|id| id == key.replica);
             if let Some(id) = meta.last_log_id {
-                (found.last, from) = ((term_of(&id), id.index), id.index + 1);
+                (found.last, snapshot) = ((term_of(&id), id.index), Some(id));
             }
             files.verify(key)?;
         }
         let Some(wal) = wal else { return Ok(()) };
-        for_each_entry(key, wal, from, |entry| {
+        let damage = for_each_entry_after(key, wal, snapshot, |entry| {
             found.last = (term_of(&entry.log_id), entry.log_id.index);
             if let EntryPayload::Membership(members) = entry.payload {
                 found.was_voter |= members.voter_ids().any(|id| id == key.replica);
             }
             Ok(())
-        })
+        })?;
+        found.is_cut_short = damage.is_some();
+        damage.filter(|_| found.last == (0, 0)).map_or(Ok(()), |error| Err(io::Error::other(error)))
     };
     let damage = read().err();
     if let Some(wal) = wal.filter(|_| damage.is_some())

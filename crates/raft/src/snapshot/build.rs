@@ -89,6 +89,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
         self.builds.backups.on_walk_ended();
         drop_elsewhere(&self.files, dropped);
         result?;
+        self.builds.is_file_damaged.store(false, Ordering::Release);
         // The one just built, or the one that was installed meanwhile.
         let current = current_snapshot(&self.files, self.key).await?;
         current.ok_or_else(|| io::Error::other("the snapshot just written is gone"))
@@ -159,6 +160,8 @@ impl<M: StateMachine> SnapshotBuilder<M> {
 #[derive(Debug, Default)]
 pub struct BuildStatus {
     pub(crate) backups: BackupState,
+    /// Set until a build has replaced the current file.
+    is_file_damaged: AtomicBool,
     failing: AtomicBool,
     failed: tokio::sync::Notify,
     /// Counts the failed builds, for backups.
@@ -183,6 +186,19 @@ impl BuildStatus {
         self.low_space
             .lock()
             .is_none_or(|low| bytes <= low.snapshot_bytes().max(SNAPSHOT_CHUNK_BYTES as u64))
+    }
+
+    /// Asks for a new file if `error` says that the current one is damaged.
+    pub(crate) fn on_read_failed(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::InvalidData
+            && !self.is_file_damaged.swap(true, Ordering::AcqRel)
+        {
+            tracing::error!(%error, "the snapshot is damaged: writing a new one");
+        }
+    }
+
+    pub(crate) fn is_file_damaged(&self) -> bool {
+        self.is_file_damaged.load(Ordering::Acquire)
     }
 
     /// True if the last build failed.

@@ -55,12 +55,12 @@ impl OnDemandBuild {
         }
     }
 
-    /// Whether another request can reuse this build: it is under way, or its file covers the log purged up to
-    /// `promised`. An unreachable follower causes one request after another.
-    pub(crate) fn serves(&self, promised: Option<LogId>) -> bool {
+    /// Whether another request can reuse this build: it is under way, or its file is intact and covers the log purged up
+    /// to `promised`. An unreachable follower causes one request after another.
+    pub(crate) fn serves(&self, promised: Option<LogId>, is_damaged: bool) -> bool {
         match *self.written.borrow() {
             None => true,
-            Some(written) => written && self.meta.last_log_id >= promised,
+            Some(written) => written && !is_damaged && self.meta.last_log_id >= promised,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use openraft::errors::{NetworkError, StreamingError, Unreachable};
+use openraft::errors::{StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{self, FrameKind};
@@ -139,9 +139,9 @@ pub async fn send_snapshot(
         transfer.report_restart(&error);
         if let Error::Unreadable(error) = &error {
             tracing::error!(group = %transfer.context.group, %error, "snapshot not readable");
-            return StreamingError::<TypeConfig>::Network(NetworkError::new(error));
+            transfer.context.builds.on_read_failed(error);
         }
-        StreamingError::Unreachable(Unreachable::new(&error))
+        StreamingError::<TypeConfig>::Unreachable(Unreachable::new(&error))
     })?;
     if transfer.is_outdated() {
         transfer.report_restart(&Error::Outdated);

@@ -121,7 +121,7 @@ async fn a_spilling_log_equals_a_list_across_restarts() {
             visited.push(entry);
             Ok(())
         };
-        for_each_entry(KEY, disks.wal.as_ref(), first, visit).unwrap();
+        assert!(for_each_entry(KEY, disks.wal.as_ref(), first, visit).unwrap().is_none());
         assert_eq!(visited, model);
         let spiller = log.clone();
         let changes = async {

@@ -3,8 +3,8 @@
 
 use std::fmt::Display;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
@@ -41,6 +41,8 @@ struct TierLink {
     storage: Option<Reporter>,
     lost: LostReplicas,
     is_starting: AtomicBool,
+    /// See `ReplicaTier::failure`.
+    failure: OnceLock<String>,
 }
 
 impl Default for ReplicaTier {
@@ -58,6 +60,7 @@ impl ReplicaTier {
             storage: deps.wal.as_ref().map(|_| deps.storage.clone()),
             lost: deps.lost.clone(),
             is_starting: AtomicBool::new(true),
+            failure: OnceLock::new(),
         });
         ReplicaTier {
             link: link.map(Arc::new),
@@ -78,8 +81,13 @@ impl ReplicaTier {
         }
     }
 
-    /// Stops the replica, because it cannot read data back. A durable one restarts from its own snapshot and log, as after
-    /// any disk failure. Another is lost, and replaced from its peers.
+    /// Why a durable replica that had started has stopped. Its node must restart it.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.link.as_ref()?.failure.get().map(String::as_str)
+    }
+
+    /// Stops the replica, because it cannot read data back. A durable one restarts from its own snapshot and log.
+    /// Another is lost, and replaced from its peers.
     pub fn stop_unreadable(&self, error: &dyn Display) -> io::Error {
         let what = if self.residency.is_some() { "the disk tier" } else { "a temporary file" };
         let why = format!("{what} failed: {error}");
@@ -90,6 +98,11 @@ impl ReplicaTier {
                 tracing::error!(replica = %link.key, %error, "cannot read a temporary file; the replica stops");
             }
             match &link.storage {
+                Some(storage) if !link.is_starting.load(Ordering::Relaxed) => {
+                    if link.failure.set(why.clone()).is_ok() {
+                        storage.report_transient(TIER_STALL, &why);
+                    }
+                }
                 // This kind says that the write-ahead log has lost nothing, also in `wal-async`.
                 Some(storage) => storage.failed(TIER_STALL, &why, io::ErrorKind::StorageFull),
                 None => {

@@ -323,6 +323,21 @@ fn what_is_queued_before_a_removal_does_not_come_back() {
 }
 
 #[test]
+fn a_released_log_opens_again_with_what_was_queued() {
+    on_each(|engine| {
+        engine.wal().open(key(1, 1)).unwrap();
+        drop(engine.submit(key(1, 1), WalOp::Append(entries(1, 0, 3, 10))));
+        let (sender, released) = tokio::sync::oneshot::channel();
+        engine.wal().release(key(1, 1), Box::new(move |result| sender.send(result).unwrap()));
+        engine.wait(released).unwrap();
+        assert_eq!(engine.wal().open(key(1, 1)).unwrap().records, entries(1, 0, 3, 10));
+        append(engine, key(1, 1), 3, 1).unwrap();
+        engine.restart();
+        assert_eq!(engine.wal().open(key(1, 1)).unwrap().records, entries(1, 0, 4, 10));
+    });
+}
+
+#[test]
 fn after_close_everything_is_refused() {
     on_each(|engine| {
         engine.wal().open(key(1, 1)).unwrap();

@@ -259,6 +259,14 @@ impl<E: Engine> Wal for EngineWal<E> {
         self.shared.push(Submission::Flush { key, done });
     }
 
+    fn release(&self, key: LogKey, done: FlushCallback) {
+        let shared = Arc::clone(&self.shared);
+        let release = move |result: Result<(), Error>| {
+            done(result.map(|()| drop(shared.logs.lock().remove(&key))));
+        };
+        self.flush(key, Box::new(release));
+    }
+
     /// Blocks on the device, behind what is queued.
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         let (sender, receiver) = mpsc::sync_channel(1);

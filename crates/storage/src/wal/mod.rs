@@ -166,7 +166,7 @@ pub struct ScannedLog {
 
 /// A write-ahead log engine. One per node; cheap to share.
 pub trait Wal: Send + Sync + Debug + 'static {
-    /// Reads the whole log of `key`. Called once per key and process, before any `submit`.
+    /// Reads the whole log of `key`. Called before any `submit`, and again only after `release`.
     fn open(&self, key: LogKey) -> Result<Recovered, Error>;
 
     /// Reads the log of a replica that has stopped, and changes nothing. May be called again.
@@ -203,6 +203,10 @@ pub trait Wal: Send + Sync + Debug + 'static {
     fn flush(&self, _key: LogKey, done: FlushCallback) {
         done(Ok(()));
     }
+
+    /// Ends the use of a log whose replica has stopped. Calls `done` when its queued changes are written, and it may be
+    /// opened again.
+    fn release(&self, key: LogKey, done: FlushCallback);
 
     /// Forgets a log whose replica was removed.
     fn remove(&self, key: LogKey) -> Result<(), Error>;

@@ -334,6 +334,23 @@ impl Wal for SimWal {
         }
     }
 
+    fn release(&self, key: LogKey, done: FlushCallback) {
+        let mut state = self.disk.state.lock();
+        let alive = self.alive(&state);
+        let last = state.pending.iter_mut().rfind(|pending| pending.key == key);
+        let Some(last) = last.filter(|_| alive.is_ok()) else {
+            drop(state);
+            return done(alive);
+        };
+        let before = last.done.take();
+        last.done = Some(Box::new(move |result| {
+            if let Some(before) = before {
+                before(result.clone());
+            }
+            done(result);
+        }));
+    }
+
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         let due: Vec<FlushCallback> = {
             let mut state = self.disk.state.lock();

@@ -189,6 +189,10 @@ impl Wal for WatchedWal {
         self.engine.flush(key, self.reporting(done, true));
     }
 
+    fn release(&self, key: LogKey, done: FlushCallback) {
+        self.engine.release(key, self.reporting(done, true));
+    }
+
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         self.engine.remove(key).inspect_err(|error| report_failure(&self.reporter, error))
     }

@@ -52,7 +52,7 @@ async fn connection(network: &SimNetwork, lost: LostReplicas) -> PeerNetwork<Mac
     let context = NetworkContext::new(
         key,
         (network.transport(NodeId(1)), SendRate::new(u64::MAX), Copies::new(&Metrics::new())),
-        Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap()),
+        (Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap()), Arc::default()),
         Arc::new(Digests::default()),
         Arc::new(|| None),
         LogStore::open(key, None, Recovered::default()).unwrap(),
