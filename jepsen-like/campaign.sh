@@ -44,6 +44,8 @@ entry restart-memory "$short" --nemesis restart --durability memory
 entry restart-wal-async "$short" --nemesis restart --durability wal-async
 entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
 entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
+# One node is down at a time, so a replica that damage has cost must be replaced before the next restart.
+entry damage-restarts "$short" --nemesis damage,restart,shards ${timed:+--outage-max=6s}
 entry foreign "$short" --nemesis all --redis-py --grpcio
 entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
 entry workers "$short" --nemesis shards,partition --workload workers --processes 18
