@@ -85,7 +85,7 @@ class Containers:
 
     def start_empty(self, at: int) -> None:
         shard_mib = self.data_mib * 5 // 4 // SHARDS + 1
-        settings = [f"cluster.shard_size_max={shard_mib}MiB", "runtime.worker_threads=1"]
+        settings = [f"cluster.shard_size_max={shard_mib}MiB", "runtime.worker_threads=1", "resp.standalone=false"]
         cap = []
         if self.has_tier:
             settings += ["tier.dir=/var/lib/raftcache/tier", f"tier.size_max={2 * SHARDS * shard_mib}MiB", *self.options.set]

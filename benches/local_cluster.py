@@ -199,7 +199,7 @@ def running_as(
 
 @contextmanager
 def running(binary: str, settings: Sequence[str] = (), client_flags: Sequence[str] = (), count: int = 3) -> Iterator[LocalCluster]:
-    """As `running_as`, with settings in the form KEY=VALUE."""
-    pairs = (setting.split("=", 1) for setting in settings)
+    """As `running_as`, with settings in the form KEY=VALUE. The plain port also serves the cluster client of `bench`."""
+    pairs = (setting.split("=", 1) for setting in ("resp.standalone=false", *settings))
     with running_as(LocalCluster, binary, {key: value for key, value in pairs}, READY_S, client_flags, count) as cluster:
         yield cluster

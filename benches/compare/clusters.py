@@ -124,6 +124,8 @@ class Raftcache(Cluster):
             f"--set=advertise.peer=127.0.0.1:{self.dialled[node]}",
             *(f"--set=listen.{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
             f"--set=runtime.worker_threads={WORKER_THREADS}",
+            # Plain and cluster clients share the port, as they do at the peers.
+            "--set=resp.standalone=false",
             *([] if self.shards == "default" else [f"--set=cluster.shards={self.shards}"]),
             f"--set=cluster.linearizable_reads={self.reads}",
             *(f"--set={setting}" for setting in self.settings),

@@ -69,7 +69,7 @@ fn produce(mut connection: redis::Connection, queue: &str, stop: &AtomicBool) ->
 }
 
 async fn default_cluster() -> ProcessCluster {
-    ProcessCluster::start(Shape::new("wal")).await
+    ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await
 }
 
 /// Waits for a state that begins so, and returns its reason.
@@ -212,14 +212,17 @@ async fn gathered_slots_are_mapped_tracked_backed_up_and_restored() {
     assert!(created.status.success() && !said.contains("another backup"), "{said}");
     layout(&cluster, "gathered").await;
     let written = producers.finish();
+    let master = redis::Client::open(format!("redis://{}", cluster.members[1].resp_cluster));
+    let mut master = master.unwrap();
     until("one range has a master and two replicas", FORMS, async || {
         let ranges: Vec<Vec<redis::Value>> =
-            call(&cluster, 1, &["CLUSTER", "SLOTS"]).await.unwrap();
+            redis::cmd("CLUSTER").arg("SLOTS").query(&mut master).unwrap();
         let all = [0, 16_383].map(redis::Value::Int);
         (ranges[0].starts_with(&all) && ranges[0].len() == 5).then_some(())
     })
     .await;
-    let nodes: Vec<Vec<redis::Value>> = call(&cluster, 1, &["CLUSTER", "SHARDS"]).await.unwrap();
+    let nodes: Vec<Vec<redis::Value>> =
+        redis::cmd("CLUSTER").arg("SHARDS").query(&mut master).unwrap();
     assert_eq!(nodes.iter().filter(|node| node[1] != redis::Value::Array(Vec::new())).count(), 1);
 
     let url = format!("redis://{}?protocol=resp3", cluster.members[2].resp);

@@ -47,7 +47,7 @@ async fn reports(cluster: &mut ProcessCluster) -> BTreeMap<&'static str, bool> {
     let nobody_leads =
         shards.all(|replica| replica.role != "leader" && replica.leader.is_none()) && !status.ready;
     let metrics = cluster.page(at, "/metrics").await.1;
-    let info = resp(&cluster.members[at].resp, &["CLUSTER", "INFO"]).await;
+    let info = resp(&cluster.members[at].resp_cluster, &["CLUSTER", "INFO"]).await;
     let log = cluster.process(at).err();
     BTreeMap::from([
         ("/ready", code == 503 && ready.contains("no quorum")),
@@ -208,7 +208,7 @@ async fn back(cluster: &mut ProcessCluster) {
     assert!(matches!(lost.len(), 1..=2) && over.len() == 1, "{lost:#?} {over:#?}");
     // Ready while leaders change, as they do now: a client of Redis is told of every shard without one.
     loop {
-        let info = resp(&cluster.members[SURVIVOR].resp, &["CLUSTER", "INFO"]).await;
+        let info = resp(&cluster.members[SURVIVOR].resp_cluster, &["CLUSTER", "INFO"]).await;
         if info.contains("cluster_state:ok") {
             break;
         }
@@ -227,7 +227,7 @@ async fn back(cluster: &mut ProcessCluster) {
 }
 
 async fn start() -> ProcessCluster {
-    let cluster = ProcessCluster::start(Shape::new("wal")).await;
+    let cluster = ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await;
     let mut grpc = client(&cluster.members[SURVIVOR].grpc);
     grpc.set(within(set("kept", "here"), Duration::from_secs(5))).await.unwrap();
     assert_eq!(serving(&cluster.members[SURVIVOR].grpc).await, ServingStatus::Serving);
@@ -297,7 +297,7 @@ async fn poll_readiness(http: String, stop: Arc<AtomicBool>) -> Readiness {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_are_not_touched_stay_ready_through_a_rolling_restart() {
     let _turn = turn().await;
-    let shape = Shape::new("wal");
+    let shape = Shape::new("wal").with_cluster_ports();
     let mut cluster = ProcessCluster::start(shape).await;
     for kill in [false, true] {
         for at in 0..shape.nodes {
@@ -334,7 +334,7 @@ async fn nodes_that_are_not_touched_stay_ready_through_a_rolling_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_killed_under_load_is_no_lost_quorum() {
     let _turn = turn().await;
-    let shape = Shape::new("wal");
+    let shape = Shape::new("wal").with_cluster_ports();
     let mut cluster = ProcessCluster::start(shape).await;
     let load = Load::start(&cluster, "elect", 96, (shape.shard_count(), BRIEF)).await;
     for at in 0..shape.nodes {

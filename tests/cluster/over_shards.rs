@@ -22,10 +22,11 @@ fn connect(node: &Member) -> Connection {
     client.get_connection().unwrap()
 }
 
-/// A key of each shard. Asking for the slots makes a connection a cluster client, so this has its own.
+/// A key of each master.
 fn spread_keys(cluster: &ProcessCluster) -> Vec<String> {
+    let master = redis::Client::open(format!("redis://{}", cluster.members[0].resp_cluster));
     let shards: Vec<(Value, Vec<u16>, Value, Value)> =
-        redis::cmd("CLUSTER").arg("SHARDS").query(&mut connect(&cluster.members[0])).unwrap();
+        redis::cmd("CLUSTER").arg("SHARDS").query(&mut master.unwrap()).unwrap();
     let key_in = |bounds: &[u16]| {
         let owns = |slot: u16| bounds.chunks(2).any(|range| (range[0]..=range[1]).contains(&slot));
         (0..1_000).map(|at| format!("k{at}")).find(|key| owns(slot_of(key.as_bytes()).0)).unwrap()
@@ -85,7 +86,7 @@ fn by_http_batch_with_id(node: &Member, _: &mut Connection, count: (&str, u32), 
 async fn loses_no_increment(release: Release) {
     const TURNS: u32 = 4;
     let _turn = half_a_turn().await;
-    let cluster = ProcessCluster::start(Shape::new("wal")).await;
+    let cluster = ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await;
     let mut redis = connect(&cluster.members[0]);
     let keys = spread_keys(&cluster);
     let (counter, lock) = (&keys[1], &keys[2]);
@@ -157,7 +158,7 @@ async fn keys_and_dbsize_show_no_half_of_a_rename() {
     const OTHERS: usize = 5_000;
     const MOVERS: usize = 6;
     let _turn = half_a_turn().await;
-    let cluster = ProcessCluster::start(Shape::new("wal")).await;
+    let cluster = ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await;
     let mut reader = connect(&cluster.members[2]);
     let tags = spread_keys(&cluster);
     let others = Vec::from_iter((0..OTHERS).map(|at| (format!("other{at}"), 1)));
@@ -209,7 +210,7 @@ fn sees_half_an_expiry(redis: &mut Connection, keys: &[String]) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hash_fields_with_one_deadline_expire_together() {
     let _turn = half_a_turn().await;
-    let cluster = ProcessCluster::start(Shape::new("wal")).await;
+    let cluster = ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await;
     let mut redis = connect(&cluster.members[1]);
     let keys = spread_keys(&cluster);
     let halves = (0..60).filter(|_| sees_half_an_expiry(&mut redis, &keys)).count();

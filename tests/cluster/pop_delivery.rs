@@ -127,13 +127,14 @@ impl Drop for Workers {
 
 /// The node that clients are told leads the queue's shard.
 fn queue_leader(cluster: &ProcessCluster) -> usize {
-    let connection = &mut connect(cluster, cluster.up()[0]);
+    let url = format!("redis://{}", cluster.members[cluster.up()[0]].resp_cluster);
+    let connection = &mut redis::Client::open(url).unwrap().get_connection().unwrap();
     let slot: u16 = call(connection, "CLUSTER KEYSLOT jobs");
     let ranges: Vec<Vec<Value>> = call(connection, "CLUSTER SLOTS");
     let number = |value: &Value| u16::from_redis_value_ref(value).unwrap();
     let range = ranges.iter().find(|it| (number(&it[0])..=number(&it[1])).contains(&slot));
     let port = number(&range.unwrap()[2].as_sequence().unwrap()[1]);
-    cluster.members.iter().position(|it| it.resp.ends_with(&format!(":{port}"))).unwrap()
+    cluster.members.iter().position(|it| it.resp_cluster.ends_with(&format!(":{port}"))).unwrap()
 }
 
 /// Waits for a moment that differs by round. A kill that a reply triggers would always hit the gap behind that reply.
@@ -143,7 +144,7 @@ async fn any_moment(round: usize) {
 
 /// The workers' node leads their queue in every other round.
 async fn kill_raftcache(rounds: usize, job_time: Duration) -> JobCounts {
-    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await;
     let mut workers = Workers::start(&cluster.members[0].resp, job_time);
     for round in 0..rounds {
         let at = (queue_leader(&cluster) + round % 2) % 3;
@@ -215,7 +216,7 @@ async fn thirty_kills_lose_no_job_and_double_about_as_few_as_in_valkey() {
 async fn a_stop_doubles_no_job_and_a_kill_loses_none() {
     const JOBS: usize = 4_000;
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape::new("wal").with_cluster_ports()).await;
     let stopped = queue_leader(&cluster);
     let mut workers = Workers::start(&cluster.members[stopped].resp, Duration::ZERO);
     workers.make_busy(&cluster.members[stopped].resp, JOBS).await;

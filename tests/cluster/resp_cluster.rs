@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
-use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, RedisResult};
 
@@ -13,6 +12,14 @@ use crate::orders::raftcache;
 
 const KEYS: usize = 100;
 
+async fn start(shards: u16) -> ProcessCluster {
+    ProcessCluster::start(Shape { shards, ..Shape::new("memory").with_cluster_ports() }).await
+}
+
+fn ports_of(cluster: &ProcessCluster) -> Vec<String> {
+    cluster.members.iter().map(|member| member.resp_cluster.clone()).collect()
+}
+
 fn connect(address: &str) -> Connection {
     redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap()
 }
@@ -20,6 +27,13 @@ fn connect(address: &str) -> Connection {
 /// Sends one command on a new connection.
 fn call<T: FromRedisValue>(address: &str, arguments: &[&str]) -> RedisResult<T> {
     redis::cmd(arguments[0]).arg(&arguments[1..]).query(&mut connect(address))
+}
+
+/// Sends one command on a new connection that has read the slots.
+fn call_with_slots<T: FromRedisValue>(address: &str, arguments: &[&str]) -> RedisResult<T> {
+    let mut connection = connect(address);
+    redis::cmd("CLUSTER").arg("SLOTS").exec(&mut connection)?;
+    redis::cmd(arguments[0]).arg(&arguments[1..]).query(&mut connection)
 }
 
 /// The address in a `MOVED` reply.
@@ -56,13 +70,13 @@ fn scan(address: &str) -> RedisResult<Vec<String>> {
     }
 }
 
-/// Waits until `DBSIZE`, `KEYS` and `SCAN` over all masters have each key once: a leader may move between replies.
+/// Waits until `DBSIZE` and `KEYS` over all masters have each key once, and `SCAN` at least once. A leader may move between replies.
 async fn masters_have(ports: &[String], keys: &[String]) {
     until("the masters have each key once", FORMS, async || {
         let (mut size, mut listed, mut scanned) = (0, Vec::new(), Vec::new());
         for port in ports {
             size += call::<usize>(port, &["DBSIZE"]).ok()?;
-            listed.extend(call::<Vec<String>>(port, &["KEYS", "*"]).ok()?);
+            listed.extend(call_with_slots::<Vec<String>>(port, &["KEYS", "*"]).ok()?);
             // Clients scan only the masters that have slots, which end a node's line.
             let nodes: String = call(port, &["CLUSTER", "NODES"]).ok()?;
             if nodes.lines().any(|line| line.contains("myself") && !line.ends_with("connected")) {
@@ -71,6 +85,7 @@ async fn masters_have(ports: &[String], keys: &[String]) {
         }
         listed.sort();
         scanned.sort();
+        scanned.dedup();
         (size == keys.len() && listed == keys && scanned == keys).then_some(())
     })
     .await;
@@ -79,13 +94,9 @@ async fn masters_have(ports: &[String], keys: &[String]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::prepare(Shape { shards: 4, ..Shape::new("memory") });
-    let ports: Vec<String> =
-        free_ports(4, 1).into_iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    for (at, port) in ports.iter().enumerate().take(3) {
-        cluster.launch_with(at, &["--resp-cluster", port]);
-    }
-    cluster.all_ready().await;
+    let mut cluster = start(4).await;
+    let fourth = cluster.add_member();
+    let ports = ports_of(&cluster);
     let plain = cluster.members[0].resp.clone();
 
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number:03}")).collect();
@@ -97,7 +108,7 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     assert!(redirected > 0, "node 1 does not lead every shard");
     masters_have(&ports[..3], &keys).await;
     assert_eq!(call::<usize>(&plain, &["DBSIZE"]).unwrap(), KEYS, "the plain port has all keys");
-    let nodes: String = call(&plain, &["CLUSTER", "NODES"]).unwrap();
+    let nodes: String = call(&ports[0], &["CLUSTER", "NODES"]).unwrap();
     assert!(
         ports[..3].iter().all(|port| nodes.contains(port)) && !nodes.contains(&plain),
         "{nodes}"
@@ -109,8 +120,7 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
 
     raftcache(&cluster, 0, &["rebalance"]);
     let led = scan(&ports[0]).unwrap();
-    let fourth = cluster.add_member();
-    cluster.launch_with(fourth, &["--resp-cluster", &ports[fourth]]);
+    cluster.launch(fourth);
     cluster.ready(fourth).await;
     let mut drain = Command::new(raftcache_test_support::binary());
     drain.args(["node", "drain", "1", "--timeout-ms", "60000", "--addr", &cluster.members[1].grpc]);
@@ -124,7 +134,8 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     for key in &keys {
         assert_eq!(follow(&ports, 0, &["GET", key]).await.0, *key);
     }
-    call::<()>(&ports[0], &["FLUSHALL"]).unwrap();
+    assert_eq!(call::<()>(&ports[0], &["FLUSHALL"]).unwrap_err().code(), Some("TRYAGAIN"));
+    call_with_slots::<()>(&ports[0], &["FLUSHALL"]).unwrap();
     assert_eq!(call::<usize>(&ports[0], &["DBSIZE"]).unwrap(), 0);
     masters_have(&ports, &keys).await;
     let found = scan(&ports[0]).unwrap();
@@ -133,7 +144,7 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     cluster.stop(0).await;
     until("FLUSHALL at every master empties the cluster", FORMS, async || {
         for port in &ports[1..] {
-            call::<()>(port, &["FLUSHALL"]).ok()?;
+            call_with_slots::<()>(port, &["FLUSHALL"]).ok()?;
         }
         (call::<usize>(&cluster.members[1].resp, &["DBSIZE"]).ok()? == 0).then_some(())
     })
@@ -192,13 +203,8 @@ async fn begin_scans(ports: &[String]) -> Vec<MastersScan> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_of_all_masters_misses_no_key_while_slots_and_leaders_move() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::prepare(Shape { shards: 6, ..Shape::new("memory") });
-    let ports: Vec<String> =
-        free_ports(3, 1).into_iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    for (at, port) in ports.iter().enumerate() {
-        cluster.launch_with(at, &["--resp-cluster", port]);
-    }
-    cluster.all_ready().await;
+    let cluster = start(6).await;
+    let ports = ports_of(&cluster);
     let keys: Vec<String> = (0..200).map(|number| format!("key:{number:03}")).collect();
     for key in &keys {
         follow(&ports, 0, &["SET", key, key]).await;
@@ -217,4 +223,39 @@ async fn a_scan_of_all_masters_misses_no_key_while_slots_and_leaders_move() {
             assert_eq!(scan.found.len(), keys.len(), "scan {number} around `{order}`");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_moves_to_a_master_that_has_answered_leaves_no_key_out() {
+    let _turn = half_a_turn().await;
+    let cluster = start(6).await;
+    let (ports, plain) = (ports_of(&cluster), &cluster.members[0].resp);
+    let keys = Vec::from_iter((0..600).map(|number| format!("key:{number:03}")));
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), "1"]);
+    call::<()>(plain, &Vec::from_iter(["MSET"].into_iter().chain(pairs))).unwrap();
+    // Leaders then move only by the orders below.
+    raftcache(&cluster, 0, &["rebalance"]);
+    let transfer = async |to: &str| {
+        raftcache(&cluster, 0, &["leader", "transfer", "0", "--to", to]);
+        masters_have(&ports, &keys).await;
+    };
+    let list = |port: &String| [scan(port).unwrap(), call(port, &["KEYS", "*"]).unwrap()];
+
+    transfer("1").await;
+    let mut lists = vec![list(&ports[1]), list(&ports[2])];
+    transfer("2").await;
+    lists.push(list(&ports[0]));
+    for (at, command) in ["SCAN", "KEYS"].into_iter().enumerate() {
+        let found = BTreeSet::from_iter(lists.iter().flat_map(|of_master| &of_master[at]));
+        assert_eq!(found.len(), keys.len(), "{command}");
+    }
+
+    let mut outdated = connect(&ports[1]);
+    redis::cmd("CLUSTER").arg("SLOTS").exec(&mut outdated).unwrap();
+    for port in [&ports[0], &ports[2]] {
+        call_with_slots::<()>(port, &["FLUSHALL"]).unwrap();
+    }
+    raftcache(&cluster, 0, &["leader", "transfer", "0", "--to", "3"]);
+    redis::cmd("FLUSHALL").exec(&mut outdated).unwrap();
+    assert_eq!(call::<usize>(plain, &["DBSIZE"]).unwrap(), 0);
 }

@@ -101,9 +101,9 @@ impl Callers {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_clients_go_on_while_nodes_restart() {
     let _turn = turn().await;
-    let shape = Shape::new("wal");
+    let shape = Shape::new("wal").with_cluster_ports();
     let mut cluster = ProcessCluster::start(shape).await;
-    let urls = cluster.members.iter().map(|m| format!("redis://{}", m.resp)).collect();
+    let urls = cluster.members.iter().map(|m| format!("redis://{}", m.resp_cluster)).collect();
     let (done, ends, errors) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::default());
     let callers = Arc::new(Callers { urls, done, ends, errors });
     let mut working = JoinSet::new();

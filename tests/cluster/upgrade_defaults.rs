@@ -67,3 +67,29 @@ async fn finish_keeps_the_settings_that_the_operator_names() {
     assert!(finish.contains("cluster.eviction stays lru"), "{finish}");
     assert_eq!(values(&cluster), [OLD[0], "wait", OLD[2]]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finish_waits_until_the_operator_has_chosen_for_cluster_clients_of_the_plain_port() {
+    let _turn = half_a_turn().await;
+    let mut cluster = start_on(5, "raft-engine").await;
+    let mut client = redis::Client::open(format!("redis://{}", cluster.members[0].resp)).unwrap();
+    let slots = redis::cmd("CLUSTER").arg("SLOTS").clone();
+    slots.exec(&mut client).unwrap();
+    let status = raftcache(&cluster, 0, &["upgrade", "status"]);
+    assert!(status.contains("clients use listen.resp (1 at node 1)"), "{status}");
+    let refused = ask(&cluster, 0, &["upgrade", "finish", "--yes"]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && said.contains("resp.standalone = false"), "{refused:?}");
+
+    let mut restart = async |flags: &[&str]| {
+        cluster.stop(0).await;
+        cluster.launch_with(0, flags);
+        cluster.ready(0).await;
+        let reply = slots.exec(&mut client);
+        raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
+        reply
+    };
+    restart(&["--set", "resp.standalone=false"]).await.unwrap();
+    restart(&["--set", "resp.standalone=false"]).await.unwrap();
+    assert!(restart(&[]).await.unwrap_err().to_string().contains("cluster support disabled"));
+}

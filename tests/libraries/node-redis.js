@@ -68,10 +68,13 @@ async function clusterRound([cluster], prefix) {
       await sleep(PAUSE_MS / 10);
     }
   }
-  // The masters together list each key once, unless a leader changes between their replies.
+  // On connections that have read the slots, the masters together list each key once, unless a leader changes meanwhile.
   await retry(async () => {
     for (const key of keys) assert.strictEqual(await retry(() => cluster.get(key)), '3');
-    const lists = await Promise.all(cluster.getMasters().map(({ client }) => client.keys(`${prefix}:*`)));
+    const lists = await Promise.all(cluster.getMasters().map(async ({ client }) => {
+      await client.sendCommand(['CLUSTER', 'SLOTS']);
+      return client.keys(`${prefix}:*`);
+    }));
     assert.deepStrictEqual(lists.flat().sort(), keys);
   }, (error) => error.operator === 'deepStrictEqual' || isTransient(error));
 }

@@ -69,4 +69,7 @@ pub use top_pages::{
     MemoryHeld, MissingNode, TimeSpent, TopClient, TopCommand, TopKey, TopMemoryPage, TopPrefix,
     TopScript, TopTimePage,
 };
-pub use upgrade::{DefaultsPlan, FinishOrder, LevelSetting, NewDefault, NodeBuild, UpgradePage};
+pub use upgrade::{
+    DefaultsPlan, FinishOrder, LevelSetting, NewDefault, NodeBuild, UpgradePage,
+    cluster_clients_obstacle,
+};

@@ -55,9 +55,9 @@ pub struct NodeStatus {
     pub durability: String,
     /// How leaders confirm the linearizable reads of this node's clients.
     pub linearizable_reads: LinearizableReads,
-    /// `listen.resp` presents a Redis Cluster, because `resp.standalone` is off.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub presents_cluster: bool,
+    /// The cluster clients of `listen.resp`, while that port presents a cluster only until `upgrade finish`.
+    #[serde(default)]
+    pub plain_cluster_clients: usize,
     /// Other nodes of the cluster, and how many of them are connected.
     pub peers: usize,
     /// See `peers`.

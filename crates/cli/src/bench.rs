@@ -106,8 +106,9 @@ fn sizes(text: &str) -> Result<Sizes, String> {
 /// The ports of `raftcache dev`, or the other system's default port.
 fn addr_default(system: System, via: Via) -> &'static [&'static str] {
     match (system, via) {
-        (System::Raftcache, Via::Resp | Via::RespCluster) => {
-            &["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
+        (System::Raftcache, Via::Resp) => &["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"],
+        (System::Raftcache, Via::RespCluster) => {
+            &["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]
         }
         (System::Raftcache, Via::Http) => &["127.0.0.1:8081", "127.0.0.1:8083", "127.0.0.1:8085"],
         (System::Raftcache, _) => &["127.0.0.1:8080", "127.0.0.1:8082", "127.0.0.1:8084"],

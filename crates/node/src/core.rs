@@ -104,7 +104,6 @@ impl Node {
                 move_alarm: move_alarm.clone(),
                 feeders: Arc::clone(&feeders),
                 tier_bytes_max: config.tier.is_on().then_some(config.tier.size_max),
-                presents_cluster: !config.resp.standalone,
             }),
             control,
             session_seed: environment.session_seed,

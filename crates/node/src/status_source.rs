@@ -10,6 +10,7 @@ use raftcache_base::diagnostics::finding::Finding;
 use raftcache_controller::{Controller, JoinState, MoveAlarm};
 use raftcache_core::types::Level;
 use raftcache_service::follow::Feeders;
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{
     FatalEntry, NodeStatus, ReplicaStatus, ShutdownPhase, StatusSource, Verified,
 };
@@ -30,7 +31,6 @@ pub(crate) struct NodeStatusSource {
     pub(crate) move_alarm: MoveAlarm,
     pub(crate) feeders: Arc<Feeders>,
     pub(crate) tier_bytes_max: Option<u64>,
-    pub(crate) presents_cluster: bool,
 }
 
 impl StatusSource for NodeStatusSource {
@@ -92,6 +92,7 @@ impl StatusSource for NodeStatusSource {
         };
         // In a field of the literal, each lock would be held until its end.
         let stops = *self.stops.lock();
+        let metrics = host.metrics.of::<ServiceMetrics>();
         let survivors = host.survivors.lock().values().cloned().collect();
         NodeStatus {
             stops,
@@ -103,7 +104,7 @@ impl StatusSource for NodeStatusSource {
             loading: host.start_progress().into_iter().chain(host.copy_progress()).collect(),
             move_stalled,
             durability: durability.to_owned(),
-            presents_cluster: self.presents_cluster,
+            plain_cluster_clients: metrics.balance.plain_cluster_clients.count(),
             peers: peers().count(),
             peers_connected: connected.len(),
             peers_unreachable,

@@ -146,16 +146,6 @@ const ALL_TYPES: &str = r"
     r('PEXPIREAT', 'last', '9223372036854775807')";
 
 #[tokio::test]
-async fn the_clients_of_a_plain_redis_are_warned_of_a_port_that_presents_a_cluster() {
-    let _turn = crate::half_a_turn().await;
-    let Some(source) = SourceProcess::start("no").await else { return };
-    for (flags, warns) in [(&[][..], true), (&["--set", "resp.standalone=true"], false)] {
-        let (code, said) = import(&target(flags).await.0, &source.url, &[]);
-        assert_eq!((code, said.contains("Set resp.standalone = true")), (0, warns), "{said}");
-    }
-}
-
-#[tokio::test]
 async fn every_type_arrives_with_its_ttl_and_existing_keys_stay() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start("no").await else { return };

@@ -27,15 +27,16 @@ bench() { "$BINARY" bench --cacert ca.crt --keys 4 --callers 2 --warmup 0 --dura
 resp() { redis-cli -e --no-auth-warning --tls --cacert ca.crt -p "${RESP#*:}" "$@"; }
 http() { path=$1; shift; curl -sS --noproxy '*' --cacert ca.crt "$@" "https://$HTTP$path"; }
 grpc() { grpcurl -cacert ca.crt -H "authorization: Basic $(printf "$1:$PASSWORD" | base64)" -d "$3" $GRPC cache.CacheService/$2; }
-py() { python3 -c "import redis; r = redis.$1('127.0.0.1', ${RESP#*:}, ssl=True, ssl_ca_certs='ca.crt', username='$2', password='$PASSWORD')
-print($3)"; }
+py() { python3 -c "import redis; r = redis.$1('127.0.0.1', ${2#*:}, ssl=True, ssl_ca_certs='ca.crt', username='$3', password='$PASSWORD')
+print($4)"; }
 "#;
 
 struct Secured(ProcessCluster);
 
 impl Secured {
     async fn start(nodes: usize, settings: &str) -> Secured {
-        let mut this = Secured(ProcessCluster::prepare(Shape { nodes, ..Shape::new("memory") }));
+        let shape = Shape { nodes, ..Shape::new("memory").with_cluster_ports() };
+        let mut this = Secured(ProcessCluster::prepare(shape));
         this.expect(
             r#"$BINARY cert create --dir . --client app,robot => 0 node.crt
             $BINARY cert create --dir other --client app => 0 ca.crt
@@ -67,6 +68,7 @@ impl Secured {
                 ("GRPC", &node.grpc),
                 ("HTTP", &node.http),
                 ("RESP", &node.resp),
+                ("RESP_CLUSTER", &node.resp_cluster),
             ])
             .env("BINARY", binary())
             .env("PASSWORD", PASSWORD)
@@ -179,9 +181,11 @@ fn command_line(cluster: &Secured) {
 
 fn bench(cluster: &Secured) {
     let grpc = ["unary", "pipeline", "smart", "smart-unary"].map(|via| (via, "GRPC"));
-    for (via, port) in
-        grpc.into_iter().chain([("resp", "RESP"), ("resp-cluster", "RESP"), ("http", "HTTP")])
-    {
+    for (via, port) in grpc.into_iter().chain([
+        ("resp", "RESP"),
+        ("resp-cluster", "RESP_CLUSTER"),
+        ("http", "HTTP"),
+    ]) {
         // A leader may move during the run. The keys are written before it, and a failure there gives no report.
         let bench = format!("bench --via {via} --addr ${port} --password $PASSWORD");
         cluster.expect(&format!(
@@ -217,7 +221,7 @@ fn other_programs(cluster: &Secured) {
         grpc nobody Get '{"key":"app:1"}' => 1 Unauthenticated
         grpc reader Delete '{"key":"app:1"}' => 71 User reader has no permissions to run the 'del' command"#,
     );
-    for class in ["Redis", "RedisCluster"] {
+    for class in ["Redis $RESP", "RedisCluster $RESP_CLUSTER"] {
         let lines = format!(
             r#"py {class} app 'r.set("app:py", 7), r.get("app:py"), r.evalsha(r.script_load("return 1"), 1, "app:py")' => 0 True b'7' 1
             py {class} reader 'r.set("app:py", 8)' => 1 User reader has no permissions to run the 'set' command"#
@@ -274,10 +278,13 @@ async fn redis_crate(cluster: &Secured) {
         .set_connection_timeout(Some(FORMS))
         .set_response_timeout(Some(FORMS));
     check(plain.get_multiplexed_async_connection_with_config(&patient).await.unwrap()).await;
-    let builder = ClusterClient::builder([url])
-        .certs(certs)
-        .connection_timeout(FORMS)
-        .response_timeout(FORMS);
+    let builder = ClusterClient::builder([format!(
+        "rediss://app:{PASSWORD}@{}",
+        cluster.0.members[0].resp_cluster
+    )])
+    .certs(certs)
+    .connection_timeout(FORMS)
+    .response_timeout(FORMS);
     check(builder.build().unwrap().get_async_connection().await.unwrap()).await;
 }
 

@@ -132,7 +132,8 @@ pub(super) async fn grpc(
 
 /// Three nodes with one more user, and a connection of the admin to the first.
 pub(super) async fn start(user: &str, rules: &str) -> (ProcessCluster, Redis) {
-    let flags = &["--set", "auth.password=correct-horse"];
+    // The tests also ask for the keys of a slot.
+    let flags = &["--set", "auth.password=correct-horse", "--set", "resp.standalone=false"];
     // With one shard, one node leads all keys, and one page of `SCAN` has them all.
     let cluster = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
     let mut admin = Redis::connect(&cluster.members[0], "default").await;

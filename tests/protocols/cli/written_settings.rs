@@ -63,7 +63,8 @@ fn a_node_with_data_keeps_its_directory_and_warns_whatever_its_filter() {
 fn redis_clients_are_not_sent_to_a_wildcard() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
     let wildcard = format!("0.0.0.0:{}", ports[2]);
-    let _node = serve(dir.path(), &ports, &[("RAFTCACHE_ADVERTISE__RESP", &wildcard)]);
+    let env = [("RAFTCACHE_ADVERTISE__RESP", &*wildcard), ("RAFTCACHE_RESP__STANDALONE", "no")];
+    let _node = serve(dir.path(), &ports, &env);
     let mut socket = TcpStream::connect(("127.0.0.1", ports[2])).unwrap();
     socket.write_all(b"CLUSTER NODES\r\nQUIT\r\n").unwrap();
     let mut nodes = String::new();

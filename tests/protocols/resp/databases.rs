@@ -21,7 +21,7 @@ fn array(items: &[Reply]) -> Reply {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_database_is_a_key_space_of_its_own() {
-    let nodes = Nodes::start(3, |_| {}).await;
+    let nodes = Nodes::start(3, |config| config.resp.standalone = false).await;
     let mut client = nodes.client(0).await;
     let in_slot = format!("CLUSTER GETKEYSINSLOT {} 9", slot_of(b"k").0);
     let steps = [

@@ -42,9 +42,9 @@ fn uses_it(first: &str) -> RedisResult<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_crate_redis_in_cluster_mode_needs_no_change() {
-    let nodes = Nodes::start(3, |_| {}).await;
+    let nodes = Nodes::with_cluster_ports(3, |_| {}).await;
     nodes.leader_of_each_shard().await;
-    let first = nodes.resp[0].clone();
+    let first = nodes.listen[0].resp_cluster.unwrap().to_string();
     raftcache_base::runtime::task::spawn_blocking(move || uses_it(&first)).await.unwrap().unwrap();
     nodes.stop().await;
 }

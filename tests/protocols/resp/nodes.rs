@@ -95,6 +95,15 @@ impl Nodes {
         .await
     }
 
+    /// Like [`Nodes::start`], with `listen.resp_cluster`.
+    pub async fn with_cluster_ports(nodes: u16, change: impl Fn(&mut Config)) -> Nodes {
+        Nodes::start(nodes, |config| {
+            config.listen.resp_cluster = Some(([127, 0, 0, 1], free_ports(1, 1)[0]).into());
+            change(config);
+        })
+        .await
+    }
+
     /// A client of a node's Sentinel port.
     pub async fn sentinel(&self, at: usize) -> Client {
         Client::connect(&self.listen[at].sentinel.unwrap().to_string()).await

@@ -7,7 +7,7 @@ use crate::resp::nodes::Nodes;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_clients_are_forwarded_and_cluster_clients_are_sent() {
-    let nodes = Nodes::start(3, |_| {}).await;
+    let nodes = Nodes::start(3, |config| config.resp.standalone = false).await;
     let key = "routed";
     let slot = slot_of(key.as_bytes());
     let leader = nodes.leader_at(slot).await;
@@ -70,7 +70,7 @@ fn covers_every_slot(slots: &Reply) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_tells_who_leads_what() {
-    let nodes = Nodes::start(3, |_| {}).await;
+    let nodes = Nodes::start(3, |config| config.resp.standalone = false).await;
     nodes.leader_at(slot_of(b"k")).await;
     let mut client = nodes.client(0).await;
     assert_eq!(
@@ -78,6 +78,8 @@ async fn the_cluster_tells_who_leads_what() {
         Reply::Integer(i64::from(slot_of(b"user").0))
     );
     let id = client.ask("CLUSTER MYID").await;
+    assert_eq!(client.ask("CLUSTER MYSHARDID").await, id);
+    assert!(client.call(&["CLUSTER", "REPLICAS", id.text()]).await.items().is_empty());
     let text = client.ask("CLUSTER NODES").await;
     let lines: Vec<&str> = text.text().lines().collect();
     assert_eq!(lines.len(), 3);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use raftcache_client::{CallReply, Options};
 use raftcache_front::testing::caller::Caller;
-use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use serde_json::json;
 
@@ -13,17 +12,9 @@ use crate::resp::nodes::Nodes;
 
 const ASK: &str = "SENTINEL get-master-addr-by-name any";
 
-fn cluster_port() -> Option<std::net::SocketAddr> {
-    format!("127.0.0.1:{}", free_ports(1, 1)[0]).parse().ok()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn standalone_mode_hides_the_cluster_on_the_plain_port_only() {
-    let nodes = Nodes::start(1, |config| {
-        config.resp.standalone = true;
-        config.listen.resp_cluster = cluster_port();
-    })
-    .await;
+async fn only_the_cluster_port_presents_a_cluster() {
+    let nodes = Nodes::with_cluster_ports(1, |_| {}).await;
     let mut plain = nodes.client(0).await;
     let mut cluster = Client::connect(&nodes.listen[0].resp_cluster.unwrap().to_string()).await;
     for (client, mode, flag, word) in
@@ -59,7 +50,7 @@ async fn agreed_master(nodes: &Nodes) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_moved_off_a_master_that_stops_or_loses_its_quorum() {
-    let mut nodes = Nodes::start(3, |config| config.listen.resp_cluster = cluster_port()).await;
+    let mut nodes = Nodes::with_cluster_ports(3, |_| {}).await;
     let mut listeners = Vec::new();
     for at in 0..3 {
         let mut client = nodes.client(at).await;

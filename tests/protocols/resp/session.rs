@@ -128,7 +128,7 @@ async fn what_tools_ask_first_is_answered() {
     assert_eq!(client.ask("CONFIG GET appendonly").await.items(), [bulk("appendonly"), bulk("no")]);
     let info = client.ask("INFO").await;
     assert!(info.text().contains("redis_version:7.4.0\r\n"));
-    assert!(info.text().contains("cluster_enabled:1\r\n"));
+    assert!(info.text().contains("cluster_enabled:0\r\n"));
     let server = client.ask("INFO server").await;
     assert!(!server.text().contains("# Clients"));
     assert_eq!(client.ask("WAIT 1 0").await, Reply::Integer(0), "one replica has no others");

@@ -103,8 +103,6 @@ async fn clusterscan_and_reports_cover_all_shards() {
     }
     let stats = client.ask("MEMORY STATS").await;
     assert!(stats.items().chunks(2).any(|pair| pair == [bulk("keys.count"), Reply::Integer(3)]));
-    let id = client.ask("CLUSTER MYSHARDID").await;
-    assert!(client.call(&["CLUSTER", "REPLICAS", id.text()]).await.items().is_empty());
     drop(client);
     nodes.stop().await;
 }

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 
 use raftcache_node::config::Durability;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
-use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 
 use super::both::OWN;
@@ -128,10 +127,9 @@ async fn observed(port: u16) -> Vec<String> {
 
 async fn compare_on(count: u16, shards: u16, standalone: bool) {
     let Some(valkey) = Redis::start_as(Oracle::Valkey9).await else { return };
-    let nodes = Nodes::start(count, |config| {
+    let nodes = Nodes::with_cluster_ports(count, |config| {
         (config.cluster.shards, config.cluster.shard_size_max) = (shards, 64 << 20);
         config.resp.standalone = standalone;
-        config.listen.resp_cluster = Some(([127, 0, 0, 1], free_ports(1, 1)[0]).into());
     })
     .await;
     let leads_none = |at: &usize| {

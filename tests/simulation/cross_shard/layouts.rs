@@ -211,7 +211,7 @@ fn single_keys_and_cluster_clients_leave_the_slots_spread() {
             lines
         };
         let mut redirected = RedisClient::to(&cluster, 2);
-        redirected.must(&["CLUSTER SLOTS".to_owned()]).await;
+        redirected.must(&["CLIENT REDIRECT MOVED".to_owned()]).await;
         let words = pipeline_for_long(&mut redirected, spanning).await;
         assert!(words.contains("QUEUED") && words.contains("-CROSSSLOT"), "{words:?}");
         assert!(is_spread());

@@ -31,11 +31,17 @@ pub struct Shape {
     /// Turns shedding by delay off. Only for a test that saturates the machine with gRPC or HTTP callers that do not
     /// retry, and whose subject is not that shedding.
     pub patient: bool,
+    /// Opens `listen.resp_cluster`.
+    pub cluster_ports: bool,
 }
 
 impl Shape {
     pub fn new(durability: &'static str) -> Shape {
-        Shape { nodes: 3, shards: 0, durability, flags: &[], patient: false }
+        Shape { nodes: 3, shards: 0, durability, flags: &[], patient: false, cluster_ports: false }
+    }
+
+    pub fn with_cluster_ports(self) -> Shape {
+        Shape { cluster_ports: true, ..self }
     }
 
     /// The shards with which the cluster forms.
@@ -56,6 +62,8 @@ pub struct Member {
     pub http: String,
     #[allow(dead_code, reason = "not every test binary speaks to this front end")]
     pub resp: String,
+    /// `listen.resp_cluster`; empty unless the shape has `cluster_ports`.
+    pub resp_cluster: String,
     /// `listen.sentinel`, from the next launch on.
     pub sentinel: Option<String>,
     /// `listen.resp_sentinel`, from the next launch on.
@@ -111,6 +119,8 @@ impl ProcessCluster {
         let config = self.dir.path().join(format!("node{id}.toml"));
         let (grpc, http, peer) = (addr(ports[0]), addr(ports[1]), addr(ports[2]));
         let resp = addr(ports[3]);
+        let resp_cluster =
+            if shape.cluster_ports { addr(free_ports(1, 1)[0]) } else { String::new() };
         let data = self.data_dir(id - 1);
         let shards =
             if shape.shards == 0 { String::new() } else { format!("shards = {}\n", shape.shards) };
@@ -129,6 +139,7 @@ impl ProcessCluster {
             grpc,
             http,
             resp,
+            resp_cluster,
             sentinel: None,
             resp_sentinel: None,
             config,
@@ -183,6 +194,9 @@ impl ProcessCluster {
         let member = &self.members[at];
         let config = member.config.to_str().unwrap();
         let mut args = [&["serve", "--config", config], self.shape.flags, flags].concat();
+        if self.shape.cluster_ports {
+            args.extend(["--resp-cluster", member.resp_cluster.as_str()]);
+        }
         if let Some(sentinel) = &member.sentinel {
             args.extend(["--sentinel", sentinel.as_str()]);
         }

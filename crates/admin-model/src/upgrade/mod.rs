@@ -67,6 +67,21 @@ impl FinishOrder {
     }
 }
 
+/// Names the cluster clients that would lose their port if the upgrade finished now.
+pub fn cluster_clients_obstacle(
+    statuses: &BTreeMap<NodeId, Result<NodeStatus, String>>,
+) -> Option<String> {
+    let nodes = statuses.values().flatten().filter(|status| status.plain_cluster_clients > 0);
+    let counts = nodes.map(|of| format!("{} at node {}", of.plain_cluster_clients, of.node.0));
+    let counts = Vec::from_iter(counts).join(", ");
+    (!counts.is_empty()).then(|| {
+        format!(
+            "Redis Cluster clients use listen.resp ({counts}), which will present a plain Redis: set resp.standalone = \
+             false on every node, or move them to listen.resp_cluster and wait two minutes"
+        )
+    })
+}
+
 impl UpgradePage {
     pub fn new(
         table: &RoutingTable,
@@ -90,7 +105,10 @@ impl UpgradePage {
                 Ok(_) | Err(_) => None,
             });
         }
-        missing.extend(table.upgrade_obstacle().filter(|_| !is_raised));
+        if !is_raised {
+            missing.extend(table.upgrade_obstacle());
+            missing.extend(cluster_clients_obstacle(&statuses));
+        }
         missing.extend(
             table
                 .shards_below_level()

@@ -40,7 +40,6 @@ pub(crate) struct BatchWriter {
     pub(super) replace: bool,
     pub(super) rules: ImportRules,
     allow_eviction: bool,
-    presents_cluster: bool,
     /// Has the addresses of all nodes.
     target: Target,
     /// The eviction counters at the start.
@@ -87,7 +86,6 @@ impl BatchWriter {
                 source_policy: Default::default(),
             },
             allow_eviction,
-            presents_cluster: page.status.presents_cluster,
             target,
             before,
             generations: page.table.shards.iter().map(|of| (of.shard, of.generation)).collect(),
@@ -96,17 +94,6 @@ impl BatchWriter {
             batch_bytes: 0,
             in_flight: VecDeque::new(),
         })
-    }
-
-    /// For a source that is a plain Redis, or may have been one.
-    pub(super) fn warn_if_cluster_is_presented(&self) {
-        if self.presents_cluster {
-            eprintln!(
-                "warning: listen.resp presents a Redis Cluster. A client that comes from a plain Redis may detect that, \
-                 and then refuse commands with several keys (rueidis) or look for its data under other keys (JuiceFS). \
-                 Set resp.standalone = true on every node, as raftcache init does."
-            );
-        }
     }
 
     /// Later keys keep their remaining times, although the source's clock is `offset_ms` ahead of this machine's.

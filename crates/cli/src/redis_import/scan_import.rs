@@ -76,9 +76,6 @@ impl ScanImport<'_> {
         let source = self.source;
         // Without retries, so that a wrong address fails at once.
         let masters = source.masters().await?;
-        if masters.values().all(BTreeSet::is_empty) {
-            self.writer.warn_if_cluster_is_presented();
-        }
         self.writer.rules.source_policy =
             self.retry(async || source.policy(masters.keys()).await).await?;
         let (mut run_ids, mut listed) = (BTreeMap::new(), BTreeSet::new());

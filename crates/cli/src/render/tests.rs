@@ -48,7 +48,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         warnings: Vec::new(),
         durability: "wal".to_owned(),
         linearizable_reads: Default::default(),
-        presents_cluster: false,
+        plain_cluster_clients: 0,
         peers: 2,
         move_stalled: None,
         refuses_writes: Vec::new(),

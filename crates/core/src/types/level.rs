@@ -272,6 +272,8 @@ rules! {
 rules! {
     gates:
 
+    /// `listen.resp` presents one Redis, unless its node sets `resp.standalone`.
+    STANDALONE_PORT = SIX, has_standalone_port;
     /// With `resp.cross_shard = "auto"`, every pipeline keeps its order. Each shard of a caller's batch remembers its reply.
     ORDERED_PIPELINES = SIX, has_ordered_pipelines;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.

@@ -1,8 +1,8 @@
 //! The state of an upgrade, and the order to finish it: `/admin/upgrade`.
 
-use raftcache_admin_model::{FinishOrder, UpgradePage};
+use raftcache_admin_model::{FinishOrder, UpgradePage, cluster_clients_obstacle};
 use raftcache_base::runtime::clock::Instant;
-use raftcache_core::types::Error;
+use raftcache_core::types::{Error, Reason};
 use raftcache_service::{Admin, node_statuses};
 
 use crate::admin::orders::Perform;
@@ -13,12 +13,16 @@ impl Perform for FinishOrder {
     /// Performs the order. The page says whether every shard has followed.
     ///
     /// # Errors
-    /// Fails as `Admin::finish_upgrade` does.
+    /// Fails as `Admin::finish_upgrade` does, and while cluster clients would lose their port.
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let (table, own) = (service.table(), service.status());
         let target_level = own.levels.level_max;
         let plan = if table.level < target_level {
-            self.plan(&table, target_level, &node_statuses(service, own, deadline).await)
+            let statuses = node_statuses(service, own, deadline).await;
+            if let Some(detail) = cluster_clients_obstacle(&statuses) {
+                return Err(Reason::UpgradeWaits { detail }.into());
+            }
+            self.plan(&table, target_level, &statuses)
         } else {
             None
         };

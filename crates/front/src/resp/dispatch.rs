@@ -110,16 +110,19 @@ pub(super) fn call(
     let context = context(resp, session, command.writes);
     // A plan is large, so it is checked where it lies.
     let mut planned = command.plan(args, &context);
+    let consistency = context.consistency;
     if let Ok(plan) = &mut planned {
         if let Err(error) = check_level(resp, plan) {
             return Action::Reply(error_reply(&error));
         }
-        if resp.kind == RespPortKind::Cluster {
-            master_scan::restrict(resp, plan);
+        if resp.kind == RespPortKind::Cluster
+            && let Err(error) = master_scan::restrict(resp, session, plan)
+        {
+            return Action::Reply(error);
         }
     }
     match planned {
-        Ok(plan) => Action::Plan(plan, context.consistency),
+        Ok(plan) => Action::Plan(plan, consistency),
         Err(error) => Action::Reply(error),
     }
 }

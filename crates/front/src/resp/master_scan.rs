@@ -1,9 +1,9 @@
-//! `SCAN` on the cluster port, where a client scans each master separately (docs/adr/0008-scan.md).
+//! `SCAN`, `KEYS` and flushes on the cluster port, where a client asks each master separately (docs/adr/0008-scan.md).
 //!
 //! A slot can go to a master that the client has scanned already, or does not know. So a scan runs in passes, and leaves
 //! a slot to another master only if the slot is still there when the last pass ends. The cursor names its pass.
 //!
-//! No `MOVED` tells a scanning client that its list of masters is outdated. So some scans also cover former slots.
+//! No `MOVED` tells such a client that its list of masters is outdated. So these commands also cover former slots.
 
 mod former_slots;
 
@@ -11,15 +11,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use raftcache_core::redis::plan::Plan;
+use parking_lot::{Mutex, MutexGuard};
+use raftcache_core::redis::plan::{Plan, Procedure};
 use raftcache_core::types::slot::{hash_tag, slot_of};
 use raftcache_core::types::{Error, NodeId, RespValue, SLOTS, Slot, SlotSet};
 use raftcache_service::{Execute, Operation, Response};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::former_slots::FormerSlots;
+pub(super) use self::former_slots::SlotsVersion;
 use super::redirect::{master_seen_by, own_slots};
+use super::session::Session;
 use super::shared::Resp;
 
 /// Scans under the same masters share a pass. It takes 2 KiB for each master.
@@ -127,9 +129,19 @@ fn slots_of_others(service: &dyn Execute, node: NodeId) -> SlotsByMaster {
 /// Keeps the former slots of the cluster port `resp` current, until the front end closes.
 pub(super) async fn observe_slots(resp: Arc<Resp>) {
     while !resp.cancel.is_cancelled() {
-        resp.scan_passes.former_slots.lock().observe(&*resp.front.service, resp.node);
+        slots_version(&resp);
         resp.cancel.run_until_cancelled(tokio::time::sleep(OBSERVE_EVERY)).await;
     }
+}
+
+/// The version of the slots that this node leads now.
+pub(super) fn slots_version(resp: &Resp) -> SlotsVersion {
+    resp.scan_passes.former_slots.lock().observe(&*resp.front.service, resp.node)
+}
+
+fn former_slots(resp: &Resp) -> MutexGuard<'_, FormerSlots> {
+    slots_version(resp);
+    resp.scan_passes.former_slots.lock()
 }
 
 /// The slot of all keys that match `pattern`, if a hash tag comes before its first wildcard.
@@ -142,26 +154,48 @@ fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
     hash_tag(&prefix).map(|_| slot_of(&prefix))
 }
 
-/// The slots that a client may expect of this node. `tagged` is the only slot that the scan can match.
-fn expected_slots(resp: &Resp, tagged: Option<Slot>) -> SlotSet {
-    let own = own_slots(resp);
-    let former = resp.scan_passes.former_slots.lock();
-    match tagged {
-        // All tags share this pass. Each narrows it to its slot.
-        Some(slot) if former.is_recent(slot) => SlotSet::all(),
+/// The slots that a scanning client may expect of this node. It may have scanned their new master before they moved.
+fn expected_slots(resp: &Resp) -> SlotSet {
+    let mut slots = own_slots(resp);
+    let former = former_slots(resp);
+    if slots.is_empty() {
         // `CLUSTER SLOTS` names no such master, so the client's list is older.
-        _ if own.is_empty() => former.since_start.clone(),
-        _ => own,
+        return former.since_start.clone();
     }
+    slots.insert_all(&former.lost_since(SlotsVersion::default()));
+    slots
 }
 
 /// Restricts a command over the whole keyspace to the slots that this master answers for.
+///
+/// # Errors
+/// The reply to a flush that the node refuses.
 #[inline]
-pub(super) fn restrict(resp: &Resp, plan: &mut Plan) {
+pub(super) fn restrict(resp: &Resp, session: &Session, plan: &mut Plan) -> Result<(), RespValue> {
     match plan {
         Plan::Operation { operation: Operation::Scan(_), .. } => restrict_scan(resp, plan),
+        Plan::Operation { operation: Operation::Flush { .. }, .. }
+        | Plan::Procedure(Procedure::Keys { .. }) => return restrict_whole(resp, session, plan),
         _ => plan.restrict_to_slots(|| own_slots(resp)),
     }
+    Ok(())
+}
+
+/// Restricts `KEYS` or a flush. Both also cover the slots that have left since the connection read them.
+#[cold]
+fn restrict_whole(resp: &Resp, session: &Session, plan: &mut Plan) -> Result<(), RespValue> {
+    let mut slots = own_slots(resp);
+    let seen = session.slots_read.as_ref().map(|read| read.version).unwrap_or_default();
+    let lost = former_slots(resp).lost_since(seen);
+    // An operator may flush a drained node before its removal, as with Redis. That must not delete the keys of others.
+    if slots.is_empty() && !lost.is_empty() && matches!(plan, Plan::Operation { .. }) {
+        return Err(RespValue::error(
+            "TRYAGAIN the slots of this node have moved to other masters: reload them with CLUSTER SLOTS",
+        ));
+    }
+    slots.insert_all(&lost);
+    plan.restrict_to_slots(|| slots);
+    Ok(())
 }
 
 #[cold]
@@ -176,13 +210,13 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
         None => slots,
     };
     if scan.cursor == 0 {
-        let expected = expected_slots(resp, tagged);
+        let expected = expected_slots(resp);
         let mut others = slots_of_others(&*service, node);
         others.values_mut().for_each(|theirs| theirs.remove_all(&expected));
         scan.cursor = passes.begin(ScanPass::new(SlotSet::all(), others));
     }
     if !(WHOLE_PASS..PASS_IDS).contains(&(scan.cursor >> u32::BITS)) {
-        scan.scope.slots = Some(narrow(expected_slots(resp, tagged)));
+        scan.scope.slots = Some(narrow(expected_slots(resp)));
         return;
     }
     let (cursor, pass) = passes.resume(scan.cursor);
@@ -206,6 +240,7 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
 #[cfg(test)]
 mod tests {
     use raftcache_base::runtime::task::spawn;
+    use raftcache_service::metrics::SLOTS_RELOAD_MAX;
     use tokio::time::sleep;
 
     use super::*;
@@ -243,7 +278,7 @@ mod tests {
         assert_eq!(scanned_after(1, 2, 300).await, [8_192, 0]);
         assert_eq!(scanned_after(1, 1, 300).await, [16_384, 1]);
         for millis in [0, 200, 3_000, 60_000] {
-            assert_eq!(scanned_after(1, 2, millis).await, [8_192, 1], "{millis}");
+            assert_eq!(scanned_after(1, 2, millis).await, [16_384, 1], "{millis}");
         }
         assert_eq!(scanned_after(1, 2, 60_000).await, [8_192, 0], "the duplicates end");
         for millis in [0, 200, 60_000, 600_000] {
@@ -251,6 +286,36 @@ mod tests {
         }
         resp.cancel.cancel();
         observer.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_and_keys_cover_the_slots_that_have_left_unseen() {
+        let (resp, service) = cluster_port(&[1, 2], &[1, 2]);
+        let covered = async |session: &mut Session, line: &str| {
+            let reply = ask(&resp, session, &[line]).await;
+            let seen = std::mem::take(&mut *service.seen.lock());
+            let slots = seen.into_iter().find_map(|request| match request.operation {
+                Operation::Flush { slots, .. } => slots,
+                Operation::Size { scope, .. } => scope.slots,
+                _ => None,
+            });
+            slots.map(|slots| slots.len()).ok_or(reply)
+        };
+        let [mut outdated, mut current] = [(); 2].map(|()| session(&resp));
+        ask(&resp, &mut outdated, &["CLUSTER SLOTS"]).await;
+        place(&service, &[1, 2], &[2, 1]);
+        ask(&resp, &mut current, &["CLUSTER SLOTS"]).await;
+        assert_eq!(covered(&mut outdated, "FLUSHALL").await, Ok(16_384));
+        assert_eq!(covered(&mut session(&resp), "FLUSHDB").await, Ok(16_384));
+        assert_eq!(covered(&mut outdated, "DBSIZE").await, Ok(8_192));
+        assert_eq!(covered(&mut current, "FLUSHALL").await, Ok(8_192));
+        sleep(SLOTS_RELOAD_MAX).await;
+        assert_eq!(covered(&mut outdated, "FLUSHALL").await, Ok(8_192));
+
+        place(&service, &[2, 1], &[2, 1]);
+        assert!(covered(&mut current, "FLUSHALL").await.unwrap_err().starts_with("-TRYAGAIN "));
+        ask(&resp, &mut current, &["CLUSTER SLOTS"]).await;
+        assert_eq!(covered(&mut current, "FLUSHALL").await, Ok(0));
     }
 
     #[test]

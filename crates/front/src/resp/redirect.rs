@@ -240,6 +240,7 @@ mod tests {
     #[tokio::test]
     async fn an_ipv6_address_has_no_brackets() {
         let (resp, service) = front(FrontLimits::default());
+        let resp = Resp { kind: RespPortKind::Cluster, ..resp };
         let info = NodeInfo {
             store_id: 1,
             peer_addr: "[fd00::2]:9001".to_owned(),

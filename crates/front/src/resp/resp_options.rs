@@ -51,9 +51,13 @@ section! {
         /// replica refuses these reads after 10 s without a leader.
         #[serde(with = "time")]
         readonly_staleness: Duration = time::secs(5), time::ms(1)..=time::secs(600);
-        /// `listen.resp` presents one Redis without cluster support, in `INFO`, `HELLO` and `CLUSTER`. For clients that
-        /// detect a cluster by themselves. Cluster clients then need `listen.resp_cluster`.
-        standalone: bool = false;
+        /// `listen.resp` presents one Redis without cluster support, in `INFO`, `HELLO` and `CLUSTER`. Cluster clients
+        /// use `listen.resp_cluster`, or need `false`. If it is not set, it is off below level 6, and with
+        /// `resp.redirect = "moved"`.
+        standalone: bool = true;
+        /// Whether a source of the configuration sets `standalone`.
+        #[serde(skip)]
+        sets_standalone: bool = false;
         /// Enables `DEBUG SLEEP`, for tests.
         debug_commands: bool = false;
         /// These keys limit one Redis command. A command above one of the first three limits gets an error, and the

@@ -145,7 +145,6 @@ async fn drain(connections: &TaskTracker, grace: Duration) {
 
 /// The state of `listen.resp_sentinel`, whose clients know no cluster.
 fn for_sentinel_clients(mut resp: Resp) -> Resp {
-    resp.front.limits.resp.standalone = true;
     resp.front.limits.resp.redirect = Redirect::Forward;
     Resp { kind: RespPortKind::SentinelData, ..resp }
 }

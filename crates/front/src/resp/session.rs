@@ -24,6 +24,7 @@ use super::budget::BufferOverdraft;
 use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
+use super::server::cluster::SlotsRead;
 use super::statistics::ErrorCounts;
 use super::statistics::usage::BatchUsage;
 use super::subscriptions::Subscriptions;
@@ -47,8 +48,8 @@ pub(super) struct Session {
     /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
     pub(super) redirect: Redirect,
     redirect_default: Redirect,
-    /// The client has asked for the cluster's slot map.
-    pub(super) asked_slots: bool,
+    /// `None` until the client asks for the cluster's slot map.
+    pub(super) slots_read: Option<Box<SlotsRead>>,
     /// Between `MULTI` and `EXEC`.
     pub(super) queue: Option<MultiState>,
     pub(super) nested: Nested,
@@ -235,7 +236,7 @@ impl Session {
             no_evict: false,
             redirect,
             redirect_default: redirect,
-            asked_slots: false,
+            slots_read: None,
             queue: None,
             nested: Nested::No,
             watches: WatchedKeys::default(),
@@ -280,7 +281,7 @@ impl Session {
         self.readonly = false;
         self.no_touch = false;
         self.redirect = self.redirect_default;
-        self.asked_slots = false;
+        self.slots_read = None;
         self.subscriptions = None;
         self.tracking = None;
         self.queue = None;
@@ -344,7 +345,7 @@ impl Session {
         match self.redirect {
             Redirect::Moved => true,
             Redirect::Forward => false,
-            Redirect::Auto => self.asked_slots,
+            Redirect::Auto => self.slots_read.is_some(),
         }
     }
 

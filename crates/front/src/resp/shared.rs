@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, SharedClock, now};
-use raftcache_core::types::NodeId;
+use raftcache_core::types::{Level, NodeId};
 use tokio_util::sync::CancellationToken;
 
 use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::master_scan::ScanPasses;
+use super::resp_options::Redirect;
 use super::sentinel::Sentinel;
 use crate::front_end::FrontEnd;
 
@@ -44,7 +45,23 @@ pub(super) struct Resp {
 impl Resp {
     /// Whether this port presents a Redis without cluster support.
     pub(super) fn is_standalone(&self) -> bool {
-        self.front.limits.resp.standalone && self.kind != RespPortKind::Cluster
+        self.is_standalone_at(self.front.service.level())
+    }
+
+    /// Whether this port presents a Redis without cluster support while the cluster has `level`.
+    pub(super) fn is_standalone_at(&self, level: Level) -> bool {
+        let options = &self.front.limits.resp;
+        match self.kind {
+            RespPortKind::Cluster => false,
+            RespPortKind::Sentinel | RespPortKind::SentinelData => true,
+            RespPortKind::Plain if options.sets_standalone => options.standalone,
+            // Only cluster clients can follow `MOVED`.
+            RespPortKind::Plain => {
+                options.standalone
+                    && options.redirect != Redirect::Moved
+                    && level.has_standalone_port()
+            }
+        }
     }
 
     /// The deadline of a call to the store of scripts. It is the longest while the cluster can only be slow (INV-10).

@@ -227,7 +227,7 @@ impl FakeService for Fake {
             warnings: Vec::new(),
             durability: "memory".to_owned(),
             linearizable_reads: Default::default(),
-            presents_cluster: false,
+            plain_cluster_clients: 0,
             peers: 2,
             move_stalled: None,
             refuses_writes: Vec::new(),

@@ -106,6 +106,9 @@ impl RespCluster {
     async fn learn_from(&mut self, addr: &str) -> anyhow::Result<()> {
         let mut asked = Connection::open(addr, &self.security).await?;
         let reply = asked.ask(&["CLUSTER", "SLOTS"]).await?;
+        if let BytesFrame::Error(error) = &reply {
+            anyhow::bail!("{addr}: {error} (the cluster port of raftcache is listen.resp_cluster)");
+        }
         let mut slots = vec![usize::MAX; usize::from(SLOTS)];
         for (first, last, addr) in ranges(&reply, addr)? {
             let at = match self.nodes.iter().position(|(known, _)| *known == addr) {

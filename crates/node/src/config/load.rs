@@ -130,6 +130,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     ignored.extend(variables::ignored(&sources.env, &defaults, is_given));
     let mut config = read(values).expect("each of the values was read by itself");
     config.cluster.sets_reads = is_given("cluster.linearizable_reads");
+    config.resp.sets_standalone = is_given("resp.standalone");
     let mut warnings = config.normalize_addresses();
     warnings.extend(config.log.normalize());
     warnings.extend(config.normalize_shards(is_given("cluster.shards")));

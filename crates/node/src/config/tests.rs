@@ -97,6 +97,7 @@ fn printed_configuration_is_golden_and_reads_back() {
     let mut read = load(&sources).unwrap().config;
     read.cluster.allows_gathering = loaded.config.cluster.allows_gathering;
     read.cluster.sets_reads = loaded.config.cluster.sets_reads;
+    read.resp.sets_standalone = loaded.config.resp.sets_standalone;
     read.limits.given = loaded.config.limits.given;
     assert_eq!(read, loaded.config);
 }

@@ -55,7 +55,6 @@ pub(super) async fn run(
         writeln!(stderr(), "{warning}").map_err(io::Error::other)?;
     }
     let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
-    writer.warn_if_cluster_is_presented();
     let mut import = FileImport { writer, options, progress, reported_at: now() };
     let result = Box::pin(import.write_all(&files, &replay)).await;
     let FileImport { writer, progress, .. } = import;

@@ -193,9 +193,6 @@ impl<'a> LiveImport<'a> {
         }
         let (mut links, mut followed) = (Vec::new(), Vec::new());
         for (address, slots) in masters {
-            if slots.is_empty() {
-                writer.warn_if_cluster_is_presented();
-            }
             let mut master = source.connect(&address, source.database.unwrap_or(0)).await?;
             let info = master.info("replication").await?;
             let clock_offset_ms = KeyReader::new(master, 0).await?.clock_offset_ms;

@@ -1,45 +1,72 @@
 //! The slots for which a client with an outdated list of masters may still come to this node.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet};
 use raftcache_service::Execute;
+use raftcache_service::metrics::SLOTS_RELOAD_MAX;
 
-/// Longer than the periods at which libraries reload their slots. Meanwhile a client that scans every master for a hash
-/// tag gets its keys twice.
-const RECENT: Duration = Duration::from_secs(120);
+/// Counts the changes of the slots that a node leads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(in crate::resp) struct SlotsVersion(u64);
+
+struct Loss {
+    at: Instant,
+    /// The first version without these slots.
+    version: SlotsVersion,
+    slots: SlotSet,
+}
 
 #[derive(Default)]
 pub(super) struct FormerSlots {
-    /// The table and the shards that gave `current`.
+    /// The table and the shards that gave `led`.
     source: Option<(RoutingEpoch, BTreeSet<ShardId>)>,
-    current: SlotSet,
-    /// The values that `current` had within `RECENT`, with their ends. At most one for each call of `observe`.
-    earlier: VecDeque<(Instant, SlotSet)>,
-    /// All values of `current` together.
+    led: SlotSet,
+    version: SlotsVersion,
+    /// The losses within `SLOTS_RELOAD_MAX`. At most one for each change of a leader or the table.
+    losses: VecDeque<Loss>,
+    /// All values of `led` together.
     pub(super) since_start: SlotSet,
 }
 
 impl FormerSlots {
-    /// Notes the slots that `node` leads. Those that it should lead count too: it probably led them before a restart.
-    pub(super) fn observe(&mut self, service: &dyn Execute, node: NodeId) {
-        self.earlier.retain(|(ended, _)| now() < *ended + RECENT);
+    /// Notes the slots that `node` leads.
+    pub(super) fn observe(&mut self, service: &dyn Execute, node: NodeId) -> SlotsVersion {
+        self.losses.retain(|loss| now() < loss.at + SLOTS_RELOAD_MAX);
         let table = service.table();
         let led = table.shards.keys().copied().filter(|shard| service.leader(*shard) == Some(node));
-        let source = (table.epoch, BTreeSet::from_iter(led.chain(table.preferred_on(node))));
-        if self.source.as_ref() == Some(&source) {
-            return;
+        let source = (table.epoch, BTreeSet::from_iter(led));
+        if table.slots.is_empty() || self.source.as_ref() == Some(&source) {
+            return self.version;
         }
-        let is_own = |slot: &Slot| table.owner(*slot).is_some_and(|it| source.1.contains(&it));
-        let slots: SlotSet = (0..SLOTS).map(Slot).filter(is_own).collect();
+        if self.source.is_none() {
+            // The node probably led these before its restart.
+            self.led = slots_of(&table, &table.preferred_on(node).collect());
+        }
+        let mut slots = std::mem::replace(&mut self.led, slots_of(&table, &source.1));
+        slots.remove_all(&self.led);
         self.since_start.insert_all(&slots);
-        self.earlier.push_back((now(), std::mem::replace(&mut self.current, slots)));
+        self.since_start.insert_all(&self.led);
+        self.version.0 += 1;
+        if !slots.is_empty() {
+            self.losses.push_back(Loss { at: now(), version: self.version, slots });
+        }
         self.source = Some(source);
+        self.version
     }
 
-    pub(super) fn is_recent(&self, slot: Slot) -> bool {
-        self.current.contains(slot) || self.earlier.iter().any(|(_, slots)| slots.contains(slot))
+    /// The slots that the node has recently lost, and that it still led at version `seen` or later.
+    pub(super) fn lost_since(&self, seen: SlotsVersion) -> SlotSet {
+        let mut slots = SlotSet::empty();
+        let unseen = self.losses.iter().filter(|loss| loss.version > seen);
+        unseen.for_each(|loss| slots.insert_all(&loss.slots));
+        slots
     }
+}
+
+fn slots_of(table: &RoutingTable, shards: &BTreeSet<ShardId>) -> SlotSet {
+    let is_theirs = |slot: &Slot| table.owner(*slot).is_some_and(|shard| shards.contains(&shard));
+    (0..SLOTS).map(Slot).filter(is_theirs).collect()
 }

@@ -2,7 +2,7 @@
 
 mod client;
 mod client_tracking;
-mod cluster;
+pub(super) mod cluster;
 pub(super) mod command;
 mod config;
 pub(super) mod hello;

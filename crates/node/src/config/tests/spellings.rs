@@ -49,6 +49,7 @@ fn every_key_takes_the_other_spellings_of_its_kind_from_every_source() {
     expected.limits.given = raftcache_core::types::commands::fields::GivenLimits::of(|_| true);
     expected.cluster.allows_gathering = Some(false);
     expected.cluster.sets_reads = true;
+    expected.resp.sets_standalone = true;
     let values = expected.values();
     let spelled = values.iter().map(|(key, value)| (key, spellings(key, value)));
     let spelled: Vec<_> = spelled.filter(|(_, texts)| !texts.is_empty()).collect();
