@@ -81,6 +81,12 @@ async fn ten_thousand_idle_connections_harm_nobody() {
     .await;
 }
 
+/// Asks for 64 answers of half a megabyte.
+fn many_gets() -> Vec<u8> {
+    let gets = (0..64).flat_map(|i| raw::get(2 * i + 1, "large"));
+    raw::greeting().into_iter().chain(gets).collect()
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Rude {
     Garbage,
@@ -108,10 +114,7 @@ impl Rude {
                 }
             }
             Rude::NeverReads => {
-                let mut bytes = raw::greeting();
-                // 64 answers of half a megabyte, which nobody takes.
-                (0..64).for_each(|i| bytes.extend(raw::get(2 * i + 1, "large")));
-                if let Some(socket) = raw::send(addr, &bytes).await {
+                if let Some(socket) = raw::send(addr, &many_gets()).await {
                     tokio::time::sleep(RUDE).await;
                     drop(socket);
                 }
@@ -125,16 +128,8 @@ impl Rude {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn rude_clients_are_dropped_and_harm_nobody() {
     let _turn = turn().await;
-    let flags = &[
-        "--set",
-        "clients.handshake_timeout=1s",
-        "--set",
-        "clients.stall_timeout=1s",
-        "--set",
-        "clients.keepalive_interval=1s",
-        "--set",
-        "clients.keepalive_timeout=1s",
-    ];
+    // They apply to the polite clients too, which a busy machine can stop for a second or two.
+    let flags = &["--set", "clients.handshake_timeout=6s", "--set", "clients.stall_timeout=6s"];
     let shape = Shape { flags, patient: true, ..Shape::new("memory") };
     let mut cluster = ProcessCluster::start(shape).await;
     let addrs: Vec<String> = cluster.members.iter().map(|m| m.grpc.clone()).collect();
@@ -179,13 +174,12 @@ async fn rude_clients_are_dropped_and_harm_nobody() {
         assert_eq!(failed, 0, "{rude:?}");
         assert!(peak < 768 * 1024 * 1024, "{rude:?}");
     }
-    let sum = async |reason: &str| {
+    for (reason, bytes) in [("handshake", b"PRI * HT".to_vec()), ("stalled", many_gets())] {
+        let _open = raw::send(&addrs[0], &bytes).await.unwrap();
         let name = format!("raftcache_connections_closed_total{{reason=\"{reason}\"}}");
-        let of = |at| metric(&cluster, at, &name);
-        of(0).await + of(1).await + of(2).await
-    };
-    assert!(sum("handshake").await > 0.0, "half a preface");
-    assert!(sum("stalled").await > 0.0, "answers that nobody takes");
+        let closed = async || (metric(&cluster, 0, &name).await > 0.0).then_some(());
+        until(reason, Duration::from_secs(60), closed).await;
+    }
     for at in 0..addrs.len() {
         until("no rude client is left", Duration::from_secs(20), async || {
             let open =

@@ -121,16 +121,17 @@ async fn kinds(cluster: &ProcessCluster) -> Vec<Kind> {
 }
 
 async fn fill(cluster: &ProcessCluster) {
-    let mut client = client(&cluster.members[0].grpc);
+    // Through all nodes in turn, or the leaders would follow this client to the first.
+    let mut clients = Vec::from_iter(cluster.members.iter().map(|member| client(&member.grpc)));
     for at in 0..KEYS {
         for (key, bytes) in [(key(at), VALUE_BYTES), (format!("mixed:{at}"), MIXED_BYTES)] {
             let value = vec![b'a' + at as u8; bytes];
-            client.set(within(set(&key, value), CALL)).await.unwrap();
+            clients[at % 3].set(within(set(&key, value), CALL)).await.unwrap();
         }
     }
     for at in 0..LONG_KEYS {
         let key = format!("{at:01000}");
-        client.set(within(set(&key, "v"), CALL)).await.unwrap();
+        clients[at % 3].set(within(set(&key, "v"), CALL)).await.unwrap();
     }
 }
 
