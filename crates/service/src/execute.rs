@@ -13,6 +13,7 @@
 
 mod admit;
 mod library_store;
+mod protocol_turns;
 mod start_waits;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::metrics::RaftMetrics;
 
+use self::protocol_turns::ProtocolTurns;
 use crate::admission::batch_queue::BatchQueue;
 use crate::admission::shedder::Shedder;
 use crate::admission::{Admission, Permit};
@@ -107,6 +109,7 @@ impl<G> Clone for Service<G> {
 pub(crate) struct Inner<G> {
     admission: Admission,
     batch_queue: BatchQueue,
+    turns: ProtocolTurns,
     shedder: Option<Arc<Shedder>>,
     pub(crate) dispatcher: Arc<Dispatcher<G>>,
     pub(crate) control: Arc<dyn ClusterControl>,
@@ -132,18 +135,17 @@ impl<G: LocalGroup> Service<G> {
         let ServiceParts { node, options, registry, transport, table, epoch_seen, metrics, .. } =
             parts;
         let (control, seed, raft) = (Arc::clone(&parts.control), parts.session_seed, &options.raft);
-        let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
         let broker =
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
         let (wire, users, busy) = (Arc::clone(&transport), parts.control.users(), Arc::default());
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
-        let leaders = ShardLeaders::new(node, router.clone(), &transport, parts.clock);
+        let leaders = ShardLeaders::new(node, router.clone(), &transport, Arc::clone(&parts.clock));
         let (learner, replicas) = (Arc::clone(&router), router.registry().clone());
         let forwarder = Forwarder::new(Links {
             node,
             transport: Arc::clone(&transport),
-            table,
+            table: table.clone(),
             forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
             confirmation: Box::new(move |group| replicas.get(group)?.confirmation()),
@@ -160,6 +162,8 @@ impl<G: LocalGroup> Service<G> {
             replica_counter: ReplicaCounter::new(node, router.clone(), &transport),
             admission: Admission::new(options.admission, raft.queue_delay_interval, &metrics),
             batch_queue: BatchQueue::new(&options.admission, raft.queue_delay_target),
+            turns: ProtocolTurns::new(raft.queue_delay_target, parts.clock),
+            scripts: ScriptStore::new(&options.limits, table, control, &metrics),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
                 baselines: Default::default(),
@@ -187,7 +191,6 @@ impl<G: LocalGroup> Service<G> {
             users,
             control: parts.control,
             hot_keys: HotKeys::new(node, &transport, seed, &metrics),
-            scripts,
             broker,
             feed,
             metrics: Arc::clone(&metrics),
@@ -480,6 +483,11 @@ impl<G: LocalGroup> Inner<G> {
         reaches_closed: bool,
     ) -> Result<Response, Error> {
         let (_permit, bytes) = self.admit(&request)?;
+        let mut turn = self.turns.enter(&request);
+        if turn.may_wait() {
+            let waited = Box::pin(turn.wait(&request)).await;
+            waited.map_err(|error| self.dispatcher.measures.refused(error))?;
+        }
         if !self.dispatcher.router.reaches_floor() {
             Box::pin(self.wait_for_floor(request.deadline)).await?;
         }

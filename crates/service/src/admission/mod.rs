@@ -4,7 +4,8 @@
 //! them. Front ends therefore pass the arrival time, and the wait until admission is treated as queue delay
 //! (`time::queue_delay`).
 //!
-//! Redis clients are not refused by these limits. They wait earlier, in `batch_queue`.
+//! Redis clients are not refused by these limits. They wait earlier, in `batch_queue`. `execute::protocol_turns` shares an
+//! overloaded node between them and the others.
 
 pub(crate) mod batch_queue;
 pub(crate) mod rate_limit;
