@@ -6,10 +6,17 @@
 //!
 //! A budget only counts. Its caller decides whether to refuse, wait, or drop something at the limit.
 
+mod classes;
+mod shared_buffers;
+
 use std::borrow::Borrow;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
+
+use self::classes::ClassAccount;
+pub use self::classes::{BudgetClass, ClassBytes};
+pub(crate) use self::shared_buffers::{SharedBuffer, SharedBuffers};
 
 /// A budget owns one part in this many of its limit.
 const OWNED_DIVISOR: usize = 16;
@@ -28,6 +35,8 @@ struct BudgetAccount {
     owned: AtomicUsize,
     bytes_max: AtomicUsize,
     pool: Weak<BudgetPool>,
+    /// Invariant: together they have at most `used`.
+    classes: OnceLock<Box<[ClassAccount; BudgetClass::COUNT]>>,
 }
 
 /// Bytes that count against a budget, and are released on drop. With `&ByteBudget`, it costs no reference count.
@@ -53,15 +62,6 @@ impl Default for ByteBudget {
     }
 }
 
-/// Those who wait for room in a budget, in order of arrival.
-#[derive(Debug, Default)]
-pub(crate) struct BudgetQueue {
-    /// tokio: fair, and held by the first while it waits.
-    pub(crate) first: tokio::sync::Mutex<()>,
-    /// What the waiters hold of the budget. They may not release it before their turn. Above 0 while any waits.
-    pub(crate) held: ByteBudget,
-}
-
 impl ByteBudget {
     /// Creates a budget outside any pool.
     pub fn new(bytes_max: usize) -> Self {
@@ -70,6 +70,7 @@ impl ByteBudget {
             owned: AtomicUsize::new(bytes_max),
             bytes_max: AtomicUsize::new(bytes_max),
             pool: Weak::new(),
+            classes: OnceLock::new(),
         }))
     }
 
@@ -205,6 +206,7 @@ impl BudgetPool {
             owned: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(usize::MAX),
             pool: Arc::downgrade(self),
+            classes: OnceLock::new(),
         }));
         let has_joined = self.members.iter().any(|place| place.set(budget.clone()).is_ok());
         assert!(has_joined, "a node has at most {MEMBERS_MAX} budgets");

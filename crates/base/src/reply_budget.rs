@@ -3,21 +3,23 @@
 //! Unread replies stay in the node, so a client that sends requests and never reads could exhaust its memory. Each
 //! request therefore carries one [`ReplyBudget`], from the front end to the place where values are read, on this node
 //! or another. A value that does not fit is not read into the reply. Reserved bytes also count against the connection
-//! and the node ([`NodeReplyBudget`]).
+//! and the node ([`NodeReplyBudget`]). There, a connection with more than `REPLIES_FREE_BYTES` has a [`BudgetClass`].
 
 mod queue;
+mod sharing;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_core::types::Resource;
 use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::queue::ReplyGrant;
-use super::byte_budget::{BudgetQueue, ByteBudget};
+use super::byte_budget::{BudgetClass, ByteBudget, SharedBuffers};
 use super::caller::presence::ClientPresence;
 use super::metrics::Metrics;
 
@@ -30,10 +32,11 @@ pub const ANSWER_OVERHEAD_BYTES: usize = 64;
 #[derive(Debug)]
 pub struct NodeReplyBudget {
     connection_bytes_max: usize,
-    /// Invariant: it counts the sum of `held` over all shares of the node.
+    /// Invariant: it counts the sum of `held` over all connections, and each shared buffer once.
     all: ByteBudget,
-    /// Only Redis clients wait in it.
-    queue: Arc<BudgetQueue>,
+    /// What the connections that wait for room hold of `all`. They may not release it before their turn.
+    held_by_waiters: ByteBudget,
+    shared: Arc<SharedBuffers>,
     refused: IntCounter,
     refused_connection: IntCounter,
     refused_request: IntCounter,
@@ -43,8 +46,12 @@ pub struct NodeReplyBudget {
 #[derive(Debug)]
 pub struct ConnectionReplyBudget {
     replies: Arc<NodeReplyBudget>,
-    /// Invariant: the sum over the live `HeldReplyBytes`.
+    /// Invariant: the sum over the live `HeldReplyBytes`, with their unspent grants.
     held: AtomicUsize,
+    /// The connection's unsent bytes in shared buffers. `held` leaves them out.
+    shared: AtomicUsize,
+    /// Its class, and the bytes that count there: `held`, or none up to `REPLIES_FREE_BYTES`. parking_lot: held for moments.
+    class: Mutex<(BudgetClass, usize)>,
     /// Kept here because every request already holds its connection. A handle of its own would cost each request two atomics.
     pub client: Arc<ClientPresence>,
 }
@@ -67,6 +74,8 @@ pub struct ReplyBudget {
     /// Copies of each value that are in memory until the reply is sent.
     copies: usize,
     when_full: WhenFull,
+    /// `None`: that of the connection's size, with this reply.
+    class: Option<BudgetClass>,
 }
 
 /// What becomes of a request whose reply does not fit.
@@ -80,13 +89,14 @@ enum WhenFull {
 }
 
 impl NodeReplyBudget {
-    /// All front ends of a node share one counter and one queue, which `metrics` holds.
+    /// All front ends of a node share the counters and queues, which `metrics` holds.
     pub fn new(bytes_max: usize, connection_bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         Arc::new(NodeReplyBudget {
             connection_bytes_max,
             all: metrics.budgets.named("replies", bytes_max),
-            queue: Arc::clone(&metrics.budgets.reply_queue),
+            held_by_waiters: metrics.budgets.held_by_waiters.clone(),
+            shared: Arc::clone(&metrics.budgets.shared_replies),
             refused: refused("reply_bytes"),
             refused_connection: refused("connection_reply_bytes"),
             refused_request: refused("reads_reply"),
@@ -98,6 +108,8 @@ impl NodeReplyBudget {
         Arc::new(ConnectionReplyBudget {
             replies: Arc::clone(self),
             held: AtomicUsize::new(0),
+            shared: AtomicUsize::new(0),
+            class: Mutex::new((BudgetClass::of_size(0), 0)),
             client: Arc::default(),
         })
     }
@@ -106,12 +118,13 @@ impl NodeReplyBudget {
 impl ConnectionReplyBudget {
     /// Whether both the connection and the node are within their limits.
     pub fn has_capacity(&self) -> bool {
-        self.check(0, self.load(), self.replies.all.used(), 1).is_ok()
+        self.check(0, self.load(), 1, || self.class()).is_ok()
     }
 
     /// Whether the connection holds much while over half of the node's budget is used.
     pub fn crowds_others(&self) -> bool {
-        self.load() > REPLIES_FREE_BYTES && self.replies.all.used() > self.replies.all.limit() / 2
+        self.load() + self.shared_bytes() > REPLIES_FREE_BYTES
+            && self.replies.all.used() > self.replies.all.limit() / 2
     }
 
     fn load(&self) -> usize {
@@ -121,7 +134,7 @@ impl ConnectionReplyBudget {
     /// Creates the budget for one reply of at most `bytes_max` on this connection.
     pub fn budget(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
         let held = Some(Arc::new(self.hold(REPLY_OVERHEAD_BYTES)));
-        ReplyBudget { held, bytes_max, copies: 1, when_full: WhenFull::Refuse }
+        ReplyBudget { held, bytes_max, copies: 1, when_full: WhenFull::Refuse, class: None }
     }
 
     /// Counts bytes without checking the limits.
@@ -134,34 +147,73 @@ impl ConnectionReplyBudget {
         }
     }
 
-    /// Counts `bytes`; returns the previous totals of the connection and the node.
-    fn add(&self, bytes: usize) -> (usize, usize) {
-        let held = self.held.fetch_add(bytes, Ordering::Relaxed);
-        (held, self.replies.all.add(bytes))
+    /// Counts `bytes`; returns the connection's previous total.
+    fn add(&self, bytes: usize) -> usize {
+        self.replies.all.add(bytes);
+        let before = self.held.fetch_add(bytes, Ordering::Relaxed);
+        if before.saturating_add(bytes) > REPLIES_FREE_BYTES {
+            self.update_class(None);
+        }
+        before
     }
 
     fn subtract(&self, bytes: usize) {
-        self.replies.all.subtract(bytes);
         let before = self.held.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "reply bytes were released twice");
+        if before > REPLIES_FREE_BYTES {
+            self.update_class(None);
+        }
+        self.replies.all.subtract(bytes);
     }
 
-    /// Checks that `bytes` more fit. The connection holds `held`, the node `used`, and the asking reply `own` of
-    /// these. A single reply always fits, and a connection that holds little is not refused because of others.
-    fn check(&self, own: usize, held: usize, used: usize, bytes: usize) -> Result<(), Error> {
-        let replies = &*self.replies;
-        // Small replies are always under way, so a large one could never be the only one.
-        let ignored =
-            |max: usize| if own.saturating_add(bytes) > LARGE_REPLY_BYTES { max / 4 } else { 0 };
-        let connection_max = replies.connection_bytes_max;
-        if held.saturating_add(bytes) > connection_max && held > own + ignored(connection_max) {
-            return Err(Error::exhausted(Resource::ConnectionReplyBytes, connection_max));
+    fn class(&self) -> BudgetClass {
+        self.class.lock().0
+    }
+
+    /// Counts `held` in the class `to`. Without one, the connection keeps its class while its client reads: otherwise a
+    /// crowd would move on through the smaller classes, and fill them all.
+    #[inline(never)]
+    fn update_class(&self, to: Option<BudgetClass>) {
+        let mut counted = self.class.lock();
+        let (class, before) = *counted;
+        let bytes = Some(self.load()).filter(|held| *held > REPLIES_FREE_BYTES).unwrap_or(0);
+        let to = to.unwrap_or(if before > 0 { class } else { BudgetClass::of_size(bytes) });
+        let moved = if to == class { 0 } else { before };
+        self.replies.all.assign(to, before - moved, bytes);
+        self.replies.all.assign(class, moved, 0);
+        *counted = (to, bytes);
+    }
+
+    /// Whether the node has room for the connection to hold `bytes` in `class`. A reply of any size fits in the end.
+    #[inline(never)]
+    fn has_room(&self, bytes: usize, class: BudgetClass) -> bool {
+        let (all, counted) = (&self.replies.all, self.class.lock());
+        let own = if counted.0 == class { counted.1 } else { 0 };
+        let of_class = all.class_used(class).saturating_sub(own);
+        let of_all = all.used().saturating_sub(self.load());
+        all.has_room(bytes, of_class, of_all) || all.may_exceed(of_class, of_all)
+    }
+
+    /// Checks that `bytes` more fit. The connection holds `held`, and the asking reply `own` of these. A single reply always
+    /// fits, and a connection that holds little is not refused because of others.
+    fn check(
+        &self,
+        own: usize,
+        held: usize,
+        bytes: usize,
+        class: impl FnOnce() -> BudgetClass,
+    ) -> Result<(), Error> {
+        let (bytes_max, unsent) = (self.replies.connection_bytes_max, held + self.shared_bytes());
+        if unsent.saturating_add(bytes) > bytes_max {
+            // Small replies are always under way, so a large one could never be the only one.
+            let is_large = own.saturating_add(bytes) > LARGE_REPLY_BYTES;
+            if unsent > own + if is_large { bytes_max / 4 } else { 0 } {
+                return Err(Error::exhausted(Resource::ConnectionReplyBytes, bytes_max));
+            }
         }
-        if held.saturating_add(bytes) > REPLIES_FREE_BYTES
-            && !replies.all.allows(used.saturating_add(bytes))
-            && used > own + ignored(replies.all.bytes_max())
-        {
-            return Err(Error::exhausted(Resource::ReplyBytes, replies.all.limit()));
+        let total = held.saturating_add(bytes);
+        if total > REPLIES_FREE_BYTES && !self.has_room(total, class()) {
+            return Err(Error::exhausted(Resource::ReplyBytes, self.replies.all.limit()));
         }
         Ok(())
     }
@@ -212,7 +264,8 @@ impl Drop for HeldReplyBytes {
 impl Default for ReplyBudget {
     /// An unlimited budget, for the node's own requests.
     fn default() -> Self {
-        ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, when_full: WhenFull::Refuse }
+        let when_full = WhenFull::Refuse;
+        ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, when_full, class: None }
     }
 }
 
@@ -232,6 +285,11 @@ impl ReplyBudget {
     pub fn queueing(self) -> ReplyBudget {
         let when_full = if self.held.is_some() { WhenFull::Queue } else { self.when_full };
         ReplyBudget { when_full, ..self }
+    }
+
+    /// Returns this budget for replies that are not the next one that their client needs.
+    pub fn reading_ahead(self) -> ReplyBudget {
+        ReplyBudget { class: Some(BudgetClass::READ_AHEAD), ..self }
     }
 
     /// Whether a request whose reply does not fit should `wait_for` its bytes.
@@ -262,8 +320,7 @@ impl ReplyBudget {
     pub fn admit(&self) -> Result<(), Error> {
         let Some(held) = self.held.as_ref().filter(|_| !self.is_waiting()) else { return Ok(()) };
         let (share, own) = (&held.share, held.load());
-        let (connection, node) = (share.load(), share.replies.all.used());
-        share.check(own, connection, node, 1).inspect_err(|error| share.count(error))
+        share.check(own, share.load(), 1, || share.class()).inspect_err(|error| share.count(error))
     }
 
     /// The bytes charged for a value of this length.
@@ -298,7 +355,7 @@ impl ReplyBudget {
         let length = bytes.saturating_add(ANSWER_OVERHEAD_BYTES);
         let bytes = self.cost(bytes);
         let own = held.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let (connection, node) = held.share.add(bytes);
+        let connection = held.share.add(bytes);
         let others = (own - own.min(REPLY_OVERHEAD_BYTES)) / self.copies;
         let reply_bytes = others.saturating_add(length);
         let taken = match reply_bytes > self.bytes_max.saturating_add(ANSWER_OVERHEAD_BYTES) {
@@ -306,10 +363,10 @@ impl ReplyBudget {
                 let (bytes, bytes_max) = (reply_bytes as u64, self.bytes_max as u64);
                 Err(Reason::ReplyTooLarge { bytes, bytes_max }.into())
             }
-            false if self.is_waiting() && connection.saturating_add(bytes) > REPLIES_FREE_BYTES => {
-                held.check_in_order(own, connection, node, bytes)
+            false if connection.saturating_add(bytes) > REPLIES_FREE_BYTES => {
+                self.enter_class(held, own, connection, bytes)
             }
-            false => held.share.check(own, connection, node, bytes),
+            false => held.share.check(own, connection, bytes, || held.share.class()),
         };
         taken.inspect_err(|_| {
             held.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -406,20 +463,24 @@ mod tests {
         let shares: Vec<_> = (0..3).map(|_| replies.share()).collect();
         let held: Vec<_> = shares.iter().map(|share| share.hold(MIB)).collect();
         let other = replies.share();
-        let error = other.budget(2 * MIB).reserve(MIB).unwrap_err();
+        let error = other.budget(2 * MIB).reserve(900_000).unwrap_err();
         assert_eq!(
             error.reason,
             Reason::ResourceExhausted { what: Resource::ReplyBytes, limit: 4 << 20 }
         );
-        let over = shares[0].hold(MIB);
+        for bytes in [100_000, MIB + MIB / 2] {
+            other.budget(2 * MIB).reserve(bytes).expect("its size has room of its own");
+        }
+        let over = shares[0].hold(10 * MIB);
         assert!(
             !shares[1].has_capacity() && shares[1].budget(1).admit().is_err(),
             "it begins nothing"
         );
         other.budget(MIB).reserve(100).expect("a small reply to who holds nothing");
         drop((held, over));
-        shares[1].budget(2 * MIB).reserve(MIB).unwrap();
+        shares[1].budget(2 * MIB).reserve(900_000).unwrap();
         assert_eq!(metrics.refused.with_label_values(&["reply_bytes"]).get(), 2);
+        assert_eq!(replies.all.class_used(BudgetClass::of_size(MIB)), 0);
     }
 
     #[test]

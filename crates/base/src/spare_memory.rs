@@ -1,8 +1,7 @@
 //! The memory that a node keeps for large requests and replies. They reserve it before they buffer (INV-8).
 //!
-//! New reservations wait in order of arrival, and hold nothing meanwhile. A reservation that grows does hold memory, so
-//! two of them could wait for each other. Therefore one at a time may exceed the limit. The node then holds at most the
-//! limit and one request.
+//! New reservations wait in the queue of their [`BudgetClass`], and hold nothing meanwhile. A reservation that grows does
+//! hold memory, so two of them could wait for each other. Therefore one at a time may take more than its class has room for.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -10,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use raftcache_core::types::{Error, Resource};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
-use crate::byte_budget::{ByteBudget, ReservedBytes};
+use crate::byte_budget::{BudgetClass, ByteBudget, ClassBytes};
 use crate::runtime::clock::{Instant, now};
 
 /// Longest wait, whatever the caller's deadline.
@@ -30,8 +29,6 @@ struct LargeRequestPool {
     free_bytes: AtomicUsize,
     /// A live reservation has grown past the limit.
     is_overdrawn: AtomicBool,
-    /// tokio: fair, and held by the first new reservation while it waits.
-    queue: Mutex<()>,
     released: Notify,
 }
 
@@ -40,7 +37,7 @@ struct LargeRequestPool {
 #[must_use]
 pub struct LargeRequestReservation {
     pool: Arc<LargeRequestPool>,
-    reserved: ReservedBytes,
+    reserved: ClassBytes,
     overdraws: bool,
 }
 
@@ -100,8 +97,14 @@ impl LargeRequestMemory {
 
     /// Counts bytes that are in memory already, without checking the limit.
     pub fn hold(&self, bytes: usize) -> LargeRequestReservation {
-        let mut reserved = self.0.budget.reservation();
-        reserved.grow(bytes);
+        let mut reservation = self.reservation(BudgetClass::NODE);
+        reservation.reserved.resize(bytes);
+        reservation
+    }
+
+    /// Creates an empty reservation, for a request that its client has yet to send.
+    pub fn reservation(&self, class: BudgetClass) -> LargeRequestReservation {
+        let reserved = ClassBytes::new(&self.0.budget, class);
         LargeRequestReservation { pool: Arc::clone(&self.0), reserved, overdraws: false }
     }
 }
@@ -136,7 +139,7 @@ impl LargeRequestReservation {
     /// # Errors
     /// `ResourceExhausted` if the bytes do not fit, or if the reservation is empty and others wait.
     pub fn try_grow(&mut self, more: usize) -> Result<(), Error> {
-        let is_next = self.bytes() > 0 || self.pool.queue.try_lock().is_ok();
+        let is_next = self.bytes() > 0 || !self.pool.budget.has_waiters(self.reserved.class());
         if more == 0 || (is_next && self.take(more)) { Ok(()) } else { Err(self.pool.exhausted()) }
     }
 
@@ -146,7 +149,7 @@ impl LargeRequestReservation {
         if freed == 0 {
             return;
         }
-        self.reserved.shrink(freed);
+        self.reserved.resize(bytes);
         if self.bytes() == 0 && std::mem::take(&mut self.overdraws) {
             self.pool.is_overdrawn.store(false, SeqCst);
         }
@@ -155,7 +158,8 @@ impl LargeRequestReservation {
 
     async fn wait_for(&mut self, more: usize) {
         let pool = Arc::clone(&self.pool);
-        let _first = if self.bytes() == 0 { Some(pool.queue.lock().await) } else { None };
+        let queue = pool.budget.queue(self.reserved.class());
+        let _first = if self.bytes() == 0 { Some(queue.lock().await) } else { None };
         loop {
             // Created before the check, so that it sees every later release.
             let released = pool.released.notified();
@@ -171,12 +175,15 @@ impl LargeRequestReservation {
             return true;
         }
         let budget = &self.pool.budget;
-        let may_overdraw = self.bytes() > 0 || budget.used() <= budget.bytes_max() / 2;
+        let (of_class, of_all) = self.reserved.others();
+        let may_overdraw = self.bytes() > 0
+            || of_all <= budget.bytes_max() / 2
+            || budget.may_exceed(of_class, of_all);
         if !may_overdraw || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
             return false;
         }
         self.overdraws = true;
-        self.reserved.grow(more);
+        self.reserved.resize(self.bytes() + more);
         true
     }
 }

@@ -65,8 +65,8 @@ section! {
         #[serde(with = "size")]
         pipeline_size_max: usize = 8 << 20, 1..=1 << 30;
         /// Unread replies over all connections and protocols. At least `clients.connection_replies_size_max` and
-        /// `resp.output_size_max`. A connection with at most 64 KiB of unread replies is exempt. Capped at 1/4 of
-        /// `memory.process_max`.
+        /// `resp.output_size_max`. Replies of one size [take a part](docs/operate/shed-load.md#slow-clients) of it.
+        /// Capped at 1/4 of `memory.process_max`.
         #[serde(with = "size")]
         replies_size_max: usize = 256 << 20, 1..=1 << 40;
         /// Unread replies per connection. A single larger reply is allowed.
@@ -80,7 +80,6 @@ section! {
         idle_timeout: QuietTimeout<600> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(86_400).into();
         /// The node closes a connection whose client reads no replies, or pauses inside a Redis command, for this time.
         /// [Subscribers](docs/guide/pubsub.md#limits) may pause longer.
-        /// While replies wait for the budget, a connection with 8 MiB unread gets a tenth of it.
         #[serde(with = "time")]
         stall_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);
         /// Idle time before the node sends a keepalive on a gRPC connection.

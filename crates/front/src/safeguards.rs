@@ -7,7 +7,7 @@ raftcache_core::safeguards! {
     MasterNamedAtOnce,
     /// A node confirms a pop only after it has written the reply to the socket.
     ConfirmAfterWrite,
-    /// A connection with many unwritten pops starts no further one.
+    /// A connection pops only while its socket has room for the reply.
     UnwrittenPopsBound,
     /// By default, a pipeline of plain commands keeps its order over shards.
     OrderedPipelines,

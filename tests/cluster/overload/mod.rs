@@ -3,6 +3,7 @@
 //!
 //! `RAFTCACHE_OVERLOAD_S` is how long the storm lasts, 10 seconds unless set.
 
+mod bystanders;
 mod crowd;
 mod idle_buffers;
 mod raw;

@@ -288,7 +288,7 @@ async fn half_commands_share_one_limit() {
     });
     let observer = async {
         let metrics = nodes.served[0].node().metrics();
-        // One fits, and four may exceed the limit.
+        // One fits, and two may exceed the limit, or four if some seem slow.
         nodes.until("the others wait", || metrics.waits.waiting.get() >= 14).await;
         assert_eq!(nodes.client(0).await.ask("SET k v").await, ok());
         // Commands that a pause holds up keep their place above the limit (INV-8).
@@ -296,7 +296,7 @@ async fn half_commands_share_one_limit() {
         assert_eq!(admin.ask("CLIENT PAUSE 100000 WRITE").await, ok());
         finish.send_replace(true);
         let is_paused = |client: &&str| client.contains(" flags=b ");
-        while admin.ask("CLIENT LIST").await.text().lines().filter(is_paused).count() < 4 {}
+        while admin.ask("CLIENT LIST").await.text().lines().filter(is_paused).count() < 2 {}
         assert!(metrics.waits.waiting.get() >= 14);
         assert_eq!(admin.ask("CLIENT UNPAUSE").await, ok());
     };

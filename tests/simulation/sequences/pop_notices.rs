@@ -171,6 +171,6 @@ fn without_a_bound_a_client_that_never_reads_holds_ever_more_pops() {
         let left =
             ask(&mut RedisClient::to(cluster, LEADER), &[format!("LLEN {}", queues[1])]).await?;
         let held = JOBS - left[0].parse::<usize>().unwrap();
-        require(held < 16, "held", &held)
+        require(held == 0, "held", &held)
     });
 }

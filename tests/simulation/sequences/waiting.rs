@@ -214,26 +214,32 @@ fn without_a_queue_of_replies_the_readers_of_a_large_value_are_refused() {
 }
 
 #[test]
-fn large_replies_that_nobody_reads_delay_a_reader_for_seconds() {
+fn large_replies_that_nobody_reads_delay_no_reader() {
     simulate(fixed_delay(1), async |cluster| {
         gather_leaders(&cluster).await;
         let mut port = narrow_port();
         port.limits.clients.replies_size_max = 32 << 20;
         let connect = || RedisClient::connect_at(&cluster, LEADER, &port).unwrap();
-        let keys = Vec::from_iter((0..100).map(|at| format!("k{at}")));
-        for key in &keys {
-            ask(&mut connect(), &[format!("SET {key} {}", "v".repeat(100_000))]).await.unwrap();
-        }
+        // Too short to be shared between replies.
+        ask(&mut connect(), &[format!("SET small {}", "v".repeat(10_000))]).await.unwrap();
+        ask(&mut connect(), &[format!("SET k0 {}", "v".repeat(100_000))]).await.unwrap();
         let mut silent = [(); 6].map(|()| connect());
         for client in &mut silent {
-            client.send(&[format!("MGET {}", keys.join(" "))]).await.unwrap();
+            client.send(&[format!("MGET{}", " small".repeat(1_000))]).await.unwrap();
         }
         // Virtual time, in which the replies fill the budget.
         sleep(ms(500)).await;
         let began = now();
-        ask(&mut connect(), &["GET k0".to_owned()]).await.unwrap();
+        assert!(
+            cluster.counted(|of| of.waits.waiting.get() as u64)
+                + port.metrics.waits.waiting.get() as u64
+                > 0
+        );
+        for count in [1, 10, 40] {
+            ask(&mut connect(), &[format!("MGET{}", " k0".repeat(count))]).await.unwrap();
+        }
         let waited = now() - began;
-        assert!((ms(1_000)..ms(5_000)).contains(&waited), "{waited:?}");
+        assert!(waited < ms(100), "{waited:?}");
     });
 }
 

@@ -1,4 +1,4 @@
-//! The replies that wait for the node's budget, in order of arrival (INV-10).
+//! The replies that wait for the node's budget. Those of one class wait in order of arrival (INV-10).
 //!
 //! A failed attempt has measured its reply. The first in the queue waits until that many bytes fit, and gets them as a
 //! *grant*. Its next attempt spends the grant, so no other reply can take the room.
@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use raftcache_core::types::{Error, Resource};
 
-use super::{ConnectionReplyBudget, HeldReplyBytes, ReplyBudget};
-use crate::byte_budget::ReservedBytes;
+use super::{HeldReplyBytes, ReplyBudget};
+use crate::byte_budget::{BudgetClass, ReservedBytes};
 use crate::runtime::backoff::Backoff;
 
 /// The first in the queue polls, so that releasing a reply wakes nobody.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
-/// A few dozen connections with this much unread fill the default budget.
-const LARGE_HOLDER_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplyGrant {
@@ -24,41 +22,11 @@ pub(super) struct ReplyGrant {
     missing_bytes: AtomicUsize,
     /// Up to this size, the reply fits whatever others hold.
     granted_bytes: AtomicUsize,
-    /// The part of the grant that no value uses yet. It counts against the node.
+    /// The part of the grant that no value uses yet. It counts against the connection and the node.
     unspent_bytes: AtomicUsize,
 }
 
-impl ConnectionReplyBudget {
-    pub fn is_large_holder(&self) -> bool {
-        self.load() >= LARGE_HOLDER_BYTES
-    }
-
-    /// Whether any reply of the node waits for the budget.
-    pub fn has_waiters(&self) -> bool {
-        self.replies.queue.held.used() > 0
-    }
-}
-
 impl HeldReplyBytes {
-    /// Checks that `bytes` more fit a reply that may wait. It does not overtake the queue.
-    pub(super) fn check_in_order(
-        &self,
-        own: usize,
-        connection: usize,
-        node: usize,
-        bytes: usize,
-    ) -> Result<(), Error> {
-        let replies = &self.share.replies;
-        if own.saturating_add(bytes) <= self.grant.granted_bytes.load(Relaxed) {
-            self.spend_grant(bytes);
-            Ok(())
-        } else if self.share.has_waiters() {
-            Err(Error::exhausted(Resource::ReplyBytes, replies.all.limit()))
-        } else {
-            self.share.check(own, connection, node, bytes)
-        }
-    }
-
     pub(super) fn on_missing(&self, bytes: usize) {
         self.grant.missing_bytes.fetch_add(bytes, Relaxed);
     }
@@ -67,12 +35,36 @@ impl HeldReplyBytes {
     pub(super) fn spend_grant(&self, bytes: usize) {
         let spend = |unspent: usize| (unspent > 0).then(|| unspent.saturating_sub(bytes));
         if let Ok(unspent) = self.grant.unspent_bytes.try_update(Relaxed, Relaxed, spend) {
-            self.share.replies.all.subtract(unspent.min(bytes));
+            self.share.subtract(unspent.min(bytes));
         }
     }
 }
 
 impl ReplyBudget {
+    /// Checks that `bytes` more fit, and moves the connection to the class of its new size. The reply held `own` before, and
+    /// its connection `connection`. A reply that may wait does not overtake the queue.
+    #[inline(never)]
+    pub(super) fn enter_class(
+        &self,
+        held: &HeldReplyBytes,
+        own: usize,
+        connection: usize,
+        bytes: usize,
+    ) -> Result<(), Error> {
+        if own.saturating_add(bytes) <= held.grant.granted_bytes.load(Relaxed) {
+            held.spend_grant(bytes);
+            return Ok(());
+        }
+        let all = &held.share.replies.all;
+        let class = self.class.unwrap_or(BudgetClass::of_size(connection.saturating_add(bytes)));
+        if self.is_waiting() && all.has_waiters(class) {
+            return Err(Error::exhausted(Resource::ReplyBytes, all.limit()));
+        }
+        held.share.check(own, connection, bytes, || class)?;
+        held.share.update_class(Some(class));
+        Ok(())
+    }
+
     /// The size that the reply would have had if all its values had fitted. It is at least twice a grant that was too
     /// small, so that a growing reply queues only a few times.
     pub fn needed_bytes(&self) -> usize {
@@ -97,21 +89,25 @@ impl ReplyBudget {
     /// Waits until the reply may grow to `bytes`. Cancel safe.
     pub async fn wait_for(&self, bytes: usize) {
         let Some(held) = &self.held else { return };
-        let all = &held.share.replies.all;
-        let queue = &held.share.replies.queue;
+        let (share, all) = (&held.share, &held.share.replies.all);
+        let held_by_waiters = &share.replies.held_by_waiters;
         held.spend_grant(usize::MAX);
-        let mut queued = ReservedBytes::new(&queue.held);
-        queued.grow(held.share.load().max(1));
-        let _first = queue.first.lock().await;
-
+        let mut queued = ReservedBytes::new(held_by_waiters);
+        queued.grow(share.load());
         let more = bytes.saturating_sub(held.load()).min(self.bytes_max);
-        // A reply that can never fit goes once little is left to be sent. The node then holds its limit and one reply.
-        let is_nearly_alone = || all.used().saturating_sub(queue.held.used()) <= all.limit() / 4;
+        let total = || share.load().saturating_add(more);
+        let class = BudgetClass::of_size(total());
+        let _first = all.queue(class).lock().await;
+
+        // Waiters would wait for each other, so the first goes once little else is left to be sent.
+        let is_nearly_alone =
+            || all.used().saturating_sub(held_by_waiters.used()) <= all.limit() / 4;
         let mut backoff = BACKOFF;
-        while !all.allows(all.used().saturating_add(more)) && !is_nearly_alone() {
+        while !share.has_room(total(), class) && !is_nearly_alone() {
             tokio::time::sleep(backoff.pause()).await;
         }
-        all.add(more);
+        share.add(more);
+        share.update_class(Some(class));
         held.grant.unspent_bytes.fetch_add(more, Relaxed);
         held.grant.granted_bytes.store(bytes, Relaxed);
         held.grant.missing_bytes.store(0, Relaxed);
@@ -135,19 +131,19 @@ mod tests {
     async fn a_reply_waits_in_order_and_keeps_its_room() {
         let node = NodeReplyBudget::new(8 * MIB, 8 * MIB, &Metrics::new());
         let budget = || node.share().budget(usize::MAX).queueing();
-        let unread = node.share().hold(6 * MIB);
+        let unread = node.share().hold(4 * MIB);
         let first = budget();
-        first.reserve(4 * MIB).unwrap_err();
+        first.reserve(3 * MIB).unwrap_err();
         {
             let mut wait = pin!(first.wait_for(first.needed_bytes()));
             timeout(LONG, &mut wait).await.unwrap_err();
-            budget().reserve(MIB).expect_err("it would overtake");
-            budget().reserve(1_000).expect("a small reply never waits");
-            unread.resize(3 * MIB);
+            budget().reserve(MIB).expect("another size does not wait behind it");
+            unread.resize(2 * MIB);
+            budget().reserve(3 * MIB).expect_err("it would overtake");
             timeout(LONG, wait).await.unwrap();
         }
-        budget().reserve(2 * MIB).expect_err("the room is granted");
-        first.reserve(4 * MIB).unwrap();
+        budget().reserve(3 * MIB).expect_err("the room is granted");
+        first.reserve(3 * MIB).unwrap();
         assert!(node.all.used() <= 8 * MIB);
         drop((first, unread));
         assert_eq!(node.all.used(), 0);
@@ -157,11 +153,10 @@ mod tests {
     async fn replies_that_hold_the_whole_budget_do_not_wait_for_each_other() {
         let node = NodeReplyBudget::new(8 * MIB, 8 * MIB, &Metrics::new());
         let budgets = [(); 2].map(|()| node.share().budget(usize::MAX).queueing());
-        budgets.iter().for_each(|budget| budget.reserve(3 * MIB).unwrap());
+        budgets.iter().for_each(|budget| budget.force_reserve(5 * MIB));
         let finish = async |budget: ReplyBudget| {
-            budget.reserve(3 * MIB).unwrap_err();
-            budget.wait_for(budget.needed_bytes()).await;
-            budget.reserve(3 * MIB).unwrap();
+            budget.wait_for(7 * MIB).await;
+            budget.reserve(MIB).unwrap();
         };
         timeout(LONG, futures_util::future::join_all(budgets.map(finish))).await.unwrap();
         assert_eq!(node.all.used(), 0);

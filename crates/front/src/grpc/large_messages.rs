@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http::{Request, Response};
 use http_body::Frame;
+use raftcache_base::byte_budget::BudgetClass;
 use raftcache_base::spare_memory::LargeRequestReservation;
 use raftcache_core::types::NamedLimit;
 use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX};
@@ -116,8 +117,9 @@ impl CheckedBody {
         if length <= MESSAGE_BYTES_MAX {
             return Ok(());
         }
-        let (reserved, fields) =
-            self.large.get_or_insert_with(|| (front.spare.hold(0), FieldCounter::default()));
+        let (reserved, fields) = self.large.get_or_insert_with(|| {
+            (front.spare.reservation(BudgetClass::of_size(length)), FieldCounter::default())
+        });
         fields.scan(data);
         if fields.count > limits.arguments_max() {
             let (count_max, setting) = (limits.arguments_max(), limits.request_setting());

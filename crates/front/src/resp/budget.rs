@@ -1,12 +1,12 @@
 //! The memory for partial and queued commands, over all Redis connections (INV-8).
 //!
-//! A connection that finds it full waits (INV-10). Partial commands could then wait for each other, so a few connections at
-//! a time may finish theirs above the limit.
+//! A connection that finds it full waits (INV-10). Partial commands could then wait for each other, so a few connections of
+//! each `BudgetClass` at a time may finish theirs above the limit. Slow senders then hold up only their own class.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
+use raftcache_base::byte_budget::{BudgetClass, ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -17,8 +17,8 @@ const UNCOUNTED_BYTES: usize = 8 * 1024;
 /// The rest of them, over all connections, may be so many times `resp.buffers_size_max`.
 const SMALL_FACTOR: usize = 4;
 const SMALL_BYTES_MIN: usize = 32 << 20;
-/// Connections that may exceed the budgets together. Each takes up to 4 MiB; larger commands reserve spare memory.
-const OVERDRAFTS_MAX: usize = 4;
+/// Connections of a class that may exceed the budgets. Each takes up to 4 MiB; larger commands reserve spare memory.
+const OVERDRAFTS_MAX: usize = 2;
 /// How often a connection that waits looks at a budget again.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -29,7 +29,7 @@ pub(super) struct BufferBudgets {
     pub(super) small: ByteBudget,
     /// What it holds above that.
     large: ByteBudget,
-    overdrafts: Arc<Semaphore>,
+    overdrafts: [Arc<Semaphore>; BudgetClass::COUNT],
 }
 
 /// The right to read on although a budget is exceeded.
@@ -60,12 +60,16 @@ impl BufferBudgets {
         BufferBudgets {
             large: metrics.budgets.named("resp_buffers", bytes_max),
             small: metrics.budgets.named("resp_small_buffers", small_bytes_max),
-            overdrafts: Arc::new(Semaphore::new(OVERDRAFTS_MAX)),
+            overdrafts: std::array::from_fn(|_| Arc::new(Semaphore::new(OVERDRAFTS_MAX))),
         }
     }
 
-    /// Waits for an overdraft, in order of arrival. `None` once there is much room without one.
-    pub(super) async fn wait_for_room(&self, held: &ReservedBuffers) -> Option<BufferOverdraft> {
+    /// Waits for an overdraft of `class`, in order of arrival. `None` once there is much room without one.
+    pub(super) async fn wait_for_room(
+        &self,
+        held: &ReservedBuffers,
+        class: BudgetClass,
+    ) -> Option<BufferOverdraft> {
         let has_room = async {
             while !held.leaves_half_free(0) {
                 tokio::time::sleep(RECHECK_INTERVAL).await;
@@ -73,7 +77,7 @@ impl BufferBudgets {
         };
         tokio::select! {
             biased;
-            permit = Arc::clone(&self.overdrafts).acquire_owned() => {
+            permit = Arc::clone(&self.overdrafts[class.index()]).acquire_owned() => {
                 Some(BufferOverdraft { _permit: permit.expect("it is never closed"), peak_bytes: 0 })
             }
             () = has_room => None,

@@ -60,6 +60,8 @@ pub(super) struct RespConnection {
     share: ReservedBuffers,
     /// Takes the place of `share` for large commands.
     spare: Option<LargeRequestReservation>,
+    /// The input that `reserve_input` last saw, in units of `REQUEST_PROGRESS_BYTES`.
+    input_progress: usize,
     /// Bytes of the batch of commands being executed.
     batch_bytes: usize,
     /// The state last reported to `activity`: whether a command is executing, or a reply is unsent.
@@ -94,6 +96,7 @@ impl RespConnection {
             session,
             share,
             spare: None,
+            input_progress: 0,
             batch_bytes: 0,
             busy: false,
             resumed: now(),

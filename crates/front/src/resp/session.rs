@@ -76,6 +76,8 @@ pub(super) struct Session {
     pub(super) large_reply_script: Option<ScriptSha>,
     /// Most value-returning commands in one request. It doubles while their replies fit the budget.
     pub(super) value_replies_max: usize,
+    /// The same for a batch with pops. It follows the size of their replies.
+    pub(super) pop_replies_max: usize,
     /// Ends the batch after this command, because a pause may block the next.
     pub(super) yields: bool,
     /// The table name of the command dispatched last; empty if it was refused.
@@ -114,6 +116,7 @@ pub(super) struct Burst {
 
 /// Small, because the sizes of the values are unknown at first.
 const VALUE_REPLIES_INITIAL: usize = 32;
+const POP_REPLIES_INITIAL: usize = 8;
 
 /// Commands that wait for `EXEC`.
 #[derive(Debug, Default)]
@@ -252,6 +255,7 @@ impl Session {
             in_sequence: true,
             large_reply_script: None,
             value_replies_max: VALUE_REPLIES_INITIAL,
+            pop_replies_max: POP_REPLIES_INITIAL,
             yields: false,
             command: "",
             usage: BatchUsage::default(),

@@ -11,6 +11,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use raftcache_base::byte_budget::BudgetClass;
 use raftcache_base::reply_budget::ConnectionReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::text::units::time::micros;
@@ -23,8 +24,10 @@ use crate::front_limits::ClientLimits;
 /// Bytes of an HTTP/2 connection preface (24) and the first frame header (9), RFC 9113, section 3.4. A client that
 /// has sent them speaks HTTP/2, and gets keepalive probes from then on.
 pub const HTTP2_GREETING_BYTES: usize = 33;
-/// Shortens the stall time-out of a connection whose unread replies make others wait.
-const LARGE_HOLDER_DIVISOR: u64 = 10;
+/// A request whose beginning takes this long to arrive has a slow sender.
+const SLOW_SENDER_US: u64 = 50_000;
+/// A request that is arriving must grow by this much in each `clients.deadline_max`.
+pub(crate) const REQUEST_PROGRESS_BYTES: usize = 1 << 20;
 
 /// How long a connection may keep this node waiting.
 #[derive(Clone, Copy, Debug)]
@@ -195,6 +198,16 @@ impl Activity {
         }
     }
 
+    /// The class in which the partial request, which will have `bytes`, waits for memory.
+    pub(crate) fn sender_class(&self, bytes: usize) -> BudgetClass {
+        match self.partial_us.load(Ordering::Relaxed) {
+            since_us @ 1.. if self.now_us() >= since_us + SLOW_SENDER_US => {
+                BudgetClass::SLOW_SENDERS
+            }
+            _ => BudgetClass::of_size(bytes),
+        }
+    }
+
     #[inline]
     pub(crate) fn set_subscribed(&self, subscribed: bool) {
         self.subscribed.store(subscribed, Ordering::Relaxed);
@@ -230,9 +243,14 @@ impl Activity {
         }
     }
 
+    /// The client took a part of a frame.
+    pub(super) fn on_progress(&self) {
+        self.taken_us.store(self.now_us(), Ordering::Relaxed);
+    }
+
     /// The client took a frame.
     pub(super) fn taken(&self) {
-        self.taken_us.store(self.now_us(), Ordering::Relaxed);
+        self.on_progress();
         let before = self.offered.fetch_sub(1, Ordering::Relaxed);
         assert!(before > 0, "what was not offered was taken");
     }
@@ -302,11 +320,6 @@ impl Activity {
             let may_pause =
                 self.subscribed.load(Ordering::Relaxed) && !self.replies.crowds_others();
             due(if may_pause { now_us } else { since_us }, stall_us, CloseReason::Stalled)?;
-            // Else the waiters would sit out a whole time-out for each few clients that never read.
-            if self.replies.is_large_holder() {
-                let since_us = if self.replies.has_waiters() { since_us } else { now_us };
-                due(since_us, stall_us / LARGE_HOLDER_DIVISOR, CloseReason::Stalled)?;
-            }
         }
         if self.requests.load(Ordering::Relaxed) == 0 {
             // Without a time-out for the handshake, the one for idleness counts from the start.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd as _, AsRawFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -13,6 +13,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
 use raftcache_client::shared::cork::Corked;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::task::coop;
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -25,6 +26,8 @@ use super::wrong_transport::refuse_tls;
 
 /// The default limit of rustls's buffer, and one more record.
 const TLS_BUFFER_BYTES: usize = 80 * 1024;
+/// So many written bytes show that the client reads its replies. Fewer may be the keepalives of HTTP/2.
+const PROGRESS_BYTES: usize = 16 * 1024;
 
 /// A client's connection. Dropping it releases its permit.
 pub struct Connection {
@@ -37,6 +40,8 @@ pub struct Connection {
     reader: Option<Waker>,
     /// Since when the socket has taken nothing of what was to be written.
     blocked_us: Option<u64>,
+    /// Bytes written since `activity` last learnt of progress.
+    progress_bytes: usize,
     /// No write was tried since the last flush.
     is_flushed: bool,
     /// Until the first byte: a stopping node waits for no first request.
@@ -72,6 +77,7 @@ impl Connection {
             check_us,
             reader: None,
             blocked_us,
+            progress_bytes: 0,
             is_flushed: true,
             silent,
             read_bytes_max: usize::MAX,
@@ -125,6 +131,25 @@ impl Connection {
     /// The most bytes that writes have accepted, and that reach the kernel only with a flush.
     pub(crate) fn buffered_bytes_max(&self) -> usize {
         if self.socket.as_ref().is_tls() { TLS_BUFFER_BYTES } else { 0 }
+    }
+
+    /// A second handle on the socket, for `poll_room`: the first counts as writable until a write has blocked. `None` if the
+    /// process has no descriptor left.
+    pub(crate) fn watch_room(&self) -> Option<TcpStream> {
+        let descriptor = self.socket.as_ref().tcp()?.as_fd().try_clone_to_owned();
+        let watch = descriptor.and_then(|descriptor| TcpStream::from_std(descriptor.into()));
+        watch.inspect_err(|error| tracing::debug!(%error, "cannot watch a send buffer")).ok()
+    }
+
+    /// Ready once the kernel calls the socket writable: on Linux, a third of its send buffer is then free. Times out as a
+    /// write does.
+    pub(crate) fn poll_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        watch: &TcpStream,
+    ) -> Poll<io::Result<()>> {
+        let room = watch.poll_write_ready(cx);
+        self.written(cx, room)
     }
 
     /// The next reply leaves without waiting for others.
@@ -223,6 +248,11 @@ impl Connection {
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = wrote {
             self.activity.unsent_pops.on_write(bytes);
+            self.progress_bytes += bytes;
+            if self.progress_bytes >= PROGRESS_BYTES {
+                self.progress_bytes = 0;
+                self.activity.on_progress();
+            }
         }
         self.written(cx, wrote)
     }
@@ -357,7 +387,7 @@ mod tests {
     use std::time::Duration;
 
     use raftcache_base::metrics::Metrics;
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::TcpListener;
     use tokio::time::sleep;
 
     use super::*;

@@ -148,7 +148,14 @@ impl<B> TrackedBody<B> {
     /// Counts a piece until it is gone.
     fn count(&mut self, chunk: Bytes) -> Bytes {
         let Some(request_guard) = &self.request_guard else { return chunk };
-        let held = request_guard.0.replies().hold(chunk.len());
+        let replies = request_guard.0.replies();
+        let (chunk, held) = match replies.share_buffer(chunk) {
+            Ok(shared) => (shared, replies.hold(0)),
+            Err(own) => {
+                let held = replies.hold(own.len());
+                (own, held)
+            }
+        };
         // The frame has replaced the values that it encodes.
         drop(self.budget.take());
         if let Some(pops) = &self.pops {

@@ -142,7 +142,7 @@ async fn a_body_that_does_not_come_is_not_waited_for() {
 #[tokio::test]
 async fn bodies_together_have_a_limit() {
     let mut limits = FrontLimits::default();
-    limits.clients.http_bodies_size_max = 5_000;
+    limits.clients.http_bodies_size_max = 6_000;
     let front = front(limits).await;
     let mut held = Vec::new();
     for _ in 0..2 {

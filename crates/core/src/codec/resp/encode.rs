@@ -44,6 +44,8 @@ impl Protocol {
 pub struct Output {
     /// Finished buffers, in order. Invariant: none is empty.
     pieces: VecDeque<Bytes>,
+    /// The first so many of `pieces` have been through `replace_new_pieces`.
+    seen_pieces: usize,
     /// The open buffer, which follows `pieces`.
     tail: BytesMut,
     /// Invariant: the bytes of `pieces` and `tail`.
@@ -120,6 +122,15 @@ impl Output {
         self.bytes += other.bytes;
     }
 
+    /// Lets `replace` exchange each finished buffer for one with the same bytes: once, and before any of it is written.
+    pub fn replace_new_pieces(&mut self, mut replace: impl FnMut(Bytes) -> Bytes) {
+        let first = self.seen_pieces.max(usize::from(self.first_written > 0));
+        for piece in self.pieces.range_mut(first..) {
+            *piece = replace(std::mem::take(piece));
+        }
+        self.seen_pieces = self.pieces.len();
+    }
+
     /// The pending output, if it is all in the open buffer.
     #[inline]
     pub fn contiguous(&self) -> Option<&[u8]> {
@@ -150,6 +161,7 @@ impl Output {
             written -= first.len();
             self.pieces.pop_front();
             self.first_written = 0;
+            self.seen_pieces = self.seen_pieces.saturating_sub(1);
         }
         if written < self.tail.len() {
             self.tail.advance(written);

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prometheus::IntCounter;
-use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
+use raftcache_base::byte_budget::{BudgetClass, ByteBudget, ClassBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -23,6 +23,7 @@ use tokio::time::timeout_at;
 use crate::front_limits::ClientLimits;
 use crate::heavy_polls;
 use crate::http::problem::{Problem, ProblemKind};
+use crate::socket::activity::REQUEST_PROGRESS_BYTES;
 use crate::validate::invalid;
 
 /// How much of a refused body is read on, and for how long.
@@ -39,7 +40,7 @@ pub(in crate::http) struct Bodies {
     budget: ByteBudget,
     /// Longest wait for the next chunk.
     piece: Duration,
-    /// Longest wait for the whole body.
+    /// Longest wait for the whole body, or for its next `REQUEST_PROGRESS_BYTES`.
     whole: Duration,
     spare: LargeRequestMemory,
     oversized: Arc<OversizedRequests>,
@@ -81,13 +82,17 @@ impl Bodies {
             self.skip(&mut body).await;
             return Err(self.too_large(bytes_max, setting()));
         }
-        let mut held = ReservedBytes::new(&self.budget);
+        let mut held = ClassBytes::new(&self.budget, BudgetClass::of_size(announced as usize));
         let mut spare: Option<LargeRequestReservation> = None;
-        let end = now() + self.whole;
+        let mut end = now() + self.whole;
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
         while let Some(piece) = self.piece(&mut body, end).await? {
-            let length = (first.len() + all.len() + piece.len()).max(announced as usize);
+            let before = first.len() + all.len();
+            if before % REQUEST_PROGRESS_BYTES + piece.len() >= REQUEST_PROGRESS_BYTES {
+                end = now() + self.whole;
+            }
+            let length = (before + piece.len()).max(announced as usize);
             if length > bytes_max {
                 drop((held, spare, all));
                 self.skip(&mut body).await;
@@ -102,7 +107,8 @@ impl Bodies {
                         .exhausted(&Error::exhausted(Resource::HttpBodies, self.budget.limit())));
                 }
             } else {
-                let reserved = spare.get_or_insert_with(|| self.spare.hold(0));
+                let reserved = spare
+                    .get_or_insert_with(|| self.spare.reservation(BudgetClass::of_size(length)));
                 let more = length - reserved.bytes();
                 let grown = reserved.grow(more, end).await;
                 if let Err(error) = grown {
@@ -143,7 +149,7 @@ impl Bodies {
             let Ok(frame) = timeout_at(by, body.frame()).await else {
                 self.refused_slow.inc();
                 let (piece, whole) = (self.piece, self.whole);
-                let detail = format!("each piece within {piece:?}, and all of it within {whole:?}");
+                let detail = format!("each piece within {piece:?}, and each MiB within {whole:?}");
                 return Err(ProblemKind::BodyTooSlow.problem(detail));
             };
             match frame {

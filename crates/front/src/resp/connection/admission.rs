@@ -122,12 +122,13 @@ impl RespConnection {
 
     /// Also returns if the connection closes.
     async fn wait_for_buffers(&mut self, resp: &Resp) -> io::Result<()> {
+        let class = self.activity.sender_class(self.announced_bytes());
         // The client is neither idle nor stalled: the node keeps it waiting.
         self.set_busy(true);
         self.activity.set_partial_request(false);
         let _wait = resp.metrics.waits.begin("resp_buffers");
         let closing = &self.session.registration.client.closing;
-        let room = closing.run_until_cancelled(resp.budget.wait_for_room(&self.share));
+        let room = closing.run_until_cancelled(resp.budget.wait_for_room(&self.share, class));
         self.session.overdraft = self.wire.wait_for(room).await?.flatten();
         self.resumed = now();
         Ok(())

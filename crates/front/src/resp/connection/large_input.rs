@@ -11,11 +11,14 @@ use crate::heavy_polls;
 use crate::resp::budget::FREE_BYTES;
 use crate::resp::pipeline::reply_sink::ReplySink as _;
 use crate::resp::session::MultiState;
+use crate::socket::activity::REQUEST_PROGRESS_BYTES;
 
 /// The memory of a step on its way to the shard and of its result, besides its data.
 const STEP_BYTES: usize = 256;
 /// Reservations grow in multiples of this.
 const GRAIN_BYTES: usize = 1 << 20;
+/// So much of a large command arrives before it reserves memory. That shows whether its sender is slow.
+const PROBE_BYTES: usize = 2 * FREE_BYTES;
 
 impl RespConnection {
     /// Whether `reserve_input` has anything to do.
@@ -26,6 +29,11 @@ impl RespConnection {
 
     fn partial_bytes(&self) -> usize {
         self.parser.held_bytes() + self.parser.awaited_bytes()
+    }
+
+    /// What the connection will hold once the present argument has arrived.
+    pub(super) fn announced_bytes(&self) -> usize {
+        self.partial_bytes() + self.session.held_bytes() + self.batch_bytes
     }
 
     /// Whether the batch and the partial command together are too much work for the runtime's thread.
@@ -46,15 +54,25 @@ impl RespConnection {
                 tokio::task::yield_now().await;
             }
         }
-        let bytes = self.partial_bytes() + self.session.held_bytes() + self.batch_bytes;
-        if bytes <= MESSAGE_BYTES_MAX || self.session.login.is_stranger() {
+        let bytes = self.announced_bytes();
+        let arrived_bytes = bytes - self.parser.awaited_bytes() + self.wire.input.len();
+        let progress = arrived_bytes / REQUEST_PROGRESS_BYTES;
+        if progress > std::mem::replace(&mut self.input_progress, progress) {
+            self.activity.set_partial_request(false);
+        }
+        if bytes <= MESSAGE_BYTES_MAX
+            || self.session.login.is_stranger()
+            || self.spare.is_none() && arrived_bytes < PROBE_BYTES && self.hold()
+        {
             self.spare = None;
             return self.wire.input.await_argument(0);
         }
         let queued = self.session.queue.as_ref().map_or(0, |queue| queue.requests.len());
         let steps = queued + self.parser.argument_count() / 2;
         let bytes = (bytes + steps * STEP_BYTES).next_multiple_of(GRAIN_BYTES);
-        let reserved = self.spare.get_or_insert_with(|| self.resp.front.spare.hold(0));
+        let reserved = self.spare.get_or_insert_with(|| {
+            self.resp.front.spare.reservation(self.activity.sender_class(bytes))
+        });
         reserved.shrink_to(bytes);
         let more = bytes - reserved.bytes();
         if reserved.try_grow(more).is_err() && !self.wait_for_spare(more).await {

@@ -1,5 +1,7 @@
 //! A connection's socket with its input and output buffers.
 
+mod pop_room;
+
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -320,6 +322,9 @@ impl Wire {
             return Ok(Poll::Ready(()));
         }
         self.unwritten_pops.check_leases()?;
+        if self.output.contiguous().is_none() && self.pushed_bytes == 0 {
+            self.held.share_output(&mut self.output);
+        }
         let written = self.poll_write_output(cx);
         self.confirm_written_pops();
         self.charge();
@@ -467,7 +472,7 @@ impl ReplySink for Wire {
 
     #[inline]
     fn charge(&self) {
-        self.held.resize(match self.pushed_bytes {
+        self.held.resize_unshared(match self.pushed_bytes {
             0 => self.output.len() + self.output.retained_bytes(),
             pushed => self.output.len() - pushed,
         });
@@ -549,8 +554,15 @@ impl ReplySink for Wire {
         self.unwritten_pops.add(delivery);
     }
 
-    fn has_many_unwritten_pops(&self) -> bool {
-        self.unwritten_pops.are_many()
+    fn may_pop(&self) -> bool {
+        self.unwritten_pops.has_room(self.output.len())
+    }
+
+    async fn wait_to_pop(&mut self, closing: &CancellationToken) {
+        if self.failed.is_none() {
+            let waited = closing.run_until_cancelled(self.make_room_for_pops()).await;
+            self.failed = waited.and_then(Result::err);
+        }
     }
 
     #[inline]

@@ -8,6 +8,7 @@ use std::iter::once;
 
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_core::redis::plan::lowering::missing_result;
+use raftcache_core::redis::pops::steps_deliver;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{
     Error, Reason, RespValue, RetryRule, ShardAnswer, ShardOp, TransactionStep,
@@ -20,6 +21,11 @@ use crate::resp::pipeline::parts::{Part, StepBatch};
 use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::redirect::is_cluster_client;
 use crate::safeguards::FrontSafeguards as _;
+
+/// The replies of one request with pops should fit a socket that is just writable.
+const POP_PART_BYTES: usize = 128 * 1024;
+/// Parts with pops grow by at most this factor, because the first pops may have found no elements.
+const POP_PART_GROWTH: usize = 8;
 
 impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batch and encodes the replies.
@@ -61,6 +67,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     #[inline]
     async fn flush_parts(&mut self) {
         let steps = std::mem::take(&mut self.steps);
+        let has_pops = steps_deliver(&steps, false);
         let counts = self.queue.iter().map(|queued| queued.reply.steps());
         let mut work = StepBatch::new(steps, counts, self.resp.front.service.level());
         let limits = &self.resp.front.limits;
@@ -70,11 +77,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let mut needed_bytes = None;
         loop {
             self.encode_ready(&mut work);
-            let Some(mut part) =
-                work.next_part(&self.session.limits, self.session.value_replies_max)
-            else {
-                break;
-            };
+            let Some(mut part) = self.next_part(&mut work, has_pops) else { break };
             if self.sink.len() > output_bytes_max {
                 // Even if draining fails, dispatched commands are answered.
                 self.drain(output_bytes_max).await;
@@ -107,7 +110,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
             };
             shed = response.as_ref().err().filter(|error| Shedder::is_refusal(error)).cloned();
             let left_out = work.record(&part, step_results(response, count));
-            self.resize_parts(&part, left_out.is_none());
+            self.resize_parts(&part, left_out.is_none(), has_pops.then(|| work.held_bytes()));
             if let Some(error) = left_out {
                 deadline = None;
                 self.encode_ready(&mut work);
@@ -124,20 +127,33 @@ impl<O: ReplySink> Pipeline<'_, O> {
         }
     }
 
+    fn next_part(&self, work: &mut StepBatch, has_pops: bool) -> Option<Part> {
+        let pops_max = if has_pops { self.session.pop_replies_max } else { usize::MAX };
+        work.next_part(&self.session.limits, self.session.value_replies_max.min(pops_max))
+    }
+
     /// The reply budget of a part, and whether its command has the output to itself. One that shares it with other
     /// replies is limited to `resp.output_size_max`.
     fn budget_of(&self, part: &Part, work: &StepBatch) -> (ReplyBudget, bool) {
         let limits = &self.resp.front.limits;
         let is_alone = part.value_replies <= 1 && self.sink.len() == 0;
-        let bytes_max = match is_alone {
-            true => self.session.limits.reads_reply_size_max.saturating_sub(work.held_bytes()),
-            false => limits.resp.output_size_max,
+        let budget = match is_alone {
+            true => self.reply_budget(
+                self.session.limits.reads_reply_size_max.saturating_sub(work.held_bytes()),
+            ),
+            false => self.reply_budget(limits.resp.output_size_max).reading_ahead(),
         };
-        (self.reply_budget(bytes_max), is_alone)
+        (budget, is_alone)
     }
 
-    /// Parts double while their replies fit the budget, and halve when they do not.
-    fn resize_parts(&mut self, part: &Part, has_fitted: bool) {
+    /// Parts double while their replies fit the budget, and halve when they do not. `pop_bytes` is the size of the replies, in
+    /// a batch with pops.
+    fn resize_parts(&mut self, part: &Part, has_fitted: bool, pop_bytes: Option<usize>) {
+        if let Some(bytes) = pop_bytes.filter(|_| part.value_replies > 0) {
+            let most = self.session.pop_replies_max.max(part.value_replies * POP_PART_GROWTH);
+            let fitting = part.value_replies * POP_PART_BYTES / bytes.max(1);
+            self.session.pop_replies_max = fitting.clamp(1, most);
+        }
         let value_replies_max = &mut self.session.value_replies_max;
         if !has_fitted {
             *value_replies_max = (part.value_replies / 2).max(1);

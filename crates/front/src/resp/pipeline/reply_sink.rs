@@ -53,9 +53,14 @@ pub(in crate::resp) trait ReplySink: Send {
         delivery.confirm();
     }
 
-    /// Whether the client must read before it pops more. Unwritten pops take room in their shards, which all clients need.
-    fn has_many_unwritten_pops(&self) -> bool {
-        false
+    /// False if `wait_to_pop` must come before a pop. Unwritten pops take room in their shards, which all clients need.
+    fn may_pop(&self) -> bool {
+        true
+    }
+
+    /// Waits until the socket has room for the replies of pops, the client is gone, or `closing` is cancelled.
+    fn wait_to_pop(&mut self, _closing: &CancellationToken) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
     }
 
     /// The replies of all finished requests have been put.

@@ -73,6 +73,14 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         drained
     }
 
+    /// Even if the wait fails, a dispatched command is answered.
+    async fn wait_to_pop(&mut self) {
+        self.session.batch_permit = None;
+        self.session.registration.client.set_output_bytes(self.sink.len());
+        self.sink.wait_to_pop(&self.session.registration.client.closing).await;
+        self.waited = Duration::ZERO;
+    }
+
     /// Handles the `error` of a reply that did not fit `budget`. Counts a refusal if the command had the output to
     /// itself. Otherwise drops `budget`, and waits until the earlier replies are written.
     pub(super) async fn drain_for_retry(
@@ -116,9 +124,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         let continues = std::mem::take(&mut self.continues);
         // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
         let pops = delivers_elements(&operation) && !self.has_silent_reply();
-        if pops && self.sink.has_many_unwritten_pops() {
-            // Even if draining fails, a dispatched command is answered.
-            Box::pin(self.drain(0)).await;
+        if pops && !self.sink.may_pop() {
+            Box::pin(self.wait_to_pop()).await;
         }
         self.check_may_start()?;
         let (kind, length) = (operation.kind(), RequestLength::of(&operation));

@@ -120,7 +120,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     }
 
     async fn run_sequence(&mut self, backlog: &mut Backlog, count: usize) {
-        let budget = self.reply_budget(self.resp.front.limits.resp.output_size_max);
+        let budget = self.reply_budget(self.resp.front.limits.resp.output_size_max).reading_ahead();
         self.session.command = backlog.command(count);
         let error = match self.execute_until(backlog.sequence(count), &mut None, &budget).await {
             Ok(Response::Multi(results)) => {
