@@ -134,6 +134,9 @@ fn check_length(field: &'static str, value: &[u8], max: usize) -> Result<(), Res
     }
 }
 
+/// The fields of a push for each message. One or two others follow: the keys that the script has read, and its reply.
+const MESSAGE_FIELDS: usize = 3;
+
 /// Wraps a script's reply and its messages into a push, which no script can return itself.
 pub(crate) fn attach_messages(reply: RespValue, messages: Vec<ChannelMessage>) -> RespValue {
     if messages.is_empty() {
@@ -150,6 +153,11 @@ pub(crate) fn attach_messages(reply: RespValue, messages: Vec<ChannelMessage>) -
 pub fn detach_messages(reply: RespValue, messages: &mut Vec<ChannelMessage>) -> RespValue {
     let RespValue::Push(mut fields) = reply else { return reply };
     let reply = fields.pop().unwrap_or(RespValue::Null);
+    read_messages(fields, messages);
+    reply
+}
+
+fn read_messages(fields: Vec<RespValue>, messages: &mut Vec<ChannelMessage>) {
     let mut fields = fields.into_iter();
     while let (
         Some(RespValue::Bool(is_sharded)),
@@ -159,7 +167,37 @@ pub fn detach_messages(reply: RespValue, messages: &mut Vec<ChannelMessage>) -> 
     {
         messages.push(ChannelMessage { is_sharded, channel, payload, retry_id: None });
     }
-    reply
+}
+
+/// Whether the reply of a script, a transaction or a sequence carries messages.
+pub fn has_messages(reply: &Reply) -> bool {
+    match reply {
+        Reply::Resp(packed) if packed.is_push() => {
+            matches!(packed.unpack(), RespValue::Push(fields) if fields.len() > MESSAGE_FIELDS)
+        }
+        Reply::Transaction(replies) => replies.iter().any(has_messages),
+        _ => false,
+    }
+}
+
+/// Moves the messages that such a reply carries to `messages`. It keeps the keys that its scripts have read.
+pub fn take_messages(reply: &mut Reply, messages: &mut Vec<ChannelMessage>) {
+    match reply {
+        Reply::Resp(packed) if packed.is_push() => {
+            let RespValue::Push(mut fields) = packed.unpack() else { return };
+            let mut rest = fields.split_off(fields.len() / MESSAGE_FIELDS * MESSAGE_FIELDS);
+            read_messages(fields, messages);
+            let value = match rest.len() {
+                1 => rest.swap_remove(0),
+                _ => RespValue::Push(rest),
+            };
+            *packed = PackedResp::new(&value);
+        }
+        Reply::Transaction(replies) => {
+            replies.iter_mut().for_each(|reply| take_messages(reply, messages));
+        }
+        _ => {}
+    }
 }
 
 /// The reply for the log, and so for every retry.

@@ -10,6 +10,7 @@ use crate::types::{FlatReply, RespValue};
 
 const WHAT: &str = "RESP value";
 const ERROR_TAG: u8 = 2;
+const PUSH_TAG: u8 = 14;
 
 /// Longest encoding that needs no allocation. Locks and rate limiters reply with less, so their replies do not count
 /// against the values that a group remembers.
@@ -75,6 +76,10 @@ impl PackedResp {
     #[inline]
     pub fn is_error(&self) -> bool {
         self.encoded().first() == Some(&ERROR_TAG)
+    }
+
+    pub fn is_push(&self) -> bool {
+        self.encoded().first() == Some(&PUSH_TAG)
     }
 
     /// Whether the value is the null of a string or of an array.
@@ -165,7 +170,7 @@ fn pack(value: &RespValue, out: &mut impl BufMut) {
         RespValue::Bool(truth) => out.put_u8(10 + u8::from(*truth)),
         RespValue::Array(items) => pack_items(12, items, out),
         RespValue::Set(items) => pack_items(13, items, out),
-        RespValue::Push(items) => pack_items(14, items, out),
+        RespValue::Push(items) => pack_items(PUSH_TAG, items, out),
         RespValue::Flat(flat) => {
             out.put_u8(17);
             flat.encode(out);
@@ -229,7 +234,7 @@ fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error
         tag @ (10 | 11) => RespValue::Bool(tag == 11),
         12 => RespValue::Array(items(input)?),
         13 => RespValue::Set(items(input)?),
-        14 => RespValue::Push(items(input)?),
+        PUSH_TAG => RespValue::Push(items(input)?),
         tag @ (15 | 16) => {
             let pairs = (0..get_varint(input, WHAT)?)
                 .map(|_| Ok((unpack(input, depth_left)?, unpack(input, depth_left)?)));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::entry_run::EntryRun;
 use super::host::{ScriptEnvironment, interruption};
-use crate::redis::pubsub::without_messages;
+use crate::redis::pubsub::{has_messages, without_messages};
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::replies::session::Slots;
@@ -44,6 +44,11 @@ pub struct ScriptMessages {
 }
 
 impl ScriptMessages {
+    /// Whether a script has published.
+    pub fn has_any(&self) -> bool {
+        self.replies.iter().any(|(_, reply)| has_messages(reply))
+    }
+
     /// Adds the messages to the replies of the entry at `index`, if apply has taken its scripts.
     pub fn attach(self, index: u64, applied: &mut [Reply]) {
         for (at, reply) in self.replies.into_iter().filter(|_| index == self.after_index + 1) {
