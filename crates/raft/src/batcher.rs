@@ -17,6 +17,7 @@ pub(crate) mod limit;
 mod long_units;
 mod overlap;
 mod part_writer;
+mod read_results;
 mod reaping;
 mod retry_horizon;
 mod riders;
@@ -64,6 +65,7 @@ use crate::delay::{DelayWatch, refusal};
 use crate::local_shares::LocalShares;
 use crate::log_clock::Stamp;
 use crate::metrics::RaftMetrics;
+use crate::reads::barrier::Barrier;
 use crate::reads::touches::Touches;
 use crate::replica::{Replica, WriteResult};
 use crate::round_pacer::{NextRound, RoundPacer};
@@ -176,6 +178,7 @@ impl BatchQueue {
                 unit.2.report();
                 return self.write_long(unit.0, unit.1, deadline).await;
             }
+            Ok(Ok(Ok(UnitReplies::Unlogged(it)))) => return it.confirm(queued_at, deadline).await,
             Ok(Ok(Err(error))) => Err(error),
             // The batcher was dropped, or panicked, with the write in hand.
             Ok(Err(_)) if claim.is_sent() => {
@@ -249,6 +252,7 @@ fn is_tick(writes: &[Write]) -> bool {
 /// The task behind a `BatchQueue`.
 pub struct Batcher {
     replica: Replica<Machine>,
+    barrier: Arc<Barrier>,
     touches: Arc<Touches>,
     metrics: RaftMetrics,
     rx: mpsc::Receiver<QueuedUnit>,
@@ -287,6 +291,7 @@ impl Batcher {
     pub(crate) fn new(
         replica: Replica<Machine>,
         scripts: ScriptRunner,
+        barrier: Arc<Barrier>,
         touches: Arc<Touches>,
         quota: Arc<QuotaLink>,
         metrics: &RaftMetrics,
@@ -322,6 +327,7 @@ impl Batcher {
             pacer: RoundPacer::new(settings),
             is_paced: false,
             replica,
+            barrier,
             touches,
             metrics: metrics.clone(),
             rx,

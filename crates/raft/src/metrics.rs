@@ -20,8 +20,8 @@ metric_set! {
         #[metric(Section::Shards, "fields")]
         pub leader_field_expirations: IntCounter =
             r.counter("cache_leader_field_expirations_total", "Hash fields expired, counted at the leader");
-        /// Wait time in a queue: `admission`, `shard_writes`, `shard_quota` (waiting for memory), `shard_reads` or
-        /// `forward`.
+        /// Wait time in a queue: `admission`, `shard_writes`, `shard_quota` (waiting for memory), `shard_reads`,
+        /// `forward` or `coordinator` (requests over several shards).
         #[metric(Section::Requests, "seconds")]
         pub queue_delay: HistogramVec = r.latencies("queue_delay_seconds", "Seconds operations waited", &["queue"]);
         /// Snapshots that replicas installed, from a leader or from the disk at a start.
@@ -36,7 +36,7 @@ metric_set! {
         #[metric(Section::Disk, "operations")]
         pub batch_writes: Histogram = r.sizes("batch_writes", "Operations in one Raft entry");
         /// Writes that this node's leaders took into log entries. Each step of a transaction or pipeline is one, and so is a
-        /// script. Ticks and the records of requests over shards do not count.
+        /// script, even one that needs no entry. Ticks and the records of requests over shards do not count.
         #[metric(Section::Disk, "operations")]
         pub logged_writes: IntCounter = r.counter("logged_writes_total", "Writes within one shard, counted at the leader");
         /// Time for which one snapshot step pauses its Raft group.

@@ -30,6 +30,8 @@ raftcache_core::safeguards! {
     AppendTimeout,
     /// Every responder of an applied entry is answered.
     ApplyAnswer,
+    /// A script or a batch that logs nothing is answered only after a majority has confirmed its leader.
+    OverlayReadsConfirmed,
     /// A deadline that passes after the proposal is reported as `Unknown`.
     UnknownAfterPropose,
     /// Frames for another replica id are refused.

@@ -149,9 +149,10 @@ impl ShardGroup {
         let (touches, quota) = (Arc::<Touches>::default(), Arc::<QuotaLink>::default());
         let scripts = ScriptRunner::new(replica.clone(), is_simulated, &metrics);
         let script_control = scripts.control();
-        let (queue, batcher) =
-            Batcher::new(replica.clone(), scripts, touches.clone(), quota.clone(), metrics.of());
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
+        let (reads, used) = (Arc::clone(&barrier), Arc::clone(&touches));
+        let (queue, batcher) =
+            Batcher::new(replica.clone(), scripts, reads, used, quota.clone(), metrics.of());
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (stop, batched) = (cancel.clone(), replica.clone());
         tasks.spawn(task::inherited("batcher", async move {

@@ -29,8 +29,8 @@ raftcache_core::safeguards! {
     ListingsAtOnce,
     /// A repeated check of a read over shards first expires the hash fields that have come due.
     DueFieldsProbed,
-    /// A transaction runs as a read only if it watches no key.
-    ReadTransactionsUnwatched,
+    /// A transaction that runs as a read checks its watches.
+    ReadTransactionsWatched,
     /// A transaction that runs as a read shows one point in time, whatever `resp.cross_shard` says.
     ReadTransactionsAtOnce,
     /// A transaction that runs as a read is linearizable, whatever its connection allows for other reads.

@@ -7,7 +7,7 @@ mod cuts;
 pub mod dead_shard;
 pub mod instants;
 mod layouts;
-mod requests;
+pub mod requests;
 mod rules;
 pub mod stage;
 mod swaps;

@@ -16,6 +16,7 @@ pub mod redis_client;
 mod rounds;
 mod rules;
 mod unconfirmed_pops;
+mod unlogged_reads;
 mod waiting;
 
 use std::time::Duration;

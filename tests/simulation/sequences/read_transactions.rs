@@ -11,8 +11,8 @@ use crate::cross_shard::stage::{keys_of, require};
 use crate::plan::Plan;
 
 #[test]
-fn without_the_log_a_transaction_of_reads_ignores_its_watch() {
-    needs(Safeguard::ReadTransactionsUnwatched, "no abort", &fixed_delay(1), async |cluster| {
+fn without_its_check_a_transaction_of_reads_ignores_its_watch() {
+    needs(Safeguard::ReadTransactionsWatched, "no abort", &fixed_delay(1), async |cluster| {
         let mut client = RedisClient::to(cluster, FOLLOWER);
         client.must(&["WATCH k".to_owned()]).await;
         RedisClient::to(cluster, LEADER).must(&["SET k 1".to_owned()]).await;

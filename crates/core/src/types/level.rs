@@ -278,6 +278,8 @@ rules! {
     ORDERED_PIPELINES = SIX, has_ordered_pipelines;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.
     WHOLE_COMMANDS = SIX, has_whole_commands;
+    /// The leaders confirm a cross-shard batch that changes nothing, and log no `Prepare` for it.
+    UNLOGGED_BATCHES = SIX, has_unlogged_batches;
 }
 
 /// A record or a peer that states no level has level 1.

@@ -7,7 +7,9 @@ use raftcache_core::types::{Error, Reply, Write};
 use tokio::sync::oneshot;
 
 use super::long_units::needs_long;
+use super::read_results::UnloggedReplies;
 use super::script_entry::ScriptOrder;
+use crate::reads::term_check::TermCheck;
 
 pub(super) type UnitSender = oneshot::Sender<Result<UnitReplies, Error>>;
 
@@ -15,6 +17,7 @@ pub(super) enum UnitReplies {
     Final(Vec<Reply>, Option<EntryTimes>, RunShare),
     /// Some replies are `NeedsLong`, so the unit gets its writes back.
     Unfinished(Box<(Vec<Write>, Vec<Reply>, RunShare)>),
+    Unlogged(Box<UnloggedReplies>),
 }
 
 /// The callers of one entry.
@@ -29,6 +32,8 @@ pub(super) struct Callers {
     pub(super) scripts_deadline: Option<Instant>,
     /// The writes of a proposed entry, in its order; `None` if it is long.
     pub(super) writes: Option<Vec<Write>>,
+    /// Set if their scripts need no entry.
+    pub(super) unconfirmed: Option<Box<TermCheck>>,
 }
 
 impl Callers {
@@ -56,7 +61,14 @@ impl Callers {
                 Some(writes) if own.iter().any(needs_long) => {
                     UnitReplies::Unfinished(Box::new((writes, own, share)))
                 }
-                _ => UnitReplies::Final(own, times, share),
+                _ => match self.unconfirmed.as_deref() {
+                    None => UnitReplies::Final(own, times, share),
+                    Some(check) => UnitReplies::Unlogged(Box::new(UnloggedReplies {
+                        replies: own,
+                        share,
+                        check: check.clone(),
+                    })),
+                },
             };
             // A caller whose deadline passed is gone.
             let _ = caller.send(Ok(unit));

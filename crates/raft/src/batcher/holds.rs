@@ -1,5 +1,6 @@
 //! A hold: the batcher proposes nothing while a coordinator runs requests on the shard's state, and then proposes their
-//! `Prepare`. Safety does not rest on it, because apply checks that nothing but parts followed the held index.
+//! `Prepare`. Safety does not rest on it, because apply checks that nothing but parts followed the held index. A batch
+//! without writes has no `Prepare`, and stands only if `ConfirmReads` still finds its hold.
 //!
 //! `Inquire` waits behind its own batch's hold. So another participant's recovery cannot abort a batch whose
 //! coordinator is only slow, or whose parts are still being logged here.
@@ -93,15 +94,22 @@ impl Batcher {
                 Message::Prepare { prepare, touches } => {
                     // Apply would copy the pages that the overlay shares.
                     drop(overlay);
-                    let touches =
-                        self.replica.with_machine(|machine| machine.touches_of_batch(touches));
-                    self.touches.extend(touches);
+                    self.note_uses(touches);
                     return self.propose_prepare(hold, prepare, delivery.responder).await;
+                }
+                Message::ConfirmReads { touches, .. } => {
+                    self.note_uses(touches);
+                    return delivery.responder.respond(Ok(Response::Done));
                 }
                 _ => return self.receive(delivery),
             }
         }
         tracing::debug!(replica = %self.replica.key(), batch = ?hold.batch, lapse = ?hold.lapse, "a hold lapsed");
+    }
+
+    /// Takes the hashes of the keys that a batch has used.
+    fn note_uses(&self, hashes: Vec<u32>) {
+        self.touches.extend(self.replica.with_machine(|machine| machine.touches_of_batch(hashes)));
     }
 
     /// The next message for the hold; `None` if it lapses, or the leadership ends.

@@ -100,6 +100,7 @@ fn vote_of(replies: UnitReplies) -> Result<Response, Error> {
     let mut replies = match replies {
         UnitReplies::Final(replies, ..) => replies,
         UnitReplies::Unfinished(unit) => unit.1,
+        UnitReplies::Unlogged(unit) => unit.replies,
     };
     match replies.pop() {
         Some(Reply::Vote(vote)) => Ok(Response::Vote(*vote)),
@@ -120,7 +121,10 @@ impl Batcher {
                 self.turns.refuse_further_holds(batch);
                 responder.respond(Ok(Response::Done));
             }
-            Message::Renew(_) | Message::Overlay(..) | Message::Prepare { .. } => {
+            Message::Renew(_)
+            | Message::Overlay(..)
+            | Message::Prepare { .. }
+            | Message::ConfirmReads { .. } => {
                 responder.respond(Ok(Response::Lapsed));
             }
             Message::Inquire { batch, lost, .. } => {

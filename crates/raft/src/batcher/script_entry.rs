@@ -14,12 +14,12 @@ use raftcache_core::shard::machine::{Machine, ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::{
-    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, TransactionStep,
-    Write, positions,
+    Batch, Command, Error, Postponed, Reason, Refusal, Reply, RequestLimits, Write, positions,
 };
 use tokio::time::timeout;
 
 use super::limit::Decision;
+use super::read_results::WithheldReplies;
 use super::{Batcher, Callers, EntryForm, QueuedUnit};
 use crate::log_clock::Stamp;
 use crate::safeguards::RaftSafeguards as _;
@@ -52,6 +52,7 @@ pub(super) struct ScriptOrder {
     /// For each write in the order of its callers, whether it has a script. The entry has the scripts first.
     is_script: Vec<bool>,
     published: ScriptMessages,
+    withheld: WithheldReplies,
     /// The term and the applied index that the scripts ran on.
     ran_on: (u64, u64),
     /// How long each script ran.
@@ -61,6 +62,7 @@ pub(super) struct ScriptOrder {
 impl ScriptOrder {
     /// Puts the replies of an entry of `term` into the order of the callers, with the scripts' messages.
     pub(super) fn restore(self, term: u64, mut replies: Vec<Reply>) -> Vec<Reply> {
+        self.withheld.restore(&mut replies);
         // Within the term no other batch came between, so no reply is the remembered one of another run.
         if term == self.ran_on.0 {
             self.published.attach(self.ran_on.1 + 1, &mut replies);
@@ -92,16 +94,6 @@ fn interleave<T>(is_script: &[bool], mut scripts_first: Vec<T>) -> Vec<T> {
     is_script.iter().filter_map(next).collect()
 }
 
-fn only_reads(command: &Command) -> bool {
-    match command {
-        Command::Script(script) => script.read_only,
-        Command::Transaction(transaction) => {
-            transaction.steps.iter().filter_map(TransactionStep::write).all(only_reads)
-        }
-        _ => false,
-    }
-}
-
 fn is_large_result(write: &Write) -> bool {
     matches!(write.command, Command::ScriptResult(_)) && needs_parts(write_bytes(write), 1)
 }
@@ -120,7 +112,8 @@ fn postpone_large_result(writes: &mut [Write]) {
 }
 
 impl Batcher {
-    /// Proposes an entry with scripts. Large results go in parts first, while the shard's other writes wait.
+    /// Runs scripts, and proposes their entry if they need one. Large results go in parts first, while the shard's other
+    /// writes wait.
     pub(super) async fn propose_scripts(
         &mut self,
         stamp: Stamp,
@@ -129,14 +122,22 @@ impl Batcher {
         mut callers: Callers,
     ) {
         callers.scripts_began = Some(now());
-        let ran = match writes.iter().all(|write| only_reads(&write.command)) {
+        let ran = match writes.iter().all(|write| write.command.only_reads()) {
             true => self.run_while_awaited(&stamp, writes, &mut callers).await,
             false => self.run_scripts(&stamp, writes).await,
         };
-        let (mut writes, order, mut is_long) = match ran {
+        let (mut writes, mut order, mut is_long) = match ran {
             Ok(run) => run,
             Err(error) => return self.drop_entry(callers, &error),
         };
+        // Messages take their order from the log.
+        let publishes = order.published.has_any();
+        let may_repeat = !publishes && callers.scripts_deadline.is_none_or(|end| now() < end);
+        if !publishes && !self.needs_entry(&stamp, &writes, may_repeat) {
+            callers.order = Some(order);
+            return self.answer_unlogged(stamp.term, writes, callers).await;
+        }
+        order.withheld = WithheldReplies::take(&mut writes, may_repeat);
         callers.order = Some(order);
         let touches = self.take_touches(&writes, bytes);
         let logged_bytes: usize = writes.iter().map(write_bytes).sum();
@@ -252,7 +253,9 @@ impl Batcher {
         run.touches.into_iter().for_each(|hash| self.touches.push(hash));
         run.writes.extend(others);
         let ran_on = (stamp.term, after_index);
-        let order = ScriptOrder { is_script, published: run.published, ran_on, scripts_ns };
+        let withheld = WithheldReplies::default();
+        let order =
+            ScriptOrder { is_script, published: run.published, withheld, ran_on, scripts_ns };
         Ok((run.writes, order, run.is_long))
     }
 }

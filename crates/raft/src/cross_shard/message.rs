@@ -65,23 +65,56 @@ impl Held {
     }
 }
 
-/// All but `Overlay` may be repeated. A `generation` is that of the receiver.
+/// All but `Overlay` and `ConfirmReads` may be repeated. A `generation` is that of the receiver.
 #[derive(Clone, Debug)]
 pub enum Message {
     Hold(HoldRequest),
     Renew(CommitId),
     Release(CommitId),
     Overlay(CommitId, OverlayRequest),
-    Prepare { prepare: Arc<Prepare>, touches: Vec<u32> },
-    Inquire { generation: Generation, batch: CommitId, lost: Vec<ShardId> },
-    Finish { generation: Generation, batch: CommitId, decision: CommitDecision },
+    Prepare {
+        prepare: Arc<Prepare>,
+        touches: Vec<u32>,
+    },
+    Inquire {
+        generation: Generation,
+        batch: CommitId,
+        lost: Vec<ShardId>,
+    },
+    Finish {
+        generation: Generation,
+        batch: CommitId,
+        decision: CommitDecision,
+    },
     AnnounceBackup(CommitId),
-    BeginBackup { generation: Generation, batch: CommitId, index: u64, total_bytes: u64 },
+    BeginBackup {
+        generation: Generation,
+        batch: CommitId,
+        index: u64,
+        total_bytes: u64,
+    },
     // Level 4. These need no hold, and their `CommitId` only names the transfer.
     Transfer(CommitId, Box<TransferValue>),
-    ReadPage { transfer: CommitId, id: u64, number: u64 },
+    ReadPage {
+        transfer: CommitId,
+        id: u64,
+        number: u64,
+    },
     // Level 5. It also ends the hold.
-    ConfirmCut { generation: Generation, batch: CommitId, term: u64, index: u64 },
+    ConfirmCut {
+        generation: Generation,
+        batch: CommitId,
+        term: u64,
+        index: u64,
+    },
+    // Level 6. It ends the hold of a batch that changes nothing, in the place of `Prepare`.
+    ConfirmReads {
+        generation: Generation,
+        batch: CommitId,
+        term: u64,
+        stamp_ms: u64,
+        touches: Vec<u32>,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -89,7 +122,7 @@ pub enum Response {
     Held(Held),
     /// A hold of a shard that has locked slots. Level 4.
     HeldBeside(Held, Arc<OverdueBatches>),
-    /// To `Renew`, `Release` and `BeginBackup`.
+    /// To `Renew`, `Release`, `BeginBackup` and `ConfirmReads`.
     Done,
     /// The batch has no hold here. This is no vote: an earlier `Prepare` may have ended the hold.
     Lapsed,
@@ -122,6 +155,7 @@ impl Message {
             | Message::AnnounceBackup(batch)
             | Message::BeginBackup { batch, .. }
             | Message::ConfirmCut { batch, .. }
+            | Message::ConfirmReads { batch, .. }
             | Message::Transfer(batch, _)
             | Message::ReadPage { transfer: batch, .. }
             | Message::Overlay(batch, _)
@@ -189,6 +223,13 @@ impl Message {
                 put_varint(out, *term);
                 put_varint(out, *index);
             }
+            Message::ConfirmReads { generation, term, stamp_ms, touches, .. } => {
+                begin(8);
+                out.put_u32_le(generation.0);
+                put_varint(out, *term);
+                put_varint(out, *stamp_ms);
+                touches.iter().for_each(|hash| out.put_u32_le(*hash));
+            }
         }
         frame.freeze()
     }
@@ -220,6 +261,13 @@ impl Message {
                 let generation = Generation(get_u32(input, WHAT)?);
                 Message::Finish { generation, batch, decision: CommitDecision::decode(input)? }
             }
+            8 => Message::ConfirmReads {
+                generation: Generation(get_u32(input, WHAT)?),
+                batch,
+                term: get_varint(input, WHAT)?,
+                stamp_ms: get_varint(input, WHAT)?,
+                touches: get_rest(input)?,
+            },
             32 => match Command::decode(input)? {
                 Command::TransferValue(step) => Message::Transfer(batch, step),
                 _ => return Err(wire::Error::Malformed { what: WHAT }),

@@ -6,8 +6,11 @@
 //! The machine then decides the answer under its lock. Cold, compressed and large values get their bytes afterwards
 //! (`late_answers.rs`). The hashes of the keys that were read travel with a later log entry, so that eviction knows of
 //! the reads (`touches.rs`).
+//!
+//! A script or a cross-shard batch that has only read passes the barrier after its run (`term_check.rs`).
 
 pub(crate) mod barrier;
 pub(crate) mod freshness;
 pub mod late_answers;
+pub mod term_check;
 pub(crate) mod touches;

@@ -17,6 +17,7 @@ use crate::batcher::EntryForm;
 use crate::cross_shard::{
     Held, LocalOverlay, LockedCommit, Message, Participants, Response, recovery,
 };
+use crate::reads::term_check::TermCheck;
 use crate::replica::Chunks;
 use crate::safeguards::RaftSafeguards as _;
 
@@ -91,6 +92,10 @@ impl ShardGroup {
                 Message::ConfirmCut { batch, term, index, .. } => {
                     let held = (generation, *term, *index);
                     return Box::pin(group.confirm_cut(*batch, held, deadline)).await;
+                }
+                &Message::ConfirmReads { term, stamp_ms, .. } => {
+                    let held = (generation, term, stamp_ms);
+                    return Box::pin(group.confirm_reads(message, held, deadline)).await;
                 }
                 // The recovery of an overdue batch repeats it, and must not disturb the batches beside that one.
                 Message::Inquire { batch, lost, .. } => {
@@ -189,6 +194,26 @@ impl ShardGroup {
         Ok(state.filter(|_| replica.leader_term() == Some(term)).unwrap_or(Response::Lapsed))
     }
 
+    /// Ends a hold. `Done` proves that its overlay has shown the shard's latest state for as long as the hold lasted.
+    async fn confirm_reads(
+        &self,
+        message: Message,
+        (generation, term, stamp_ms): (Generation, u64, u64),
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let ended = self.inner.queue.deliver(message, generation, deadline).await?;
+        if matches!(ended, Response::Done) {
+            let (replica, barrier) = (self.replica().clone(), Arc::clone(&self.inner.barrier));
+            // Only an entry that logs the stamp, or a later one, can have changed the deadlines since the hold.
+            if replica.try_with_machine(|machine| machine.may_expire_by(stamp_ms)) != Some(false) {
+                self.tick(stamp_ms, deadline).await?;
+            }
+            let check = TermCheck { replica, barrier, term };
+            check.pass(deadline).await?;
+        }
+        Ok(ended)
+    }
+
     /// The generation of this replica; `None` until `set_participants`.
     pub fn generation(&self) -> Option<Generation> {
         self.inner.queue.link.generation.get().copied()
@@ -208,6 +233,7 @@ impl ShardGroup {
             Message::Inquire { generation, .. }
             | Message::Finish { generation, .. }
             | Message::ConfirmCut { generation, .. }
+            | Message::ConfirmReads { generation, .. }
             | Message::BeginBackup { generation, .. } => Some(*generation),
             Message::Prepare { prepare, .. } => {
                 let shard = self.replica().key().group.shard();

@@ -60,7 +60,7 @@ async fn a_large_script_is_postponed_while_another_holds_the_memory() {
     for text in large.into_iter().chain(large) {
         assert_eq!(
             run(text).await,
-            Reply::Refused(Refusal::Postponed(Postponed::Unspecified)),
+            Reply::Refused(Refusal::Postponed(Postponed::ScriptMemory)),
             "{text}"
         );
     }
@@ -148,7 +148,7 @@ async fn a_script_that_only_reads_needs_a_majority() {
     cluster.isolate(node);
     let read = vec![eval("return redis.call('GET', KEYS[1])")];
     let error = leader.write(read, now() + Duration::from_millis(100)).await.unwrap_err();
-    assert_eq!(error.reason, Reason::DeadlineAfterPropose);
+    assert!(matches!(error.reason, Reason::ReadFailed { .. }), "{error}");
 }
 
 /// Under virtual time, many entries share a millisecond.

@@ -13,6 +13,7 @@ use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::OverdueBatches;
 use raftcache_core::types::{Command, Error, Postponed, Reason, Reply, ShardId};
+use raftcache_raft::metrics::RaftMetrics;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
@@ -20,31 +21,38 @@ use super::commit::BatchCommit;
 use super::coordinator::{BatchCaller, Coordinator, QueuedRequest};
 use super::holds::BatchHolds;
 use super::runner_thread::RunnerThread;
+use super::small_requests::SMALL_BYTES_MAX;
 use super::transfers::{BatchTransfers, await_transfer};
+use super::unlogged;
 use crate::safeguards::ServiceSafeguards as _;
 
 /// Runs one batch after the other, until it is dropped.
 pub(super) async fn run_batches(coordinator: Arc<Coordinator>, is_simulated: bool) {
     let (mut thread, mut script_shards) = (RunnerThread::new(is_simulated), Vec::new());
+    let mut had_large_reply = false;
     loop {
         coordinator.wait_for_requests().await;
         // Requests that arrived together share a batch.
         tokio::task::yield_now().await;
         let _turn = coordinator.turn.lock().await;
-        Box::pin(run_batch(&coordinator, &mut thread, &mut script_shards)).await;
+        if had_large_reply {
+            coordinator.prefer_small();
+        }
+        had_large_reply = Box::pin(run_batch(&coordinator, &mut thread, &mut script_shards)).await;
     }
 }
 
-/// `script_shards` are the participants of the last batch with scripts.
+/// `script_shards` are the participants of the last batch with scripts. Returns whether a request had a large reply. One
+/// that went first as a small request does not count, or such requests could keep all others waiting.
 async fn run_batch(
     coordinator: &Arc<Coordinator>,
     thread: &mut RunnerThread,
     script_shards: &mut Vec<ShardId>,
-) {
+) -> bool {
     let holds = BatchHolds::new(coordinator);
     let (requests, mut growths) = close(&holds);
     if requests.is_empty() {
-        return;
+        return false;
     }
     let has_scripts = requests.iter().any(|one| one.request.write.command.has_script());
     if has_scripts {
@@ -65,20 +73,28 @@ async fn run_batch(
     };
     let Some((requests, run)) = ran else {
         holds.release(|_| true);
-        return holds.count("not_run");
+        holds.count("not_run");
+        return false;
     };
     if has_scripts {
         script_shards.extend(run.shards.keys());
     }
     let replies = keep_replied(&holds, requests, run.outcomes);
-    let timeout = holds.timeout();
-    let Some(commit) = BatchCommit::new(holds, run.shards, replies) else { return };
-    let (on_decided, decided) = oneshot::channel();
-    coordinator.spawn(Box::pin(commit.run(on_decided)));
+    let has_large_reply = replies.iter().any(|(one, reply)| {
+        one.caller.is_small != Some(true) && reply.payload_bytes() > SMALL_BYTES_MAX
+    });
+    let (timeout, (on_decided, decided)) = (holds.timeout(), oneshot::channel());
+    if unlogged::changes_nothing(&holds, &run.shards, &replies) {
+        coordinator.spawn(Box::pin(unlogged::confirm(holds, run.shards, replies, on_decided)));
+    } else {
+        let Some(commit) = BatchCommit::new(holds, run.shards, replies) else { return false };
+        coordinator.spawn(Box::pin(commit.run(on_decided)));
+    }
     // The next holds travel beside `Finish`. A batch without a decision must not stop the other shards.
     if timeout_at(timeout, decided).await.is_err() {
         tracing::debug!("the next cross-shard batch starts before the last is decided");
     }
+    has_large_reply
 }
 
 /// The requests of a batch, and the expected growth of each shard that they declare. No request may join after a hold
@@ -197,12 +213,16 @@ fn keep_replied(
 ) -> Vec<(QueuedRequest, Reply)> {
     assert_eq!(requests.len(), outcomes.len(), "each request has one outcome");
     let (mut replied, mut again, mut last_error) = (Vec::new(), Vec::new(), None);
+    let delays = &holds.coordinator.metrics.of::<RaftMetrics>().queue_delay;
+    let waited_seconds = delays.with_label_values(&["coordinator"]);
     for (mut queued, outcome) in requests.into_iter().zip(outcomes) {
         if let CrossOutcome::Postponed(cause) = &outcome {
             holds.coordinator.scripts.on_postponed(cause);
         }
         let (shard, error): (_, Error) = match outcome {
             CrossOutcome::Replied(reply) => {
+                let waited = holds.began.saturating_duration_since(queued.caller.queued_at);
+                waited_seconds.observe(waited.as_secs_f64());
                 replied.push((queued, reply));
                 continue;
             }

@@ -244,11 +244,11 @@ impl CommitRounds {
     }
 }
 
-fn answer(replies: Vec<(QueuedRequest, Reply)>) {
+pub(super) fn answer(replies: Vec<(QueuedRequest, Reply)>) {
     replies.into_iter().for_each(|(one, reply)| one.caller.answer(Ok(reply)));
 }
 
-fn fail(replies: Vec<(QueuedRequest, Reply)>, error: &Error) {
+pub(super) fn fail(replies: Vec<(QueuedRequest, Reply)>, error: &Error) {
     replies.into_iter().for_each(|(one, _)| one.caller.answer(Err(error.clone())));
 }
 

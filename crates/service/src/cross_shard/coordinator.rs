@@ -32,6 +32,7 @@ use super::batch::run_batches;
 use super::health::BatchHealth;
 use super::leaders::ShardLeaders;
 use super::losses::AnchorLosses;
+use super::small_requests::is_small;
 use super::transfers::{RequestTransfers, Transfers};
 use crate::metrics::ServiceMetrics;
 use crate::metrics::cross_shard_metrics::CrossShardMetrics;
@@ -68,12 +69,14 @@ pub(super) struct QueuedRequest {
 }
 
 pub(super) struct BatchCaller {
-    queued_at: Instant,
+    pub(super) queued_at: Instant,
     pub(super) deadline: Instant,
     /// At most the routing epoch at the request's first attempt.
     pub(super) first_epoch: RoutingEpoch,
     /// A shard had no space for its last batch, perhaps because of another request. Or it has transfers.
     pub(super) runs_alone: bool,
+    /// Set once `small_requests` has judged the request.
+    pub(super) is_small: Option<bool>,
     pub(super) transfers: RequestTransfers,
     pub(super) claim: Claim,
     /// The time that the request has run, in all of its batches.
@@ -181,6 +184,7 @@ impl Coordinator {
                 deadline,
                 first_epoch,
                 runs_alone: false,
+                is_small: None,
                 transfers: RequestTransfers::default(),
                 claim: claim.clone(),
                 ran_ns: 0,
@@ -223,6 +227,18 @@ impl Coordinator {
             queue.push_front(request);
             self.queued.notify_one();
         }
+    }
+
+    /// Moves the small requests to the head of the queue. Both kinds keep their order.
+    pub(super) fn prefer_small(&self) {
+        let table = self.leaders.shards.routing_table();
+        let mut queued = Vec::from(std::mem::take(&mut *self.queue.lock()));
+        for QueuedRequest { request, caller } in &mut queued {
+            let judge = || is_small(&self.leaders, &table, &request.write.command);
+            caller.is_small.get_or_insert_with(judge);
+        }
+        queued.sort_by_key(|one| one.caller.is_small != Some(true));
+        self.requeue(queued);
     }
 
     pub(super) async fn wait_for_requests(&self) {

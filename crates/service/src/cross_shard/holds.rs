@@ -1,4 +1,5 @@
-//! The holds of one batch. They only make it likely that `Prepare` is accepted; safety never rests on them.
+//! The holds of one batch. They only make it likely that `Prepare` is accepted; safety rests on a hold only once its
+//! leader has confirmed it (`unlogged`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -27,7 +28,7 @@ pub(super) struct BatchHolds {
     pub(super) table: Arc<RoutingTable>,
     pub(super) overdue: OverdueByShard,
     lapse: Duration,
-    began: Instant,
+    pub(super) began: Instant,
     // parking_lot: never held across an await.
     granted: Mutex<BTreeMap<ShardId, (NodeId, Held)>>,
     /// The shards that have refused or lost their hold. Invariant: each error is `Rejected`.

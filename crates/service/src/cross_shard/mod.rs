@@ -12,6 +12,7 @@
 //!    one request id (`service/dispatch/dispatcher/spanning.rs`). `MGET` and `EXISTS` rarely need a batch
 //!    (`service/dispatch/baseline_reads.rs`). `KEYS` and `DBSIZE` need one beside writes (`service/dispatch/fan_out/listing.rs`).
 //! 2. **Queue.** The coordinator queues the request (`coordinator.rs`). The next batch takes it with others (`batch.rs`).
+//!    After a batch with a large reply, the small requests go first (`small_requests.rs`).
 //! 3. **Hold.** The batch asks each shard's leader for a hold (`holds.rs`, `leaders.rs`, `raft/cross_shard/message.rs`,
 //!    `raft/shard_group/participant.rs`). The leader stops proposing and names its log index (`raft/batcher/holds.rs`).
 //!    A hold is not logged, and lapses unless the coordinator renews it.
@@ -26,6 +27,8 @@
 //!    which applies or drops the effects and unlocks the slots. A batch with only one shard skips this round.
 //! 7. **Reply.** The coordinator answers once every shard has committed (`commit.rs`). The slot of a request's first key
 //!    remembers the reply for a retry (`core/shard/machine/replies/anchored.rs`).
+//!
+//! A batch that changes nothing skips steps 5 and 6: its leaders confirm their holds, and log nothing (`unlogged.rs`).
 //!
 //! A `RENAME` or `COPY` of a large value leaves its batch at step 4. It is queued again once the target shard has the value
 //! (`transfers.rs`, `core/shard/machine/commands/value_transfer.rs`).
@@ -51,7 +54,9 @@ mod holds;
 mod leaders;
 mod losses;
 mod runner_thread;
+mod small_requests;
 mod transfers;
+mod unlogged;
 
 pub use self::coordinator::Coordinator;
 pub(crate) use self::leaders::ShardLeaders;

@@ -1,4 +1,4 @@
-//! Reads several shards at one point in time, usually without a log entry (INV-9).
+//! Reads several shards at one point in time, usually without holding them (INV-9).
 //!
 //! A *baseline* is a log index that a shard had applied before a round of reads began. If no key has changed since its
 //! shard's baseline, all had their values at that beginning. Half a batch cannot show: once one shard has finished it,

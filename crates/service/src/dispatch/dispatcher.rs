@@ -250,13 +250,16 @@ impl<G: LocalGroup> Dispatcher<G> {
             ShardOp::Write(write) => {
                 let request_id = retry.idempotency_key(&self.ids, self.options.local_ids)?;
                 let writes = vec![Write { request_id, command: write.command.clone() }];
-                let mut _reserved = None;
+                let mut reserved = None;
                 if reply_sizes::returns_value(write) && !reply_sizes::may_be_applied(&writes[0]) {
                     let reserve = self.reserve_reply(local, &writes[0], retry.caller());
-                    _reserved = Some(Box::pin(reserve).await?);
+                    reserved = Some(Box::pin(reserve).await?);
                 }
                 let reply = local.write(writes, deadline).await?.pop().ok_or_else(none)?;
-                reply_sizes::written(budget, reply.payload_bytes());
+                match reserved.filter(|_| retry.attempts.is_read()) {
+                    Some(reserved) => reserved.read(reply.payload_bytes())?,
+                    None => reply_sizes::written(budget, reply.payload_bytes()),
+                }
                 ShardAnswer::Written(reply)
             }
             ShardOp::Read { query, consistency } => {
@@ -442,10 +445,10 @@ impl<G: LocalGroup> Dispatcher<G> {
 impl<'a, G: LocalGroup> RetryState<'a, G> {
     fn new(request: &'a ShardRequest, pop: Option<(Box<OpenPop<G>>, &'a Recipient)>) -> Self {
         let attempts = match &request.operation {
-            ShardOp::Write(_) => {
+            ShardOp::Write(write) if !write.command.only_reads() => {
                 Attempts::of_write(request.caller.request_id.is_some() || pop.is_some())
             }
-            ShardOp::Read { .. } | ShardOp::GetOrFill(_) => Attempts::of_read(),
+            _ => Attempts::of_read(),
         };
         RetryState {
             request,
@@ -530,12 +533,15 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         GetOrFill { wait_ms: ask.wait_ms.saturating_sub(waited_ms), ..ask.clone() }
     }
 
-    /// The idempotency key to send a write with.
+    /// The idempotency key to send a write with. A command that only reads has none, or its reply would be logged.
     fn idempotency_key(
         &mut self,
         ids: &'a RequestIds,
         with_id: bool,
     ) -> Result<Option<IdempotencyKey>, Error> {
+        if self.attempts.is_read() {
+            return Ok(None);
+        }
         let caller = &self.request.caller;
         if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop.is_none() {
             self.issued = Some(ids.take()?);

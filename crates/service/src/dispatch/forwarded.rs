@@ -295,7 +295,8 @@ async fn serve_writes<G: LocalGroup>(
     }
     let begun: Vec<Write> = asked.into_iter().map(|(write, _)| write).collect();
     // A write without a request id cannot be resent.
-    let repeatable = begun.iter().all(|write| write.request_id.is_some());
+    let repeatable =
+        begun.iter().all(|write| write.request_id.is_some() || write.command.only_reads());
     let mut replies = local.write(begun, deadline).await?;
     dispatcher.measures.wrote(&replies);
     let sizes = replies.iter().map(reply_bytes);

@@ -38,18 +38,20 @@ impl<G: LocalGroup> Dispatcher<G> {
     pub(crate) async fn multi(
         &self,
         multi: Multi,
-        caller: Caller,
+        mut caller: Caller,
         hot: Option<&HotSet>,
     ) -> Result<Response, Error> {
+        // Reads may run twice, so no shard remembers their reply.
+        caller.request_id.take_if(|_| multi.steps.iter().all(TransactionStep::only_reads));
         let table = self.placed(caller.deadline).await?;
         let Multi { steps, kind: MultiKind::Pipeline { command_ranges }, consistency } = multi
         else {
             self.limit_steps(hot, &multi.steps)?;
             // Boxed: every pipeline would carry their size.
-            if self.runs_as_read(&multi, &caller)
-                && let Some(results) = Box::pin(self.read_only(&table, &multi, &caller)).await?
+            if self.runs_as_read(&multi)
+                && let Some(response) = Box::pin(self.read_only(&multi, &mut caller)).await?
             {
-                return Ok(Response::Multi(results));
+                return Ok(response);
             }
             return Box::pin(self.atomic(multi.into_transaction(), caller)).await;
         };

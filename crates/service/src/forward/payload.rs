@@ -134,6 +134,11 @@ impl Outgoing {
         self.payload.consistency().is_none()
     }
 
+    /// Whether it travels as a write, but cannot write.
+    fn only_reads(&self) -> bool {
+        matches!(&self.payload, Payload::One(ShardOp::Write(write)) if write.command.only_reads())
+    }
+
     pub(super) fn may_increase_size(&self) -> bool {
         matches!(&self.payload, Payload::One(ShardOp::Write(write)) if write.command.may_increase_size())
     }
@@ -166,6 +171,7 @@ impl Outgoing {
         let bytes = answer.payload_bytes();
         let taken = match &answer {
             ShardAnswer::Read { .. } => self.budget.reserve(bytes),
+            ShardAnswer::Written(_) if bytes > 0 && self.only_reads() => self.budget.reserve(bytes),
             ShardAnswer::Written(_) | ShardAnswer::Fill(_) => {
                 if bytes > 0 {
                     self.budget.force_reserve(bytes);

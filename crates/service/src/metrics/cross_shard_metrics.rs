@@ -9,12 +9,13 @@ metric_set! {
         /// Requests over several shards that this node has committed as their coordinator.
         #[metric(Section::Requests, "requests")]
         pub requests: IntCounter = r.counter("cross_shard_requests_total", "Requests in committed cross-shard batches");
-        /// Batches of such requests: `committed`, `not_run` if nothing was logged, `aborted`, or `unknown` if a shard did
-        /// not confirm. Nodes retry the requests of a failed batch, and the debug log has its cause.
+        /// Batches of such requests: `committed`, `read` if they changed nothing and needed no log entry, `not_run` if they
+        /// failed before one, `aborted`, or `unknown` if a shard did not confirm.
+        /// Nodes retry the requests of a failed batch, and the debug log has its cause.
         #[metric(Section::Requests, "batches")]
         pub batches: IntCounterVec =
             r.counters("cross_shard_batches_total", "Cross-shard batches that this node coordinated", &["result"])
-                .with_zeros(["committed", "not_run", "aborted", "unknown"]);
+                .with_zeros(["committed", "read", "not_run", "aborted", "unknown"]);
         /// Time from the start of such a batch to its answers.
         #[metric(Section::Requests, "seconds")]
         pub batch_seconds: Histogram = r.latency("cross_shard_batch_duration_seconds", "Duration of a cross-shard batch");

@@ -160,6 +160,20 @@ impl Reservation {
     pub(crate) fn answered(self, bytes: usize) {
         written(&self.budget, bytes);
     }
+
+    /// Replaces the reservation by the real size of the answer to a command that only reads.
+    ///
+    /// # Errors
+    /// The answer exceeds the reservation, and the budget is exhausted. The command can run again.
+    pub(crate) fn read(self, bytes: usize) -> Result<(), Error> {
+        if bytes <= self.bytes {
+            self.answered(bytes);
+            return Ok(());
+        }
+        let budget = self.budget.clone();
+        drop(self);
+        budget.reserve(bytes)
+    }
 }
 
 impl Drop for Reservation {

@@ -89,6 +89,12 @@ impl Attempts {
         }
     }
 
+    /// Whether the operation changes nothing.
+    #[inline]
+    pub(crate) fn is_read(&self) -> bool {
+        !self.write
+    }
+
     /// The write has an id from now on.
     pub(crate) fn has_request_id(&mut self) {
         self.repeatable = true;

@@ -57,6 +57,18 @@ impl Command {
     pub fn needs_overlay(&self) -> bool {
         self.has_script() || self.as_sequence().is_some()
     }
+
+    /// Whether this is a script, a transaction or a sequence that cannot write. It may run twice, so it needs no request id.
+    #[inline]
+    pub fn only_reads(&self) -> bool {
+        match self {
+            Command::Script(script) => script.read_only,
+            Command::Transaction(transaction) => {
+                transaction.steps.iter().all(TransactionStep::only_reads)
+            }
+            _ => false,
+        }
+    }
 }
 
 impl Transaction {

@@ -237,6 +237,11 @@ impl TransactionStep {
         }
     }
 
+    /// Whether the step is a query or a read-only script.
+    pub fn only_reads(&self) -> bool {
+        self.write().is_none_or(Command::only_reads)
+    }
+
     /// Bytes of keys and value.
     pub fn payload_bytes(&self) -> usize {
         match self {

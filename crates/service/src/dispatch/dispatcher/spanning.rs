@@ -21,7 +21,7 @@ use crate::dispatch::abandoned_pops::OpenPop;
 use crate::dispatch::coordinator_search::CoordinatorSearch;
 use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
-use crate::retries::attempts::{Attempts, RetryDecision};
+use crate::retries::attempts::RetryDecision;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, Target};
 
@@ -51,7 +51,9 @@ impl<G: LocalGroup> Dispatcher<G> {
         let (shards, command) = (self.shards_of(&request.operation), request.command());
         let reaches_others =
             |command: &Command| needs_all_shards(command) || self.spanning_scripts.has_any(command);
-        if (shards > 1 || command.is_some_and(reaches_others)) && self.may_span(&request.caller) {
+        if (shards > 1 || command.is_some_and(reaches_others)) && self.may_span(&request.caller)
+            || shards <= 1 && request.is_plain_read() && self.can_coordinate()
+        {
             return Box::pin(self.run_at_coordinator(request)).await;
         }
         if shards <= 1 {
@@ -78,9 +80,6 @@ impl<G: LocalGroup> Dispatcher<G> {
             Err(error) => self.reopen_pop(request, error).await?,
         };
         let mut retry = RetryState::new(request, pop);
-        if request.only_lists_keys() {
-            retry.attempts = Attempts::of_read();
-        }
         self.coordinate(&mut retry).await
     }
 
@@ -161,10 +160,12 @@ impl<G: LocalGroup> Dispatcher<G> {
         Ok(answer)
     }
 
-    /// Counts a request towards gathering the slots. A listing has no keys that could keep them gathered.
+    /// Counts a request towards gathering the slots. A listing has no keys that could keep them gathered, and the reads of one
+    /// shard would gain nothing.
     fn count_coordinated(&self, request: &ShardRequest) {
-        if !request.only_lists_keys() {
-            self.measures.on_coordinated(request.operations(), self.shards_of(&request.operation));
+        let shards = self.shards_of(&request.operation);
+        if !request.only_lists_keys() && (shards > 1 || !request.is_plain_read()) {
+            self.measures.on_coordinated(request.operations(), shards);
         }
     }
 
@@ -201,11 +202,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             Some(hint) => self.router.to_hint(&at, hint),
             None => self.router.to_leader(&at, None, misses, true),
         };
-        // Under a request id, a shard would log the listed keys.
-        let write = as_write(match retry.request.only_lists_keys() {
-            true => retry.request.operation.clone(),
-            false => retry.operation(&self.ids)?,
-        })?;
+        let write = as_write(retry.operation(&self.ids)?)?;
         let (caller, group) = (retry.caller(), at.group);
         let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
         let reservation = Reservation::new(&caller.budget, bytes)?;
@@ -231,6 +228,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             reply => ShardAnswer::Written(reply),
         };
         match retry.request.command() {
+            Some(_) if retry.attempts.is_read() => reservation.read(answer.payload_bytes())?,
             Some(_) => reservation.answered(answer.payload_bytes()),
             None => caller.budget.reserve(answer.payload_bytes())?,
         }
@@ -287,6 +285,11 @@ impl ShardRequest {
 
     fn only_lists_keys(&self) -> bool {
         self.command().is_some_and(only_lists_keys)
+    }
+
+    /// Whether it is a transaction of queries. Its shard would log it, and the coordinator does not.
+    fn is_plain_read(&self) -> bool {
+        self.command().is_some_and(|command| command.only_reads() && !command.needs_overlay())
     }
 
     fn command(&self) -> Option<&Command> {

@@ -402,6 +402,14 @@ impl Overlay {
     }
 }
 
+impl Machine {
+    /// Whether an overlay with this stamp may show a key or a field as expired that is alive by log time. The stamp must then
+    /// be logged before any reply, or a later leader could show the key again (INV-4).
+    pub fn may_expire_by(&self, stamp_ms: u64) -> bool {
+        self.log_time_ms < stamp_ms && self.next_deadline_ms().is_some_and(|ms| ms <= stamp_ms)
+    }
+}
+
 fn fill_pins(source: &impl ShardSource, pins: &[PinnedValue]) -> Result<(), Refusal> {
     for pin in pins.iter().filter(|pin| !pin.is_loaded()) {
         pin.fill(source.load_value(pin.value()).ok_or(Refusal::Postponed(Postponed::ColdValue))?);
