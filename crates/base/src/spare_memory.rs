@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{Error, Resource};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
@@ -80,7 +81,7 @@ impl LargeRequestMemory {
         bytes: usize,
         deadline: Instant,
     ) -> Result<LargeRequestReservation, Error> {
-        let mut reservation = self.hold(0);
+        let mut reservation = self.reservation(class_of_work(bytes));
         reservation.grow(bytes, deadline).await?;
         Ok(reservation)
     }
@@ -90,7 +91,7 @@ impl LargeRequestMemory {
     /// # Errors
     /// `ResourceExhausted` if the bytes do not fit, or others wait.
     pub fn try_reserve(&self, bytes: usize) -> Result<LargeRequestReservation, Error> {
-        let mut reservation = self.hold(0);
+        let mut reservation = self.reservation(class_of_work(bytes));
         reservation.try_grow(bytes)?;
         Ok(reservation)
     }
@@ -107,6 +108,11 @@ impl LargeRequestMemory {
         let reserved = ClassBytes::new(&self.0.budget, class);
         LargeRequestReservation { pool: Arc::clone(&self.0), reserved, overdraws: false }
     }
+}
+
+/// The node's own work shares no class with senders, which reserve only above `MESSAGE_BYTES_MAX`.
+fn class_of_work(bytes: usize) -> BudgetClass {
+    if bytes > MESSAGE_BYTES_MAX { BudgetClass::NODE } else { BudgetClass::of_size(bytes) }
 }
 
 impl LargeRequestPool {

@@ -24,7 +24,7 @@ use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request
 use raftcache_core::codec::forward_timing::{RunTimes, ServedTimes};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_FORWARD_BYTES};
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
     ShardAnswer, ShardId, wire,
@@ -104,8 +104,16 @@ enum LaneKind {
     Long,
     /// Reads that wait for the peer's disk. Each belongs to a running request, so admission bounds the lane.
     Cold,
-    /// Large requests, one at a time. Their wait is no sign of overload.
+    /// Large requests, and reads of large values, one at a time. Their wait is no sign of overload.
     Large,
+}
+
+impl LaneKind {
+    /// The lane of an operation whose answer is known to be long.
+    fn of_long(outgoing: &Outgoing) -> Self {
+        let bytes = outgoing.reservation.as_ref().map_or(0, Reservation::bytes);
+        if bytes > LARGE_FORWARD_BYTES { LaneKind::Large } else { LaneKind::Long }
+    }
 }
 
 #[derive(Debug)]
@@ -201,7 +209,7 @@ impl Lanes {
         let kind = match (outgoing.is_cold, is_kill || outgoing.is_long()) {
             (true, _) => LaneKind::Cold,
             _ if outgoing.is_large => LaneKind::Large,
-            (false, true) => LaneKind::Long,
+            (false, true) => LaneKind::of_long(&outgoing),
             (false, false) => LaneKind::Usual,
         };
         let id = (outgoing.group, outgoing.payload.consistency(), kind);
@@ -288,7 +296,8 @@ impl Lanes {
         });
         first.into_iter().rev().for_each(|outgoing| lane.queued.push_front(outgoing));
         for outgoing in slow {
-            let id = (id.0, id.1, if outgoing.is_cold { LaneKind::Cold } else { LaneKind::Long });
+            let kind = if outgoing.is_cold { LaneKind::Cold } else { LaneKind::of_long(&outgoing) };
+            let id = (id.0, id.1, kind);
             let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(&self.links));
             lane.queued.push_back(outgoing);
             self.held_back.insert(id);
