@@ -20,7 +20,8 @@ pub struct FeedRequest {
     pub slots: SlotSet,
     pub filter: Filter,
     pub list: Option<ListRequest>,
-    /// The reply ends with the group or the scan position that reaches this size.
+    /// The reply ends with the group or the scan position that reaches this size, or `FEED_READ_BYTES_MAX`. A group can
+    /// have `FEED_GROUP_BYTES_MAX`, or with `Detail::Keys` this size if it is larger.
     pub bytes_max: u32,
 }
 

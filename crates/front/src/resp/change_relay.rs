@@ -29,6 +29,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// With one tick to notice it and two for a held invalidation, a cached value is stale for less than 2 s.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Changes that are relayed under one hold of the locks.
+const EVENTS_PER_TURN: usize = 512;
 
 pub(super) struct ChangeRelay {
     /// parking_lot: held for one command or one batch of changes. Locked before any client's state.
@@ -201,6 +203,7 @@ impl ChangeRelay {
     ) -> Result<(), Error> {
         let mut options = WatchOptions::new(Filter::default(), WatchStart::Now);
         options.progress_interval = TICK;
+        options.takes_large_groups = true;
         let began = now();
         let mut watch = service.watch(options, began, began + OPEN_TIMEOUT).await?;
         // For the clients that could not wait.
@@ -213,14 +216,18 @@ impl ChangeRelay {
         self.state.send_modify(|state| state.opened = Some(Ok(())));
         loop {
             match watch.next().await? {
-                WatchUpdate::Changes(events) => self.relay(service, &events).await,
+                WatchUpdate::Changes(events) => {
+                    for part in events.chunks(EVENTS_PER_TURN) {
+                        self.relay(service, part).await;
+                        // Neither the subscribers nor the check of the feed's age may starve.
+                        tokio::task::yield_now().await;
+                    }
+                }
                 WatchUpdate::Progress { as_of } => {
                     let mut fresh_at = fresh_at.lock();
                     *fresh_at = as_of.max(*fresh_at);
                 }
             }
-            // A feed that is always ready must not starve the check of its age.
-            tokio::task::yield_now().await;
         }
     }
 

@@ -35,6 +35,8 @@ pub struct WatchOptions {
     pub list: bool,
     /// Stops reading slots whose keys the cluster may have lost.
     pub halt_on_loss: bool,
+    /// Without values, takes any atomic group that the ring holds. For a reader whose updates enter no message.
+    pub takes_large_groups: bool,
     /// Kept between 250 ms and one hour.
     pub progress_interval: Duration,
 }
@@ -49,7 +51,15 @@ pub enum WatchStart {
 impl WatchOptions {
     pub fn new(filter: Filter, start: WatchStart) -> Self {
         let (slots, progress_interval) = (SlotSet::all(), Duration::from_secs(5));
-        WatchOptions { filter, slots, start, list: false, halt_on_loss: false, progress_interval }
+        WatchOptions {
+            filter,
+            slots,
+            start,
+            list: false,
+            halt_on_loss: false,
+            takes_large_groups: false,
+            progress_interval,
+        }
     }
 
     pub(super) fn reader_options(&self) -> ReaderOptions {
@@ -58,6 +68,7 @@ impl WatchOptions {
             list: self.list,
             halt_on_loss: self.halt_on_loss,
             bytes_max: match self.filter.detail {
+                Detail::Keys if self.takes_large_groups => u32::MAX,
                 Detail::Keys | Detail::Values => UPDATE_BYTES,
                 Detail::Replication | Detail::Deltas => REPLICATION_UPDATE_BYTES,
             },

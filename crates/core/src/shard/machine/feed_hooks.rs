@@ -90,6 +90,7 @@ impl Machine {
         feed.lease.expire(self.log_time_ms);
         let recorder =
             feed.recorder.get_or_insert_with(|| Box::new(Recorder::new(end, feed.bytes_max)));
+        recorder.ring.expire_overdrafts(self.log_time_ms);
         if feed.lease.deadline_ms(FeedMode::Replication) > 0 {
             recorder.replication_floor.get_or_insert(end);
             let unpinned =

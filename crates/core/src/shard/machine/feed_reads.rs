@@ -139,10 +139,14 @@ impl Machine {
         &self,
         ring: &EffectRing,
         from: Point,
-        FeedRequest { slots: wanted, filter, .. }: &FeedRequest,
+        FeedRequest { slots: wanted, filter, bytes_max, .. }: &FeedRequest,
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
         size: &mut FeedReplySize,
     ) -> (Vec<FeedRecord>, Option<Point>) {
+        let group_bytes_max = match filter.detail {
+            Detail::Keys => FEED_GROUP_BYTES_MAX.max(*bytes_max as usize),
+            _ => FEED_GROUP_BYTES_MAX,
+        };
         let mut records = Vec::new();
         let (mut group, mut records_before, mut bytes_before) = (from, 0, 0);
         for (examined, (point, recorded)) in ring.records_from(from).enumerate() {
@@ -178,7 +182,7 @@ impl Machine {
                 }
                 Recorded::Key(_) | Recorded::Slots(_) => continue,
             };
-            if size.bytes - bytes_before > FEED_GROUP_BYTES_MAX {
+            if size.bytes - bytes_before > group_bytes_max {
                 records.truncate(records_before);
                 return (records, Some(point));
             }

@@ -5,6 +5,8 @@
 //!
 //! Long values must not push out the effects of readers that do not need them. So a segment ages in steps: it loses the
 //! whole values that have a delta, then all attachments, and only then its rows.
+//!
+//! Nobody can read while an entry is applied. So the rows of a large entry, such as one `DEL` of many keys, get an overdraft.
 
 use std::collections::VecDeque;
 
@@ -27,6 +29,12 @@ const SEGMENTS_MIN: usize = 8;
 const BARE_SHARE: usize = 8;
 /// Segments without attachments and those without whole values together keep one part in this many of a full ring.
 const AGED_SHARE: usize = 2;
+/// An entry whose rows are smaller gets no overdraft.
+const OVERDRAFT_BYTES_MIN: usize = 1024 * 1024;
+/// The largest overdraft, as a multiple of the ring's size.
+const OVERDRAFT_FACTOR: usize = 3;
+/// Readers have so much log time for the rows of a large entry.
+const OVERDRAFT_MS: u64 = 60_000;
 
 /// The fixed-size fields of a `KeyEffect`.
 #[derive(Clone, Copy, Debug)]
@@ -299,6 +307,15 @@ impl SegmentQueue {
     }
 }
 
+/// Room beyond a ring's size, for the rows of one large entry.
+#[derive(Debug)]
+struct RingOverdraft {
+    bytes: usize,
+    index: u64,
+    /// Log time; `None` until the entry has ended.
+    deadline_ms: Option<u64>,
+}
+
 /// The records from a floor on.
 #[derive(Debug)]
 pub struct EffectRing {
@@ -309,14 +326,26 @@ pub struct EffectRing {
     recent: SegmentQueue,
     /// Invariant: only grows, and no record at or after it was dropped.
     floor: Point,
-    /// Invariant: at least `bytes()`.
+    /// Invariant: with the overdraft, at least `bytes()`.
     bytes_max: usize,
+    /// The index of the newest entry, and the size of its rows without attachments.
+    newest_entry: (u64, usize),
+    /// Only the first counts. Invariant: each is newer and smaller than the one before.
+    overdrafts: Vec<RingOverdraft>,
 }
 
 impl EffectRing {
     pub fn new(floor: Point, bytes_max: usize) -> Self {
         let (bare, aged, recent) = Default::default();
-        EffectRing { bare, aged, recent, floor, bytes_max }
+        EffectRing {
+            bare,
+            aged,
+            recent,
+            floor,
+            bytes_max,
+            newest_entry: (0, 0),
+            overdrafts: Vec::new(),
+        }
     }
 
     pub fn floor(&self) -> Point {
@@ -340,6 +369,35 @@ impl EffectRing {
         self.trim();
     }
 
+    /// Ends the overdrafts whose entries are dropped or old. Call it between entries.
+    pub fn expire_overdrafts(&mut self, log_time_ms: u64) {
+        if self.overdrafts.is_empty() {
+            return;
+        }
+        let floor = self.floor;
+        self.overdrafts.retain_mut(|overdraft| {
+            let deadline_ms = *overdraft.deadline_ms.get_or_insert(log_time_ms + OVERDRAFT_MS);
+            overdraft.index >= floor.index && log_time_ms < deadline_ms
+        });
+        self.trim();
+    }
+
+    /// Counts a row of the entry at `index`.
+    fn count_row(&mut self, index: u64, bytes: usize) {
+        let before = if self.newest_entry.0 == index { self.newest_entry.1 } else { 0 };
+        let bytes = before + bytes;
+        self.newest_entry = (index, bytes);
+        if bytes >= OVERDRAFT_BYTES_MIN {
+            self.overdrafts.retain(|older| older.bytes > bytes);
+            self.overdrafts.push(RingOverdraft { bytes, index, deadline_ms: None });
+        }
+    }
+
+    fn overdraft_bytes(&self) -> usize {
+        let bytes_max = self.bytes_max.saturating_mul(OVERDRAFT_FACTOR);
+        self.overdrafts.first().map_or(0, |overdraft| overdraft.bytes.min(bytes_max))
+    }
+
     pub fn push_key(
         &mut self,
         point: Point,
@@ -351,6 +409,7 @@ impl EffectRing {
         let short = |len: usize| {
             u16::try_from(len).expect("keys, copied values and open segments are short")
         };
+        self.count_row(point.index, size_of::<(Point, RingRow)>() + key.len() + value.len());
         self.push(point, key.len() + value.len() + attached, |buffer| {
             let (offset, key_len, value_len) =
                 (short(buffer.len()), short(key.len()), short(value.len()));
@@ -398,12 +457,13 @@ impl EffectRing {
     }
 
     fn trim(&mut self) {
-        while self.bytes() > self.bytes_max {
-            if self.bare.bytes > self.bytes_max / BARE_SHARE {
+        let overdraft = self.overdraft_bytes();
+        while self.bytes().saturating_sub(overdraft) > self.bytes_max {
+            if self.bare.bytes > self.bytes_max / BARE_SHARE + overdraft {
                 // The last group may continue in the next segment. Nobody may read that part alone.
                 let last = self.bare.pop().last_point();
                 self.raise_floor(Point { group: last.group + 1, ..last });
-            } else if self.bare.bytes + self.aged.bytes > self.bytes_max / AGED_SHARE {
+            } else if self.bare.bytes + self.aged.bytes > self.bytes_max / AGED_SHARE + overdraft {
                 self.bare.push(self.aged.pop().stripped_to(Detail::Keys));
             } else {
                 self.aged.push(self.recent.pop().stripped_to(Detail::Deltas));

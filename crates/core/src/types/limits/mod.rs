@@ -347,7 +347,7 @@ pub const FEED_LEASE_MS: u64 = 300_000;
 pub const FEED_RING_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 /// A read of the feed ends with the group that reaches this size.
 pub const FEED_READ_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The largest atomic group that a reader can get. A larger one causes a resync.
+/// The largest atomic group that a reader gets, unless it asks for more. A larger one causes a resync.
 pub const FEED_GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A large collection up to this logical size travels inside its effect.
 pub const FEED_INLINE_TREE_BYTES_MAX: u64 = 64 * 1024;

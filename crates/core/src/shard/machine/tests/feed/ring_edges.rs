@@ -106,6 +106,28 @@ fn a_group_that_fits_no_message_is_reported_after_the_groups_before_it() {
 }
 
 #[test]
+fn a_large_entry_outgrows_its_ring_for_a_minute_and_a_reader_of_keys_can_take_it_whole() {
+    let mut machine = shard();
+    let keys = Vec::from_iter((0..1020).map(|number| format!("{number:04090}")));
+    for part in keys.chunks(100) {
+        apply(&mut machine, &at(0, part.iter().map(|key| put(key, "")).collect()));
+    }
+    machine.set_feed_bytes_max(2 << 20);
+    let from = end(&machine);
+    let deletes = keys.iter().map(|key| delete(key, Condition::Always));
+    apply(&mut machine, &at(0, vec![transaction(Vec::from_iter(deletes))]));
+    let whole = request(from, Detail::Keys);
+    let usual = FeedRequest { bytes_max: 1 << 16, ..whole.clone() };
+    assert_eq!(machine.read_feed(&usual), FeedReply::TooOld);
+    assert_eq!(read(&machine, &whole).records.len(), keys.len());
+    tick(&mut machine, 59_000);
+    assert_eq!(read(&machine, &whole).records.len(), keys.len());
+    tick(&mut machine, 120_000);
+    assert!(machine.feed_stats().bytes <= 2 << 20);
+    assert_eq!(machine.read_feed(&whole), FeedReply::TooOld);
+}
+
+#[test]
 fn a_read_that_matches_nothing_has_bounded_work() {
     let mut machine = shard();
     let from = end(&machine);
