@@ -1,5 +1,7 @@
 //! Pub/sub, keyspace notifications and invalidations between the clients of three nodes.
 
+mod gaps;
+
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
@@ -192,7 +194,7 @@ async fn messages_reach_every_node_once_and_in_order() {
     a_blocked_subscriber_follows_changes_of_its_user(&cluster);
 
     let (mut survivor, mut publisher) = (subscriber(&cluster, 1, "c"), at(&cluster, 0));
-    cluster.kill(2);
+    cluster.stop(2).await;
     publisher.ask("PUBLISH c down");
     let cluster_port = format!("127.0.0.1:{}", free_ports(1, 1)[0]);
     cluster.launch_with(2, &["--resp-cluster", &cluster_port]);

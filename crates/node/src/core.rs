@@ -46,7 +46,7 @@ use crate::memory::feed_rings::RingBudget;
 use crate::memory::shares::MemoryShares;
 use crate::memory::{page_cache, replica_shares, spill_storage};
 use crate::node_control::NodeControl;
-use crate::shard_tasks::{balance_shards, connect_service, watch_delays};
+use crate::shard_tasks::{balance_shards, connect_service, watch_delays, watch_publishers};
 use crate::status_source::NodeStatusSource;
 use crate::{last_majority, local_users, timeline};
 
@@ -125,6 +125,7 @@ impl Node {
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&host, &controller, &service, move_alarm, &driver_cancel));
         guards.extend(watch_delays(&host, &controller, &service, &driver_cancel));
+        guards.extend(watch_publishers(&service, &driver_cancel));
         guards.extend(held_replicas::spawn(&host, &service, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));
@@ -255,6 +256,9 @@ impl Node {
             join_all(self.guards).await;
             self.service.shutdown().await;
             self.host.stop_all(true).await;
+            if let Some(broker) = self.service.broker() {
+                broker.shutdown().await;
+            }
             self.cancel.cancel();
             let _ = self.controller_task.await;
             let _ = self.clocks.await;

@@ -86,7 +86,7 @@ impl Handler for PeerHandler {
             FrameKind::BusyFunction => {
                 Box::pin(std::future::ready(Ok(self.service.report_busy_functions())))
             }
-            FrameKind::Publish | FrameKind::Census => {
+            FrameKind::Broadcast | FrameKind::Publish | FrameKind::Census => {
                 let broker = self.service.broker().cloned().expect("a node's service has a broker");
                 broker.handle(from, kind, payload)
             }

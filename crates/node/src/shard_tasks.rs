@@ -39,6 +39,17 @@ pub(crate) fn watch_delays(
     [task::spawn("leader guard", guard), task::spawn("delays", delays)]
 }
 
+/// Closes this node's subscribers when a peer has lost messages.
+pub(crate) fn watch_publishers(
+    service: &SharedService,
+    cancel: &CancellationToken,
+) -> Option<JoinHandle<Option<()>>> {
+    let (broker, cancel) = (Arc::clone(service.broker()?), cancel.clone());
+    Some(task::spawn("pubsub heartbeats", async move {
+        cancel.run_until_cancelled(broker.watch_peers()).await;
+    }))
+}
+
 /// Splits shards, moves slots and memory between them, raises their levels, finds their hot keys, and places their leaders.
 pub(crate) fn balance_shards(
     host: &Arc<Host>,

@@ -22,6 +22,7 @@ mod reaping;
 mod retry_horizon;
 mod riders;
 mod script_entry;
+mod script_messages;
 mod take;
 mod ticks;
 mod turns;
@@ -35,6 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
+use raftcache_base::pubsub::Takeover;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::timers::Timers;
@@ -269,6 +271,9 @@ pub struct Batcher {
     opening: Option<u64>,
     /// Last term for which `begin_term` checked whether an opening entry is needed.
     checked_term: u64,
+    /// Last term that `note_term` has seen.
+    noted_term: u64,
+    takeover: Option<Takeover>,
     proposed_at: Instant,
     pacer: RoundPacer,
     /// The backlog arrived while entries were in flight, and waits for `pace`.
@@ -342,6 +347,8 @@ impl Batcher {
             opened: 0,
             opening: None,
             checked_term: 0,
+            noted_term: 0,
+            takeover: None,
             proposed_at: now(),
             ticks: Ticks::new(),
             reaping: Reaping::default(),
@@ -507,6 +514,7 @@ impl Batcher {
             Ok(Some(_)) | Err(_) => {}
         }
         self.checked_term = term;
+        self.note_term(term);
         false
     }
 

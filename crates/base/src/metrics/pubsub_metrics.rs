@@ -13,19 +13,23 @@ metric_set! {
         /// Names with a subscriber on this node: `plain`, `pattern` or `sharded`.
         #[metric(Section::Connections, "names")]
         pub channels: [IntGauge; 3] = by_kind(&r.gauges("pubsub_channels", "Names with a subscriber here", &["kind"]));
-        /// Messages that this node's clients have published.
+        /// Messages that this node has sent: those of its clients, and of the scripts and transactions that it ran.
         #[metric(Section::Connections, "messages")]
-        pub published: IntCounter = r.counter("pubsub_published_total", "Messages of this node's clients");
+        pub published: IntCounter = r.counter("pubsub_published_total", "Messages that this node has sent");
         /// Messages queued for this node's subscribers, once for each receiver.
         #[metric(Section::Connections, "messages")]
         pub delivered: IntCounter = r.counter("pubsub_delivered_total", "Messages queued for subscribers");
-        /// Messages that another node did not confirm, once for each such node. Its subscribers may have missed them.
+        /// Messages that another node did not confirm, once for each such node. That node closes its subscribers.
         #[metric(Section::Connections, "messages")]
         pub dropped: IntCounter = r.counter("pubsub_dropped_total", "Messages that a peer did not confirm");
         /// Subscribers that were closed because too many messages waited for them.
         #[metric(Section::Connections, "connections")]
         pub slow_subscribers: IntCounter =
             r.counter("pubsub_slow_subscribers_total", "Subscribers closed for their backlog");
+        /// Subscribers that were closed because they may have missed a message, for example after a node has crashed.
+        #[metric(Section::Connections, "connections")]
+        pub gap_closures: IntCounter =
+            r.counter("pubsub_gap_closures_total", "Subscribers closed after a gap");
     }
 }
 

@@ -1,24 +1,23 @@
-//! A node's part in pub/sub: it sends each message of its clients to every node, and delivers those of its peers.
+//! A node's part in pub/sub: it sends each of its messages to every node, and delivers those of all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
-use prometheus::IntCounter;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
-use raftcache_core::types::limits::{CENSUS_BYTES_MAX, PUBLISH_FRAME_BYTES};
+use raftcache_core::types::limits::CENSUS_BYTES_MAX;
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Error, GroupId, NodeId, Reason, Resource};
+use raftcache_core::types::{Error, GroupId, NodeId, Reason, Resource, ShardId};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::broadcast::{Broadcast, PendingCommit, Takeover};
 use super::census::{Census, ChannelFilter, add_answer};
-use super::message_frame::{FrameNumber, decode_frame, encode_counts, encode_messages};
-use super::outbox::{ANSWER_WAIT, LATE, Outbox, OutboxLink};
+use super::heartbeats;
+use super::inbox::Inbox;
+use super::outbox::{ANSWER_WAIT, LATE, OutboxLink};
 use super::peer_receivers::counts_of;
 use super::subscription_table::{Subscriber, SubscriptionTable};
 use crate::metrics::Metrics;
@@ -30,16 +29,9 @@ use crate::transport::{FrameKind, PeerRefusal, SharedTransport};
 const CENSUSES_MAX: usize = 4;
 
 pub struct Broker {
-    node: NodeId,
-    routing: watch::Receiver<Arc<RoutingTable>>,
-    link: Arc<OutboxLink>,
+    broadcast: Arc<Broadcast>,
     subscriptions: Arc<SubscriptionTable>,
-    /// In the order of the peers' ids. parking_lot: held for a comparison.
-    outboxes: Mutex<Arc<[Arc<Outbox>]>>,
-    /// The newest frame of each peer. parking_lot: held for a look-up.
-    received: Mutex<BTreeMap<NodeId, FrameNumber>>,
     censuses: Semaphore,
-    published: IntCounter,
 }
 
 impl Broker {
@@ -52,45 +44,72 @@ impl Broker {
         bytes_max: usize,
         metrics: &Metrics,
     ) -> Arc<Self> {
+        let subscriptions = SubscriptionTable::new(bytes_max, metrics);
+        let run = (seed >> 64) as u64 ^ seed as u64;
         let link = OutboxLink {
+            node,
             transport: Arc::clone(transport),
-            run: (seed >> 64) as u64 ^ seed as u64,
-            sequence: AtomicU64::new(0),
+            routing: routing.clone(),
+            inbox: Inbox::new(node, run, Arc::clone(&subscriptions)),
+            run,
+            started_at: now(),
+            sent: Default::default(),
             bytes_max: bytes_max / 8,
             dropped: metrics.pubsub.dropped.clone(),
+            stop: CancellationToken::new(),
         };
         Arc::new(Broker {
-            node,
-            routing: routing.clone(),
-            link: Arc::new(link),
-            subscriptions: SubscriptionTable::new(bytes_max, metrics),
-            outboxes: Mutex::default(),
-            received: Mutex::default(),
+            broadcast: Broadcast::new(link, metrics),
+            subscriptions,
             censuses: Semaphore::new(CENSUSES_MAX),
-            published: metrics.pubsub.published.clone(),
         })
     }
 
-    /// A subscriber without subscriptions. `closing` is cancelled if it falls too far behind.
+    /// A subscriber without subscriptions. `closing` is cancelled if it falls too far behind, or may have missed a message.
     pub fn subscriber(&self, closing: CancellationToken) -> Subscriber {
+        self.broadcast.link.inbox.mark_used();
         self.subscriptions.subscriber(closing)
     }
 
     /// Publishes messages in order. Returns the receivers of each, on the nodes that answer in time.
-    pub async fn publish(&self, mut messages: &[ChannelMessage]) -> Vec<u64> {
-        self.published.inc_by(messages.len() as u64);
-        let mut counts = Vec::with_capacity(messages.len());
-        while !messages.is_empty() {
-            let mut bytes = 0;
-            let too_many = messages.iter().position(|message| {
-                bytes += message.bytes();
-                bytes > PUBLISH_FRAME_BYTES
-            });
-            let (batch, rest) = messages.split_at(too_many.unwrap_or(messages.len()).max(1));
-            counts.extend(self.publish_batch(batch).await);
-            messages = rest;
+    pub async fn publish(&self, messages: &[ChannelMessage]) -> Vec<u64> {
+        self.broadcast.publish(messages).await
+    }
+
+    /// Makes this node's later messages follow those of all commits in a shard that its peers began before `since`. If a
+    /// peer does not tell in time which those are, all subscribers are closed.
+    pub fn take_over(&self, shard: ShardId, since: Instant) -> Takeover {
+        self.broadcast.take_over(shard, since)
+    }
+
+    /// Call it before an entry or a batch whose scripts have published is proposed. Its messages will follow all that
+    /// `leaders` have sent so far. `None` while the clients' nodes send such messages, which is below level 6.
+    pub async fn begin_commit(
+        &self,
+        shards: Vec<ShardId>,
+        leaders: &[NodeId],
+    ) -> Option<PendingCommit> {
+        if !self.broadcast.link.is_numbered() {
+            return None;
         }
-        counts
+        self.broadcast.follow_earlier_commits(leaders, &[], now()).await;
+        self.broadcast.wait_until_ready().await;
+        Some(self.broadcast.begin_commit(shards))
+    }
+
+    /// Closes the subscribers of all nodes, because a write may have committed without its messages.
+    pub fn report_loss(&self) {
+        self.broadcast.report_loss(Vec::new());
+    }
+
+    /// Watches the peers for lost messages, until it is dropped.
+    pub async fn watch_peers(&self) {
+        heartbeats::run(&self.broadcast.link).await;
+    }
+
+    /// Tells the peers that this node has sent its last message, so that they keep their subscribers.
+    pub async fn shutdown(&self) {
+        self.broadcast.shutdown().await;
     }
 
     /// Delivers messages on this node only. `allows` decides by the index of a message and a `Subscriber::id`.
@@ -99,40 +118,11 @@ impl Broker {
         messages: &[ChannelMessage],
         allows: impl Fn(usize, u64) -> bool,
     ) {
-        self.subscriptions.deliver_if(messages, || true, allows).await;
+        self.subscriptions.deliver_if(messages, |at, queue| allows(at, queue.id)).await;
     }
 
     pub fn watch_routing(&self) -> watch::Receiver<Arc<RoutingTable>> {
-        self.routing.clone()
-    }
-
-    async fn publish_batch(&self, messages: &[ChannelMessage]) -> Vec<u64> {
-        let (outboxes, mut encoded, mut answers) = (self.outboxes(), None, Vec::new());
-        for outbox in outboxes.iter() {
-            let encoded = encoded.get_or_insert_with(|| encode_messages(messages)).clone();
-            answers.extend(outbox.send(encoded, messages.len()).await);
-        }
-        let mut counts = self.subscriptions.deliver(messages, || true).await;
-        for answer in answers {
-            // A peer that is late or has failed adds no receivers.
-            let remote = answer.await.unwrap_or_default();
-            counts.iter_mut().zip(remote).for_each(|(sum, count)| *sum = sum.saturating_add(count));
-        }
-        counts
-    }
-
-    /// One outbox for each other node of the routing table.
-    fn outboxes(&self) -> Arc<[Arc<Outbox>]> {
-        let (mut outboxes, routing) = (self.outboxes.lock(), self.routing.borrow());
-        let peers = || routing.nodes.keys().copied().filter(|node| *node != self.node);
-        if !peers().eq(outboxes.iter().map(|outbox| outbox.peer)) {
-            let outbox_of = |peer| {
-                let known = outboxes.iter().find(|outbox| outbox.peer == peer).cloned();
-                known.unwrap_or_else(|| Outbox::new(peer, Arc::clone(&self.link)))
-            };
-            *outboxes = peers().map(outbox_of).collect();
-        }
-        Arc::clone(&outboxes)
+        self.broadcast.link.routing.clone()
     }
 
     /// The subscribers of each name that has any: on this node, and `with_peers` on all connected nodes.
@@ -154,8 +144,8 @@ impl Broker {
         };
         let turn = tokio::time::timeout_at(deadline, self.censuses.acquire()).await;
         let _turn = turn.map_err(|_| Error::exhausted(Resource::PubSubCommands, CENSUSES_MAX))?;
-        let (question, transport) = (checked(census.encode())?, &self.link.transport);
-        let mut peers: Vec<NodeId> = self.outboxes().iter().map(|outbox| outbox.peer).collect();
+        let (question, transport) = (checked(census.encode())?, &self.broadcast.link.transport);
+        let mut peers: Vec<NodeId> = self.broadcast.link.peers();
         peers.retain(|peer| with_peers && transport.is_connected(*peer));
         let ask = |peer: &NodeId| {
             transport.call(
@@ -191,10 +181,10 @@ impl Broker {
     ) -> BTreeMap<Bytes, u64> {
         let filter = ChannelFilter::Receiving(channels.iter().cloned().collect());
         let census = Census { kind, filter };
-        let (question, outboxes) = (census.encode(), self.outboxes());
-        let (transport, mut asked) = (&self.link.transport, Vec::new());
+        let (question, outboxes) = (census.encode(), self.broadcast.outboxes());
+        let (transport, mut asked) = (&self.broadcast.link.transport, Vec::new());
         for outbox in outboxes.iter() {
-            if transport.is_connected(outbox.peer) {
+            if !outbox.is_local() && transport.is_connected(outbox.peer) {
                 let (peer, question, deadline) =
                     (outbox.peer, question.clone(), now() + ANSWER_WAIT);
                 let ask = move || {
@@ -213,10 +203,10 @@ impl Broker {
         sums
     }
 
-    /// Serves a peer's `FrameKind::Publish` or `FrameKind::Census`.
+    /// Serves a peer's `FrameKind::Broadcast`, `FrameKind::Publish` or `FrameKind::Census`.
     ///
     /// # Errors
-    /// The frame is malformed, or not the peer's newest.
+    /// The frame is malformed, or outdated.
     pub fn handle(
         self: Arc<Self>,
         from: NodeId,
@@ -224,26 +214,17 @@ impl Broker {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         Box::pin(async move {
-            if kind == FrameKind::Census {
-                let census =
-                    Census::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
-                return Ok(census.answer(&self.subscriptions).await);
-            }
-            let (number, messages) =
-                decode_frame(payload).map_err(|error| PeerRefusal(error.to_string()))?;
-            {
-                // A frame of a broken connection can arrive after those of the next connection.
-                let mut received = self.received.lock();
-                if received
-                    .get(&from)
-                    .is_some_and(|last| last.run == number.run && last.sequence >= number.sequence)
-                {
-                    return Err(PeerRefusal("later messages were delivered already".to_owned()));
+            match kind {
+                FrameKind::Census => {
+                    let census =
+                        Census::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
+                    Ok(census.answer(&self.subscriptions).await)
                 }
-                received.insert(from, number);
+                FrameKind::Broadcast if payload.is_empty() => {
+                    Ok(self.broadcast.status_for(from).encode().into())
+                }
+                _ => self.broadcast.link.inbox.receive(from, kind, payload).await,
             }
-            let is_newest = || self.received.lock().get(&from) == Some(&number);
-            Ok(encode_counts(&self.subscriptions.deliver(&messages, is_newest).await))
         })
     }
 }

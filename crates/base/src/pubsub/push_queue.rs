@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::byte_budget::{ByteBudget, ReservedBytes};
 use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
 
 /// A place in a queue, with its spare capacity. Also the overhead of a shared body.
 const ENTRY_BYTES: usize = 2 * size_of::<Bytes>();
@@ -68,6 +69,7 @@ impl PushQueues {
         };
         let queue = Arc::new(PushQueue {
             id,
+            opened_at: now(),
             all: Arc::clone(self),
             backlog: Mutex::new(backlog),
             reader: AtomicWaker::new(),
@@ -111,6 +113,7 @@ impl PushQueues {
 #[derive(Debug)]
 pub struct PushQueue {
     pub(super) id: u64,
+    pub(super) opened_at: Instant,
     all: Arc<PushQueues>,
     /// parking_lot: held for one push or one `take`.
     backlog: Mutex<Backlog>,
@@ -194,6 +197,17 @@ impl PushQueue {
     /// Drops the queued pushes, and accepts no more. The connection stays open.
     pub(super) fn close(&self) {
         self.backlog.lock().discard();
+    }
+
+    /// Drops the queued pushes, and closes the connection. Returns false if the queue was closed before.
+    pub(super) fn disconnect(&self) -> bool {
+        let mut backlog = self.backlog.lock();
+        let was_open = !backlog.is_closed;
+        if was_open {
+            self.closing.cancel();
+            backlog.discard();
+        }
+        was_open
     }
 
     fn overflow(&self, backlog: &mut Backlog) {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
+use raftcache_core::redis::sentinel_events::is_event_channel;
 use raftcache_core::text::glob;
 use raftcache_core::types::limits::{PATTERNS_BYTES_MAX, PUBLISH_RETRY_IDS_MAX};
 use raftcache_core::types::{Error, Resource};
@@ -19,6 +20,7 @@ use super::push_queue::{PushQueue, PushQueues};
 use crate::byte_budget::ReservedBytes;
 use crate::metrics::Metrics;
 use crate::metrics::pubsub_metrics::PubSubMetrics;
+use crate::runtime::clock::Instant;
 
 /// The tree nodes of a channel with one subscriber.
 const SUBSCRIPTION_BYTES: usize = 384;
@@ -84,33 +86,40 @@ impl SubscriptionTable {
         }
     }
 
-    /// Queues the messages for their subscribers, and returns how many each has. Drops the remaining messages once
-    /// `is_current` is false.
+    /// Queues messages for the subscribers that are not younger, and returns how many each has.
     pub(super) async fn deliver(
         &self,
         messages: &[ChannelMessage],
-        is_current: impl Fn() -> bool,
+        published_at: Option<Instant>,
     ) -> Vec<u64> {
-        self.deliver_if(messages, is_current, |_, _| true).await
+        self.deliver_if(messages, |_, queue| Some(queue.opened_at) <= published_at).await
     }
 
-    /// Delivers to some subscribers. `allows` decides by the index of a message and the id of a subscriber.
+    /// Closes the connections that may have missed a message which was published up to `until`. Returns their number.
+    pub(super) fn close_after_gap(&self, until: Instant) -> usize {
+        let (state, mut closed) = (self.state.lock(), 0);
+        for (names, kind) in state.names.iter().zip(ChannelKind::ALL) {
+            let exposed = names.iter().filter(|(name, _)| !has_local_source(kind, name));
+            let queues = exposed.flat_map(|(_, receivers)| receivers.values());
+            closed += queues.filter(|queue| queue.opened_at <= until && queue.disconnect()).count();
+        }
+        self.metrics.gap_closures.inc_by(closed as u64);
+        closed
+    }
+
+    /// Delivers to some subscribers. `allows` decides by the index of a message and the queue of a subscriber.
     pub(super) async fn deliver_if(
         &self,
         messages: &[ChannelMessage],
-        is_current: impl Fn() -> bool,
-        allows: impl Fn(usize, u64) -> bool,
+        allows: impl Fn(usize, &PushQueue) -> bool,
     ) -> Vec<u64> {
         let (mut counts, mut begun) = (Vec::<u64>::with_capacity(messages.len()), None);
         loop {
             {
                 let (mut state, mut steps) = (self.state.lock(), 0);
-                if !is_current() {
-                    counts.resize(messages.len(), 0);
-                }
                 while steps < TURN_STEPS {
                     let Some(message) = messages.get(counts.len()) else { return counts };
-                    let allows = |id| allows(counts.len(), id);
+                    let allows = |queue: &PushQueue| allows(counts.len(), queue);
                     let count =
                         self.deliver_one(&mut state, message, &allows, &mut begun, &mut steps);
                     counts.extend(count);
@@ -125,7 +134,7 @@ impl SubscriptionTable {
         &self,
         state: &mut TableState,
         message: &ChannelMessage,
-        allows: &impl Fn(u64) -> bool,
+        allows: &impl Fn(&PushQueue) -> bool,
         begun: &mut Option<PartialDelivery>,
         steps: &mut usize,
     ) -> Option<u64> {
@@ -168,14 +177,14 @@ impl SubscriptionTable {
     fn send(
         &self,
         receivers: &Receivers,
-        allows: &impl Fn(u64) -> bool,
+        allows: &impl Fn(&PushQueue) -> bool,
         fields: &[&[u8]],
         steps: &mut usize,
     ) -> u64 {
         let body = self.pushes.share(push_body(fields));
         *steps += body.len() / STEP_BYTES + receivers.len() * PUSH_STEPS;
         let count =
-            receivers.values().filter(|queue| allows(queue.id) && queue.push(&body)).count() as u64;
+            receivers.values().filter(|queue| allows(queue) && queue.push(&body)).count() as u64;
         self.metrics.delivered.inc_by(count);
         count
     }
@@ -231,6 +240,14 @@ impl SubscriptionTable {
         }
         None
     }
+}
+
+/// Whether the subscriber's own node makes the messages of a name: keyspace notifications, invalidations, and the events
+/// of Sentinel. Their subscribers must hear of a peer's failure, or outlive it.
+fn has_local_source(kind: ChannelKind, name: &[u8]) -> bool {
+    let prefixes: [&[u8]; 4] = [b"__keyspace@", b"__keyevent@", b"__key*", b"__redis__:invalidate"];
+    kind != ChannelKind::Sharded
+        && (is_event_channel(name) || prefixes.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// Adds the work of the match to `steps`. The matcher counts a class as one step, however long it is.

@@ -1,5 +1,7 @@
 //! Two brokers under virtual time.
 
+mod gaps;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,12 +12,16 @@ use parking_lot::Mutex;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::types::limits::{CHANNEL_BYTES_MAX, PATTERNS_BYTES_MAX};
-use raftcache_core::types::{GroupId, NodeId, wire};
+use raftcache_core::types::{GroupId, Level, NodeId, ShardId, wire};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::message_frame::{FrameNumber, decode_frame, encode_frame, encode_messages};
-use super::outbox::{CONNECT_WAIT, LATE};
+use super::inbox::PATIENCE;
+use super::message_frame::{
+    BatchContent, BatchId, BroadcastFrame, FrameBatch, SenderStatus, decode_broadcast,
+    decode_publish,
+};
+use super::outbox::LATE;
 use super::*;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
@@ -105,8 +111,13 @@ struct TwoBrokers {
 }
 
 fn brokers(condition: PeerCondition) -> TwoBrokers {
+    brokers_at(Level::MAX, condition)
+}
+
+fn brokers_at(level: Level, condition: PeerCondition) -> TwoBrokers {
     let nodes = [1, 2].map(|id| (NodeId(id), NodeInfo::default())).into();
-    let (_, table) = watch::channel(Arc::new(RoutingTable { nodes, ..RoutingTable::default() }));
+    let table = RoutingTable { nodes, level, ..RoutingTable::default() };
+    let (_, table) = watch::channel(Arc::new(table));
     let broker = |id, link: SharedTransport, metrics: &Metrics| {
         Broker::new(NodeId(id), &link, &table, 7, BYTES_MAX, metrics)
     };
@@ -166,14 +177,17 @@ async fn a_slow_peer_delays_one_publish_and_still_gets_all() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_peer_delays_nothing_and_gets_only_recent_messages_when_it_returns() {
-    let (two, began) = (brokers(PeerCondition::Down), now());
+    let (mut two, began) = (brokers(PeerCondition::Down), now());
     assert_eq!((two.near.publish(&[message(0)]).await, now()), (vec![0], began));
-    sleep(2 * CONNECT_WAIT).await;
+    sleep(2 * PATIENCE).await;
+    let missed = std::mem::replace(&mut two.subscriber, two.far.subscriber(Default::default()));
+    two.subscriber.subscribe(ChannelKind::Plain, &["c".into()]).unwrap();
     two.near.publish(&[message(1)]).await;
-    sleep(CONNECT_WAIT / 2).await;
+    sleep(PATIENCE / 2).await;
     *two.link.condition.lock() = PeerCondition::Healthy;
-    sleep(CONNECT_WAIT).await;
+    sleep(PATIENCE).await;
     assert_eq!((received(&two.subscriber), two.metrics.pubsub.dropped.get()), (vec![1], 1));
+    assert!(received(&missed).is_empty(), "it was closed instead");
 }
 
 /// INV-8.
@@ -189,20 +203,32 @@ async fn a_full_outbox_drops_messages_only_for_a_peer_that_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_a_lost_answer_nor_a_retry_nor_an_old_frame_repeats_a_message() {
+async fn a_frame_that_is_sent_again_repeats_no_message() {
     let two = brokers(PeerCondition::LosesAnswers);
+    for number in 0..3 {
+        two.near.publish(&[message(number)]).await;
+        sleep(LATE).await;
+    }
+    *two.link.condition.lock() = PeerCondition::Healthy;
+    sleep(LATE).await;
+    assert!(two.link.frames.load(Ordering::Relaxed) > 3);
+    assert_eq!((received(&two.subscriber), two.metrics.pubsub.dropped.get()), (vec![0, 1, 2], 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_level_5_neither_a_lost_answer_nor_a_retry_nor_an_old_frame_repeats_a_message() {
+    let two = brokers_at(Level::FIVE, PeerCondition::LosesAnswers);
     let messages = [message(0), ChannelMessage { retry_id: Some(9), ..message(1) }];
     assert_eq!(two.near.publish(&messages).await, [0, 0]);
     assert_eq!(two.far.publish(&messages[1..]).await, [1], "the retry, at another node");
     for (run, is_new) in [(7, false), (8, true)] {
-        let encoded = encode_messages(&[message(run as usize)]);
-        let frame = encode_frame(FrameNumber { run, sequence: 0 }, [&encoded].into_iter());
+        let frame = fuzzed_frames::publish(BatchId { run, number: 0 }, &[message(run as usize)]);
         assert_eq!(
             Arc::clone(&two.far).handle(NodeId(1), FrameKind::Publish, frame).await.is_ok(),
             is_new
         );
     }
-    sleep(2 * CONNECT_WAIT).await;
+    sleep(2 * PATIENCE).await;
     assert_eq!(received(&two.subscriber), [0, 1, 8]);
 }
 
@@ -233,14 +259,34 @@ async fn subscriptions_are_bounded_and_end_with_their_subscriber() {
 
 #[test]
 fn frames_have_these_bytes_and_short_ones_are_refused() {
-    let number = FrameNumber { run: 1, sequence: 2 };
+    let number = BatchId { run: 1, number: 2 };
     let messages =
         vec![ChannelMessage { is_sharded: true, retry_id: Some(5 << 64 | 4), ..message(7) }];
-    let frame = encode_frame(number, [&encode_messages(&messages)].into_iter());
+    let frame = fuzzed_frames::publish(number, &messages);
     let golden = "0100000000000000 0200000000000000 03 04000000000000000500000000000000 0163 0137";
     assert_eq!(wire::hex(&frame), golden.replace(' ', ""));
-    assert!((17..frame.len()).all(|len| decode_frame(frame.slice(..len)).is_err()));
-    assert_eq!(decode_frame(frame).unwrap(), (number, messages));
+    assert!((17..frame.len()).all(|len| decode_publish(frame.slice(..len)).is_err()));
+    assert_eq!(decode_publish(frame).unwrap(), (number, messages));
+    let status =
+        SenderStatus { run: 1, last: 3, pending_shards: vec![ShardId(9)], ..Default::default() };
+    let batches = vec![
+        FrameBatch {
+            age_ms: 6,
+            predecessors: vec![(NodeId(4), number)],
+            content: BatchContent::Messages(vec![message(7)]),
+        },
+        FrameBatch {
+            age_ms: 0,
+            predecessors: Vec::new(),
+            content: BatchContent::Loss(vec![NodeId(4)]),
+        },
+    ];
+    let numbered = BroadcastFrame { status, first: 2, batches };
+    let frame = fuzzed_frames::broadcast(&numbered);
+    let golden = "0100000000000000 00030000000000 0109 02 06 01 04010000000000000002 0005 0001630137 00 00 010104";
+    assert_eq!(wire::hex(&frame), golden.replace(' ', ""));
+    assert!(decode_broadcast(frame.slice(..frame.len() - 1)).is_err());
+    assert_eq!(decode_broadcast(frame).unwrap(), numbered);
     let census =
         Census { kind: ChannelKind::Sharded, filter: ChannelFilter::Named(["c".into()].into()) };
     assert_eq!(wire::hex(&census.encode()), "02010163");
@@ -260,11 +306,15 @@ async fn one_message_to_many_patterns_yields_and_arrives_once_for_each() {
         subscriber.subscribe(ChannelKind::Pattern, &patterns).unwrap();
         drop(two.subscriber);
         let messages = [ChannelMessage { retry_id: Some(9), ..costly }];
-        let mut first = Box::pin(two.far.publish(&messages));
+        let mut first = Box::pin(two.far.publish_here(&messages, |_, _| true));
         assert_eq!(futures_util::FutureExt::now_or_never(&mut first), None);
         assert!((1..16).contains(&subscriber.queue().waiting()));
-        two.far.publish(&messages).await;
-        assert_eq!((first.await, subscriber.queue().waiting()), (vec![16], 16));
+        two.far.publish_here(&messages, |_, _| true).await;
+        first.await;
+        assert_eq!(
+            (two.far.publish(&messages).await, subscriber.queue().waiting()),
+            (vec![16], 16)
+        );
     }
 }
 

@@ -236,6 +236,7 @@ mod tests {
             (57, Lag),
             (62, WaitRenewals),
             (68, Pops),
+            (69, Broadcast),
         ]) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));

@@ -80,7 +80,7 @@ pub enum FrameKind {
     WaitNotices = 19,
     /// Renew the places of a node's blocked clients at a group's leader.
     WaitRenewals = 62,
-    /// Published messages.
+    /// Published messages, below level 6.
     Publish = 20,
     /// Count a node's subscribers.
     Census = 21,
@@ -112,6 +112,8 @@ pub enum FrameKind {
     Lag = 57,
     /// Report, look up, renew or confirm the pops of clients. Sent from level 6 on.
     Pops = 68,
+    /// Numbered batches of published messages, or a heartbeat that asks for the last number. Sent from level 6 on.
+    Broadcast = 69,
 }
 
 impl FrameKind {
@@ -154,6 +156,7 @@ impl FrameKind {
             51 => FrameKind::MoveProgress,
             57 => FrameKind::Lag,
             68 => FrameKind::Pops,
+            69 => FrameKind::Broadcast,
             _ => return None,
         })
     }

@@ -276,6 +276,8 @@ rules! {
     STANDALONE_PORT = SIX, has_standalone_port;
     /// With `resp.cross_shard = "auto"`, every pipeline keeps its order. Each shard of a caller's batch remembers its reply.
     ORDERED_PIPELINES = SIX, has_ordered_pipelines;
+    /// Nodes number their published messages and report gaps. Leaders send the messages of scripts and transactions.
+    NUMBERED_MESSAGES = SIX, has_numbered_messages;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.
     WHOLE_COMMANDS = SIX, has_whole_commands;
     /// The leaders confirm a cross-shard batch that changes nothing, and log no `Prepare` for it.

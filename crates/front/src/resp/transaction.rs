@@ -11,21 +11,24 @@
 
 pub(super) mod phases;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raftcache_base::auth::User;
+use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::plan::lowering::{Lowered, PendingReply, unexpected_reply};
+use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
 use raftcache_core::redis::row::{Row, Run};
-use raftcache_core::redis::scripts::{as_step, runs_script, time_step};
+use raftcache_core::redis::scripts::{as_step, publish_step, runs_script, time_step};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
-    Answer, Consistency, Database, Error, ErrorText, Inspect, LimitSetting, Query, Reason, Reply,
-    ShardAnswer, TransactionStep, Watch,
+    Answer, Consistency, Database, Error, ErrorText, Inspect, LimitSetting, Outcome, Query, Reason,
+    Reply, ShardAnswer, TransactionStep, Watch,
 };
 use raftcache_service::{Multi, Operation, Response};
 
@@ -107,7 +110,7 @@ pub(super) struct Exec {
     pub(super) operation: Option<Operation>,
     /// The commands, in their order, by their names.
     commands: Vec<(&'static str, PendingReply)>,
-    /// The messages of the transaction's `PUBLISH` commands.
+    /// The messages of the `PUBLISH` commands that are no steps. This node sends them after the commit.
     pub(super) messages: Vec<ChannelMessage>,
     /// The places of those commands.
     publishers: Vec<usize>,
@@ -143,6 +146,7 @@ impl Exec {
         let mut node_time = None;
         let mut late = Vec::new();
         let reads_shard_clock = reads_shard_clock(session, &queue.requests);
+        let publishes_in_log = publishes_in_log(resp, session, &queue.requests);
         let database = session.database;
         let writes = queue.has_writes();
         let reads = dispatch::context(resp, session, writes).consistency;
@@ -162,6 +166,9 @@ impl Exec {
                     let plan = joinable(resp, session, (row, &args), plan, deadline).await;
                     Action::Plan(plan.inspect_err(|_| session.publish_queued())?, consistency)
                 }
+                Action::PubSub(PubSubAction::Publish(_)) if publishes_in_log => {
+                    step_action(resp, session, (row, &args), publish_step)
+                }
                 Action::PubSub(PubSubAction::Publish(message)) => {
                     messages.push(*message);
                     publishers.push(place);
@@ -173,10 +180,7 @@ impl Exec {
                 }
                 Action::Reply(time @ RespValue::Array(_)) if reads_shard_clock && is_time(row) => {
                     node_time = Some(time);
-                    let limits = session.limits;
-                    let context = dispatch::context_under(&limits, resp, session, true);
-                    let plan = time_step(row, &args, &context).unwrap_or_else(Plan::Reply);
-                    Action::Plan(plan, Consistency::Linearizable)
+                    step_action(resp, session, (row, &args), time_step)
                 }
                 action => action,
             };
@@ -215,7 +219,7 @@ impl Exec {
                     setting,
                 );
             }
-            Some(other) => return unexpected_reply(other),
+            Some(other) => return self.fail(service.broker(), other),
         };
         let mut results = results.into_iter();
         let mut queued = self.publishers.into_iter().zip(self.messages).peekable();
@@ -253,6 +257,15 @@ impl Exec {
             }
         }
         RespValue::Array(values)
+    }
+
+    /// The reply of an `EXEC` without results. If it may have committed, its subscribers miss its messages.
+    fn fail(&self, broker: Option<&Arc<Broker>>, answered: Result<Response, Error>) -> RespValue {
+        let is_unknown = answered.as_ref().is_err_and(|it| it.outcome() != Outcome::Rejected);
+        if let Some(broker) = broker.filter(|_| is_unknown && !self.messages.is_empty()) {
+            broker.report_loss();
+        }
+        unexpected_reply(answered)
     }
 }
 
@@ -297,9 +310,33 @@ fn is_time(row: &Row) -> bool {
 /// Whether a transaction has a `TIME` that reads the clock of its keys' shard, so that times follow the order of commits.
 /// It then runs as a script does, and must fit a script's limit of writes.
 fn reads_shard_clock(session: &Session, queued: &[(&'static Row, Vec<Bytes>)]) -> bool {
-    let keys = || queued.iter().map(|(row, args)| row.keys_of(args).count()).sum::<usize>();
-    queued.iter().any(|(row, _)| is_time(row))
-        && (1..=session.limits.script_writes_max).contains(&keys())
+    queued.iter().any(|(row, _)| is_time(row)) && fits_script(session, queued)
+}
+
+fn fits_script(session: &Session, queued: &[(&'static Row, Vec<Bytes>)]) -> bool {
+    let keys: usize = queued.iter().map(|(row, args)| row.keys_of(args).count()).sum();
+    (1..=session.limits.script_writes_max).contains(&keys)
+}
+
+/// Whether a transaction has a `PUBLISH` whose message must leave in the order of commits. It then runs as a script does.
+fn publishes_in_log(resp: &Resp, session: &Session, queued: &[(&'static Row, Vec<Bytes>)]) -> bool {
+    let rows = || queued.iter().map(|(row, _)| *row);
+    rows().any(|row| matches!(row.run, Run::Server(ServerCommand::Publish(_))))
+        && resp.front.table().level.has_numbered_messages()
+        && (rows().any(|row| runs_script(row.name))
+            || rows().any(|row| row.writes) && fits_script(session, queued))
+}
+
+/// A server command as a step of its transaction.
+fn step_action(
+    resp: &Resp,
+    session: &mut Session,
+    (row, args): (&Row, &[Bytes]),
+    step: fn(&Row, &[Bytes], &Context<'_>) -> Result<Plan, RespValue>,
+) -> Action {
+    let limits = session.limits;
+    let context = dispatch::context_under(&limits, resp, session, true);
+    Action::Plan(step(row, args, &context).unwrap_or_else(Plan::Reply), Consistency::Linearizable)
 }
 
 /// The reply of `EXEC`. A change of libraries stays if the rest fails, so the outcome is then unknown (INV-5).

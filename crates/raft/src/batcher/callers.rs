@@ -1,9 +1,12 @@
 //! Hands the replies of an entry to its callers.
 
+use raftcache_base::pubsub::PendingCommit;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::task;
 use raftcache_base::trace::{EntryTimes, RunShare, RunShares};
 use raftcache_core::codec::forward_timing::RunTimes;
-use raftcache_core::types::{Error, Reply, Write};
+use raftcache_core::redis::pubsub::take_messages;
+use raftcache_core::types::{Error, Outcome, Reply, Write};
 use tokio::sync::oneshot;
 
 use super::long_units::needs_long;
@@ -27,6 +30,8 @@ pub(super) struct Callers {
     pub(super) waiting: Vec<(usize, UnitSender)>,
     /// Set if the entry has scripts.
     pub(super) order: Option<ScriptOrder>,
+    /// Set if this node sends the messages of those scripts.
+    pub(super) messages: Option<PendingCommit>,
     pub(super) scripts_began: Option<Instant>,
     /// The earliest deadline of the callers with scripts.
     pub(super) scripts_deadline: Option<Instant>,
@@ -34,6 +39,11 @@ pub(super) struct Callers {
     pub(super) writes: Option<Vec<Write>>,
     /// Set if their scripts need no entry.
     pub(super) unconfirmed: Option<Box<TermCheck>>,
+}
+
+fn answer(caller: UnitSender, unit: UnitReplies) {
+    // A caller whose deadline passed is gone.
+    let _ = caller.send(Ok(unit));
 }
 
 impl Callers {
@@ -53,8 +63,13 @@ impl Callers {
         }
         let (shares, mut first) = (RunShares::new(ran, replies.len()), 0);
         let (mut replies, mut writes) = (replies.into_iter(), writes.map(Vec::into_iter));
+        let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         for (count, caller) in self.waiting {
-            let own: Vec<Reply> = replies.by_ref().take(count).collect();
+            let mut own: Vec<Reply> = replies.by_ref().take(count).collect();
+            let messages_before = messages.len();
+            if self.messages.is_some() {
+                own.iter_mut().for_each(|reply| take_messages(reply, &mut messages));
+            }
             let share = shares.share(first..first + count);
             first += count;
             let unit = match writes.as_mut().map(|writes| Vec::from_iter(writes.take(count))) {
@@ -70,12 +85,26 @@ impl Callers {
                     })),
                 },
             };
-            // A caller whose deadline passed is gone.
-            let _ = caller.send(Ok(unit));
+            if messages.len() > messages_before {
+                publishers.push((caller, unit));
+            } else {
+                answer(caller, unit);
+            }
+        }
+        if let Some(commit) = self.messages {
+            let receipts = commit.publish(&messages);
+            // The next message of a publisher may take another way, and must not overtake these.
+            drop(task::spawn("script messages", async move {
+                receipts.wait().await;
+                publishers.into_iter().for_each(|(caller, unit)| answer(caller, unit));
+            }));
         }
     }
 
     pub(super) fn fail(mut self, error: &Error) {
+        if let Some(commit) = self.messages.take_if(|_| error.outcome() == Outcome::Rejected) {
+            commit.abort();
+        }
         self.release(error);
     }
 

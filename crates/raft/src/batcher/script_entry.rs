@@ -138,6 +138,12 @@ impl Batcher {
             return self.answer_unlogged(stamp.term, writes, callers).await;
         }
         order.withheld = WithheldReplies::take(&mut writes, may_repeat);
+        if publishes {
+            match Box::pin(self.begin_messages(stamp.term)).await {
+                Ok(commit) => callers.messages = commit,
+                Err(error) => return self.drop_entry(callers, &error),
+            }
+        }
         callers.order = Some(order);
         let touches = self.take_touches(&writes, bytes);
         let logged_bytes: usize = writes.iter().map(write_bytes).sum();

@@ -60,6 +60,8 @@ impl LockedCommit {
 pub(crate) struct BatchLink {
     /// When a batch last needed an idle time, which this follower does not know.
     pub(crate) needed_leader_at: parking_lot::Mutex<Option<Instant>>,
+    /// When this replica began to lead, or to recover a batch. The next entry with messages takes it.
+    pub(crate) taken_over_at: parking_lot::Mutex<Option<Instant>>,
     pub(crate) generation: OnceLock<Generation>,
     pub(crate) participants: OnceLock<Weak<dyn Participants>>,
     /// Empty unless this replica leads. It lags the machine, so it only decides how long to wait.

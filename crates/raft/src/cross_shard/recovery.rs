@@ -123,6 +123,7 @@ async fn excuse_waits(replica: &Replica<Machine>, until: Instant) {
 
 async fn recover(link: &BatchLink, locked: &LockedCommit) {
     sleep_until(locked.recover_at).await;
+    *link.taken_over_at.lock() = Some(now());
     let prepare = Arc::clone(&locked.prepare);
     let mut recovery = Recovery { prepare, lost: Vec::new(), timeout: ROUND_MIN };
     loop {

@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use super::coordinator::QueuedRequest;
 use super::cuts::BatchFlush;
 use super::holds::BatchHolds;
+use super::messages;
 use crate::retries::attempts::lacks_space;
 use crate::safeguards::ServiceSafeguards as _;
 
@@ -98,11 +99,24 @@ impl BatchCommit {
     pub(super) async fn run(self, on_decided: oneshot::Sender<()>) {
         let BatchCommit { rounds, prepares, mut replies, flush } = self;
         let holds = &rounds.holds;
-        let tally = tokio::select! {
+        let prepare = async {
+            let commit = Box::pin(messages::begin(holds, &rounds.participants, &replies)).await?;
+            Ok::<_, Error>((rounds.prepare_all(prepares).await, commit))
+        };
+        let prepared = tokio::select! {
             biased;
-            tally = rounds.prepare_all(prepares) => tally,
+            prepared = prepare => prepared,
             never = holds.renew() => match never {},
         };
+        let (tally, commit) = match prepared {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                holds.release(|_| true);
+                holds.count("not_run");
+                return fail(replies, &error);
+            }
+        };
+        let receipts = commit.map(|it| messages::conclude(it, tally.decision, &mut replies));
         drop(on_decided);
         if let Some(flush) = flush.filter(|_| tally.decision != Some(CommitDecision::Abort)) {
             flush.record(&holds.coordinator, tally.decision.is_some());
@@ -113,6 +127,8 @@ impl BatchCommit {
         if is_disabled(Safeguard::AnswerAfterCommit) {
             answer(std::mem::take(&mut replies));
         }
+        // The next script on these slots may run at another node, whose messages must not overtake.
+        receipts.unwrap_or_default().wait().await;
         let votes = rounds.finish_all(decision, &tally).await;
         // INV-2, INV-9: acknowledged means applied at every participant.
         if votes.iter().all(|(_, vote)| *vote == Some(CommitVote::Committed)) {

@@ -32,6 +32,7 @@ use super::batch::run_batches;
 use super::health::BatchHealth;
 use super::leaders::ShardLeaders;
 use super::losses::AnchorLosses;
+use super::messages::KnownTerms;
 use super::small_requests::is_small;
 use super::transfers::{RequestTransfers, Transfers};
 use crate::metrics::ServiceMetrics;
@@ -46,10 +47,12 @@ const BATCH_REQUESTS_MAX: usize = 256;
 pub struct Coordinator {
     pub(super) leaders: Arc<ShardLeaders>,
     pub(super) scripts: Arc<ScriptContext>,
+    pub(super) broker: Arc<Broker>,
     pub(super) transfers: Transfers,
     // parking_lot: no lock is held across an await, or with another.
     pub(super) health: Mutex<BatchHealth>,
     pub(super) losses: Mutex<AnchorLosses>,
+    pub(super) terms: Mutex<KnownTerms>,
     queue: Mutex<VecDeque<QueuedRequest>>,
     tasks: Mutex<Vec<JoinHandle<Option<()>>>>,
     queued: Notify,
@@ -107,9 +110,11 @@ impl Coordinator {
         Arc::new(Coordinator {
             leaders: Arc::new(leaders),
             scripts,
+            broker: Arc::clone(broker),
             transfers: Transfers::default(),
             health: Mutex::default(),
             losses: Mutex::default(),
+            terms: Mutex::default(),
             queue: Mutex::default(),
             tasks: Mutex::default(),
             queued: Notify::new(),

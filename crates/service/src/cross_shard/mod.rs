@@ -53,6 +53,7 @@ mod health;
 mod holds;
 mod leaders;
 mod losses;
+mod messages;
 mod runner_thread;
 mod small_requests;
 mod transfers;

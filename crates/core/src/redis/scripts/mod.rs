@@ -172,6 +172,19 @@ pub fn time_step(row: &Row, args: &[Bytes], context: &Context<'_>) -> Result<Pla
     run(Box::new(Script { read_only: true, ..of_command(row, args, context)? }), context)
 }
 
+/// `PUBLISH` or `SPUBLISH` as a step of a transaction, so that its message leaves in log order. Level 6.
+///
+/// # Errors
+/// If its arguments exceed a limit.
+pub fn publish_step(row: &Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
+    // A sharded channel is no key.
+    run(Box::new(routed_by(Vec::new(), row, command_source(), args, context)), context)
+}
+
+fn command_source() -> ScriptSource {
+    ScriptSource { sha: ScriptSha::COMMAND, text: Bytes::new() }
+}
+
 /// The plan of a command that always runs as in a script, because it uses keys that it does not name.
 pub(super) fn as_script(
     row: &Row,
@@ -183,8 +196,7 @@ pub(super) fn as_script(
 
 fn of_command(row: &Row, args: &[Bytes], context: &Context<'_>) -> Result<Script, RespValue> {
     let keys = row.keys_of(args).map(|arg| key(arg, context)).collect::<Result<_, _>>()?;
-    let source = ScriptSource { sha: ScriptSha::COMMAND, text: Bytes::new() };
-    Ok(routed_by(keys, row, source, args, context))
+    Ok(routed_by(keys, row, command_source(), args, context))
 }
 
 /// `EVAL script numkeys [key ...] [arg ...]`, `EVAL_RO`.

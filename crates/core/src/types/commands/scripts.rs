@@ -84,8 +84,12 @@ impl Script {
 
     /// Whether it is one command that lists, flushes or swaps the keys of all shards.
     pub fn uses_all_keys(&self) -> bool {
-        let is_time = self.args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"time"));
-        self.is_command() && self.is_keyless && !is_time
+        let is_named = |name: &str| {
+            self.args.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        self.is_command()
+            && self.is_keyless
+            && !["time", "publish", "spublish"].into_iter().any(is_named)
     }
 }
 

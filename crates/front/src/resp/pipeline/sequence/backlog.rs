@@ -255,6 +255,10 @@ impl Backlog {
         {
             return false;
         }
+        // This node sends those messages, and the leader would send the messages of later items before them.
+        if matches!(&item.kind, ItemKind::Exec(exec) if !exec.messages.is_empty()) {
+            return false;
+        }
         let first = item.replies.start - self.items[0].replies.start;
         let mut replies = self.replies.range(first..first + item.replies.len());
         let large = session.large_reply_script.filter(|_| matches!(item.kind, ItemKind::Script(_)));

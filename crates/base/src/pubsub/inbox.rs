@@ -1,0 +1,416 @@
+//! Delivers the batches of all nodes once and in order, and closes the subscribers where it cannot.
+//!
+//! A batch follows the earlier ones of its sender, and its predecessors. So the order is causal: a message that was
+//! published after a node had another arrives after that one, also here after a stall.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use raftcache_core::types::{NodeId, ShardId, wire};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::message_frame::{
+    BatchContent, BatchId, BroadcastFrame, FrameBatch, Predecessor, SenderStatus, decode_broadcast,
+    decode_publish, encode_counts,
+};
+use super::subscription_table::SubscriptionTable;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
+use crate::transport::{FrameKind, PeerRefusal};
+
+/// How long a sender keeps a batch for a node that it cannot reach, and how long a sender may be silent.
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a batch waits for a predecessor whose sender delivers nothing. It covers the back-off of its connection.
+pub(super) const PREDECESSOR_WAIT: Duration = Duration::from_secs(4);
+/// That wait is counted in these steps, so that a stall of this node uses up only one.
+const WAIT_STEP: Duration = Duration::from_millis(100);
+
+pub(super) struct Inbox {
+    node: NodeId,
+    run: u64,
+    subscriptions: Arc<SubscriptionTable>,
+    /// parking_lot: never held across an await. Locked before the subscriptions.
+    senders: Mutex<BTreeMap<NodeId, SenderState>>,
+    /// A sender's state has changed.
+    changed: Notify,
+    /// Cancelled at the node's first subscriber or message.
+    used: CancellationToken,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Standing {
+    #[default]
+    Heard,
+    /// Its last batch was delivered.
+    Left,
+    /// Nobody has waited for its batches since then. Those that it still has would be out of order.
+    GivenUp(Instant),
+}
+
+struct Heartbeat {
+    sent_at: Instant,
+    status: SenderStatus,
+}
+
+impl Heartbeat {
+    /// Whether the status counts the batches of all commits in these shards that began before `since`.
+    fn covers(&self, shards: &[ShardId], since: Instant) -> bool {
+        let SenderStatus { pending_shards, pending_ms, .. } = &self.status;
+        let is_younger = |age: Duration| age.as_millis() > u128::from(*pending_ms);
+        self.sent_at.checked_duration_since(since).is_some_and(|age| {
+            is_younger(age) || !pending_shards.iter().any(|shard| shards.contains(shard))
+        })
+    }
+}
+
+#[derive(Default)]
+struct SenderState {
+    run: Option<u64>,
+    /// The run before. Its frames may still be on their way.
+    former_run: Option<u64>,
+    standing: Standing,
+    /// Every batch up to this one was delivered, or counted as a gap.
+    delivered: u64,
+    /// The newest batch that is known to exist, and since when.
+    newest: Option<(u64, Instant)>,
+    /// The last one with an answer.
+    heartbeat: Option<Heartbeat>,
+    /// The time spent on heartbeats since the sender was last heard.
+    silence: Duration,
+    /// When it last failed to answer a publisher's heartbeat, if it has answered none since.
+    unanswered_at: Option<Instant>,
+    is_waiting: bool,
+    /// tokio: held while a frame is delivered. A broken connection makes the sender repeat that frame.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl SenderState {
+    fn begin_run(&mut self, run: u64) {
+        let turn = Arc::clone(&self.turn);
+        *self = SenderState { run: Some(run), former_run: self.run, turn, ..Default::default() };
+    }
+
+    /// Whether nothing up to this batch will be delivered any more.
+    fn has_passed(&self, batch: BatchId) -> bool {
+        match self.run == Some(batch.run) {
+            true => self.delivered >= batch.number || self.standing != Standing::Heard,
+            false => {
+                self.former_run == Some(batch.run) || matches!(self.standing, Standing::GivenUp(_))
+            }
+        }
+    }
+
+    fn give_up(&mut self) {
+        if self.standing == Standing::Heard {
+            self.standing = Standing::GivenUp(now());
+        }
+    }
+}
+
+/// `None` if that is before this machine's clock began.
+fn ago(ms: u64) -> Option<Instant> {
+    now().checked_sub(Duration::from_millis(ms))
+}
+
+impl Inbox {
+    pub(super) fn new(node: NodeId, run: u64, subscriptions: Arc<SubscriptionTable>) -> Arc<Self> {
+        let (senders, changed, used) = Default::default();
+        Arc::new(Inbox { node, run, subscriptions, senders, changed, used })
+    }
+
+    pub(super) fn mark_used(&self) {
+        self.used.cancel();
+    }
+
+    pub(super) async fn wait_until_used(&self) {
+        self.used.cancelled().await;
+    }
+
+    fn with_sender<T>(&self, node: NodeId, change: impl FnOnce(&mut SenderState) -> T) -> T {
+        change(self.senders.lock().entry(node).or_default())
+    }
+
+    /// The predecessors of this node's next batch. Older batches have arrived everywhere, or were dropped.
+    pub(super) fn predecessors(&self) -> Vec<Predecessor> {
+        let (senders, at) = (self.senders.lock(), now());
+        let newest = senders.iter().filter_map(|(node, sender)| {
+            let (run, (number, since)) = sender.run.zip(sender.newest)?;
+            let counts =
+                *node != self.node && sender.standing == Standing::Heard && at < since + PATIENCE;
+            counts.then_some((*node, BatchId { run, number }))
+        });
+        newest.collect()
+    }
+
+    pub(super) fn awaits_predecessor(&self, node: NodeId) -> bool {
+        self.with_sender(node, |sender| sender.is_waiting)
+    }
+
+    /// Whether the predecessors now cover all commits in these shards that a peer began before `since`.
+    pub(super) fn knows_commits(&self, peer: NodeId, shards: &[ShardId], since: Instant) -> bool {
+        self.with_sender(peer, |sender| {
+            matches!(sender.standing, Standing::GivenUp(_))
+                || sender.heartbeat.as_ref().is_some_and(|last| last.covers(shards, since))
+        })
+    }
+
+    /// The peers whose publishers may have gone on without this node, with their `unanswered_at`. A heartbeat from before
+    /// `fresh` does not tell.
+    pub(super) fn doubted(&self, fresh: Instant) -> Vec<(NodeId, Option<Instant>)> {
+        let senders = self.senders.lock();
+        let doubted = senders.iter().filter(|(_, sender)| {
+            let is_doubted = |last: &Heartbeat| last.sent_at < fresh || last.status.is_skipped;
+            sender.standing == Standing::Heard && sender.heartbeat.as_ref().is_some_and(is_doubted)
+        });
+        doubted.map(|(node, sender)| (*node, sender.unanswered_at)).collect()
+    }
+
+    pub(super) fn on_unanswered(&self, peer: NodeId) {
+        self.with_sender(peer, |sender| sender.unanswered_at = Some(now()));
+    }
+
+    /// Whether a peer has left, or has been down since this node took part in pub/sub.
+    pub(super) fn is_absent(&self, peer: NodeId) -> bool {
+        self.with_sender(peer, |sender| sender.standing == Standing::Left || sender.run.is_none())
+    }
+
+    /// The caller reports the loss.
+    pub(super) fn give_up(&self, peer: NodeId) {
+        self.with_sender(peer, SenderState::give_up);
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn on_heartbeat(&self, peer: NodeId, status: SenderStatus, sent_at: Instant) {
+        if self.on_status(peer, &status) {
+            self.with_sender(peer, |sender| {
+                if sender.heartbeat.as_ref().is_none_or(|last| last.sent_at <= sent_at) {
+                    sender.heartbeat = Some(Heartbeat { sent_at, status });
+                    sender.unanswered_at = None;
+                }
+            });
+        }
+    }
+
+    /// A round of heartbeats to `peers` has ended, which counts for so long.
+    pub(super) fn on_round(&self, peers: &[NodeId], took: Duration) {
+        self.senders.lock().retain(|node, sender| {
+            let is_silent = sender.silence >= PATIENCE && *node != self.node;
+            let has_failed = sender.silence >= PREDECESSOR_WAIT;
+            sender.silence += took;
+            if !peers.contains(node) {
+                let was_asked = sender.heartbeat.take().is_some();
+                if was_asked && sender.standing != Standing::Left && has_failed {
+                    self.close(*node, Some(now()), "a silent node was removed");
+                }
+                return !is_silent;
+            }
+            if is_silent && sender.standing == Standing::Heard && sender.run.is_some() {
+                sender.give_up();
+                self.close(*node, Some(now()), "a node is silent");
+            }
+            true
+        });
+        self.changed.notify_waiters();
+    }
+
+    /// Closes the subscribers of a gap that ends at `until`.
+    fn close(&self, sender: NodeId, until: Option<Instant>, cause: &'static str) {
+        let subscribers = until.map_or(0, |until| self.subscriptions.close_after_gap(until));
+        if subscribers > 0 {
+            tracing::info!(
+                subscribers,
+                %sender,
+                cause,
+                "closed subscribers that may have missed messages"
+            );
+        }
+    }
+
+    /// Finds the gaps that a status shows. Returns false if it is that of a former run.
+    fn on_status(&self, from: NodeId, status: &SenderStatus) -> bool {
+        let mut senders = self.senders.lock();
+        let sender = senders.entry(from).or_default();
+        if sender.former_run == Some(status.run) {
+            return false;
+        }
+        if sender.run != Some(status.run) {
+            if sender.run.is_some() && sender.standing != Standing::Left {
+                self.close(from, ago(status.uptime_ms), "a node has restarted");
+            }
+            sender.begin_run(status.run);
+        }
+        if status.dropped > sender.delivered {
+            self.close(from, ago(status.dropped_ms_ago), "a node has dropped messages");
+        }
+        sender.delivered = sender.delivered.max(status.done);
+        if let Standing::GivenUp(since) = sender.standing {
+            if status.last > sender.delivered {
+                self.close(from, Some(now()), "a node's messages are too late");
+                sender.delivered = status.last;
+            }
+            if status.pending_shards.is_empty() || ago(status.pending_ms) > Some(since) {
+                sender.standing = Standing::Heard;
+            }
+        }
+        if status.last > sender.newest.map_or(0, |(number, _)| number) {
+            sender.newest = Some((status.last, now()));
+        }
+        sender.silence = Duration::ZERO;
+        self.changed.notify_waiters();
+        true
+    }
+
+    /// Delivers a `FrameKind::Broadcast` or a `FrameKind::Publish`, and returns the counts of receivers.
+    pub(super) async fn receive(
+        self: &Arc<Self>,
+        from: NodeId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerRefusal> {
+        let inbox = Arc::clone(self);
+        let mut delivery = Box::pin(async move {
+            let malformed = |error: wire::Error| PeerRefusal(error.to_string());
+            let turn = inbox.with_sender(from, |sender| Arc::clone(&sender.turn));
+            let _turn = turn.lock().await;
+            let counts = if kind == FrameKind::Broadcast {
+                inbox.deliver(from, decode_broadcast(payload).map_err(malformed)?).await
+            } else {
+                let (last, messages) = decode_publish(payload).map_err(malformed)?;
+                match inbox.accept_unnumbered(from, last) {
+                    true => Some(inbox.subscriptions.deliver(&messages, Some(now())).await),
+                    false => None,
+                }
+            };
+            let outdated = || PeerRefusal("later messages were delivered already".to_owned());
+            counts.map(|counts| encode_counts(&counts)).ok_or_else(outdated)
+        });
+        if let Some(answer) = (&mut delivery).now_or_never() {
+            return answer;
+        }
+        // The caller is dropped if the connection breaks. Half a batch must not stay delivered.
+        let answer = task::spawn("deliver", delivery).await.ok().flatten();
+        answer.unwrap_or_else(|| Err(PeerRefusal("the delivery has stopped".to_owned())))
+    }
+
+    /// A frame of a broken connection can arrive after those of the next connection.
+    fn accept_unnumbered(&self, from: NodeId, last: BatchId) -> bool {
+        self.with_sender(from, |sender| {
+            if sender.run != Some(last.run) {
+                sender.begin_run(last.run);
+            } else if sender.delivered >= last.number {
+                return false;
+            }
+            sender.delivered = last.number;
+            true
+        })
+    }
+
+    /// `None` if the frame is of a former run. A batch that was delivered before has no receivers.
+    async fn deliver(&self, from: NodeId, frame: BroadcastFrame) -> Option<Vec<u64>> {
+        let BroadcastFrame { status, first, batches } = frame;
+        if !self.on_status(from, &status) {
+            return None;
+        }
+        let (mut counts, arrived_at) = (Vec::new(), now());
+        for (batch, number) in batches.into_iter().zip(first..) {
+            let FrameBatch { age_ms, predecessors, content } = batch;
+            let id = BatchId { run: status.run, number };
+            for predecessor in predecessors {
+                self.await_predecessor((from, id), predecessor, arrived_at).await;
+            }
+            let is_new = self.is_due(from, id);
+            match &content {
+                BatchContent::Messages(messages) if is_new => {
+                    self.mark_used();
+                    let published_at = arrived_at.checked_sub(Duration::from_millis(age_ms));
+                    counts.extend(self.subscriptions.deliver(messages, published_at).await);
+                }
+                BatchContent::Messages(messages) => counts.resize(counts.len() + messages.len(), 0),
+                BatchContent::Loss(silent) if is_new => {
+                    let peers = silent.iter().filter(|node| **node != self.node);
+                    peers.for_each(|peer| self.give_up(*peer));
+                    self.close(from, Some(now()), "the messages of a commit may be lost");
+                }
+                BatchContent::Loss(_) | BatchContent::Farewell => {}
+            }
+            self.with_sender(from, |sender| {
+                if sender.run == Some(id.run) {
+                    sender.delivered = sender.delivered.max(number);
+                    if content == BatchContent::Farewell {
+                        sender.standing = Standing::Left;
+                    }
+                }
+            });
+            self.changed.notify_waiters();
+        }
+        Some(counts)
+    }
+
+    /// Whether a batch is still to be delivered. If its sender was given up while it waited, it is a gap.
+    fn is_due(&self, from: NodeId, id: BatchId) -> bool {
+        self.with_sender(from, |sender| {
+            let is_unread = sender.run == Some(id.run) && sender.delivered < id.number;
+            if is_unread && sender.has_passed(id) {
+                self.close(from, Some(now()), "a node's messages are too late");
+            }
+            is_unread && !sender.has_passed(id)
+        })
+    }
+
+    /// Whether a run that began before `known_at` has ended. A node that has started since may never have met it.
+    fn has_ended(&self, node: NodeId, run: u64, known_at: Instant) -> bool {
+        if node == self.node {
+            return run != self.run;
+        }
+        self.with_sender(node, |sender| {
+            let is_later = |last: &Heartbeat| last.sent_at >= known_at && last.status.run != run;
+            let has_ended = sender.heartbeat.as_ref().is_some_and(is_later);
+            if has_ended {
+                sender.former_run = Some(run);
+            }
+            has_ended
+        })
+    }
+
+    async fn await_predecessor(
+        &self,
+        (from, own): Predecessor,
+        (node, id): Predecessor,
+        arrived_at: Instant,
+    ) {
+        let has_passed = |node, id| self.with_sender(node, |sender| sender.has_passed(id));
+        let (mut waited, mut step_end, mut reached) = (Duration::ZERO, None, 0);
+        loop {
+            let changed = self.changed.notified();
+            if has_passed(node, id)
+                || has_passed(from, own)
+                || self.has_ended(node, id.run, arrived_at)
+            {
+                break;
+            }
+            let delivered = self.with_sender(node, |sender| sender.delivered);
+            if std::mem::replace(&mut reached, delivered) != delivered {
+                waited = Duration::ZERO;
+            }
+            if waited >= PREDECESSOR_WAIT {
+                self.close(node, Some(now()), "a node's messages do not arrive");
+                self.give_up(node);
+                break;
+            }
+            self.mark_used();
+            self.with_sender(from, |sender| sender.is_waiting = true);
+            let until = *step_end.get_or_insert_with(|| now() + WAIT_STEP);
+            if tokio::time::timeout_at(until, changed).await.is_err() {
+                (waited, step_end) = (waited + WAIT_STEP, Some(now() + WAIT_STEP));
+            }
+        }
+        if step_end.is_some() {
+            self.with_sender(from, |sender| sender.is_waiting = false);
+        }
+    }
+}
