@@ -51,6 +51,7 @@ entry queues "$short" --nemesis shards,kill,partition --workload queue,list --pr
 entry workers "$short" --nemesis shards,partition --workload workers --processes 18
 entry consumers "$short" --nemesis shards,kill,partition,pause --workload consumers --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
+entry subscribers "$short" --nemesis kill,restart,pause,partition --workload subscribers --processes 18
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
 entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2
 entry cross-gather "$short" --nemesis kill,partition,pause --fault 2s --calm 12s --workload cross --gather

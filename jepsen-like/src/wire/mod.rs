@@ -9,7 +9,7 @@ use std::time::Duration;
 pub use grpc::Grpc;
 pub use http::{Http, NoRoom, TlsRefused, order, page};
 use raftcache_client::shared::stream::TlsFailure;
-pub use resp::Resp;
+pub use resp::{Resp, Subscription};
 
 use crate::history::Protocol;
 

@@ -1,12 +1,17 @@
 //! Through Redis's protocol, as a plain client that never tries again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raftcache_client::Security;
 use raftcache_client::shared::clock::{Instant, now};
 use raftcache_client::shared::stream::Stream;
+use raftcache_client::shared::task;
 use redis::{Cmd, RedisError, Value, cmd, parse_redis_value_async};
 use tokio::io::AsyncWriteExt as _;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 
 use super::{Answered, Command, Failure, Reply, Script, ScriptMode, beginning};
@@ -26,6 +31,27 @@ pub struct Resp {
 
 #[derive(Debug)]
 struct Open(Stream);
+
+/// A connection that has subscribed to a channel. A task reads it all the time.
+#[derive(Debug)]
+pub struct Subscription {
+    payloads: Arc<Mutex<Vec<String>>>,
+    reader: JoinHandle<Option<()>>,
+}
+
+impl Subscription {
+    /// The messages since the last call, and whether the connection has closed after them.
+    pub fn take(&self) -> (Vec<String>, bool) {
+        let is_closed = self.reader.is_finished();
+        (std::mem::take(&mut *self.payloads.lock()), is_closed)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}
 
 /// What a server refuses says so by its first word; the rest is a connection that broke.
 fn failure(error: &RedisError) -> Failure {
@@ -185,6 +211,36 @@ impl Resp {
         }
         let connect = Box::pin(Open::new(&self.address, &self.security, self.deadline));
         timeout_at(ends, connect).await.map_err(|_| Failure::rejected("connect: timeout"))?
+    }
+
+    /// Subscribes on a connection of its own.
+    pub async fn subscribe(&self, channel: &str) -> Answered<Subscription> {
+        let ends = now() + self.deadline;
+        let mut own = Resp::new(&self.address, &self.security, self.deadline);
+        let Open(mut stream) = own.take_connection(ends).await?;
+        let packed = cmd("SUBSCRIBE").arg(channel).get_packed_command();
+        stream.write_all(&packed).await.map_err(|_| Failure::rejected("lost"))?;
+        stream.flush().await.map_err(|_| Failure::rejected("lost"))?;
+        let ((confirm, confirmed), payloads) =
+            (oneshot::channel(), Arc::new(Mutex::new(Vec::new())));
+        let (mut confirm, output) = (Some(confirm), Arc::clone(&payloads));
+        let reader = task::spawn("jepsen subscriber", async move {
+            let mut decoder = Default::default();
+            while let Ok(push @ Value::Array(_)) =
+                parse_redis_value_async(&mut decoder, &mut stream).await
+            {
+                match confirm.take() {
+                    // The caller may have timed out.
+                    Some(confirm) => confirm.send(()).unwrap_or(()),
+                    None => output.lock().extend(strings(push).pop()),
+                }
+            }
+        });
+        let subscription = Subscription { payloads, reader };
+        match timeout_at(ends, confirmed).await {
+            Ok(Ok(())) => Ok(subscription),
+            _ => Err(Failure::rejected("not subscribed")),
+        }
     }
 
     /// Runs a blocking command, and closes the connection if the reply takes longer than `patience`. No server can save a

@@ -284,9 +284,10 @@ impl Caller {
             result: Outcome::Unknown("never returned".to_owned()),
             protocol: Some(wire.protocol()),
             node: wire.node().map(str::to_owned),
-            // Keys of a scan or a watch are in every shard.
+            // Keys of a scan, a watch or a channel are in every shard.
             shard: (self.book.shard_of)(key).filter(|_| {
-                !matches!(self.kind, Kind::Scan | Kind::Watch) && !self.kind.spans_shards()
+                !matches!(self.kind, Kind::Scan | Kind::Watch | Kind::Subscribers)
+                    && !self.kind.spans_shards()
             }),
             script: false,
         };

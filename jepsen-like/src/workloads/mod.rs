@@ -22,6 +22,7 @@ pub mod pop_then_read;
 pub mod register;
 pub mod scan;
 pub mod set;
+pub mod subscribers;
 pub mod ttl;
 pub mod watchers;
 pub mod workers;
@@ -86,6 +87,8 @@ pub enum Kind {
     Consumers,
     /// Watchers of transactions: every change in order, or a resync.
     Watch,
+    /// Subscribers of a channel: every message in order, or a closed connection.
+    Subscribers,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
     /// Clients give up on a write, repeat it and delete the key: it does not return.
@@ -129,6 +132,7 @@ impl fmt::Display for Kind {
             Kind::Workers => "workers",
             Kind::Consumers => "consumers",
             Kind::Watch => "watch",
+            Kind::Subscribers => "subscribers",
             Kind::Capacity => "capacity",
             Kind::GiveUp => "give-up",
             Kind::CrossList => "cross-list",
@@ -144,7 +148,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 29] = [
+    pub const ALL: [Kind; 30] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -165,6 +169,7 @@ impl Kind {
         Kind::Workers,
         Kind::Consumers,
         Kind::Watch,
+        Kind::Subscribers,
         Kind::Capacity,
         Kind::GiveUp,
         Kind::CrossList,
@@ -190,7 +195,7 @@ impl Kind {
     /// second one. The others that are left out run only if they are named.
     pub fn is_usual(self) -> bool {
         !matches!(self, Kind::Capacity | Kind::Workers | Kind::Consumers | Kind::Follower)
-            && self != Kind::GiveUp
+            && !matches!(self, Kind::GiveUp | Kind::Subscribers)
             && !self.spans_shards()
     }
 
@@ -246,6 +251,7 @@ impl Kind {
             Kind::Workers => workers::check(history),
             Kind::Consumers => consumers::check(history),
             Kind::Watch => watchers::check(history),
+            Kind::Subscribers => subscribers::check(history),
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
             Kind::Bank | Kind::CrossBank => bank::check(history, self, search),
@@ -298,6 +304,7 @@ impl Kind {
             Kind::Workers => drive(workers::Clients::new(&name), callers, healed).await,
             Kind::Consumers => drive(consumers::Clients::new(&name), callers, healed).await,
             Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,
+            Kind::Subscribers => drive(subscribers::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,
             Kind::Bank | Kind::CrossBank => drive(bank::Clients::new(&name), callers, healed).await,

@@ -38,6 +38,7 @@ impl Object {
             Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded | Kind::Queue => None,
             Kind::Watch | Kind::Pipeline | Kind::Workers | Kind::CrossMove | Kind::CrossPop => None,
             Kind::Consumers | Kind::Order | Kind::CrossOrder | Kind::FullOrder => None,
+            Kind::Subscribers => None,
             // Its search is that of `register`.
             Kind::Capacity | Kind::Follower => None,
             // It forbids a late write, which a register allows.
