@@ -10,7 +10,7 @@ use raftcache_core::types::LogKey;
 use super::wal_suite::{copy_dir, entries, key, submit};
 use crate::engine::sled_wal::{FlushMode, SledWal, open_db};
 use crate::wal::store_record::Head;
-use crate::wal::{Error, Recovered, Wal, WalOp, store_record as record};
+use crate::wal::{Error, LogRecord, Recovered, Wal, WalOp, store_record as record};
 
 fn open(path: &Path) -> Result<Arc<SledWal>, Error> {
     SledWal::open(path, Metrics::new(), FlushMode::Always)
@@ -149,6 +149,30 @@ fn damage_of_the_files_never_gives_another_log() {
     }
     copy_dir(&running, &killed);
     damage_everywhere("killed", dir.path(), &killed, &whole);
+}
+
+/// A node sets a store aside only if it does not open. One that opens and cannot list its logs would fail every start.
+#[test]
+fn a_damaged_page_of_old_records_is_found_at_open() {
+    const MARK: &[u8] = b"the damage is here";
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open(dir.path()).unwrap();
+    wal.open(key(1, 1)).unwrap();
+    for index in 0..200 {
+        let payload = Bytes::from_static(if index == 100 { MARK } else { b"intact" });
+        put(&wal, key(1, 1), WalOp::Append(vec![LogRecord { term: 1, index, tag: 1, payload }]));
+    }
+    wal.close().unwrap();
+    // sled then has an index of its pages, and reads them only on demand.
+    open(dir.path()).unwrap().close().unwrap();
+    let file = dir.path().join("sled/db");
+    let mut bytes = std::fs::read(&file).unwrap();
+    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    for at in 0..used {
+        bytes[at] ^= u8::from(bytes[at..].starts_with(MARK));
+    }
+    std::fs::write(file, bytes).unwrap();
+    assert!(open(dir.path()).unwrap_err().is_damage());
 }
 
 fn damage_everywhere(name: &str, dir: &Path, path: &Path, whole: &[Recovered; 2]) {

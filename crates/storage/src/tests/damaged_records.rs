@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
+use raftcache_core::types::limits::WAL_MANIFESTS_KEPT;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
 use super::reclaim::{
@@ -37,6 +38,10 @@ fn write_logs(wal: &dyn Wal) {
         let op = if index == MARKED { WalOp::Append(vec![marked]) } else { append(index) };
         write(wal, DAMAGED, op).unwrap();
         write(wal, INTACT, append(index)).unwrap();
+    }
+    // Opening the store reads the last manifests, and so their blocks.
+    for _ in 0..WAL_MANIFESTS_KEPT {
+        write(wal, INTACT, WalOp::Vote(Bytes::from_static(b"v"))).unwrap();
     }
 }
 
