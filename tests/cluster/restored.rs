@@ -84,10 +84,13 @@ async fn an_old_copy_of_a_data_directory_is_found_out_and_the_others_serve() {
     copy(&old, &data);
     cluster.launch(RESTORED);
     healed(&mut cluster).await;
-    let said = cluster.process(RESTORED).err();
-    let lost = said.matches("set aside: the replica is served here no more").count();
-    println!("{lost} replicas lost");
-    assert!(lost > 0 && said.contains(WHY), "old logs are not served");
+    // The node is ready before it has set the old replicas aside.
+    until("old logs are set aside", FORMS, async || {
+        let said = cluster.process(RESTORED).err();
+        (said.contains(WHY) && said.contains("set aside: the replica is served here no more"))
+            .then_some(())
+    })
+    .await;
     for at in [0, 2] {
         assert_eq!(cluster.page(at, "/ready").await.0, 200, "node {} is ready", at + 1);
     }
