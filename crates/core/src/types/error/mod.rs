@@ -223,10 +223,10 @@ reasons! {
     }
 
     /// The cluster has not formed, still raises its level after an upgrade, or the node has just stalled. Wait for `/ready`.
-    #[error("the cluster has not formed yet")]
+    #[error("the node is not ready; raftcache health says why")]
     NotReady => {
         tag: 5, name: "not_ready", outcome: Rejected, retryable: true,
-        grpc: Unavailable, http: 503, title: "The cluster has not formed yet",
+        grpc: Unavailable, http: 503, title: "The node is not ready",
         redis: Prefix("CLUSTERDOWN"),
     }
 
