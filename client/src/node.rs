@@ -164,7 +164,7 @@ impl Node {
         };
         let opened = self.note(result.as_ref().err());
         if opened {
-            tracing::debug!(node = self.address, "does not answer; left alone for a while");
+            tracing::debug!(address = self.address, "does not answer; left alone for a while");
         }
         result
     }

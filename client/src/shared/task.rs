@@ -70,9 +70,9 @@ pub fn hook_panics() {
         std::panic::set_hook(Box::new(|info| {
             PANICS.fetch_add(1, Ordering::Relaxed);
             let at = info.location().map(ToString::to_string).unwrap_or_default();
-            let message = message(info.payload());
+            let error = message(info.payload());
             let backtrace = std::backtrace::Backtrace::capture();
-            tracing::error!(at, message, %backtrace, "panicked");
+            tracing::error!(at, error, %backtrace, "panicked");
         }));
         HOOKED.store(true, Ordering::Relaxed);
     });
@@ -108,8 +108,8 @@ pub fn guarded<F: Future>(
             if !HOOKED.load(Ordering::Relaxed) {
                 PANICS.fetch_add(1, Ordering::Relaxed);
             }
-            let message = message(panic.as_ref());
-            tracing::error!(task = name, message, "task panicked");
+            let error = message(panic.as_ref());
+            tracing::error!(task = name, error, "task panicked");
             None
         }
     })

@@ -135,7 +135,7 @@ impl Controller {
             ClusterReply::Invalid { problem } => Err(waits(problem)),
             reply => {
                 self.wait_for_table(epoch_of(reply)?, deadline).await?;
-                tracing::info!(level = level.0, "the cluster's level is raised");
+                tracing::info!(cluster_level = level.0, "the cluster's level is raised");
                 Ok(())
             }
         }

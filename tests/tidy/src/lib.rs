@@ -12,6 +12,8 @@ pub mod generated;
 #[cfg(test)]
 mod grpc_reference;
 #[cfg(test)]
+mod log_fields;
+#[cfg(test)]
 mod manifests;
 #[cfg(test)]
 mod packages;

@@ -198,12 +198,12 @@ impl InboundConnection {
             // The outcome of a panicked handler is unknown, so it must not be reported as refused.
             Err(panic) => {
                 self.metrics.panics.inc();
-                let message = panic
+                let error = panic
                     .downcast_ref::<&str>()
                     .copied()
                     .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
                     .unwrap_or("no message");
-                tracing::error!(from = self.from.0, message, "handler of a peer's frame panicked");
+                tracing::error!(from = self.from.0, error, "handler of a peer's frame panicked");
                 (Status::Failed, Bytes::from_static(b"its handler panicked"))
             }
         };
