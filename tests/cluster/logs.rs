@@ -11,6 +11,7 @@ use raftcache_test_support::http_calls::http_get;
 use raftcache_test_support::process::until;
 use serde_json::Value;
 
+use crate::blocked::{call, connect};
 use crate::{half_a_turn, turn};
 
 /// Lines of a healthy start, at most.
@@ -74,6 +75,35 @@ async fn a_healthy_start_is_a_few_lines_and_a_clean_stop_has_no_error() {
             .await;
         }
     }
+}
+
+/// The coordinator writes the line, which is another node for two of the clients.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_in_a_transaction_or_script_is_logged_with_its_client() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
+    call::<()>(&mut connect(&cluster, 0), "ACL SETUSER ops on >secret ~* &* +@all");
+    let mut expected = BTreeSet::new();
+    for at in 0..3 {
+        for (user, commands) in [
+            ("default", &["MULTI", "SET k v", "FLUSHDB", "EXEC"][..]),
+            ("ops", &["EVAL \"return redis.call('flushall')\" 0"][..]),
+        ] {
+            let client = &mut connect(&cluster, at);
+            if user == "ops" {
+                let log_in = async || redis::cmd("AUTH").arg(&["ops", "secret"]).exec(client).ok();
+                until("the node knows the user", FORMS, log_in).await;
+            }
+            commands.iter().for_each(|line| call(client, line));
+            let info: String = call(client, "CLIENT INFO");
+            let address = info.split(' ').find_map(|field| field.strip_prefix("addr=")).unwrap();
+            expected.insert(format!("{user:?} {address:?}"));
+        }
+    }
+    let log = lines(&String::from_iter((0..3).map(|at| cluster.process(at).err())));
+    let is_flush = |line: &&Value| line["order"].as_str().is_some_and(|it| it.starts_with("flush"));
+    let senders = log.iter().filter(is_flush).map(|it| format!("{} {}", it["user"], it["from"]));
+    assert_eq!(BTreeSet::from_iter(senders), expected);
 }
 
 pub struct Killed(pub Child);

@@ -31,6 +31,7 @@ use crate::epilogue::Epilogue;
 use crate::metrics::FrontMetrics;
 use crate::request_subject::RequestSubject;
 use crate::retry_hint::{RetryHint, keeps_short_hint};
+use crate::script_sender::name_script_sender;
 use crate::socket::activity::Activity;
 use crate::{FrontLimits, heavy_polls};
 
@@ -421,7 +422,7 @@ impl FrontEnd {
         let RequestContext { arrived, deadline, trace, activity, authorization, .. } = *call;
         let held = activity.map(Activity::operation).transpose();
         let _held = held.inspect_err(|_| self.refused_on_connection.inc())?;
-        let (operation, mut request_id) = checked?;
+        let (mut operation, mut request_id) = checked?;
         let auth = self.service.auth();
         let user = match authorization {
             Authorization::Checked(user) => user,
@@ -434,6 +435,7 @@ impl FrontEnd {
         if let (Some(user), Some(request_id)) = (user, &mut request_id) {
             request_id.id = user.scope(request_id.id);
         }
+        name_script_sender(&mut operation, &*self.service, user, activity);
         let mut epilogue = Epilogue::of(&operation, auth, user, activity);
         budget.admit().map_err(|error| Epilogue::fail(&mut epilogue, error))?;
         if self.has_expired(call, started) {
@@ -444,14 +446,13 @@ impl FrontEnd {
         // The reservation for reading the message has ended.
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
         let _spare = (bytes > MESSAGE_BYTES_MAX).then(|| Box::new(self.spare.hold(bytes)));
-        let span = self.span_of(&operation, call.span, request_id.is_some());
         let request = Request {
+            span: self.span_of(&operation, call.span, request_id.is_some()),
             operation,
             request_id,
             arrived,
             deadline,
             extension_s: self.extension_s(call),
-            span,
             trace,
             is_redis: self.is_redis_client(call),
             recipient: call.recipient.cloned(),

@@ -27,6 +27,7 @@ pub mod resp;
 mod retry_hint;
 pub mod safeguards;
 pub mod script_commands;
+mod script_sender;
 pub mod socket;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -111,6 +111,11 @@ impl User {
         })
     }
 
+    /// The name, without a copy.
+    pub fn shared_name(&self) -> bytes::Bytes {
+        self.for_scripts.name.clone()
+    }
+
     /// The user `default` until somebody changes it.
     pub fn open_default() -> User {
         User::parse(DEFAULT_USER, "on nopass ~* &* +@all").expect("valid rules")

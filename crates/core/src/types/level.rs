@@ -278,6 +278,10 @@ rules! {
     ORDERED_PIPELINES = SIX, has_ordered_pipelines;
     /// Nodes number their published messages and report gaps. Leaders send the messages of scripts and transactions.
     NUMBERED_MESSAGES = SIX, has_numbered_messages;
+    /// `CLIENT` commands and invalidations reach the clients of other nodes.
+    PEER_CLIENTS = SIX, has_peer_clients;
+    /// A script names the client that sent it.
+    SCRIPT_SENDERS = SIX, has_script_senders;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.
     WHOLE_COMMANDS = SIX, has_whole_commands;
     /// The leaders confirm a cross-shard batch that changes nothing, and log no `Prepare` for it.

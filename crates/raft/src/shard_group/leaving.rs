@@ -257,6 +257,7 @@ mod tests {
             read_only: false,
             settings: Default::default(),
             user: None,
+            sender: None,
             growth: 0,
         })))
     }

@@ -1,6 +1,7 @@
 //! The cuts of backups that follow the cluster, and the record of a flush (docs/adr/0076-point-in-time-restore.md).
 
 use std::collections::BTreeMap;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use raftcache_base::log_backup::{Cut, FlushCut};
 use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, OrderOutcome};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::ShardEffects;
+use raftcache_core::types::commands::ScriptSender;
 use raftcache_core::types::{Command, Database, Error, Reason, Reply, ShardId};
 use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
 use tokio::time::{sleep, timeout_at};
@@ -73,6 +75,7 @@ pub(super) struct BatchFlush {
     flush: FlushCut,
     /// One of them is in a transaction or a script, so its front end has not seen it.
     is_nested: bool,
+    sender: Option<ScriptSender>,
 }
 
 impl BatchFlush {
@@ -99,7 +102,10 @@ impl BatchFlush {
         let plain = replies
             .iter()
             .filter(|(one, _)| matches!(one.request.write.command, Command::Flush(_)));
+        // A flush fills its batch, so its request is the last.
+        let script = replies.last().and_then(|(one, _)| one.request.write.command.scripts().next());
         Some(Box::new(BatchFlush {
+            sender: script.and_then(|script| script.sender.clone()),
             flush: FlushCut::new(database.map(Database::number), false, cut),
             is_nested: databases.len() > plain.count(),
         }))
@@ -109,9 +115,20 @@ impl BatchFlush {
     pub(super) fn record(mut self, coordinator: &Coordinator, is_committed: bool) {
         if self.is_nested {
             let text = format!("flush {} in a transaction or script", self.flush.scope());
-            tracing::info!(target: "raftcache::audit", order = text, "audit");
+            let user =
+                self.sender.as_ref().map(|it| String::from_utf8_lossy(&it.user).into_owned());
+            let address = self
+                .sender
+                .as_ref()
+                .map(|it| SocketAddr::new(Ipv6Addr::from_bits(it.ip).to_canonical(), it.port));
+            let from = address.map(tracing::field::display);
+            tracing::info!(target: "raftcache::audit", user, from, order = text, "audit");
             let outcome = if is_committed { OrderOutcome::Done } else { OrderOutcome::Unknown };
-            let event = ClusterEvent::new(ClusterEventKind::Order, &text, self.flush.cut.unix_ms);
+            let event = ClusterEvent {
+                user,
+                client: address.map(|address| address.ip()),
+                ..ClusterEvent::new(ClusterEventKind::Order, &text, self.flush.cut.unix_ms)
+            };
             coordinator.metrics.events.record(event.with_outcome(outcome, None));
         }
         if !is_committed {

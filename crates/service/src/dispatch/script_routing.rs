@@ -127,6 +127,7 @@ mod tests {
             is_function: false,
             settings: Default::default(),
             user: None,
+            sender: None,
             growth: 0,
         })))
     }

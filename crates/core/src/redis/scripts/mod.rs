@@ -263,6 +263,7 @@ fn routed_by(
         is_function: false,
         settings: ScriptSettings::default(),
         user: None,
+        sender: None,
         growth: 0,
     }
 }

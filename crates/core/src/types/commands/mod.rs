@@ -57,7 +57,7 @@ pub use locks::{Lock, Renew, Unlock};
 pub use operation_kind::OperationKind;
 pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
-pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
+pub use scripts::{Script, ScriptResult, ScriptSender, ScriptSettings, ScriptUser, StopCause};
 pub use sequence::PrefixEnd;
 pub use source_policy::SourcePolicy;
 pub use strings::{Append, Get, GetRange, Set, SetRange};

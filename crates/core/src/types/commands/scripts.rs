@@ -53,6 +53,8 @@ pub struct Script {
     pub settings: ScriptSettings,
     /// `None` if the script may call everything.
     pub user: Option<ScriptUser>,
+    /// For the audit log, in case it flushes. Level 6.
+    pub sender: Option<ScriptSender>,
     /// Logical bytes that it added in an earlier run at this leader, if more than expected; else 0. Not encoded.
     pub growth: u64,
 }
@@ -73,6 +75,7 @@ impl Script {
             is_function: false,
             settings: ScriptSettings::default(),
             user: None,
+            sender: None,
             growth: 0,
         }
     }
@@ -99,6 +102,37 @@ pub struct ScriptUser {
     pub name: Bytes,
     /// The text of its `acl::Rights`.
     pub rules: Bytes,
+}
+
+/// The client that sent a script.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScriptSender {
+    pub user: Bytes,
+    /// An IPv6 address, or a mapped IPv4 address.
+    pub ip: u128,
+    pub port: u16,
+}
+
+impl ScriptSender {
+    fn encoded_bytes(&self) -> usize {
+        // The user's length and the port are varints.
+        self.user.len() + size_of::<u128>() + 2 * 3
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        put_bounded(out, &self.user, USER_NAME_BYTES_MAX);
+        out.put_u128_le(self.ip);
+        put_varint(out, self.port.into());
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        const WHAT: &str = "sender of a script";
+        Ok(ScriptSender {
+            user: get_bounded(input, WHAT, USER_NAME_BYTES_MAX)?,
+            ip: wire::get_u128(input, WHAT)?,
+            port: wire::get_narrow(input, WHAT)?,
+        })
+    }
 }
 
 /// The settings of the node that took the request, as far as a script depends on them.
@@ -175,8 +209,9 @@ impl CommandBody for Script {
     }
 
     fn encoded_bytes(&self) -> usize {
+        let sender = self.sender.as_ref().map_or(0, ScriptSender::encoded_bytes);
         // The digest, the settings and the lengths of the user's fields.
-        OVERHEAD_BYTES + 72 + self.payload_bytes()
+        OVERHEAD_BYTES + 72 + sender + self.payload_bytes()
     }
 
     fn check(&self, limits: &Limits) -> Result<(), Error> {
@@ -212,13 +247,17 @@ impl CommandBody for Script {
             u8::from(self.read_only)
                 | u8::from(self.reports_reads) << 1
                 | u8::from(self.may_span) << 2
-                | u8::from(self.is_function) << 3,
+                | u8::from(self.is_function) << 3
+                | u8::from(self.sender.is_some()) << 4,
         );
         self.settings.encode(out);
         out.put_u8(self.user.is_some().into());
         if let Some(user) = &self.user {
             put_bounded(out, &user.name, USER_NAME_BYTES_MAX);
             put_bounded(out, &user.rules, RIGHTS_BYTES_MAX);
+        }
+        if let Some(sender) = &self.sender {
+            sender.encode(out);
         }
     }
 
@@ -231,7 +270,7 @@ impl CommandBody for Script {
         let is_keyless = get_bool(input, WHAT)?;
         let key_count = get_count(input, WHAT, args.len())?;
         let database = Database::new(get_u8(input, WHAT)?).ok_or_else(malformed)?;
-        let flags @ 0..16 = get_u8(input, WHAT)? else { return Err(malformed()) };
+        let flags @ 0..32 = get_u8(input, WHAT)? else { return Err(malformed()) };
         Ok(Script {
             source: ScriptSource { sha: ScriptSha(sha), text },
             keys,
@@ -251,6 +290,7 @@ impl CommandBody for Script {
                 }),
                 false => None,
             },
+            sender: (flags & 16 != 0).then(|| ScriptSender::decode(input)).transpose()?,
             growth: 0,
         })
     }
