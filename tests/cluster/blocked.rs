@@ -42,6 +42,13 @@ async fn block(cluster: &ProcessCluster, at: usize, lines: &[&str]) -> Connectio
     connection
 }
 
+/// A cluster client pauses only its own node.
+fn pause_node(cluster: &ProcessCluster, at: usize) {
+    let admin = &mut connect(cluster, at);
+    call::<()>(admin, "CLIENT REDIRECT MOVED");
+    call::<()>(admin, "CLIENT PAUSE 600000 WRITE");
+}
+
 fn popped(connection: &mut Connection) -> String {
     receive::<(String, String)>(connection).unwrap().1
 }
@@ -94,7 +101,7 @@ async fn a_waiter_pops_nothing_while_paused_or_without_its_rights() {
     let (here, there) = (&mut connect(&cluster, 0), &mut connect(&cluster, 1));
     let mut paused = block(&cluster, 0, &["BLPOP q 0"]).await;
     let mut younger = block(&cluster, 1, &["BLPOP q 0"]).await;
-    call::<()>(here, "CLIENT PAUSE 600000 WRITE");
+    pause_node(&cluster, 0);
     call::<()>(there, "RPUSH q a");
     assert_eq!(popped(&mut younger), "a");
     call::<()>(there, "RPUSH q b");
@@ -188,7 +195,7 @@ async fn a_wait_ends_if_its_element_expires_before_the_pop() {
     let mut of_other_type = block(&cluster, 0, &["BLPOP c 0"]).await;
     let mut beside_ready = block(&cluster, 0, &["BLPOP a {a}ready 0"]).await;
     let mut over_shards = block(&cluster, 0, &["BLPOP a b ready 0"]).await;
-    call::<()>(here, "CLIENT PAUSE 600000 WRITE");
+    pause_node(&cluster, 0);
     call::<()>(there, "RPUSH {a}ready kept");
     call::<()>(there, "RPUSH ready kept");
     for line in ["RPUSH a x", "RPUSH b x", "ZADD c 1 x", "EXPIRE a 1", "EXPIRE b 1", "EXPIRE c 1"] {

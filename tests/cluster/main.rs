@@ -8,6 +8,7 @@ mod alarms;
 mod backup;
 mod backup_stall;
 mod blocked;
+mod clients;
 mod closed_shards;
 mod collection_transfers;
 mod compression;

@@ -17,6 +17,7 @@ use raftcache_controller::{Controller, ControllerSettings, Driver, MoveAlarm, Re
 use raftcache_core::cluster::table::NodeInfo;
 use raftcache_core::types::{NodeId, RoutingEpoch};
 use raftcache_front::front_handle::Shutdown;
+use raftcache_front::resp::ClientPeers;
 use raftcache_front::resp::sentinel::{Sentinel, SentinelMonitor};
 use raftcache_raft::election::heartbeat::Heartbeats;
 use raftcache_raft::long_work::LongWork;
@@ -30,6 +31,7 @@ use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
 use raftcache_storage::snapshot::files::SnapshotFiles;
+use raftcache_storage::tier::ValueLog;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -172,6 +174,10 @@ impl Node {
             sentinel_address: advertised.sentinel,
             auth,
         }
+    }
+
+    pub(crate) fn client_peers(&self) -> Arc<ClientPeers> {
+        Arc::clone(&self.host.client_peers)
     }
 
     pub(crate) fn spawn_timeline(&self, cancel: CancellationToken) -> JoinHandle<Option<()>> {
@@ -377,6 +383,16 @@ fn service_options(config: &Config) -> Options {
     }
 }
 
+fn start_residency(
+    log: ValueLog,
+    config: &Config,
+    environment: &Environment,
+    cancel: &CancellationToken,
+) -> Arc<Residency> {
+    let metrics = environment.metrics.of::<StorageMetrics>().tier.clone();
+    Residency::start(log, MemoryShares::of(config).values, metrics, cancel.clone())
+}
+
 async fn make_host(
     config: &Config,
     environment: &Environment,
@@ -398,10 +414,12 @@ async fn make_host(
     });
     let (shard_files, control_files, started, shortened_on_disk, fatal_entries) = opened.await?;
     let (tier, log_tier) = spill_storage::open(config, environment, cancel).await?;
+    let relay = RelayTransport::new(node, Arc::clone(&environment.transport));
     Ok(Host {
         node,
         transport: Arc::clone(&environment.transport),
-        relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
+        client_peers: ClientPeers::new(relay.clone()),
+        relay,
         sentinel: Arc::new(Sentinel::new(&config.sentinel)),
         peer_space: Default::default(),
         is_cpu_busy: Default::default(),
@@ -440,10 +458,7 @@ async fn make_host(
         hot_keys: std::sync::OnceLock::new(),
         participants: std::sync::OnceLock::new(),
         log_tier,
-        residency: tier.clone().map(|log| {
-            let metrics = environment.metrics.of::<StorageMetrics>().tier.clone();
-            Residency::start(log, MemoryShares::of(config).values, metrics, cancel.clone())
-        }),
+        residency: tier.clone().map(|log| start_residency(log, config, environment, cancel)),
         tier,
     })
 }

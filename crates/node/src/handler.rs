@@ -62,6 +62,7 @@ impl Handler for PeerHandler {
             FrameKind::Sentinel => {
                 Box::pin(std::future::ready(self.host.sentinel.receive(from, &payload)))
             }
+            FrameKind::Clients => self.host.client_peers.handle(from, payload),
             FrameKind::LowSpace => {
                 Box::pin(std::future::ready(self.host.peer_space.receive(from, payload)))
             }

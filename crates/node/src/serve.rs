@@ -99,12 +99,13 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
         ClientPort::new(port.listen()?, protocol, security.certificates.as_ref(), &metrics)
             .context(NO_THREAD)
     };
+    let open_resp = |port: Port| open(port, ClientProtocol::Resp);
     let sentinel = Some(node.sentinel_monitor(config, sentinel_auth));
     let ports = || {
         anyhow::Ok((
             open(grpc, ClientProtocol::Grpc)?,
             open(http, ClientProtocol::Http)?,
-            RespListeners { sentinel, ..resp.listen(|port| open(port, ClientProtocol::Resp))? },
+            RespListeners { sentinel, peers: Some(node.client_peers()), ..resp.listen(open_resp)? },
             peers.secured(Arc::clone(&security)).context(NO_THREAD)?,
         ))
     };
@@ -274,6 +275,7 @@ impl RespPorts {
             sentinel_port: self.sentinel.map(&open).transpose()?,
             unix: self.unix.as_ref().map(open_unix).transpose()?,
             sentinel: None,
+            peers: None,
         })
     }
 }

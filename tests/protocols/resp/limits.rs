@@ -128,9 +128,11 @@ async fn a_command_may_have_as_many_words_as_redis_takes() {
     })
     .await;
     let mut client = nodes.client(0).await;
+    let Reply::Integer(id) = client.ask("CLIENT ID").await else { panic!("a number") };
+    let id = id.to_string();
     let mut list = vec!["1"; 1 << 20];
-    list[..3].copy_from_slice(&["CLIENT", "LIST", "ID"]);
-    assert!(client.call(&list).await.text().starts_with("id=1 "));
+    list[..4].copy_from_slice(&["CLIENT", "LIST", "ID", &id]);
+    assert!(client.call(&list).await.text().starts_with(&format!("id={id} ")));
     nodes.stop().await;
 }
 

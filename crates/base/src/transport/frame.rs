@@ -237,6 +237,7 @@ mod tests {
             (62, WaitRenewals),
             (68, Pops),
             (69, Broadcast),
+            (70, Clients),
         ]) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));

@@ -114,6 +114,8 @@ pub enum FrameKind {
     Pops = 68,
     /// Numbered batches of published messages, or a heartbeat that asks for the last number. Sent from level 6 on.
     Broadcast = 69,
+    /// List, close, unblock or pause a node's Redis clients, or send them invalidations. Sent from level 6 on.
+    Clients = 70,
 }
 
 impl FrameKind {
@@ -157,6 +159,7 @@ impl FrameKind {
             57 => FrameKind::Lag,
             68 => FrameKind::Pops,
             69 => FrameKind::Broadcast,
+            70 => FrameKind::Clients,
             _ => return None,
         })
     }

@@ -232,17 +232,18 @@ const CLIENT: &[Row] = &[
     Row::server("client|help", 2, Help).flags(&["loading", "stale"])
         .about("connection", "List the subcommands"),
     Row::server("client|id", 2, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Returns the client ID for the current connection"),
+        .about("connection", "Returns the client ID for the current connection")
+        .note("[Unique in the cluster](redis.md#manage-clients), and below 2^53."),
     Row::server("client|info", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Returns information about the current client connection.")
         .note("Has the fields of Redis 7.2, because go-redis refuses fields that it does not know."),
     Row::server("client|kill", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Kill the connection of a client")
-        .note("Takes the filters of Valkey 9.1."),
+        .note("Covers [all nodes](redis.md#manage-clients). Takes the filters of Valkey 9.1."),
     Row::server("client|list", -2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Get the list of client connections")
-        .note("Has the fields and filters of Valkey 9.1. Never shows the flag `d`, because only `EXEC` compares the \
-            watched keys."),
+        .note("Covers [all nodes](redis.md#manage-clients). Has the fields and filters of Valkey 9.1. Never shows the \
+            flag `d`, because only `EXEC` compares the watched keys."),
     Row::server("client|no-evict", 3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Keep this connection open at the limit of connections")
         .note("At `clients.connections_max`, no new connection replaces this one. That is the only eviction of \
@@ -254,7 +255,7 @@ const CLIENT: &[Row] = &[
             transaction that writes interrupt. Reads are confirmed by a quorum, also after `READONLY`."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Stop processing commands from clients for some time")
-        .note("Does not block `UNPAUSE`, gRPC clients, HTTP clients or the clients of other nodes."),
+        .note("Covers [all nodes](redis.md#manage-clients). Does not block `UNPAUSE`, gRPC clients or HTTP clients."),
     Row::server("client|redirect", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Whether this connection is told which node leads a key: MOVED, FORWARD or AUTO")
         .note("Only in raftcache. `MOVED`, `FORWARD` or `AUTO` overrides \

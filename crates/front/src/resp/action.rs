@@ -11,7 +11,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::RespValue;
 
-use super::server::ConfigChange;
+use super::server::{ConfigChange, PeerCommand};
 use super::session::Session;
 use super::tracking::TrackingOptions;
 
@@ -42,6 +42,8 @@ pub(super) enum Action {
     PubSub(PubSubAction),
     /// `WAIT` or `WAITAOF`.
     Wait(&'static Row, Vec<Bytes>),
+    /// A `CLIENT` subcommand that covers other nodes.
+    AskPeers(Box<PeerCommand>),
     /// `MEMORY PURGE`.
     Purge,
     /// `DEBUG SLEEP`.

@@ -51,8 +51,7 @@ impl Invalidations {
     /// `None` invalidates everything.
     pub(super) fn push(&self, key: Option<&[u8]>, budget: &ByteBudget) {
         self.change(|batch| {
-            let bytes = batch.reserved.as_ref().map_or(0, ReservedBytes::bytes);
-            let fits = bytes < CONNECTION_BYTES_MAX && budget.allows(budget.used() + 1);
+            let fits = batch.bytes() < CONNECTION_BYTES_MAX && budget.allows(budget.used() + 1);
             match key {
                 Some(key) if batch.is_everything || batch.keys.contains(key) => {}
                 Some(key) if fits => {
@@ -60,13 +59,13 @@ impl Invalidations {
                     reserved.grow(KEY_OVERHEAD_BYTES + key.len());
                     batch.keys.insert(Bytes::copy_from_slice(key));
                 }
-                _ => {
-                    batch.keys.clear();
-                    batch.reserved = None;
-                    batch.is_everything = true;
-                }
+                _ => batch.cover_everything(),
             }
         });
+    }
+
+    pub(super) fn push_everything(&self) {
+        self.change(InvalidationBatch::cover_everything);
     }
 
     pub(super) fn push_broken_redirect(&self, id: u64) {
@@ -91,6 +90,22 @@ impl Invalidations {
 }
 
 impl InvalidationBatch {
+    fn cover_everything(&mut self) {
+        self.keys.clear();
+        self.reserved = None;
+        self.is_everything = true;
+    }
+
+    /// The memory of its keys.
+    pub(super) fn bytes(&self) -> usize {
+        self.reserved.as_ref().map_or(0, ReservedBytes::bytes)
+    }
+
+    /// The keys, and whether it invalidates everything.
+    pub(super) fn into_parts(self) -> (Vec<Bytes>, bool) {
+        (self.keys.into_iter().collect(), self.is_everything)
+    }
+
     /// Renders the invalidations. As in Redis, a connection in RESP2 gets them only while it is a subscriber.
     pub(super) fn render(
         &self,

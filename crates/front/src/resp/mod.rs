@@ -34,6 +34,7 @@ mod watched_keys;
 mod written_slots;
 
 pub(crate) use self::clients::line::unlisted_client;
+pub use self::clients::peers::ClientPeers;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -29,6 +29,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use raftcache_base::auth::Credentials;
 use raftcache_base::reply_budget::HeldReplyBytes;
 use raftcache_core::codec::resp::encode::Protocol;
@@ -292,21 +294,22 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             Action::Wait(row, args) => {
                 PendingReply::Ready(Box::pin(self.wait_for_replicas(row, &args)).await)
             }
-            Action::Purge => self.stand_by(Box::pin(server::purge(self.resp))).await,
+            Action::AskPeers(command) => self.stand_by(command.run(self.resp).boxed()).await,
+            Action::Purge => self.stand_by(server::purge(self.resp).map(ok).boxed()).await,
             Action::Sleep(time) => {
-                self.stand_by(Box::pin(async move { tokio::time::sleep(time).await })).await
+                self.stand_by(async move { tokio::time::sleep(time).await }.map(ok).boxed()).await
             }
         };
         self.enqueue(reply);
     }
 
     /// Holds up this connection alone, after the earlier commands.
-    async fn stand_by(&mut self, wait: impl Future<Output = ()> + Send) -> PendingReply {
+    async fn stand_by(&mut self, wait: BoxFuture<'_, RespValue>) -> PendingReply {
         self.flush().await;
         self.session.batch_permit = None;
-        self.sink.write_during(wait).await;
+        let reply = self.sink.write_during(wait).await;
         self.waited = Duration::ZERO;
-        PendingReply::Ready(RespValue::OK)
+        PendingReply::Ready(reply)
     }
 
     #[inline]
@@ -427,6 +430,10 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         }
         steps.iter().all(writes) || *self.reads.get_or_insert(consistency) == consistency
     }
+}
+
+fn ok((): ()) -> RespValue {
+    RespValue::OK
 }
 
 /// False if a client may safely send the command twice.

@@ -18,6 +18,7 @@ use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::clients::departure::close_when_cut_off;
+use super::clients::peers::ClientPeers;
 use super::connection::RespConnection;
 use super::master_scan::observe_slots;
 use super::pipeline::script_calls;
@@ -46,6 +47,8 @@ pub struct RespListeners {
     pub unix: Option<UnixPort>,
     /// Without it, `SENTINEL` names no master.
     pub sentinel: Option<SentinelMonitor>,
+    /// Without it, `CLIENT` covers only this node.
+    pub peers: Option<Arc<ClientPeers>>,
 }
 
 impl From<TcpListener> for RespListeners {
@@ -57,6 +60,7 @@ impl From<TcpListener> for RespListeners {
             sentinel_port: None,
             unix: None,
             sentinel: None,
+            peers: None,
         }
     }
 }
@@ -71,11 +75,10 @@ pub fn serve_resp(
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let RespListeners { plain, cluster, resp_sentinel, sentinel_port, unix, sentinel: monitor } =
-        listeners;
-    let sentinel =
-        monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
-    let [clients, watchers]: [Arc<Clients>; 2] = Default::default();
+    let RespListeners { plain, cluster, resp_sentinel, sentinel_port, unix, .. } = listeners;
+    let monitor = listeners.sentinel;
+    let sentinel = monitor.as_ref().map_or_else(Arc::default, |it| Arc::clone(&it.sentinel));
+    let [clients, watchers] = [node; 2].map(Clients::of_node);
     sentinel.port.departure.clients.get_or_init(|| Arc::clone(&clients));
     let budget = BufferBudgets::new(limits.resp.buffers_size_max, metrics);
     let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
@@ -98,6 +101,7 @@ pub fn serve_resp(
     let ports = [&resp_sentinel, &sentinel_port].map(|port| port.as_ref().map(port_number));
     let checks = join(samples::run(Arc::clone(&resp)), close_when_cut_off(Arc::clone(&resp)));
     let monitor = monitor.map(|monitor| monitor.start(Arc::clone(&resp), ports));
+    let peers = listeners.peers.map(|peers| peers.start(Arc::clone(&resp)));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, cancel.clone()).keeping_quiet();
     let data_port = |resp: Resp, port| (Arc::new(resp), plain.sharing_limits(port));
@@ -106,8 +110,7 @@ pub fn serve_resp(
     let observer = cluster.as_ref().map(|(resp, _)| observe_slots(Arc::clone(resp)));
     let resp_sentinel = resp_sentinel.map(|at| data_port(for_sentinel_clients(state_of(&at)), at));
     let sentinel_port = sentinel_port.map(|at| {
-        let resp =
-            Resp { kind: RespPortKind::Sentinel, clients: Arc::clone(&watchers), ..state_of(&at) };
+        let resp = for_sentinel_port(state_of(&at), &watchers);
         (Arc::new(resp), plain.sharing_limits(at).counting_apart())
     });
     let unix = unix.map(|port| {
@@ -124,6 +127,7 @@ pub fn serve_resp(
         let relay = relay.serve(service, cancel.clone());
         drop(spawn("resp change relay", connections.track_future(relay)));
         drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
+        drop(peers.map(|run| spawn("clients of peers", connections.track_future(run))));
         drop(observer.map(|run| spawn("former slots", connections.track_future(run))));
         drop(spawn("resp checks", connections.track_future(checks)));
         let ports = Vec::from_iter(ports.into_iter().flatten());
@@ -147,6 +151,11 @@ async fn drain(connections: &TaskTracker, grace: Duration) {
 fn for_sentinel_clients(mut resp: Resp) -> Resp {
     resp.front.limits.resp.redirect = Redirect::Forward;
     Resp { kind: RespPortKind::SentinelData, ..resp }
+}
+
+/// The state of `listen.sentinel`, which has its own clients.
+fn for_sentinel_port(resp: Resp, clients: &Arc<Clients>) -> Resp {
+    Resp { kind: RespPortKind::Sentinel, clients: Arc::clone(clients), ..resp }
 }
 
 fn port_number(port: &ClientPort) -> u16 {

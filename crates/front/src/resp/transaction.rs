@@ -176,7 +176,7 @@ impl Exec {
                     Action::Reply(RespValue::Null)
                 }
                 Action::PubSub(PubSubAction::Track(options)) => {
-                    Action::Reply(enable_tracking(resp, session, *options))
+                    Action::Reply(Box::pin(enable_tracking(resp, session, *options)).await)
                 }
                 Action::Reply(time @ RespValue::Array(_)) if reads_shard_clock && is_time(row) => {
                     node_time = Some(time);

@@ -64,6 +64,7 @@ pub struct Host {
     /// The transport of the service and the controller.
     pub(crate) relay: Arc<RelayTransport>,
     pub(crate) sentinel: Arc<raftcache_front::resp::sentinel::Sentinel>,
+    pub(crate) client_peers: Arc<raftcache_front::resp::ClientPeers>,
     pub(crate) peer_space: crate::guards::peer_space::PeerSpace,
     pub(crate) lag: crate::guards::leader_guard::NodeLag,
     /// See `process_load`.

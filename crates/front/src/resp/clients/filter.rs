@@ -1,7 +1,5 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL` (<https://valkey.io/commands/client-kill/>).
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
 use raftcache_core::redis::parse::{is, parse_i64, printable, syntax_error};
@@ -22,12 +20,14 @@ pub(in crate::resp) struct ClientFilter {
     tests: Vec<(String, ClientTest, bool)>,
     /// The client that asks is left out.
     pub(in crate::resp) skips_own: bool,
+    /// The values of `ID`, sorted.
+    pub(in crate::resp) ids: Option<Vec<u64>>,
 }
 
 impl ClientFilter {
-    /// Parses the options of `CLIENT KILL`, or else of `CLIENT LIST`.
+    /// Parses the options of `CLIENT KILL`, or else of `CLIENT LIST`. With `auth`, a named user must exist.
     pub(in crate::resp) fn parse(
-        auth: &Authenticator,
+        auth: Option<&Authenticator>,
         mut args: &[Bytes],
         kills: bool,
     ) -> Result<Self, RespValue> {
@@ -44,7 +44,11 @@ impl ClientFilter {
                 }
                 "id" => {
                     values += rest.iter().take_while(|arg| parse_i64(arg).is_ok()).count();
-                    Some(has_id(&args[1..=values], kills)?)
+                    let ids = parse_ids(&args[1..=values], kills)?;
+                    if negated.is_none() {
+                        filter.ids = Some(ids.clone());
+                    }
+                    Some(has_id(ids))
                 }
                 name => Some(test_of(auth, name, value.clone())?),
             };
@@ -63,15 +67,25 @@ impl ClientFilter {
     }
 }
 
-fn has_id(args: &[Bytes], kills: bool) -> Result<ClientTest, RespValue> {
+fn parse_ids(args: &[Bytes], kills: bool) -> Result<Vec<u64>, RespValue> {
     let error =
         if kills { "ERR client-id should be greater than 0" } else { "ERR Invalid client ID" };
     let ids = args.iter().map(|arg| parse_i64(arg).ok().filter(|id| *id > 0 || !kills));
-    let ids = ids.collect::<Option<BTreeSet<i64>>>().ok_or_else(|| RespValue::error(error))?;
-    Ok(Box::new(move |client, _| ids.contains(&client.id.cast_signed())))
+    let ids: Option<Vec<u64>> = ids.map(|id| id.map(i64::cast_unsigned)).collect();
+    let mut ids = ids.ok_or_else(|| RespValue::error(error))?;
+    ids.sort_unstable();
+    Ok(ids)
 }
 
-fn test_of(auth: &Authenticator, option: &str, value: Bytes) -> Result<ClientTest, RespValue> {
+fn has_id(sorted: Vec<u64>) -> ClientTest {
+    Box::new(move |client, _| sorted.binary_search(&client.id).is_ok())
+}
+
+fn test_of(
+    auth: Option<&Authenticator>,
+    option: &str,
+    value: Bytes,
+) -> Result<ClientTest, RespValue> {
     Ok(match option {
         "type" => {
             let kind = client_type(&value)?;
@@ -80,7 +94,7 @@ fn test_of(auth: &Authenticator, option: &str, value: Bytes) -> Result<ClientTes
         "addr" => Box::new(move |client, _| value == client.listed_addresses()[0]),
         "laddr" => Box::new(move |client, _| value == client.listed_addresses()[1]),
         "ip" => Box::new(move |client, _| value == client.address().ip().to_string()),
-        "user" if auth.user(&value).is_none() => {
+        "user" if auth.is_some_and(|auth| auth.user(&value).is_none()) => {
             return Err(RespValue::error(format!("ERR No such user '{}'", printable(&value))));
         }
         "user" => Box::new(move |_, state| value == state.user_name()),

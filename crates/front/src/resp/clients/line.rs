@@ -1,16 +1,13 @@
 //! A client's line in `CLIENT LIST`, `CLIENT INFO` and `ACL LOG`.
 
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
-use tokio_util::sync::CancellationToken;
-
-use super::{BufferSizes, Client, ClientState, ClientType, Endpoints};
+use super::{BufferSizes, Client, ClientState, ClientType};
 
 /// The line of a script, or of a client of gRPC or HTTP. Libraries require every field.
 pub(crate) fn unlisted_client(address: Option<SocketAddr>, user: &str) -> String {
-    let endpoints = Endpoints { peer: (Ipv4Addr::UNSPECIFIED, 0).into(), local: None, fd: -1 };
-    let client = Client::new(0, endpoints, None, CancellationToken::new());
+    let client = Client::unlisted(0);
     let addresses =
         [address, None].map(|at| at.map_or_else(|| "?:0".to_owned(), |at| at.to_string()));
     // After a wrong password, the name is any text.

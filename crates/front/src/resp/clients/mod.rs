@@ -3,18 +3,25 @@
 //! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`. `survey.rs` adds clients up,
 //! and `line.rs` describes one. `departure.rs` closes them when the node stops, and `idle_timer.rs` finds the idle ones.
 //! `efforts.rs` passes their counts on.
+//!
+//! An id of `ids.rs` names a client in the whole cluster. `peers.rs` reaches the clients of other nodes with the frames of
+//! `peer_frame.rs`, and `remote_redirects.rs` sends them invalidations.
 
 pub(super) mod departure;
 pub(super) mod efforts;
 pub(super) mod filter;
 mod idle_timer;
+mod ids;
 pub(super) mod line;
-mod pause;
+pub(super) mod pause;
+pub(super) mod peer_frame;
+pub(super) mod peers;
+pub(super) mod remote_redirects;
 mod revocation;
 pub(super) mod survey;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -25,12 +32,15 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::{Database, RespValue};
+use raftcache_core::types::{Database, NodeId, RespValue};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use self::idle_timer::IdleTimer;
+use self::ids::ClientIds;
 use self::pause::Pause;
+use self::peer_frame::UnblockRequest;
+use self::peers::ClientPeers;
 use self::survey::{ClientTraffic, DepartedClients};
 use super::invalidations::Invalidations;
 use super::monitors::Monitors;
@@ -44,8 +54,9 @@ use crate::socket::unix_socket::{SocketFile, UNIX_PEER};
 /// The clients of one front end.
 #[derive(Debug)]
 pub(super) struct Clients {
-    /// Ids are never reused.
-    last_id: AtomicU64,
+    pub(super) ids: ClientIds,
+    /// Set before the first client connects, for the data ports of a node.
+    peers: OnceLock<Arc<ClientPeers>>,
     /// parking_lot: held while a list is written, never across an await.
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
     /// The last reply of `TIME`, microseconds since the Unix epoch.
@@ -282,7 +293,8 @@ impl Default for Clients {
         let (high, low) = (rand::random::<u128>(), rand::random::<u32>());
         Clients {
             last_time_us: AtomicU64::new(0),
-            last_id: AtomicU64::new(0),
+            ids: ClientIds::default(),
+            peers: OnceLock::new(),
             by_id: Mutex::default(),
             commands: AtomicU64::new(0),
             rate: Rate::default(),
@@ -301,13 +313,17 @@ impl Default for Clients {
 }
 
 impl Clients {
+    pub(super) fn of_node(node: NodeId) -> Arc<Self> {
+        Arc::new(Clients { ids: ClientIds::of_node(node), ..Clients::default() })
+    }
+
     /// Registers a new client. `stop` is cancelled when the node stops.
     pub(super) fn add(
         self: &Arc<Self>,
         endpoints: Endpoints,
         stop: &CancellationToken,
     ) -> Registration {
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let id = self.ids.issue();
         let unix_socket = self.unix_socket.get().filter(|_| endpoints.peer == UNIX_PEER).cloned();
         let client = Arc::new(Client::new(id, endpoints, unix_socket, stop.child_token()));
         self.by_id.lock().insert(id, Arc::clone(&client));
@@ -325,7 +341,7 @@ impl Clients {
 
     /// Connections accepted since the start.
     pub(super) fn total(&self) -> u64 {
-        self.last_id.load(Ordering::Relaxed)
+        self.ids.issued()
     }
 
     /// Milliseconds since the front end was opened.
@@ -359,10 +375,7 @@ impl Clients {
     /// Closes the matching connections after the replies to their running commands. Returns their number.
     pub(super) fn drain(&self, filter: impl Fn(&Client) -> bool) -> usize {
         let clients = self.matching(filter);
-        for client in &clients {
-            client.update(|state| state.is_draining = true);
-            client.closing.cancel();
-        }
+        clients.iter().for_each(|client| client.drain());
         clients.len()
     }
 
@@ -377,9 +390,13 @@ impl Clients {
         waiting + self.pause.waiting()
     }
 
-    /// Ends a client's blocking command with `reply`. False if it does not wait, or its pop has begun.
-    pub(super) fn unblock(&self, id: u64, reply: RespValue) -> bool {
-        let Some(client) = self.find(id) else { return false };
+    /// Ends a client's blocking command. False if it does not wait, or its pop has begun.
+    pub(super) fn unblock(&self, request: UnblockRequest) -> bool {
+        let Some(client) = self.find(request.id) else { return false };
+        let reply = match request.fails {
+            true => RespValue::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+            false => RespValue::NullArray,
+        };
         // Sent under the lock, so that `BlockedClient::end` finds either the sender or the reply.
         let mut unblock = client.unblock.lock();
         unblock.take().is_some_and(|sender| sender.send(reply).is_ok())
@@ -426,6 +443,27 @@ impl Client {
             idle_timer: IdleTimer::default(),
             state: Mutex::default(),
             unblock: Mutex::default(),
+        }
+    }
+
+    /// A client without a connection at this node.
+    pub(super) fn unlisted(id: u64) -> Self {
+        let endpoints = Endpoints { peer: (Ipv4Addr::UNSPECIFIED, 0).into(), local: None, fd: -1 };
+        Client::new(id, endpoints, None, CancellationToken::new())
+    }
+
+    /// Closes the connection after the replies to its running commands.
+    fn drain(&self) {
+        self.update(|state| state.is_draining = true);
+        self.closing.cancel();
+    }
+
+    /// An invalidation was due for the closed connection `target`.
+    pub(super) fn report_broken_redirect(&self, target: u64) {
+        let mut state = self.state.lock();
+        if state.tracking.redirect == Some(target) {
+            state.tracking.has_broken_redirect = true;
+            self.invalidations.push_broken_redirect(target);
         }
     }
 

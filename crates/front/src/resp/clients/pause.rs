@@ -1,4 +1,6 @@
 //! `CLIENT PAUSE`: blocks all commands, or all writes, of this node's Redis clients.
+//!
+//! A node obeys its own pause and the cluster's. Nodes exchange the cluster's pause, and keep the highest version.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,11 +12,13 @@ use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::Error;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_script::declares_no_writes;
 use raftcache_service::Execute;
 
+use super::peer_frame::ClusterPause;
 use crate::resp::session::Session;
 
 /// Caps a pause, so that its end is a valid `Instant`.
@@ -29,9 +33,32 @@ struct Paused {
     all: bool,
 }
 
+/// Adds a pause to the one `before`. Overlapping pauses merge into the later end and the wider scope.
+fn merged(before: Option<Paused>, length: Duration, all: bool) -> Paused {
+    let until = now() + length.min(LONGEST);
+    match before {
+        Some(before) => Paused { until: until.max(before.until), all: all || before.all },
+        None => Paused { until, all },
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Pauses {
+    of_node: Option<Paused>,
+    of_cluster: Option<Paused>,
+    /// Of `of_cluster`. The high half counts its changes. The low half is random, so that two changes never tie.
+    version: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::resp) enum PauseChange {
+    Begin { length: Duration, all: bool },
+    End,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::resp) struct Pause {
-    paused: watch::Sender<Option<Paused>>,
+    paused: watch::Sender<Pauses>,
     /// Whether a pause may be active; saves each batch of commands a lock. Changed under the lock of `paused`.
     any: AtomicBool,
     waiting: AtomicUsize,
@@ -62,37 +89,71 @@ impl Drop for Waiting<'_> {
 }
 
 impl Pause {
-    /// Starts a pause. Overlapping pauses merge into the later end and the wider scope.
-    pub(in crate::resp) fn begin(&self, length: Duration, all: bool) {
-        let at = now();
-        let until = at + length.min(LONGEST);
-        self.paused.send_if_modified(|paused| {
-            self.any.store(true, Ordering::Relaxed);
-            let before = paused.filter(|before| before.until > at);
-            *paused = Some(match before {
-                Some(before) => Paused { until: until.max(before.until), all: all || before.all },
-                None => Paused { until, all },
-            });
-            true
-        });
-    }
-
-    pub(in crate::resp) fn end(&self) {
-        self.paused.send_if_modified(|paused| {
-            self.any.store(false, Ordering::Relaxed);
-            paused.take().is_some()
-        });
-    }
-
-    /// Clears an expired pause.
-    fn forget_past(&self) {
-        self.paused.send_if_modified(|paused| {
-            if paused.take_if(|paused| paused.until <= now()).is_some() {
-                self.any.store(false, Ordering::Relaxed);
+    /// Clears the expired pauses, and makes a change. Returns the new state.
+    fn update(&self, change: impl FnOnce(&mut Pauses)) -> Pauses {
+        let mut after = Pauses::default();
+        self.paused.send_if_modified(|pauses| {
+            for paused in [&mut pauses.of_node, &mut pauses.of_cluster] {
+                paused.take_if(|paused| paused.until <= now());
             }
-            // Waiters have their own timers.
-            false
+            // Waiters have their own timers, so an expiry wakes none.
+            let before = *pauses;
+            change(pauses);
+            after = *pauses;
+            self.any.store(after.of_node.or(after.of_cluster).is_some(), Ordering::Relaxed);
+            after != before
         });
+        after
+    }
+
+    /// Starts a pause of this node alone.
+    pub(in crate::resp) fn begin(&self, length: Duration, all: bool) {
+        self.update(|pauses| pauses.of_node = Some(merged(pauses.of_node, length, all)));
+    }
+
+    /// Ends the pause of this node alone.
+    pub(in crate::resp) fn end(&self) {
+        self.update(|pauses| pauses.of_node = None);
+    }
+
+    /// Changes the cluster's pause at this node. Returns the new version.
+    pub(in crate::resp) fn change_cluster(&self, change: PauseChange) -> u64 {
+        let changed = self.update(|pauses| {
+            pauses.of_cluster = match change {
+                PauseChange::Begin { length, all } => Some(merged(pauses.of_cluster, length, all)),
+                PauseChange::End => None,
+            };
+            pauses.version =
+                (((pauses.version >> 32) + 1) << 32) | u64::from(rand::random::<u32>());
+        });
+        changed.version
+    }
+
+    pub(in crate::resp) fn has_version(&self, version: u64) -> bool {
+        self.paused.borrow().version == version
+    }
+
+    pub(super) fn of_cluster(&self) -> ClusterPause {
+        let Pauses { of_cluster, version, .. } = self.update(|_| {});
+        // Rounded up, so that no node ends the pause early.
+        let left_ms = |paused: Paused| millis(paused.until.saturating_duration_since(now())) + 1;
+        let all = of_cluster.is_some_and(|paused| paused.all);
+        ClusterPause { version, left_ms: of_cluster.map_or(0, left_ms), all }
+    }
+
+    /// Takes another node's view of the cluster's pause if that is newer. Returns the view that holds.
+    pub(super) fn adopt(
+        &self,
+        ClusterPause { version, left_ms, all }: ClusterPause,
+    ) -> ClusterPause {
+        self.update(|pauses| {
+            if version > pauses.version {
+                let length = Duration::from_millis(left_ms);
+                pauses.of_cluster = (left_ms > 0).then(|| merged(None, length, all));
+                pauses.version = version;
+            }
+        });
+        self.of_cluster()
     }
 
     /// Whether a pause may be active. The commands of a batch are then checked one by one.
@@ -131,12 +192,12 @@ impl Pause {
 
     /// The end of the pause that blocks a write, or a read, now.
     pub(in crate::resp) fn holds_until(&self, writes: bool) -> Option<Instant> {
-        let Paused { until, all } = (*self.paused.borrow())?;
-        if until <= now() {
-            self.forget_past();
+        if !self.is_on() {
             return None;
         }
-        (all || writes).then_some(until)
+        let Pauses { of_node, of_cluster, .. } = self.update(|_| {});
+        let holding = of_node.into_iter().chain(of_cluster).filter(|paused| paused.all || writes);
+        holding.map(|paused| paused.until).max()
     }
 
     /// Waits until no pause blocks a write, or a read.
@@ -205,6 +266,25 @@ mod tests {
 
     fn request(line: &'static str) -> Parsed {
         Parsed::Arguments(line.split(' ').map(|word| word.as_bytes().into()).collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_pause_of_the_cluster_holds_beside_that_of_the_node() {
+        let (one, other, second) = (Pause::default(), Pause::default(), Duration::from_secs(1));
+        one.change_cluster(PauseChange::Begin { length: 9 * second, all: false });
+        let begun = one.of_cluster();
+        other.adopt(begun);
+        let until = other.holds_until(true).unwrap();
+        assert!(until >= now() + 9 * second && other.holds_until(false).is_none());
+        tokio::time::advance(second).await;
+        other.adopt(begun);
+        assert_eq!(other.holds_until(true), Some(until), "a repeat does not lengthen it");
+
+        other.begin(second, true);
+        let version = other.change_cluster(PauseChange::End);
+        one.adopt(other.adopt(begun));
+        assert!(one.has_version(version) && !one.is_on(), "a late frame brings no pause back");
+        assert_eq!(other.holds_until(true), Some(now() + second));
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,7 +21,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let _admitted = self.admit_pubsub(&[]).await?;
         let _demand = self.resp.relay.demand(FeedNeed::Always);
         self.sink.write_during(self.resp.relay.wait_open_briefly()).await;
-        Ok(enable_tracking(self.resp, self.session, options))
+        Ok(self.sink.write_during(enable_tracking(self.resp, self.session, options)).await)
     }
 
     /// Opens the feed if one of these subscriptions can match a notification.

@@ -1,19 +1,15 @@
 //! The `CLIENT` subcommands.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::printable;
-use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
+use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Reason, RespValue};
+use raftcache_core::types::RespValue;
 
-use super::client_tracking;
+use super::{client_tracking, other_clients};
 use crate::publishing::count_reply;
 use crate::resp::action::Action;
 use crate::resp::clients::ClientState;
-use crate::resp::clients::filter::ClientFilter;
 use crate::resp::resp_options::Redirect;
 use crate::resp::session::{ReplyMode, Session};
 use crate::resp::shared::{Resp, RespPortKind};
@@ -23,6 +19,7 @@ const NAME_BYTES_MAX: usize = 256;
 
 pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) -> Action {
     let first = args.get(2);
+    let action = |result: Result<Action, RespValue>| result.unwrap_or_else(Action::Reply);
     let reply = match (command.name, first) {
         ("client|id", _) => count_reply(session.registration.client.id),
         ("client|getname", _) => match session.registration.client.state().name {
@@ -32,20 +29,11 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
         ("client|setname", Some(name)) => set_name(session, name),
         ("client|setinfo", Some(what)) => set_info(session, what, args.get(3)),
         ("client|info", _) => RespValue::verbatim(session.registration.client.line()),
-        ("client|list", _) => list(resp, session, &args[2..]).unwrap_or_else(|error| error),
-        // A starting node may not know yet that this client is a stranger.
-        ("client|kill" | "client|pause" | "client|unblock", _)
-            if !resp.front.service.has_current_users() =>
-        {
-            error_reply(&Reason::NotReady.into())
-        }
-        ("client|kill", Some(_)) => kill(resp, session, &args[2..]),
-        ("client|pause", Some(length)) => pause(resp, session, length, args),
-        ("client|unpause", _) => {
-            resp.clients.pause.end();
-            RespValue::OK
-        }
-        ("client|unblock", Some(id)) => unblock(resp, id, args),
+        ("client|list", _) => return action(other_clients::list(resp, session, &args[2..])),
+        ("client|kill", _) => return action(other_clients::kill(resp, session, &args[2..])),
+        ("client|unblock", _) => return action(other_clients::unblock(resp, session, args)),
+        ("client|pause", _) => return action(other_clients::pause(resp, session, args)),
+        ("client|unpause", _) => return action(other_clients::unpause(resp)),
         ("client|no-evict", Some(arg)) => match on_off(arg) {
             Some(on) => {
                 session.no_evict = on;
@@ -86,82 +74,6 @@ fn no_touch(arg: &Bytes) -> Action {
         session.registration.client.update(|state| state.no_touch = on);
         RespValue::OK
     }))
-}
-
-fn list(resp: &Resp, session: &Session, args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let filter = ClientFilter::parse(resp.front.service.auth(), args, false)?;
-    let skipped = filter.skips_own.then_some(session.registration.client.id);
-    Ok(RespValue::verbatim(
-        resp.clients.list(|client| Some(client.id) != skipped && filter.matches(client)),
-    ))
-}
-
-/// `CLIENT KILL ip:port`, which may be the connection that asks, or `CLIENT KILL option value ...`.
-fn kill(resp: &Resp, session: &mut Session, args: &[Bytes]) -> RespValue {
-    let (auth, counts) = (resp.front.service.auth(), args.len() > 1);
-    let parsed = match args {
-        [address] => ClientFilter::parse(auth, &["addr".into(), address.clone()], false),
-        args => ClientFilter::parse(auth, args, true),
-    };
-    let filter = match parsed {
-        Ok(filter) => filter,
-        Err(error) => return error,
-    };
-    let (others, own) =
-        resp.clients.kill(|client| filter.matches(client), session.registration.client.id);
-    let own = own && !filter.skips_own;
-    // The reply is still sent.
-    session.close_after_reply |= own;
-    match others + usize::from(own) {
-        killed if counts => count_reply(killed as u64),
-        0 => RespValue::error("ERR No such client"),
-        _ => RespValue::OK,
-    }
-}
-
-/// Redis's error for an extra argument that the arity check lets through.
-fn too_many(args: &[Bytes]) -> RespValue {
-    let arg = args.get(1).map(|arg| printable(arg)).unwrap_or_default();
-    RespValue::error(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{arg}'. Try CLIENT HELP."
-    ))
-}
-
-/// `CLIENT PAUSE milliseconds [WRITE | ALL]`: about the Redis clients of this node.
-fn pause(resp: &Resp, session: &mut Session, length: &Bytes, args: &[Bytes]) -> RespValue {
-    let all = match args.get(3..).unwrap_or_default() {
-        [] => true,
-        [arg] if is(arg, "all") => true,
-        [arg] if is(arg, "write") => false,
-        [_] => return RespValue::error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
-        _ => return too_many(args),
-    };
-    match parse_i64(length) {
-        Ok(length) => match u64::try_from(length) {
-            Ok(length_ms) => {
-                resp.clients.pause.begin(Duration::from_millis(length_ms), all);
-                session.yields = true;
-                RespValue::OK
-            }
-            Err(_) => RespValue::error("ERR timeout is negative"),
-        },
-        Err(_) => RespValue::error("ERR timeout is not an integer or out of range"),
-    }
-}
-
-/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
-fn unblock(resp: &Resp, id: &Bytes, args: &[Bytes]) -> RespValue {
-    let reply = match args.get(3..).unwrap_or_default() {
-        [] => RespValue::NullArray,
-        [arg] if is(arg, "timeout") => RespValue::NullArray,
-        [arg] if is(arg, "error") => {
-            RespValue::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
-        }
-        [_] => return RespValue::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
-        _ => return too_many(args),
-    };
-    let unblock = |id| u64::try_from(id).is_ok_and(|id| resp.clients.unblock(id, reply));
-    parse_i64(id).map_or_else(|error| error, |id| RespValue::Integer(unblock(id).into()))
 }
 
 /// Gives the client a name; an empty one takes it away.

@@ -1,18 +1,26 @@
 //! `CLIENT TRACKING`, `CACHING` and `TRACKINGINFO`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::types::{Reason, RespValue};
 
 use crate::resp::action::{Action, PubSubAction};
+use crate::resp::clients::{Client, peers, remote_redirects};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
-use crate::resp::tracking::{Tracking, TrackingMode, TrackingOptions};
+use crate::resp::tracking::{Tracking, TrackingMode, TrackingOptions, no_redirect_target};
 
 pub(super) fn switch(resp: &Resp, session: &Session, args: &[Bytes]) -> Action {
     let current = session.tracking.as_ref().map(|tracking| &tracking.options);
-    match TrackingOptions::parse(args, current, &resp.clients) {
+    // `enable_tracking` asks the other node.
+    let proxy = |id| {
+        let has_no_owner = peers::owners(resp, &[id]).is_ok_and(|owners| owners.is_empty());
+        (!has_no_owner).then(|| Arc::new(Client::unlisted(id)))
+    };
+    match TrackingOptions::parse(args, current, |id| resp.clients.find(id).or_else(|| proxy(id))) {
         Ok(Some(options)) => Action::PubSub(PubSubAction::Track(Box::new(options))),
         Ok(None) => Action::Switch(Box::new(|session| {
             session.tracking = None;
@@ -22,7 +30,7 @@ pub(super) fn switch(resp: &Resp, session: &Session, args: &[Bytes]) -> Action {
     }
 }
 
-pub(in crate::resp) fn enable_tracking(
+pub(in crate::resp) async fn enable_tracking(
     resp: &Resp,
     session: &mut Session,
     options: TrackingOptions,
@@ -30,6 +38,15 @@ pub(in crate::resp) fn enable_tracking(
     let (service, client) = (&resp.front.service, &session.registration.client);
     if !service.has_current_users() {
         return error_reply(&Reason::NotReady.into());
+    }
+    if let Some(proxy) = &options.redirect
+        && resp.clients.find(proxy.id).is_none()
+    {
+        match remote_redirects::connect(resp, client, proxy).await {
+            Ok(true) => {}
+            Ok(false) => return no_redirect_target(),
+            Err(error) => return error_reply(&error),
+        }
     }
     let enabled = Tracking::enable(&mut session.tracking, &resp.relay, client, options);
     enabled.map_or_else(|error| error_reply(&error), |()| RespValue::OK)

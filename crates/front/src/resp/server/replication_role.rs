@@ -30,6 +30,10 @@ fn sentinel_master(resp: &Resp) -> Option<HostPort> {
     Some(view.master().map_or(("?".to_owned(), 0), MonitoredNode::address))
 }
 
+pub(super) fn is_sentinel_replica(resp: &Resp) -> bool {
+    sentinel_master(resp).is_some()
+}
+
 fn sentinel_replicas(resp: &Resp) -> Vec<HostPort> {
     let Some(view) = sentinel_view(resp) else { return Vec::new() };
     let others = view.up().filter(|node| node.id != resp.node && node.has_data_port());

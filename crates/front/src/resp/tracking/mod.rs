@@ -12,7 +12,7 @@ mod tracking_table;
 
 pub(super) use read_state::KeyChange;
 pub(super) use tracked_commands::Tracking;
-pub(super) use tracking_options::{TrackingMode, TrackingOptions};
+pub(super) use tracking_options::{TrackingMode, TrackingOptions, no_redirect_target};
 pub(super) use tracking_table::TrackingTable;
 
 #[cfg(test)]

@@ -43,8 +43,7 @@ impl CachingClient {
     fn new(options: &str) -> Self {
         let (resp, _) = front(FrontLimits::default());
         let (mut session, relay) = (session(&resp), ChangeRelay::new(BYTES_MAX, &resp.metrics));
-        let options =
-            TrackingOptions::parse(&words(options), None, &resp.clients).unwrap().unwrap();
+        let options = TrackingOptions::parse(&words(options), None, |_| None).unwrap().unwrap();
         Tracking::enable(&mut session.tracking, &relay, &session.registration.client, options)
             .unwrap();
         CachingClient { session, relay, metrics: resp.metrics }

@@ -7,7 +7,7 @@ use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, parse_i64, printable, syntax_error};
 use raftcache_core::types::RespValue;
 
-use crate::resp::clients::{Client, Clients};
+use crate::resp::clients::Client;
 use crate::validate::invalid;
 
 /// The most prefixes that one connection may track. Each is compared with all others.
@@ -36,12 +36,17 @@ fn refusal<T>(text: &str) -> Result<T, RespValue> {
     Err(RespValue::error(format!("ERR {text}")))
 }
 
+pub(in crate::resp) fn no_redirect_target() -> RespValue {
+    RespValue::error("ERR The client ID you want redirect to does not exist")
+}
+
 impl TrackingOptions {
     /// Parses `ON|OFF [option ...]` for a connection that has the `current` options. `None` is `OFF`.
+    /// `find` gives the target of `REDIRECT`.
     pub(in crate::resp) fn parse(
         args: &[Bytes],
         current: Option<&Self>,
-        clients: &Clients,
+        find: impl Fn(u64) -> Option<Arc<Client>>,
     ) -> Result<Option<Self>, RespValue> {
         let (switch, mut rest) = args.split_first().ok_or_else(syntax_error)?;
         let (mut options, mut prefixes) = (Self::default(), Vec::new());
@@ -56,8 +61,7 @@ impl TrackingOptions {
                     prefixes.push(rest.split_off_first().ok_or_else(syntax_error)?)
                 }
                 _ if is(option, "redirect") => {
-                    options
-                        .redirect_to(rest.split_off_first().ok_or_else(syntax_error)?, clients)?;
+                    options.redirect_to(rest.split_off_first().ok_or_else(syntax_error)?, &find)?;
                 }
                 _ => return Err(syntax_error()),
             }
@@ -75,15 +79,16 @@ impl TrackingOptions {
         Ok(Some(options))
     }
 
-    fn redirect_to(&mut self, id: &Bytes, clients: &Clients) -> Result<(), RespValue> {
+    fn redirect_to(
+        &mut self,
+        id: &Bytes,
+        find: impl Fn(u64) -> Option<Arc<Client>>,
+    ) -> Result<(), RespValue> {
         if self.redirect.is_some() {
             return refusal("A client can only redirect to a single other client");
         }
-        self.redirect = clients.find(parse_i64(id)?.cast_unsigned());
-        match self.redirect {
-            Some(_) => Ok(()),
-            None => refusal("The client ID you want redirect to does not exist"),
-        }
+        self.redirect = Some(find(parse_i64(id)?.cast_unsigned()).ok_or_else(no_redirect_target)?);
+        Ok(())
     }
 }
 

@@ -114,8 +114,7 @@ impl Tracker {
         match &self.options.redirect {
             None => self.client.invalidations.push(key, budget),
             Some(target) if target.closing.is_cancelled() => {
-                self.client.update(|state| state.tracking.has_broken_redirect = true);
-                self.client.invalidations.push_broken_redirect(target.id);
+                self.client.report_broken_redirect(target.id);
             }
             Some(target) => target.invalidations.push(key, budget),
         }
@@ -134,6 +133,11 @@ impl TrackingTable {
             reserved: metrics.budgets.named("tracking", pubsub_bytes_max / 2).reservation(),
             budget: metrics.budgets.named("invalidations", pubsub_bytes_max / 8),
         }
+    }
+
+    /// The budget of the invalidations that wait for their connections.
+    pub(in crate::resp) fn invalidation_budget(&self) -> ByteBudget {
+        self.budget.clone()
     }
 
     /// The numbers of connections, keys and prefixes.
