@@ -28,7 +28,7 @@ fn preferred(cluster: &Cluster, shard: ShardId) -> u64 {
 }
 
 /// The only node at which a load balancer's check succeeds.
-fn master(cluster: &Cluster) -> Option<u64> {
+pub fn master(cluster: &Cluster) -> Option<u64> {
     let mut masters = cluster.running();
     masters.retain(|id| cluster.life(*id).unwrap().service.status_source().is_master());
     if masters.len() == 1 { masters.pop() } else { None }

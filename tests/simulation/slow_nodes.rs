@@ -19,6 +19,7 @@ use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::cross_shard::stage::keys_of;
 use crate::disks::{get, put, until};
+use crate::masters::master;
 use crate::plan::Plan;
 use crate::run::{self, equal, first_seeds, formed};
 use crate::sequences::redis_client::{RedisClient, multi};
@@ -184,6 +185,34 @@ fn a_leader_with_a_full_disk_hands_over() {
 #[test]
 fn a_leader_without_cpu_hands_over() {
     hands_over_and_returns(NoCpu, &[200, 20_000]);
+}
+
+/// Also a master that leads nothing, and so has no leadership to hand over.
+#[test]
+fn a_master_without_cpu_leaves_its_role_for_good() {
+    for leads_shards in [true, false] {
+        simulate(1, async |cluster, _| {
+            cluster.ids().into_iter().for_each(|id| cluster.start_sentinel(id));
+            until("the nodes name a master", || master(cluster).is_some()).await;
+            sleep(ms(5_000)).await;
+            let old = master(cluster).unwrap();
+            let leader = if leads_shards { old } else { cluster.others(old)[0] };
+            let service = cluster.life(leader).unwrap().service.clone();
+            for shard in [ShardId(0), ShardId(1)] {
+                let order = Order::TransferLeader(TransferLeader { shard, node: NodeId(leader) });
+                service.order(order, now() + ms(30_000)).await.unwrap();
+                let group = GroupId::of_shard(shard);
+                until("the transfer", || cluster.leader_of(group) == Some(leader)).await;
+            }
+            assert_eq!(master(cluster), Some(old));
+            NoCpu.befall(cluster, old, OUTAGE_MAX + ms(1_000)).await;
+            let new = master(cluster);
+            assert!(new.is_some_and(|new| new != old), "leads: {leads_shards}, master: {new:?}");
+            until("it has recovered", || alarmed(cluster).is_empty()).await;
+            sleep(ms(5_000)).await;
+            assert_eq!(master(cluster), new);
+        });
+    }
 }
 
 /// A leader commits without its own disk, but only until the unflushed entries fill their memory.

@@ -29,7 +29,7 @@ use crate::safeguards::NodeSafeguards as _;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node counts as slow for so long after the last comparison that showed it.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A node that leads no shard may lag this much while it catches up.
+/// A node that leads no shard, and is not the master, may lag this much while it catches up.
 const FOLLOWER_LAG_MIN: Duration = Duration::from_millis(500);
 /// A write that waits so long raises the alarm, also without a faster peer.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
@@ -135,7 +135,8 @@ async fn act(host: &Host, sampled: &Notify) {
         let groups = host.registry.all();
         let shards = Vec::from_iter(groups.iter().map(|(_, group)| group.replica()));
         let controller = host.controller_replica();
-        let leads = shards.iter().any(|replica| replica.is_leader());
+        let leads = shards.iter().any(|replica| replica.is_leader())
+            || host.sentinel.followed_master() == Some(host.node);
         let was_slow = host.lag.slow.lock().is_some();
         let lag = lag.filter(|lag| leads || was_slow || lag.time >= FOLLOWER_LAG_MIN);
         let is_slow = host.lag.judge(lag.filter(|_| {
@@ -144,6 +145,7 @@ async fn act(host: &Host, sampled: &Notify) {
         }));
         shards.iter().for_each(|replica| replica.set_slow(is_slow));
         controller.iter().for_each(|replica| replica.set_slow(is_slow));
+        host.sentinel.set_slow(is_slow);
         let lacks_space = shards.iter().any(|replica| replica.lacks_space())
             || controller.iter().any(Replica::lacks_space);
         if !lacks_space {

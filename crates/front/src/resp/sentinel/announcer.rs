@@ -19,6 +19,8 @@ pub(super) struct SentinelAnnouncer {
     pub(super) data_port: Option<u16>,
     /// Clients up to this id may have been told that this node is a replica.
     pub(super) last_replica_client: u64,
+    /// This node has been the master since it last sent its clients away.
+    pub(super) may_have_writers: bool,
 }
 
 impl SentinelAnnouncer {
@@ -79,9 +81,20 @@ impl SentinelAnnouncer {
             tracing::warn!("no quorum: closed connections, so that Sentinel clients move");
         }
         if !old.has_master_role(resp.node) {
-            self.last_replica_client = resp.clients.total();
+            self.last_replica_client = resp.clients.ids.last();
         }
         let leads = |view: &SentinelView| view.master().map(|master| master.id == resp.node);
+        self.may_have_writers |= leads(new) == Some(true);
+        if let Some(port) = self.data_port
+            && resp.sentinel.is_slow()
+            && !new.has_master_role(resp.node)
+            && new.master().is_some()
+            && std::mem::take(&mut self.may_have_writers)
+        {
+            // Many libraries ask for the master only when they connect. By now no Sentinel names this node.
+            let closed = resp.clients.drain(|client| client.is_at_port(port));
+            tracing::info!(closed, "slow node: closed connections, so that Sentinel clients move");
+        }
         if let (Some(false), Some(true), Some(port)) = (leads(old), leads(new), self.data_port) {
             // StackExchange.Redis reads a server's role from `INFO` when it connects. Unlike in Redis, the clients of a
             // former master still write here, so the others stay and no reply is dropped.
@@ -112,4 +125,62 @@ fn publish(resp: &Resp, old: &Arc<SentinelView>, new: &Arc<SentinelView>) {
     };
     // Sending fails only if there is no subscriber.
     drop(resp.sentinel.port.events.send(Arc::new(change)));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raftcache_core::types::NodeId;
+
+    use super::*;
+    use crate::resp::clients::Endpoints;
+    use crate::resp::sentinel::report::Fitness;
+    use crate::resp::tests::cluster_port;
+
+    const DATA_PORT: u16 = 27101;
+
+    /// For 4 s, node 1 has this fitness, and the others name `master`.
+    async fn listen(announcer: &mut SentinelAnnouncer, resp: &Resp, own: Fitness, master: u64) {
+        let master = Some(NodeId(master));
+        let report = |fitness| SentinelReport {
+            fitness,
+            is_used: true,
+            has_named_receiver: false,
+            host: String::new(),
+            port: 1,
+            details: Some(ReportDetails { master, candidate: master, ..ReportDetails::default() }),
+        };
+        for _ in 0..16 {
+            (2..=3).for_each(|peer| resp.sentinel.record(NodeId(peer), report(Fitness::Ready)));
+            announcer.update(resp, &resp.front.table(), &report(own));
+            tokio::time::advance(Duration::from_millis(250)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_master_closes_its_sentinel_clients_once_when_no_node_names_it() {
+        let (resp, _) = cluster_port(&[1, 2, 3], &[1, 2, 3]);
+        let connect = |port: u16| {
+            let (peer, local) = (([127, 0, 0, 1], 1).into(), Some(([127, 0, 0, 1], port).into()));
+            resp.clients.add(Endpoints { peer, local, fd: 0 }, &resp.cancel)
+        };
+        let announcer = &mut SentinelAnnouncer {
+            data_address: Some((String::new(), DATA_PORT)),
+            sentinel_address: None,
+            data_port: Some(DATA_PORT),
+            last_replica_client: 0,
+            may_have_writers: false,
+        };
+        listen(announcer, &resp, Fitness::Ready, 1).await;
+        let (writer, plain) = (connect(DATA_PORT), connect(7001));
+        resp.sentinel.set_slow(true);
+        listen(announcer, &resp, Fitness::NotReady, 1).await;
+        assert!(!writer.client.closing.is_cancelled(), "a Sentinel would send it back");
+        listen(announcer, &resp, Fitness::NotReady, 2).await;
+        assert!(writer.client.closing.is_cancelled() && !plain.client.closing.is_cancelled());
+        let reader = connect(DATA_PORT);
+        listen(announcer, &resp, Fitness::NotReady, 2).await;
+        assert!(!reader.client.closing.is_cancelled(), "it has chosen a replica");
+    }
 }

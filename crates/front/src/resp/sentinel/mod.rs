@@ -61,6 +61,8 @@ pub struct Sentinel {
     master: Mutex<Option<NodeId>>,
     /// Clients may be sent to `master`: by a Sentinel, or by a load balancer that checks this node.
     is_followed: AtomicBool,
+    /// This node is much slower than its peers (docs/adr/0067-slow-nodes.md).
+    is_slow: AtomicBool,
     pub(super) port: SentinelPortState,
 }
 
@@ -76,6 +78,17 @@ impl Sentinel {
     pub fn followed_master(&self) -> Option<NodeId> {
         let master = *self.master.lock();
         master.filter(|_| self.is_followed.load(Ordering::Relaxed))
+    }
+
+    /// A slow node leaves the role of master to a ready one, as it does with its leaderships.
+    pub fn set_slow(&self, is_slow: bool) {
+        if self.is_slow.swap(is_slow, Ordering::Relaxed) != is_slow {
+            self.port.changed.notify_one();
+        }
+    }
+
+    fn is_slow(&self) -> bool {
+        self.is_slow.load(Ordering::Relaxed)
     }
 
     /// The master, for a load balancer. Anybody may ask, so this causes none of the closing that Sentinel clients need.

@@ -80,6 +80,7 @@ impl SentinelMonitor {
             sentinel_address: sentinel_port.map(|port| advertised(&self.sentinel_address, port)),
             data_port,
             last_replica_client: 0,
+            may_have_writers: false,
         };
         self.run(resp, announcer)
     }
@@ -152,7 +153,10 @@ impl SentinelMonitor {
         // If most nodes are on this side, no other side serves the missing shards' clients better.
         let is_in_majority = || 2 * live_reports(resp).len() > table.nodes.len();
         let fitness = match served {
-            _ if service.is_ready() => Fitness::Ready,
+            _ if service.is_ready() => match self.sentinel.is_slow() {
+                true => Fitness::NotReady,
+                false => Fitness::Ready,
+            },
             0 => Fitness::NoQuorum,
             _ if served == table.active_shards().count() || is_in_majority() => Fitness::NotReady,
             _ => Fitness::NoQuorum,

@@ -18,6 +18,7 @@ pub(in crate::resp) type HostPort = (String, u16);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Fitness {
     NoQuorum = 0,
+    /// Or ready, but much slower than its peers.
     NotReady = 1,
     Ready = 2,
 }
