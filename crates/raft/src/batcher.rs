@@ -266,9 +266,8 @@ pub struct Batcher {
     capacity: Arc<AtomicUsize>,
     refused_at_capacity: Arc<AtomicBool>,
     tick: Arc<Notify>,
-    /// Terms whose opening entry (`Stamp::opens`) is applied, and is in flight.
-    opened: u64,
-    opening: Option<u64>,
+    /// The stamp of an opening entry (`Stamp::opens`) in flight.
+    opening: Option<Stamp>,
     /// Last term for which `begin_term` checked whether an opening entry is needed.
     checked_term: u64,
     /// Last term that `note_term` has seen.
@@ -344,7 +343,6 @@ impl Batcher {
             capacity: Arc::clone(&queue.capacity),
             refused_at_capacity: Arc::clone(&queue.refused_at_capacity),
             tick: Arc::clone(&queue.tick),
-            opened: 0,
             opening: None,
             checked_term: 0,
             noted_term: 0,
@@ -437,17 +435,17 @@ impl Batcher {
         assert!(asked.is_err(), "injected");
     }
 
-    /// The stamp of the next entry. `None` until a majority has reported its clock in this term, and while the term's
+    /// The stamp of the next entry. `None` until a majority has reported its clock in this term, and while an
     /// opening entry is not applied.
     ///
     /// # Errors
     /// `NotLeader`.
     fn stamp(&self) -> Result<Option<Stamp>, Error> {
         let term = self.replica.leader_term().ok_or_else(|| self.replica.not_leader())?;
-        if self.opening == Some(term) {
+        if self.opening.is_some_and(|opening| opening.term == term) {
             return Ok(None);
         }
-        let stamp = self.replica.clock().stamp(term, self.opened == term);
+        let stamp = self.replica.clock().stamp(term);
         Ok(stamp.filter(|stamp| !stamp.opens || self.in_flight.is_empty()))
     }
 
@@ -559,7 +557,7 @@ impl Batcher {
             self.pacer.rule.suspend();
         }
         self.proposed_at = now();
-        self.opening = stamp.opens.then_some(stamp.term);
+        self.opening = stamp.opens.then_some(stamp);
         let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.clock_update, touches, writes };
         let payload = form.encode(&batch);
         self.metrics.batch_writes.observe(batch.writes.len() as f64);

@@ -48,9 +48,10 @@ pub struct Stamp {
     /// Log time, milliseconds.
     pub at_ms: u64,
     pub clock_update: ClockUpdate,
-    /// The entry opens its term: it records time that no replica counted. No other may be proposed before it is
-    /// applied.
+    /// The entry records time that no replica counted, or a step back. No other may be proposed before it is applied.
     pub opens: bool,
+    /// See `ClockReading::steps_back`.
+    pub steps_back: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -215,27 +216,27 @@ impl LogClock {
         self.read(term).map(|last| last.reading.now_us / MS)
     }
 
-    /// The stamp for an entry of the leader of `term`; `opened` says that an entry of this term is applied. `None` if
-    /// too few voters answered in this term, or recently enough. Also `None` in a new group whose first entries would
-    /// log an unknown wall time just before the cluster learns it.
-    pub fn stamp(&self, term: u64, opened: bool) -> Option<Stamp> {
+    /// The stamp for an entry of the leader of `term`. `None` if too few voters answered in this term, or recently
+    /// enough. Also `None` in a new group whose first entries would log an unknown wall time just before the cluster learns it.
+    pub fn stamp(&self, term: u64) -> Option<Stamp> {
         if self.cluster.may_know_soon() && (self.applied)().wall_offset_ms.is_none() {
             return None;
         }
         let LastReading { reading, new_wall_offset_ms, .. } = self.read(term)?;
-        let Opening { wall_offset_unknown, counted_us } =
-            if opened { Opening::default() } else { reading.opening };
+        let Opening { wall_offset_unknown, counted_us } = reading.opening;
         let counted_ms = counted_us.map(|us| us / MS);
         let clock_update =
             ClockUpdate { wall_offset_unknown, wall_offset_ms: new_wall_offset_ms, counted_ms };
         let opens = wall_offset_unknown || counted_us.is_some();
-        Some(Stamp { term, at_ms: reading.now_us / MS, clock_update, opens })
+        let (at_ms, steps_back) = (reading.now_us / MS, reading.steps_back);
+        Some(Stamp { term, at_ms, clock_update, opens, steps_back })
     }
 
-    /// Records that the opening entry of `term` is applied.
-    pub fn opened(&self, term: u64) {
+    /// Records that the opening entry with this stamp is applied.
+    pub fn opened(&self, stamp: Stamp) {
         let mut state = self.state.lock();
-        state.group.opened(term, self.cluster.boot_us());
+        state.group.opened(stamp.term, stamp.steps_back, self.cluster.boot_us());
+        state.last = None;
     }
 
     /// Waits until it makes sense to ask for a stamp again.

@@ -39,11 +39,10 @@ impl Batcher {
         }
         let term = result.iter().flatten().next().map_or(0, |response| term_of(&response.log_id));
         let concluded = self.replica.conclude(result);
-        if let Some(term) = self.opening.take()
+        if let Some(stamp) = self.opening.take()
             && concluded.is_ok()
         {
-            self.opened = term;
-            self.replica.clock().opened(term);
+            self.replica.clock().opened(stamp);
         }
         let must_pause = callers.waiting.is_empty()
             && concluded.as_ref().is_err_and(|it| matches!(it.reason, Reason::NotLeader { .. }));

@@ -83,17 +83,20 @@ impl Batcher {
     }
 
     /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
-    /// without deadlines proposes nothing, unless it has an excess to evict, a large reply or a transfer to expire, or a
-    /// recording to end.
+    /// without deadlines proposes nothing, unless it has an excess to evict, a large reply or a transfer to expire, a
+    /// recording to end, or a step back of log time to log.
     async fn tick_if_due(&mut self) {
-        if self.replica.with_machine(|machine| {
-            machine.has_excess() || machine.has_large_replies() || machine.has_transfers()
-        }) {
+        let stamp = self.stamp().ok().flatten();
+        if stamp.is_some_and(|stamp| stamp.opens)
+            || self.replica.with_machine(|machine| {
+                machine.has_excess() || machine.has_large_replies() || machine.has_transfers()
+            })
+        {
             return self.propose_tick().await;
         }
         let next_ms = |machine: &Machine| machine.feed_due_ms().or(machine.next_deadline_ms());
         let Some(next_ms) = self.replica.with_machine(next_ms) else { return };
-        let Ok(Some(stamp)) = self.stamp() else { return };
+        let Some(stamp) = stamp else { return };
         let has_clock_update = stamp.clock_update != ClockUpdate::default();
         if next_ms <= stamp.at_ms || has_clock_update || self.proposed_at.elapsed() >= IDLE_TICK {
             self.propose_tick().await;

@@ -41,8 +41,10 @@ impl LeaderContext<'_> {
 pub struct ClockReading {
     /// The time that stamps entries and that reads compare deadlines with, microseconds.
     pub now_us: u64,
-    /// Entries carry this until one of this term is applied.
+    /// Entries carry this until one of them is applied.
     pub opening: Opening,
+    /// Counts the steps back since the term began. Each has its own `opening`.
+    pub steps_back: u64,
 }
 
 /// A new wall offset to log; log time does not move.
@@ -75,7 +77,9 @@ struct RunningClock {
     clock: SlewedClock,
     check: RateCheck,
     discipline: Discipline,
+    /// The default once an entry that carries it has been applied.
     opening: Opening,
+    steps_back: u64,
     /// The last reading, microseconds. Invariant: only grows.
     last_read_us: u64,
     /// The last one of this term.
@@ -88,8 +92,6 @@ struct LeaderTerm {
     /// Collects answers until the term is `running`.
     majority: MajorityEstimate,
     running: Option<RunningClock>,
-    /// An entry that carries the `Opening` has been applied.
-    opened: bool,
 }
 
 impl LeaderTerm {
@@ -97,15 +99,15 @@ impl LeaderTerm {
     fn of(leads: &mut Option<LeaderTerm>, term: u64) -> Option<&mut LeaderTerm> {
         if leads.as_ref().is_none_or(|led| led.term < term) {
             let majority = MajorityEstimate::default();
-            *leads = Some(LeaderTerm { term, majority, running: None, opened: false });
+            *leads = Some(LeaderTerm { term, majority, running: None });
         }
         leads.as_mut().filter(|led| led.term == term)
     }
 
-    /// Its clock, if estimates may follow it. Not before the uncounted time is in the log: a chain that began with it
-    /// would hide it from the next leader.
+    /// Its clock, if estimates may follow it. Not before the uncounted time or the step back is in the log: a chain that
+    /// began with it would hide it from the next leader.
     fn published(&self) -> Option<&RunningClock> {
-        self.running.as_ref().filter(|running| self.opened || running.opening == Opening::default())
+        self.running.as_ref().filter(|running| running.opening == Opening::default())
     }
 }
 
@@ -122,11 +124,12 @@ impl GroupClock {
         self.estimate.at(boot_us)
     }
 
-    /// Called when an entry of `term` that carries the `Opening` is applied.
-    pub fn opened(&mut self, term: u64, boot_us: u64) {
+    /// Called when an entry of `term` is applied that carries the `Opening` of a reading with these `steps_back`.
+    pub fn opened(&mut self, term: u64, steps_back: u64, boot_us: u64) {
         let Some(led) = self.leads.as_mut().filter(|led| led.term == term) else { return };
         if let Some(running) = &mut led.running
-            && !std::mem::replace(&mut led.opened, true)
+            && running.steps_back == steps_back
+            && std::mem::take(&mut running.opening) != Opening::default()
         {
             self.estimate.set(term, boot_us, running.clock.at(boot_us));
             // No append has carried it so far.
@@ -172,16 +175,18 @@ impl GroupClock {
         };
         let led = LeaderTerm::of(&mut self.leads, term)?;
         if led.running.is_none() {
-            let (time_us, opening) = led.majority.open(&view, own_us)?;
+            let (time_us, mut opening) = led.majority.open(&view, own_us)?;
             // The first append of a term takes off a lead of up to the band.
             let lead_us = led.majority.counted_us(own_us).saturating_sub(time_us);
             let is_restart = opening.wall_offset_unknown && view.log_time_us > 0;
             let is_behind = lead_us > view.pace.band_us() || is_restart;
+            opening.wall_offset_unknown |= is_behind;
             led.running = Some(RunningClock {
                 clock: SlewedClock::new(boot_us, time_us),
                 check: RateCheck::new(led.majority.samples()),
                 discipline: Discipline::default(),
                 opening,
+                steps_back: 0,
                 last_read_us: time_us,
                 step_back: is_behind.then(|| StepBack::new(boot_us)),
             });
@@ -193,11 +198,15 @@ impl GroupClock {
         running.clock.correct(boot_us, correction.by_us);
         if correction.is_step_back {
             running.step_back = Some(StepBack::new(boot_us));
+            // By the old offset, the wall time would undo the step after a restart of the majority.
+            running.opening.wall_offset_unknown = true;
+            running.steps_back += 1;
         }
         let time_us = running.clock.at(boot_us);
         running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
         running.last_read_us = view.log_time_us.max(time_us);
-        let reading = ClockReading { now_us: running.last_read_us, opening: running.opening };
+        let RunningClock { last_read_us: now_us, opening, steps_back, .. } = *running;
+        let reading = ClockReading { now_us, opening, steps_back };
         if led.published().is_some() {
             self.estimate.set(term, boot_us, reading.now_us);
         }
@@ -233,12 +242,9 @@ impl GroupClock {
     ) -> Option<NewWallOffset> {
         let discipline = &mut LeaderTerm::of(&mut self.leads, term)?.running.as_mut()?.discipline;
         let (boot_us, wall_us) = (context.boot_us, context.wall_us);
-        let wall_offset_ms = discipline.new_wall_offset_ms(
-            boot_us,
-            wall_us,
-            reading.now_us,
-            context.wall_offset_ms,
-        )?;
+        let logged_ms = context.wall_offset_ms.filter(|_| !reading.opening.wall_offset_unknown);
+        let wall_offset_ms =
+            discipline.new_wall_offset_ms(boot_us, wall_us, reading.now_us, logged_ms)?;
         Some(NewWallOffset { wall_offset_ms })
     }
 }
@@ -281,7 +287,7 @@ mod tests {
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (0, true));
         let later = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
         assert_eq!((later.now_us, sends(&clock, 1, later)), (10 * SECOND, false));
-        clock.opened(1, 11 * SECOND);
+        clock.opened(1, 0, 11 * SECOND);
         let opened = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
         assert!(sends(&clock, 1, opened), "the log says that it began");
 
@@ -319,7 +325,7 @@ mod tests {
         second.answered(2, ReplicaId(3), sample(None, (SECOND, SECOND)));
         let next = second.read(2, &leading).expect("all answered");
         assert_eq!(next.opening, reading.opening, "and is said again");
-        first.opened(1, SECOND);
+        first.opened(1, 0, SECOND);
         assert!(first.estimate_us(SECOND).is_some());
     }
 

@@ -51,7 +51,7 @@ impl ClockSample {
     }
 }
 
-/// The clock update that a new leader puts in its entries until one of them is applied.
+/// The clock update that a leader logs before any write, when its term begins and after a step back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Opening {
     /// The elapsed time is unknown, so the wall offset is unknown from here on.

@@ -90,16 +90,23 @@ impl Group {
         }
     }
 
-    /// The `restarted` are down for two seconds, while the `steady` answer. Then both answer until the leader stamps.
+    /// As `step_back`, and the leader's opening entry is applied.
     fn restart(&mut self, restarted: &[usize], steady: &[usize], delay_us: u64) {
+        let steps_back = self.step_back(restarted, steady, delay_us).steps_back;
+        self.voters[0].clock.opened(2, steps_back, self.now_us);
+    }
+
+    /// The `restarted` are down for two seconds, while the `steady` answer. Then both answer until the leader stamps.
+    fn step_back(&mut self, restarted: &[usize], steady: &[usize], delay_us: u64) -> ClockReading {
         for &id in restarted {
-            self.voters[id] = Voter { life: 1, ..Voter::default() };
+            self.voters[id] = Voter { life: self.voters[id].life + 1, ..Voter::default() };
         }
         self.beats(14, steady);
         while self.read(0, 2).is_none() {
             self.append((0, 2), &[restarted, steady].concat(), delay_us);
             self.now_us += PACE.beat_us;
         }
+        self.reading(0, 2).expect("a majority answers")
     }
 
     /// The first stamp of a term.
@@ -203,7 +210,7 @@ fn the_first_write_of_a_term_that_begins_behind_brings_the_step() {
     group.append((0, 3), &[1], FAST_US);
     let estimate_us = group.voters[1].clock.estimate_us(group.now_us);
     assert!(estimate_us > Some(104 * SECOND), "it stays until the opening is applied");
-    group.voters[0].clock.opened(3, group.now_us);
+    group.voters[0].clock.opened(3, 0, group.now_us);
     let stamp = (group.read(0, 3).expect("a majority answers"), group.now_us);
     group.now_us += SECOND;
     group.append((0, 3), &[1], FAST_US);
@@ -245,4 +252,26 @@ fn a_follower_that_learns_of_it_after_an_outage_loses_none_of_that_time() {
     group.now_us += 60 * SECOND;
     group.beats(20, &[2]);
     assert_eq!(group.read(0, 2), Some(stamp_us + group.now_us - stamped_us));
+}
+
+#[test]
+fn each_step_back_logs_the_offset_as_unknown_before_any_estimate_follows_it() {
+    let mut group = Group::new(&[&[0, 1, 2]]);
+    let first = group.step_back(&[1, 2], &[], FAST_US);
+    assert!(first.opening.wall_offset_unknown);
+    let second = group.step_back(&[1, 2], &[], FAST_US);
+    for (logged, is_open) in [(first, false), (second, true)] {
+        group.voters[0].clock.opened(2, logged.steps_back, group.now_us);
+        group.beats(2, &[1, 2]);
+        assert_eq!(group.voters[1].clock.estimate_us(group.now_us).is_some(), is_open);
+        assert_eq!(group.reading(0, 2).unwrap().opening.wall_offset_unknown, !is_open);
+    }
+}
+
+#[test]
+fn a_term_that_begins_far_behind_an_estimate_logs_the_offset_as_unknown() {
+    let mut group = Group::new(&[&[0, 1, 2]]);
+    group.voters[2].clock.on_leader_time(group.now_us, told(2, 900 * SECOND, 0));
+    group.elect((1, 3), &[0, 2], FAST_US);
+    assert!(group.reading(1, 3).unwrap().opening.wall_offset_unknown);
 }

@@ -25,6 +25,7 @@ pub enum Op {
 pub struct Entry {
     pub stamp_ms: u64,
     pub opening: Opening,
+    pub steps_back: u64,
     pub wall_offset_ms: Option<i64>,
     pub op: Op,
     /// True time at which it was proposed.

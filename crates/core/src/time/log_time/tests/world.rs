@@ -406,7 +406,7 @@ impl World {
             let wall_us = u64::try_from(node.wall()).unwrap_or(0);
             let now_ms = node.present.now_ms(self.term, node.boot(), wall_us, log_time_ms);
             let opening = Opening::default();
-            return Some(ClockReading { now_us: now_ms * MS, opening });
+            return Some(ClockReading { now_us: now_ms * MS, opening, steps_back: 0 });
         }
         self.with_leading(leader, (log_time_ms, wall_offset_ms), |clock, term, around| {
             clock.read(term, around)
@@ -434,16 +434,16 @@ impl World {
     /// The leader proposes an operation; false if it must not stamp.
     pub fn propose(&mut self, op: Op) -> bool {
         let (Some(reading), Some(leader)) = (self.read(), self.leader) else { return false };
-        let opening =
-            if self.applied_term == self.term { Opening::default() } else { reading.opening };
         let mut entry = Entry {
             stamp_ms: reading.now_us / MS,
-            opening,
+            opening: reading.opening,
+            steps_back: reading.steps_back,
             wall_offset_ms: None,
             op,
             asked_us: self.true_us,
         };
-        if self.rule == Rule::MajorityEstimate && self.applied_term == self.term {
+        let is_applied = self.applied_term == self.term || reading.opening.wall_offset_unknown;
+        if self.rule == Rule::MajorityEstimate && is_applied {
             let now = self.history[self.nodes[leader].applied];
             let new = self.with_leading(leader, now, |clock, term, around| {
                 clock.new_wall_offset(term, around, &reading)
@@ -471,7 +471,7 @@ impl World {
             self.applied_term = self.term;
             if let Some(leader) = self.leader {
                 let boot_us = self.nodes[leader].boot();
-                self.nodes[leader].clock.opened(self.term, boot_us);
+                self.nodes[leader].clock.opened(self.term, entry.steps_back, boot_us);
                 self.nodes[leader].applied = self.history.len() - 1;
             }
         }
@@ -490,9 +490,8 @@ impl World {
         })
     }
 
-    /// The term began with something to say that is not said yet.
+    /// Whether the leader has yet to log an `Opening`.
     pub fn must_open(&mut self) -> bool {
-        self.applied_term != self.term
-            && self.read().is_some_and(|reading| reading.opening != Opening::default())
+        self.read().is_some_and(|reading| reading.opening != Opening::default())
     }
 }
