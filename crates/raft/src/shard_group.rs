@@ -26,7 +26,7 @@ use raftcache_base::trace::measure_reads;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::shard::keyspace::hash_key;
-use raftcache_core::shard::machine::{Machine, MachineConfig, TTL_LAG_MS_MAX};
+use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
@@ -55,10 +55,6 @@ use crate::reads::touches::{ReadReports, Touches};
 use crate::replica::{Chunks, Replica, ReplicaDeps, StartError};
 use crate::scripts::context::ScriptControl;
 use crate::scripts::runner::ScriptRunner;
-
-/// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond
-/// `TTL_LAG_MS_MAX` the read waits for the tick.
-const TIME_SHOWN_BEHIND_MS: u64 = TTL_LAG_MS_MAX / 2;
 
 /// Where a task of a group is to panic.
 #[cfg(test)]
@@ -478,8 +474,8 @@ impl ShardGroup {
     ) -> Result<(Vec<Answer>, Freshness), ReadWait> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, term, index| {
-            let is_locked =
-                machine.prepared().is_some() && queries.iter().any(|query| machine.locks_query(query));
+            let is_locked = machine.prepared().is_some()
+                && queries.iter().any(|query| machine.locks_query(query));
             if is_locked && self.waits_for_locks(machine) {
                 return Err(ReadWait::Unlock);
             }
@@ -488,15 +484,18 @@ impl ShardGroup {
                     self.touch(keys);
                 }
             };
-            let read = || machine.read_all_lazily(queries, began_ms, !late.skips_touches, touch, &mut late.list);
+            let read = || {
+                machine.read_all_lazily(
+                    queries,
+                    began_ms,
+                    !late.skips_touches,
+                    touch,
+                    &mut late.list,
+                )
+            };
             let mut answers = measure_reads(queries, read)?;
             if is_locked {
                 refuse_locked(machine, queries, &mut answers, late);
-            }
-            let shows_time = |answer: &Answer| matches!(answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());
-            if machine.log_time_ms() + TIME_SHOWN_BEHIND_MS < began_ms && answers.iter().any(shows_time) {
-                // Before a read has to wait for it.
-                inner.queue.want_tick();
             }
             Ok((answers, Freshness { term, index, age_ms: 0, version: machine.version() }))
         })

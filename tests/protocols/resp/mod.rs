@@ -19,4 +19,5 @@ mod sequences;
 mod session;
 mod tools;
 mod transactions;
+mod ttls;
 mod unix_socket;

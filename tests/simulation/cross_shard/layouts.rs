@@ -304,8 +304,6 @@ fn a_slow_fence_makes_no_deadline_late_and_none_early() {
 
         for at in 0..32 {
             let least_passed_ms = after_sets.elapsed().as_millis();
-            // `PTTL` counts from the shard's last entry, which may be half a second old.
-            client.must(&[format!("SET {{key{at}}}beside 1")]).await;
             let left_ms: u128 = client.must(&[format!("PTTL key{at}")]).await[0].parse().unwrap();
             let most_passed_ms = before_sets.elapsed().as_millis();
             // Log time slews by 0.1 %, and is rounded.

@@ -51,7 +51,7 @@ pub use outgoing::MigrationLag;
 pub use overlay::ShardSource;
 pub use read::late_answer::LateAnswer;
 pub use read::refill::{Refillable, Refilled};
-pub use read::{DatabaseStats, Due, MachineStats, TTL_LAG_MS_MAX, byte_range};
+pub use read::{DatabaseStats, Due, MachineStats, byte_range};
 pub use relocate::RelocateCursor;
 pub use scripts::batch::{ScriptBatch, ScriptMessages, ScriptsRun};
 pub use scripts::host::{NoServerReply, ScriptEnvironment, ScriptOutcome, ServerCall};

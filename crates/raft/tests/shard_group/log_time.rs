@@ -198,7 +198,26 @@ async fn without_agreement_a_time_of_day_is_refused() {
     assert!(matches!(put_for(&leader, "k", Expiry::AfterMs(5)).await, Reply::Set { .. }));
 }
 
-/// A remaining time never rises on a shard that nobody writes to, whoever leads, and it goes on meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_remaining_time_follows_the_leaders_clock_without_a_log_entry() {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    seconds(1).await;
+    put_for(&leader, "k", Expiry::AfterMs(HALF_AN_HOUR_MS)).await;
+    let (written, index) = (now(), leader.replica().progress().applied_index);
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_millis(230)).await;
+        let passed_ms = u64::try_from(written.elapsed().as_millis()).unwrap();
+        let left_ms = ttl_ms(&leader, "k").await.expect("it lives");
+        assert!(
+            (left_ms + passed_ms).abs_diff(HALF_AN_HOUR_MS) < 20,
+            "{left_ms} ms after {passed_ms} ms"
+        );
+    }
+    assert_eq!(leader.replica().progress().applied_index, index);
+}
+
+/// A remaining time goes on falling on a shard that nobody writes to, whoever leads.
 #[tokio::test(start_paused = true)]
 async fn a_remaining_time_only_falls() {
     let mut cluster = durable().await;

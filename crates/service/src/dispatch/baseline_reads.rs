@@ -20,7 +20,7 @@ use raftcache_base::reply_budget::is_over_budget;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::hash_key;
-use raftcache_core::shard::machine::{TTL_LAG_MS_MAX, version_epoch};
+use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::LastChange;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
@@ -42,8 +42,8 @@ use crate::safeguards::ServiceSafeguards as _;
 pub(super) const ROUNDS_MAX: usize = 3;
 /// Keys of one `LastChange`.
 const CHECKED_KEYS_MAX: usize = 4 * 1024;
-/// More than a TTL in an answer can be too high.
-const TTL_MARGIN: Duration = Duration::from_millis(2 * TTL_LAG_MS_MAX);
+/// More than the clocks of two leaders differ.
+const TTL_MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ReadBaseline {

@@ -301,8 +301,6 @@ pub enum TimeUse {
     AllFields,
     /// The deadlines of the fields among the read's arguments.
     NamedFields,
-    /// The deadlines of the fields among the read's arguments, and the reply has a remaining time.
-    Duration,
 }
 
 /// The part of a row that only calls have.

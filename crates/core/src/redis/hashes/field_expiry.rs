@@ -38,13 +38,12 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .flags(&["write", "fast"]).key(&[UPDATE]).effect(Expires)
         .about("hash", "Make fields expire at a Unix time in milliseconds"),
     Row::read("httl", -5, 121, Level::THREE, |db, keys, args| times(db, EX, &keys[0], args))
-        .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::Duration)
+        .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::NamedFields)
         .about("hash", "Get the seconds that fields have left")
         .note("Rounds up, as Redis does. Valkey rounds to the nearest second."),
     Row::read("hpttl", -5, 122, Level::THREE, |db, keys, args| times(db, PX, &keys[0], args))
-        .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::Duration)
-        .about("hash", "Get the milliseconds that fields have left")
-        .note("Up to 500 ms too high on an idle shard, so that it never rises after a failover."),
+        .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::NamedFields)
+        .about("hash", "Get the milliseconds that fields have left"),
     Row::read("hexpiretime", -5, 123, Level::THREE, |db, keys, args| times(db, EXAT, &keys[0], args))
         .flags(&["readonly", "fast"]).key(&[READ]).time_use(TimeUse::NamedFields)
         .about("hash", "Get the deadlines of fields in Unix seconds"),
@@ -176,9 +175,13 @@ fn times(
 ) -> Result<RespValue, RespValue> {
     let (hash, fields) = (read(db, key)?, counted_fields(args)?);
     db.charge_reply(fields.len(), fields.len() * NUMBER_BYTES)?;
+    // The wall time is that of the last log entry, as the TTL is.
+    let passed_ms = if scale.is_absolute { 0 } else { db.now_ms() - db.log_time_ms() };
     let time_of = |field: &Bytes| {
         Ok(RespValue::Integer(match hash.ttl_ms(field) {
             Some(ttl_ms) => {
+                // Another read may have brought a later time than the one at which this field was found alive.
+                let ttl_ms = ttl_ms.saturating_sub(passed_ms).max(1);
                 let time = scale.now_ms(db)?.saturating_add(ttl_ms).div_ceil(scale.unit_ms);
                 i64::try_from(time).unwrap_or(i64::MAX)
             }

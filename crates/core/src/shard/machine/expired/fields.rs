@@ -7,7 +7,7 @@ use crate::redis::call::TimeUse;
 use crate::redis::cause::Cause;
 use crate::redis::command_table::call_row;
 use crate::shard::keyspace::EntryId;
-use crate::shard::machine::{Due, Machine, TTL_LAG_MS_MAX};
+use crate::shard::machine::{Due, Machine};
 use crate::types::limits::WORK_LOOKUP_BYTES;
 use crate::types::slot::slot_of;
 use crate::types::{Call, CallEffect, Command, Write};
@@ -147,10 +147,6 @@ impl Machine {
         leader_now_ms: u64,
     ) -> Option<u64> {
         let time_use = call.and_then(|call| call_row(call.id)).map(|row| row.time_use);
-        if time_use == Some(TimeUse::Duration) && leader_now_ms - self.log_time_ms > TTL_LAG_MS_MAX
-        {
-            return Some(leader_now_ms);
-        }
         let deadlines = value.field_deadlines()?;
         let is_due = |at_ms: &u64| (self.log_time_ms + 1..=leader_now_ms).contains(at_ms);
         let first_ms = deadlines.first_after(self.log_time_ms).filter(is_due)?;

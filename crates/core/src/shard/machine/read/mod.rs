@@ -36,9 +36,6 @@ use crate::types::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Due(pub u64);
 
-/// How far log time may lag the leader's clock before a TTL query needs a tick. Log time stands still while nothing
-/// is written, and a TTL is reported by log time so that it never rises when another replica leads.
-pub const TTL_LAG_MS_MAX: u64 = 500;
 /// A call that reads less shares its time with the other queries, which spares it a look at the clock.
 const TIMED_WORK_BYTES_MIN: usize = 2 * 1024;
 
@@ -201,10 +198,6 @@ impl Machine {
             }
             Query::Inspect(_) | Query::Length(_) => {
                 let entry = self.entry_if_alive(id, leader_now_ms)?;
-                let behind = leader_now_ms > self.log_time_ms.saturating_add(TTL_LAG_MS_MAX);
-                if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
-                    return Err(Due(leader_now_ms));
-                }
                 // The expiry of a field changes the version.
                 self.check_inner_times(entry.and_then(|entry| entry.tree()), None, leader_now_ms)?;
                 Ok(Answer::Meta(entry.map(|entry| Meta {
@@ -212,7 +205,7 @@ impl Machine {
                     value_bytes: entry.value_len().max(entry.tree_bytes()) as u64,
                     collection: entry.collection().map(|value| self.collection_meta(query, value)),
                     kind: entry.kind.plain(),
-                    ttl_ms: self.ttl_ms(&entry, 0),
+                    ttl_ms: self.ttl_ms(&entry, leader_now_ms),
                     deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
                     frequency: id.and_then(|id| self.order.frequency(&self.keyspace, id)),
                     saved_bytes: entry.saved_bytes() as u32,
@@ -287,8 +280,8 @@ impl Machine {
         }
     }
 
-    /// The TTL returned with a value is by the leader's clock, so that a read proposes no entry. Another leader may
-    /// report a quarter of a second more.
+    /// By the leader's clock, because log time stands still while nothing is written. The next leader may report a little
+    /// more.
     fn ttl_ms(&self, entry: &EntryRef<'_>, leader_now_ms: u64) -> Option<u64> {
         let expires = entry.deadline_ms != NEVER;
         expires.then(|| entry.deadline_ms - self.log_time_ms.max(leader_now_ms))

@@ -75,7 +75,7 @@ impl Worst {
             (self.early_ms > promises.early_ms, EARLY),
             (promises.not_late && late_ms > within, LATE),
             (self.wall_ms > promises.wall_ms, "a wall time was not the majority's"),
-            (self.rose_ms > 0, "a remaining time rose"),
+            (promises.not_late && self.rose_ms > within, "a remaining time rose"),
             (self.lock_early_ms > promises.lock_early_ms, LOCK_LOST),
             (self.backwards > 0, "log time went back"),
         ];
@@ -150,10 +150,7 @@ impl Clients {
         let Some(reading) = reading else { return };
         let (now_ms, lost_ms) = (reading.now_us / MS, world.state.lost_ms);
         let served_ms = (true_us - self.served_us) / MS;
-        let shown_at_ms = match world.rule {
-            super::world::Rule::MajorityEstimate => log_time_ms,
-            super::world::Rule::LeadersWall => now_ms.max(log_time_ms),
-        };
+        let shown_at_ms = now_ms.max(log_time_ms);
         let mut wait = false;
         let wall_us = (BEGIN_US + true_us).cast_signed() + self.wall_ahead_us;
         let wall_stands = self.wall_stands;
@@ -187,8 +184,7 @@ impl Clients {
                 _ => {}
             }
             worst.keys_ended += u64::from(ended);
-            // A read: it waits for a tick where log time is behind.
-            wait |= !ended && (key.deadline_ms <= now_ms || now_ms > log_time_ms + 250);
+            wait |= !ended && key.deadline_ms <= now_ms;
             if !ended && !wait {
                 let shown_ms = key.deadline_ms.saturating_sub(shown_at_ms);
                 let last_ms = key.shown_ms.replace(shown_ms).unwrap_or(shown_ms);

@@ -115,8 +115,8 @@ fn only_a_read_that_depends_on_the_time_waits_for_a_tick() {
         ("hlen h", 10, Some(10)),
         ("hget h a", 10, Some(10)),
         ("hget h b", 899, None),
-        ("hpttl h fields 1 b", 500, None),
-        ("hpttl h fields 1 b", 501, Some(501)),
+        ("hpttl h fields 1 b", 899, None),
+        ("hpttl h fields 1 a", 10, Some(10)),
         ("get h", 900, Some(900)),
     ] {
         let TransactionStep::Read(query) = step(line) else { panic!("{line}") };
