@@ -14,7 +14,7 @@ use raftcache_test_support::ports::free_ports;
 use crate::resp::client::Client;
 
 /// How long a cluster may take to form, on a busy machine.
-const FORMS: Duration = Duration::from_secs(180);
+pub const FORMS: Duration = Duration::from_secs(180);
 /// The value of `cluster.shards` until a test sets it. No valid configuration has it.
 const SHARDS_UNSET: u16 = u16::MAX;
 

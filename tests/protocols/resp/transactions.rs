@@ -1,7 +1,9 @@
 //! `MULTI`, `EXEC`, `WATCH`.
 
+use raftcache_base::runtime::clock::now;
+
 use crate::resp::client::{Reply, bulk, error, ok};
-use crate::resp::nodes::Nodes;
+use crate::resp::nodes::{FORMS, Nodes};
 
 fn queued() -> Reply {
     Reply::Simple("QUEUED".to_owned())
@@ -145,5 +147,36 @@ async fn a_cluster_clients_transaction_over_shards_is_refused_as_a_whole() {
     let refused = client.call(&["EVAL", script, "1", "cross0"]).await;
     assert!(refused.text().starts_with("CROSSSLOT"), "{refused:?}");
     assert_eq!(client.ask("GET cross0").await, Reply::Nil);
+    nodes.stop().await;
+}
+
+/// Deletes over several shards make the slots gather.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watches_of_absent_keys_outlast_unrelated_deletes_and_the_moves_of_their_slots() {
+    let nodes = Nodes::one().await;
+    let keys = |prefix: &str, count| String::from_iter((0..count).map(|n| format!(" {prefix}{n}")));
+    let (mut untouched, mut touched, mut other) =
+        (nodes.client(0).await, nodes.client(0).await, nodes.client(0).await);
+    assert_eq!(untouched.ask(&format!("WATCH{}", keys("absent", 50))).await, ok());
+    assert_eq!(touched.ask("WATCH other7").await, ok());
+    let pairs = String::from_iter((0..1_000).map(|n| format!(" other{n} 1")));
+    assert_eq!(other.ask(&format!("MSET{pairs}")).await, ok());
+    let deadline = now() + FORMS;
+    while nodes.served[0].node().service().table().gathered_in().is_none() {
+        assert!(now() < deadline, "the slots do not gather");
+        assert!(matches!(
+            other.ask(&format!("DEL{}", keys("other", 1_000))).await,
+            Reply::Integer(_)
+        ));
+    }
+    for (client, reply) in
+        [(&mut untouched, Reply::Many('*', vec![ok()])), (&mut touched, Reply::Nil)]
+    {
+        client.send(b"MULTI\r\nSET done 1\r\nEXEC\r\n").await;
+        assert_eq!(
+            [client.reply().await, client.reply().await, client.reply().await],
+            [ok(), queued(), reply]
+        );
+    }
     nodes.stop().await;
 }

@@ -179,9 +179,9 @@ pub(super) const ROWS: &[Row] = &[
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
         .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
-            deleted again. `EXEC` can return nil although a key stayed absent: after a move of its slot, after a flush of its \
-            database that follows a write there, or after some 30,000 other keys of its shard were both written and removed, \
-            because shards keep no list of watchers. \
+            deleted again. `EXEC` can return nil although a key stayed absent: after a flush of its \
+            database that follows a write there, or after some 30,000 other keys of its shard were both written and removed \
+            (2,000 if its slot then moves), because shards keep no list of watchers. \
             It can also return nil if a deposed leader answered the `WATCH`. \
             If `WATCH` fails with a rate limit, \
             overload or time-out, the next `EXEC` answers `EXECABORT`. `UNWATCH`, `DISCARD` or a successful \

@@ -15,6 +15,7 @@ pub mod machine;
 pub mod migration;
 pub mod pieces;
 pub mod recording;
+mod removal_handover;
 pub mod removals;
 mod removed_keys;
 pub mod replies;

@@ -7,18 +7,22 @@
 //! A bucket keeps its highest versions. Once it is full, the lowest of them stands for all other keys. So no key is
 //! missed, and the state does not depend on the order of the removals, which can differ between replicas (INV-3).
 
-use bytes::{BufMut, Bytes, BytesMut};
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
 
 use super::digest::fold;
-use crate::types::Database;
+use super::removal_handover::{RemovalHandover, RemovedKey};
 use crate::types::database::DATABASES;
-use crate::types::wire::{Error, finish, get_u8, get_u32, get_varint, put_bytes, put_varint};
+use crate::types::wire::{Error, finish, get_u8, get_varint, put_bytes, put_varint};
+use crate::types::{Database, Level, MigrationId};
 
 /// Tag among the records of a snapshot. Its body is `DATABASES_BODY` and two versions for each database, or `KEYS_BODY`
-/// and the hash and version of some keys.
+/// and the hash and version of some keys, or `HANDOVER_BODY`, a migration and its handover. A migration has only the last.
 pub(super) const RECORD_REMOVED_KEYS: u8 = 32;
 const DATABASES_BODY: u8 = 0;
 const KEYS_BODY: u8 = 1;
+const HANDOVER_BODY: u8 = 2;
 const WHAT: &str = "removed keys";
 
 /// With `BUCKET_KEYS`, at most 816 KiB. 30,000 keys fill one bucket in about 17,000.
@@ -26,20 +30,8 @@ const BUCKETS: usize = 2 * 1024;
 const BUCKET_KEYS: usize = 32;
 /// Buckets are allocated by pages, at their first use: each entry with scripts makes a machine, and removes few keys.
 const PAGE_BUCKETS: usize = 64;
-
-/// Packed into 12 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[repr(C, packed(4))]
-struct RemovedKey {
-    version: u64,
-    hash: u32,
-}
-
-impl RemovedKey {
-    fn digest(self) -> u64 {
-        fold(&[self.version, u64::from(self.hash)])
-    }
-}
+/// The latest migrations whose handovers are kept: at most 768 KiB.
+const HANDOVERS_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct DatabaseVersions {
@@ -57,6 +49,45 @@ pub struct RemovedKeys {
     databases: Vec<DatabaseVersions>,
     /// Invariant: the wrapping sum of the digests of all keys.
     keys_digest: u64,
+    handovers: BTreeMap<MigrationId, RemovalHandover>,
+    /// Invariant: the wrapping sum of `of_handover` over them.
+    handovers_digest: u64,
+}
+
+fn of_handover(migration: MigrationId, handover: &RemovalHandover) -> u64 {
+    fold(&[migration.0, handover.digest()])
+}
+
+fn record(body: &[u8]) -> Bytes {
+    let mut out = BytesMut::from(&[RECORD_REMOVED_KEYS][..]);
+    put_bytes(&mut out, body);
+    out.freeze()
+}
+
+pub(super) fn handover_record(migration: MigrationId, handover: &RemovalHandover) -> Bytes {
+    let mut body = BytesMut::from(&[HANDOVER_BODY][..]);
+    put_varint(&mut body, migration.0);
+    handover.encode(&mut body);
+    record(&body)
+}
+
+/// Reads the body of a `handover_record`.
+pub(super) fn decode_handover(mut body: Bytes) -> Result<(MigrationId, RemovalHandover), Error> {
+    match get_u8(&mut body, WHAT)? {
+        HANDOVER_BODY => {
+            Ok((MigrationId(get_varint(&mut body, WHAT)?), RemovalHandover::decode(&mut body)?))
+        }
+        tag => Err(Error::Tag { what: WHAT, tag: tag.into() }),
+    }
+}
+
+/// The lowest level that has a record with this body.
+pub(super) fn level_of_body(body: &[u8]) -> Level {
+    if body.first() == Some(&HANDOVER_BODY) {
+        Level::REMOVAL_HANDOVERS
+    } else {
+        Level::REMOVED_KEYS
+    }
 }
 
 /// The page of a hash, and its bucket there.
@@ -121,11 +152,43 @@ impl RemovedKeys {
         removed.map_or(0, |key| key.version).max(versions.map_or(0, |of| of.flushed))
     }
 
+    /// For the target of a migration. Any key of its slots may have existed up to the version `floor`.
+    pub fn to_hand_over(&self, floor: u64) -> RemovalHandover {
+        let buckets = self.pages.iter().flatten();
+        let full = buckets.clone().filter(|bucket| bucket.len() == BUCKET_KEYS);
+        let floors =
+            full.map(|bucket| bucket[0].version).chain(self.databases.iter().map(|of| of.flushed));
+        RemovalHandover::new(floors.fold(floor, u64::max), buckets.flatten().copied())
+    }
+
+    pub fn handover(&self, migration: MigrationId) -> Option<&RemovalHandover> {
+        self.handovers.get(&migration)
+    }
+
+    pub fn put_handover(&mut self, migration: MigrationId, handover: RemovalHandover) {
+        self.take_handover(migration);
+        self.handovers_digest =
+            self.handovers_digest.wrapping_add(of_handover(migration, &handover));
+        self.handovers.insert(migration, handover);
+        if let Some(oldest) = self.handovers.keys().nth_back(HANDOVERS_MAX).copied() {
+            self.take_handover(oldest);
+        }
+    }
+
+    pub fn take_handover(&mut self, migration: MigrationId) -> Option<RemovalHandover> {
+        let handover = self.handovers.remove(&migration)?;
+        self.handovers_digest =
+            self.handovers_digest.wrapping_sub(of_handover(migration, &handover));
+        Some(handover)
+    }
+
     /// 0 before the first write.
     pub fn digest(&self) -> u64 {
         self.databases
             .iter()
-            .fold(self.keys_digest, |hash, of| fold(&[hash, of.written, of.flushed]))
+            .fold(self.keys_digest.wrapping_add(self.handovers_digest), |hash, of| {
+                fold(&[hash, of.written, of.flushed])
+            })
     }
 
     /// The records of a snapshot, in any order. None before the first write.
@@ -137,18 +200,12 @@ impl RemovedKeys {
         }
         let pages = self.pages.iter().map(|page| {
             let mut body = BytesMut::from(&[KEYS_BODY][..]);
-            for key in page.iter().flatten() {
-                body.put_u32_le(key.hash);
-                put_varint(&mut body, key.version);
-            }
+            page.iter().flatten().for_each(|key| key.encode(&mut body));
             body
         });
-        let record = |body: BytesMut| {
-            let mut out = BytesMut::from(&[RECORD_REMOVED_KEYS][..]);
-            put_bytes(&mut out, &body);
-            out.freeze()
-        };
-        pages.chain([databases]).filter(|body| body.len() > 1).map(record).collect()
+        let own = pages.chain([databases]).filter(|body| body.len() > 1).map(|body| record(&body));
+        own.chain(self.handovers.iter().map(|(migration, it)| handover_record(*migration, it)))
+            .collect()
     }
 
     /// Reads the body of a record of `export`.
@@ -156,6 +213,11 @@ impl RemovedKeys {
     /// # Errors
     /// If it is malformed.
     pub fn import(&mut self, mut body: Bytes) -> Result<(), Error> {
+        if body.first() == Some(&HANDOVER_BODY) {
+            let (migration, handover) = decode_handover(body)?;
+            self.put_handover(migration, handover);
+            return Ok(());
+        }
         let input = &mut body;
         match get_u8(input, WHAT)? {
             DATABASES_BODY => {
@@ -167,7 +229,8 @@ impl RemovedKeys {
             }
             KEYS_BODY => {
                 while !input.is_empty() {
-                    self.note(get_u32(input, WHAT)?, get_varint(input, WHAT)?);
+                    let RemovedKey { version, hash } = RemovedKey::decode(input)?;
+                    self.note(hash, version);
                 }
             }
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
@@ -178,8 +241,6 @@ impl RemovedKeys {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
     use crate::shard::digest::mix;
     use crate::types::wire::hex;
@@ -223,6 +284,24 @@ mod tests {
         assert_eq!((keys.last(Database::ZERO, 7), keys.export().len()), (3, 2));
         keys.on_flush(Some(Database::ZERO));
         assert_eq!((keys.last(Database::ZERO, 7), keys.export().len()), (4, 1));
+    }
+
+    #[test]
+    fn a_handover_misses_no_key_and_only_the_latest_are_kept() {
+        // The first keys share a bucket, and are the newest.
+        let removal =
+            |n: u64| (if n < 50 { n as u32 * BUCKETS as u32 } else { mix(n) as u32 }, 9_000 - n);
+        for removals in [0..5_000, 50..5_000] {
+            let handover = noted(removals.clone().map(removal)).to_hand_over(0);
+            let mut removed = removals.map(removal);
+            assert!(removed.all(|(hash, version)| handover.has_existed_since(hash, version - 1)));
+            assert!(!handover.has_existed_since(7, 8_990));
+        }
+        let (mut keys, handover) =
+            (RemovedKeys::default(), noted([(7, 3)].into_iter()).to_hand_over(1));
+        (0..40).for_each(|migration| keys.put_handover(MigrationId(migration), handover.clone()));
+        let records = keys.export();
+        assert_eq!((records.len(), &hex(&records[0])[..]), (HANDOVERS_MAX, "20080208010700000003"));
     }
 
     #[test]

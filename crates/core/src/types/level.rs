@@ -262,6 +262,8 @@ rules! {
     /// With `pop-delivery at-least-once`, a shard puts back the pops that their node does not confirm.
     POP_CONFIRMATIONS = FIVE, has_pop_confirmations;
 
+    /// A migration carries the source's newest removed keys, so that it aborts no watch of an absent key.
+    REMOVAL_HANDOVERS = SIX, has_removal_handovers;
     /// A durable cluster waits after the loss of a majority, and that choice can change while it runs.
     WAITING_BY_DEFAULT = SIX, has_waiting_by_default;
     /// A node tells its peers of each delivered pop, and renews the pops whose replies wait for the socket.

@@ -7,7 +7,7 @@ use crate::shard::keyspace::{Entry, EntryRef, slot_position, slot_position_last}
 use crate::shard::migration::ownership::SlotState;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::slot::slot_of;
-use crate::types::{Database, Refusal, Slot, Watch};
+use crate::types::{Database, Refusal, Slot, Version, Watch};
 
 impl Machine {
     #[inline]
@@ -74,14 +74,20 @@ impl Machine {
     /// Whether a key that was watched as absent may have existed since. There are no false negatives. Below level 5, any
     /// flush and any removal in the key's bucket cause a false positive.
     pub(super) fn changed_since_watch(&self, watch: &Watch) -> bool {
+        let Some(Version(since)) = watch.since else { return false };
         let hash = self.keyspace.hash_of(&watch.key);
         let removed = match self.level.has_removed_keys() {
             true => self.removed_keys.last(Database::of(&watch.key), hash),
             false => self.removals.last(hash),
         };
-        // The key's history before its slot migrated here is unknown.
-        let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
-        watch.since.is_some_and(|since| last > since.0)
+        let slot = slot_of(&watch.key);
+        let acquired = self.ownership.acquired_version(slot);
+        if since >= acquired {
+            return removed > since;
+        }
+        // The watch began before the slot migrated here. Without a handover, that part of the key's history is unknown.
+        let handover = self.removed_keys.handover(self.ownership.last_migration(slot));
+        removed > acquired || handover.is_none_or(|known| known.has_existed_since(hash, since))
     }
 
     /// Without the keys of slots that have left.

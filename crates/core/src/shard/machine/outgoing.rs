@@ -10,6 +10,7 @@ use crate::shard::migration::catch_up::{FENCED_ENTRY_BYTES_MAX, FENCED_TREE_BYTE
 pub use crate::shard::migration::outgoing::MigrationLag;
 use crate::shard::migration::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::shard::migration::outgoing_trees::TreeDelta;
+use crate::shard::removed_keys::handover_record;
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;
 use crate::shard::unfilled::Unfilled;
@@ -169,6 +170,13 @@ impl Machine {
         trees.extend(self.popped.of_slots(&slots).map(PoppedKey::to_record));
         if !is_disabled(Safeguard::UnconfirmedPopsMove) {
             trees.extend(self.popped.unconfirmed.of_slots(&slots).map(UnconfirmedPop::to_record));
+        }
+        if self.level.has_removal_handovers() {
+            let acquired = slots.iter().map(|slot| self.ownership.acquired_version(slot)).max();
+            trees.push(handover_record(
+                migration,
+                &self.removed_keys.to_hand_over(acquired.unwrap_or(0)),
+            ));
         }
         Some(FinalDelta { trees, ..delta })
     }

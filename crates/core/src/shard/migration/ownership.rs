@@ -140,6 +140,11 @@ impl Ownership {
         self.histories.iter().map(|(slot, history)| (*slot, history.migration))
     }
 
+    /// The highest migration that has touched this slot here.
+    pub fn last_migration(&self, slot: Slot) -> MigrationId {
+        self.histories.get(&slot).copied().unwrap_or_default().migration
+    }
+
     /// The group's version when it acquired this slot. The earlier history of the slot's keys is unknown here.
     pub fn acquired_version(&self, slot: Slot) -> u64 {
         if self.histories.is_empty() {

@@ -13,6 +13,8 @@ use crate::shard::eviction::tick_of;
 use crate::shard::follower::MovedCursor;
 use crate::shard::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use crate::shard::recording::recording_lease::FeedLease;
+use crate::shard::removal_handover::RemovalHandover;
+use crate::shard::removed_keys::decode_handover;
 use crate::shard::replies::popped_keys::{PoppedKey, PoppedKeys};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;
@@ -125,6 +127,8 @@ pub struct DecodedPart {
     cursor: Option<MovedCursor>,
     /// The source's remaining lease, in one of the last parts.
     pub feed_lease: FeedLease,
+    /// In one of the last parts.
+    pub(in crate::shard) handover: Option<RemovalHandover>,
     /// Large collections after the part; `None` if removed. They are changed clones, so a refused part has no effect.
     trees: BTreeMap<Bytes, Option<StagedEntry>>,
     entries: Vec<(u32, StagedEntry)>,
@@ -162,6 +166,7 @@ impl DecodedPart {
                     decoded.trees.insert(key, Some(StagedEntry { entry, mark: page.entry.mark }));
                 }
                 Record::FeedLease(lease) => decoded.feed_lease = lease,
+                Record::RemovedKeys(body) => decoded.handover = Some(decode_handover(body)?.1),
                 Record::PoppedKey(popped) => decoded.popped.push(popped),
                 Record::UnconfirmedPop(pop) => decoded.unconfirmed.push(pop),
                 Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),

@@ -18,7 +18,7 @@ use crate::shard::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use crate::shard::migration::staging::Staging;
 use crate::shard::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
 use crate::shard::removals::{Removals, get_removals};
-use crate::shard::removed_keys::RECORD_REMOVED_KEYS;
+use crate::shard::removed_keys::{RECORD_REMOVED_KEYS, level_of_body};
 use crate::shard::replies::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::session_record::{get_session, put_session};
@@ -353,7 +353,7 @@ impl Record {
             Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::BatchPiece(_) => Level::THREE,
             Record::UnconfirmedPop(_) => Level::POP_CONFIRMATIONS,
-            Record::RemovedKeys(_) => Level::REMOVED_KEYS,
+            Record::RemovedKeys(body) => level_of_body(body),
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)

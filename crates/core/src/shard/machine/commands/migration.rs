@@ -8,6 +8,7 @@ use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::migration::ownership::SlotState;
 use crate::shard::migration::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
+use crate::shard::removal_handover::RemovedKey;
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::testing::probe::{Probe, reached};
 use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
@@ -45,6 +46,7 @@ impl Machine {
                 if self.ownership.discard(migration, slots) {
                     // It takes long to drop.
                     self.garbage.stagings.extend(self.stagings.remove(&migration));
+                    self.removed_keys.take_handover(migration);
                     self.ownership.freed(migration);
                 }
                 true
@@ -72,7 +74,7 @@ impl Machine {
         if part.number != staging.next_part() {
             return part.number < staging.next_part();
         }
-        let Ok(decoded) = DecodedPart::new(&self.keyspace, self.level, staging, part) else {
+        let Ok(mut decoded) = DecodedPart::new(&self.keyspace, self.level, staging, part) else {
             return false;
         };
         // From level 2 on, the cache may have shrunk since a value was stored.
@@ -88,6 +90,9 @@ impl Machine {
             return false;
         }
         self.feed.lease.inherit(decoded.feed_lease, self.log_time_ms);
+        if let Some(handover) = decoded.handover.take() {
+            self.removed_keys.put_handover(migration, handover);
+        }
         let staging = self.stagings.get_mut(&migration);
         staging
             .map(|staging| {
@@ -165,6 +170,7 @@ impl Machine {
                 ..key.clone()
             });
         }
+        self.note_arrivals(migration, &entries);
         let arriving = entries.iter().map(|staged| Footprint::of(&staged.entry.view()));
         self.make_room_for(arriving.fold(Footprint::default(), Footprint::plus));
         for StagedEntry { entry, mark } in entries {
@@ -208,6 +214,14 @@ impl Machine {
         };
         self.retries.merge(manifest.ages_ms, &sessions, next_version);
         true
+    }
+
+    /// An arriving key may be removed here before a watch that began at the source is checked.
+    fn note_arrivals(&mut self, migration: MigrationId, entries: &[StagedEntry]) {
+        let Some(handover) = self.removed_keys.take_handover(migration) else { return };
+        let views = entries.iter().map(|staged| staged.entry.view());
+        let keys = views.map(|entry| RemovedKey { version: entry.version, hash: entry.hash() });
+        self.removed_keys.put_handover(migration, handover.with(keys));
     }
 
     /// Where quotas follow slots, the limit grows before the routing table shows the quota, so the free room stays.

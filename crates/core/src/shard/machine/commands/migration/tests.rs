@@ -6,7 +6,7 @@ use super::*;
 use crate::shard::machine::tests::absent_watches::aborts;
 use crate::shard::machine::tests::model::random::{any_write, key};
 use crate::shard::machine::tests::policies::{change, check_restored};
-use crate::shard::machine::tests::{SEED, apply, at, level_from, put, set, write};
+use crate::shard::machine::tests::{SEED, apply, at, delete, level_from, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
@@ -196,6 +196,38 @@ fn a_flush_during_a_migration_keeps_the_other_database_and_hides_no_key_from_a_w
     let keys = [Database::ZERO, other].map(|of| pair.target.keyspace.totals(of).keys);
     assert_eq!(keys, [0, 1]);
     assert!(aborts(&mut pair.target, "{t}0", since));
+}
+
+#[test]
+fn a_watch_of_an_absent_key_survives_the_move_of_its_slot_and_misses_no_key() {
+    for level in [Level::FIVE, Level::SIX] {
+        let mut pair = Pair::new(&["t"]);
+        (pair.source.level, pair.target.level) = (level, level);
+        let run = |machine: &mut Machine, writes: Vec<Write>| apply(machine, &at(1_000, writes));
+        let passing = |key: &str| vec![put(key, "v"), delete(key, Condition::Always)];
+        let others = |machine: &mut Machine| {
+            (0..1_000).for_each(|n| drop(run(machine, passing(&format!("{{t}}{n}")))));
+        };
+        run(&mut pair.source, passing("{t}earlier"));
+        let since = pair.source.version();
+        run(&mut pair.source, [passing("{t}at source"), vec![put("{t}moved", "v")]].concat());
+        others(&mut pair.source);
+        pair.target.version = 50_000;
+        pair.begin();
+        assert_eq!(pair.finish(), Reply::Done);
+        pair.target = copy_of(&mut pair.target);
+        pair.commit();
+        let removal = vec![delete("{t}moved", Condition::Always)];
+        run(&mut pair.target, [passing("{t}at target"), removal].concat());
+        others(&mut pair.target);
+        let target = &mut copy_of(&mut pair.target);
+        for key in ["{t}at source", "{t}moved", "{t}at target"] {
+            assert!(aborts(target, key, since), "{key} at {level}");
+        }
+        for key in ["{t}earlier", "{t}never"] {
+            assert_eq!(aborts(target, key, since), level == Level::FIVE, "{key} at {level}");
+        }
+    }
 }
 
 #[test]

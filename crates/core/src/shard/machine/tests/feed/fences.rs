@@ -40,6 +40,8 @@ fn the_target_continues_the_feed_of_a_committed_migration() {
 
 fn check_feed_of_target(level: Level, expected: &str) {
     let (mut source, from) = source();
+    // A target below level 6 refuses the handover of removed keys.
+    source.level = level.max(Level::FIVE);
     let target = Machine::new(MachineConfig { owned: SlotSet::empty(), level, ..config(1 << 20) });
     let mut target = target.with_eviction(SetEviction { entries_max: 1, ..SetEviction::default() });
     tick(&mut target, 1_000_000);
