@@ -14,7 +14,7 @@ from pathlib import Path
 
 from .. import machine
 from ..clusters import Raftcache, SingleServer
-from . import report
+from . import freeing, report
 from .cases import CASES, Case, coverage_faults
 from .meter import Meter, Refused
 from .report import Sample, Series
@@ -70,6 +70,7 @@ class CostRun:
         self.options, self.cluster, self.ours, self.peers = options, cluster, ours, peers
         self.far_key = key_apart(cluster, "v")
         self.results: dict[tuple[Case, bool], Series] = {}
+        self.footprints: list[freeing.Footprint] = []
 
     def gather_leaders(self) -> bool:
         """A transfer can fail during an election."""
@@ -99,11 +100,15 @@ class CostRun:
                         print(f"the time is over before `{case.line}` on {kind} of {size:,}", file=sys.stderr)
                         return False
                     self.one_case(case, size)
+        for state in freeing.STATES:
+            if state.kind in options.kinds and re.search(options.rows, state.name, re.IGNORECASE):
+                self.footprints.append(freeing.measure(self.ours, state, max(options.sizes)))
         return True
 
     def one_case(self, case: Case, size: int) -> None:
         rows = case.rows(self.ours.meter.flags)
         needed = {*rows, *(command[0].decode().lower() for command in KINDS[case.kind].build(1))} & self.ours.meter.flags.keys()
+        needed |= {"xcfgset"} if "redis-8" in case.notes else set()
         peers = [peer for peer in self.peers if "no-peer" not in case.notes and needed <= peer.meter.flags.keys()]
         sides = [self.ours, *peers[:1]]
         flags = {flag for side in sides for row in rows for flag in side.meter.flags[row]}
@@ -157,8 +162,10 @@ def main() -> int:
             is_complete = run.all_cases()
         finally:
             results = list(run.results.values())
-            print(report.table(results, options.every_size), report.summary(results), "\n".join(systems), sep="\n\n")
-    return int(not is_complete or not results or any(series.failure for series in results))
+            parts = [report.table(results, options.every_size), report.summary(results), freeing.table(run.footprints), "\n".join(systems)]
+            print(*filter(None, parts), sep="\n\n")
+    has_fault = any(series.failure for series in results) or not all(footprint.is_freed() for footprint in run.footprints)
+    return int(not is_complete or not (results or run.footprints) or has_fault)
 
 
 if __name__ == "__main__":

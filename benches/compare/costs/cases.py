@@ -22,6 +22,7 @@ Notes follow ` # `:
 | `linear` | It must handle the whole value. This only matters if no peer has the command. |
 | `charged-whole` | It is fast, but its value counts against the work limit of a script. So fewer of a large one share a script. |
 | `no-peer` | Only raftcache runs it. |
+| `redis-8` | It has an option of Redis 8, so its peer must have `XCFGSET`. |
 | `no-script` | It does not run in a script, although its commands may. |
 | `max=N` | It is left out above this size. |
 """
@@ -60,6 +61,13 @@ RENAME <key> <far>; RENAME <far> <key>
 MOVE <key> 1; SELECT 1; MOVE <key> 0; SELECT 0
 UNLINK <key> # consumes
 WATCH <key>; UNWATCH
+"""
+
+OF_PRODUCERS = """
+XADD <key> IDMP m000000 m000000 * f v
+XADD <key> IDMP <member> <unique> * f v
+XCFGSET <key> IDMP-DURATION 86400
+XINFO STREAM <key>
 """
 
 TABLE = {
@@ -300,7 +308,36 @@ XINFO STREAM <key>
 XINFO STREAM <key> FULL
 XINFO GROUPS <key>
 XINFO CONSUMERS <key> g
+XREADGROUP GROUP g d COUNT 10 CLAIM 0 STREAMS <key> > # redis-8
+XREADGROUP GROUP g d COUNT 10 CLAIM 9000000 STREAMS <key> > # redis-8
+XNACK <key> g FAIL IDS 1 <i>-1; XREADGROUP GROUP g d COUNT 1 CLAIM 9000000 STREAMS <key> >
+XAUTOCLAIM <key> g d 9000000 <i> COUNT 10
+XPENDING <key> g IDLE 9000000 - + 10
+XPENDING <key> g IDLE 9000000 - + 10 c
+XGROUP SETID <key> new $; XTRIM <key> MAXLEN 10 ACKED # redis-8
 """,
+    "stream-groups": """
+XADD <key> * f v; XREADGROUP GROUP g c COUNT 1 STREAMS <key> >
+XADD <key> MAXLEN 1 * f v
+XADD <key> MAXLEN 1 DELREF * f v # redis-8
+XADD <key> MAXLEN 1 ACKED * f v # redis-8
+XADD <key> <unique>-2 f v; XREADGROUP GROUP g c STREAMS <key> >; XACKDEL <key> g ACKED IDS 1 <unique>-2
+XADD <key> <unique>-2 f v; XDELEX <key> DELREF IDS 1 <unique>-2
+XGROUP CREATE <key> h $; XGROUP DESTROY <key> h
+XINFO STREAM <key>
+XINFO GROUPS <key> # max=10000
+""",
+    "stream-consumers": """
+XREADGROUP GROUP g <member> STREAMS <key> 0
+XREADGROUP GROUP g <member> COUNT 1 CLAIM 0 STREAMS <key> > # redis-8
+XPENDING <key> g
+XPENDING <key> g - + 10 <member>
+XGROUP DELCONSUMER <key> g <member>
+XINFO GROUPS <key>
+XINFO CONSUMERS <key> g # max=10000
+""",
+    "stream-producers": OF_PRODUCERS,
+    "stream-messages": OF_PRODUCERS,
     "json": ANY_VALUE + """
 JSON.GET <key> $.object.<member>
 JSON.GET <key> # linear
@@ -367,6 +404,7 @@ SET <new> 1; DEL <new>
 MSET key:<i> 1 <far> 1
 INCR <new>
 INCRBY <new> 2
+INCREX <new> BYINT 1 EX 9000
 DECR <new>
 DECRBY <new> 2
 INCRBYFLOAT <new> 1.5

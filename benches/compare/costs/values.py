@@ -75,6 +75,30 @@ def streams(size: int) -> Iterator[Command]:
     yield from [[b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"5000", b"STREAMS", ORIGINAL, b">"]] * (size // 5000 + 1)
 
 
+def stream_start() -> list[Command]:
+    """One entry, and the group `g`, which has read it."""
+    return [[b"XADD", ORIGINAL, b"0-1", b"f", b"v"], [b"XGROUP", b"CREATE", ORIGINAL, b"g", b"$"]]
+
+
+def groups(size: int) -> Iterator[Command]:
+    """They have read every entry that will ever come."""
+    return ([b"XGROUP", b"CREATE", ORIGINAL, member(number), b"9000000000000000"] for number in range(size))
+
+
+def consumers(size: int) -> Iterator[Command]:
+    """Each has one pending entry."""
+    for number in range(size):
+        yield [b"XADD", ORIGINAL, b"%d-2" % number, b"f", b"v"]
+        yield [b"XREADGROUP", b"GROUP", b"g", member(number), b"STREAMS", ORIGINAL, b">"]
+
+
+def messages(size: int, per_producer: int, duration_s: int = 86_400) -> Iterator[Command]:
+    """The stream keeps one entry."""
+    yield [b"XCFGSET", ORIGINAL, b"IDMP-DURATION", b"%d" % duration_s, b"IDMP-MAXSIZE", b"10000"]
+    for number in range(size):
+        yield [b"XADD", ORIGINAL, b"MAXLEN", b"1", b"IDMP", member(number // per_producer), member(number), b"*", b"f", b"v"]
+
+
 def filters(size: int) -> Iterator[Command]:
     yield [b"BF.RESERVE", ORIGINAL, b"0.01", b"%d" % (100 * size)]
     yield from batched([b"BF.MADD", ORIGINAL], ([member(number)] for number in range(size)))
@@ -137,6 +161,11 @@ KINDS = {
     # The sparse form has 3,000 bytes at most.
     "hyperloglog": Kind(each(b"PFADD", lambda number: [member(number)]), (1500,)),
     "stream": Kind(streams),
+    # The size counts what a stream has beside its entries.
+    "stream-groups": Kind(lambda size: [*stream_start(), *groups(size)]),
+    "stream-consumers": Kind(lambda size: [*stream_start(), *consumers(size)]),
+    "stream-producers": Kind(lambda size: [*stream_start(), *messages(size, 1)]),
+    "stream-messages": Kind(lambda size: [*stream_start(), *messages(size, 10_000)]),
     # One record, and packed records of 8 KiB.
     "json": Kind(lambda size: [[b"JSON.SET", ORIGINAL, b"$", document(size)]], (110, 280)),
     # Packed records of 1 KiB.
