@@ -129,6 +129,10 @@ impl<'a> SideRef<'a> {
         self.0.unwrap_or_else(|| LazyLock::force(&ABSENT))
     }
 
+    pub(super) fn elements(self) -> &'a Tree {
+        &self.tree().elements
+    }
+
     #[inline]
     pub fn len(self) -> usize {
         self.0.map_or(0, |side| side.elements.len())

@@ -6,12 +6,14 @@
 //! Invariant: all leaves have one depth, and only the root may be empty.
 
 pub mod relocate;
+mod weights;
 
 use std::hint::black_box;
 use std::iter::successors;
 use std::ops::Range;
 use std::sync::Arc;
 
+use self::weights::LeastWeight;
 use super::element::{Element, ValueEdit};
 use super::leaf::{LEAF_ELEMENTS_MAX, Leaf};
 use super::summary::RunSummary;
@@ -32,6 +34,7 @@ pub enum TreePage {
 pub struct Tree {
     pub summary: RunSummary,
     first_order: u64,
+    least_weight: LeastWeight,
     pub page: Arc<TreePage>,
 }
 
@@ -127,13 +130,26 @@ fn prefetch(element: &Element<'_>) {
 impl Default for Tree {
     fn default() -> Self {
         let page = Arc::new(TreePage::Leaf(Leaf::default()));
-        Tree { summary: RunSummary::EMPTY, first_order: 0, page }
+        Tree {
+            summary: RunSummary::EMPTY,
+            first_order: 0,
+            least_weight: LeastWeight::default(),
+            page,
+        }
     }
 }
 
 impl Tree {
     fn from_page(page: TreePage, of: CollectionType) -> Self {
-        Tree { summary: page.summarize(of), first_order: page.first_order(), page: Arc::new(page) }
+        let (summary, first_order) = (page.summarize(of), page.first_order());
+        Tree { summary, first_order, least_weight: LeastWeight::default(), page: Arc::new(page) }
+    }
+
+    /// Every change of the elements goes through here.
+    #[inline]
+    fn page_mut(&mut self) -> &mut TreePage {
+        self.least_weight = LeastWeight::default();
+        Arc::make_mut(&mut self.page)
     }
 
     /// Builds full pages from the leaves up. The elements are in the order of their ranks.
@@ -279,7 +295,7 @@ impl Tree {
         of: CollectionType,
     ) -> Option<Tree> {
         let len = self.len();
-        match Arc::make_mut(&mut self.page) {
+        match self.page_mut() {
             TreePage::Leaf(leaf) => leaf.insert(rank, element),
             TreePage::Branch(children) => {
                 let (index, rank) = locate(children, len, rank);
@@ -320,7 +336,7 @@ impl Tree {
             SplitAt::Middle => width / 2..width,
             SplitAt::Back => width - 1..width,
         };
-        let page = match Arc::make_mut(&mut self.page) {
+        let page = match self.page_mut() {
             TreePage::Leaf(leaf) => TreePage::Leaf(leaf.extract(moved)),
             TreePage::Branch(children) => TreePage::Branch(children.drain(moved).collect()),
         };
@@ -341,7 +357,7 @@ impl Tree {
         of: CollectionType,
     ) -> (RunSummary, RunSummary) {
         let len = self.len();
-        let (removed, added) = match Arc::make_mut(&mut self.page) {
+        let (removed, added) = match self.page_mut() {
             TreePage::Leaf(leaf) => {
                 let removed = leaf.get(rank).summary(of);
                 leaf.replace(rank, element);
@@ -368,7 +384,7 @@ impl Tree {
         edit: ValueEdit<'_>,
         of: CollectionType,
     ) -> Result<Option<(u64, u64)>, usize> {
-        let digests = match Arc::make_mut(&mut self.page) {
+        let digests = match self.page_mut() {
             TreePage::Leaf(leaf) => {
                 let index = leaf.search(order, key)?;
                 let old = leaf.get(index).summary(of).digest;
@@ -404,7 +420,7 @@ impl Tree {
 
     /// `start` is the rank of this subtree's first element.
     fn remove_ranks_below(&mut self, mut ranks: &[usize], mut start: usize, of: CollectionType) {
-        match Arc::make_mut(&mut self.page) {
+        match self.page_mut() {
             TreePage::Leaf(leaf) => {
                 for run in ranks.chunk_by(|rank, next| rank + 1 == *next).rev() {
                     leaf.remove(run[0] - start..run[0] - start + run.len());
@@ -441,7 +457,7 @@ impl Tree {
     fn remove_below(&mut self, ranks: Range<usize>, of: CollectionType) -> RunSummary {
         let len = self.len();
         let mut removed = RunSummary::EMPTY;
-        match Arc::make_mut(&mut self.page) {
+        match self.page_mut() {
             TreePage::Leaf(leaf) => {
                 removed = summarize_leaf(leaf, ranks.clone(), of);
                 leaf.remove(ranks.clone());
@@ -470,7 +486,7 @@ impl Tree {
     }
 
     fn append_sibling(&mut self, right: &Tree) {
-        match (Arc::make_mut(&mut self.page), &*right.page) {
+        match (self.page_mut(), &*right.page) {
             (TreePage::Leaf(own), TreePage::Leaf(other)) => own.extend(other, 0..other.len()),
             (TreePage::Branch(own), TreePage::Branch(other)) => {
                 let seam = own.len();

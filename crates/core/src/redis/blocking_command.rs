@@ -247,7 +247,7 @@ pub fn seen_query(stored_key: &Bytes, reader: &GroupReader) -> Query {
     )))
 }
 
-/// The read of how many entries a consumer with `CLAIM` can take over.
+/// The read of whether a consumer with `CLAIM` can take over an entry.
 pub fn idle_query(stored_key: &Bytes, reader: &GroupReader) -> Option<Query> {
     Some(Query::Call(Arc::new(idle_call(stored_key, reader, reader.min_idle_ms?))))
 }

@@ -5,30 +5,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::keyspace::{EntryId, EntryRef, NEVER};
 use crate::collection::FieldDeadlines;
 
+/// An entry in the order of a time within its value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-struct HashPlace {
-    at_ms: u64,
+pub(super) struct ExpiryPlace {
+    pub(super) at_ms: u64,
     version: u64,
     /// Keys that came from other shards or clusters can share a version.
     data_hash: u64,
     /// Never decides the order.
-    id: EntryId,
+    pub(super) id: EntryId,
+}
+
+impl ExpiryPlace {
+    pub(super) fn new(at_ms: u64, entry: &EntryRef<'_>, id: EntryId) -> Self {
+        ExpiryPlace { at_ms, version: entry.version, data_hash: entry.data_hash(), id }
+    }
 }
 
 /// An entry's places in `by_first` and `by_last`.
-fn places(entry: &EntryRef<'_>, id: EntryId) -> [Option<HashPlace>; 2] {
+fn places(entry: &EntryRef<'_>, id: EntryId) -> [Option<ExpiryPlace>; 2] {
     let first_ms = entry.field_deadlines().and_then(FieldDeadlines::first);
     let last_ms = Some(entry.expires_ms()).filter(|at_ms| *at_ms < entry.deadline_ms);
-    let (version, data_hash) = (entry.version, entry.data_hash());
-    [first_ms, last_ms].map(|at_ms| Some(HashPlace { at_ms: at_ms?, version, data_hash, id }))
+    [first_ms, last_ms].map(|at_ms| Some(ExpiryPlace::new(at_ms?, entry, id)))
 }
 
 #[derive(Debug, Default)]
 pub struct ExpiringHashes {
     /// By the deadline of their first field.
-    by_first: BTreeSet<HashPlace>,
+    by_first: BTreeSet<ExpiryPlace>,
     /// The hashes whose last field expires before their key, by that time. The value is the key's deadline.
-    by_last: BTreeMap<HashPlace, u64>,
+    by_last: BTreeMap<ExpiryPlace, u64>,
 }
 
 impl ExpiringHashes {
@@ -70,7 +76,7 @@ impl ExpiringHashes {
 
     /// The first log time from `at_ms` on at which a hash loses its last field.
     pub(super) fn next_emptied_ms(&self, at_ms: u64) -> Option<u64> {
-        let mut later = self.by_last.range(HashPlace { at_ms, ..HashPlace::default() }..);
+        let mut later = self.by_last.range(ExpiryPlace { at_ms, ..ExpiryPlace::default() }..);
         later.next().map(|(next, _)| next.at_ms)
     }
 }

@@ -5,9 +5,10 @@
 //! entry: versions grow within a slot, whichever groups it belonged to.
 
 use super::expiring_hashes::ExpiringHashes;
+use super::expiring_messages::ExpiringMessages;
 use super::keyspace::bucket_set::BucketSet;
 use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER};
-use crate::collection::Relocator;
+use crate::collection::{Large, Relocator};
 use crate::types::slot::{SLOTS, Slot, slot_of};
 
 /// The low bits of a sort key hold the slot, the high bits the deadline.
@@ -25,6 +26,7 @@ pub struct Deadlines {
     sum_ms: u128,
     /// Apart, because the deadline of a field does not make its key volatile.
     hashes: ExpiringHashes,
+    streams: ExpiringMessages,
 }
 
 /// Packed into 20 bytes.
@@ -56,6 +58,12 @@ fn place(deadline_ms: u64, slot: Slot) -> u64 {
     deadline_ms.min(DEADLINE_MS_MAX) << SLOT_BITS | u64::from(slot.0)
 }
 
+/// Only such a value has times within it.
+#[inline(always)]
+fn has_side(entry: &EntryRef<'_>) -> bool {
+    entry.tree().is_some_and(Large::has_side)
+}
+
 impl Deadlines {
     /// The deadlines of a whole keyspace. One sort misses the processor's cache less often than an insert for each.
     pub fn of(keyspace: &Keyspace) -> Self {
@@ -65,8 +73,8 @@ impl Deadlines {
                 deadlines.insert(&entry, id);
                 continue;
             }
-            if entry.field_deadlines().is_some() {
-                deadlines.hashes.insert(entry, id);
+            if has_side(&entry) {
+                deadlines.insert_side(entry, id);
             }
             values.push(Expiring::of(&entry, id));
             deadlines.sum_ms += u128::from(entry.deadline_ms);
@@ -104,6 +112,27 @@ impl Deadlines {
         &self.hashes
     }
 
+    #[inline]
+    pub(super) fn streams(&self) -> &ExpiringMessages {
+        &self.streams
+    }
+
+    #[cold]
+    fn insert_side(&mut self, entry: EntryRef<'_>, id: EntryId) {
+        match entry.field_deadlines() {
+            Some(_) => self.hashes.insert(entry, id),
+            None => self.streams.insert(&entry, id),
+        }
+    }
+
+    #[cold]
+    fn remove_side(&mut self, entry: EntryRef<'_>, id: EntryId) {
+        match entry.field_deadlines() {
+            Some(_) => self.hashes.remove(entry, id),
+            None => self.streams.remove(&entry, id),
+        }
+    }
+
     /// Moves the deadlines of values to new allocations. The cursor is (0, 0) at first, and `None` at the end.
     pub fn relocate(&mut self, from: (u64, u64), step: &mut Relocator) -> Option<(u64, u64)> {
         let next =
@@ -118,8 +147,8 @@ impl Deadlines {
     /// Does nothing if neither the entry nor a field of it expires.
     #[inline]
     pub fn insert(&mut self, entry: &EntryRef<'_>, id: EntryId) {
-        if entry.field_deadlines().is_some() {
-            self.hashes.insert(*entry, id);
+        if has_side(entry) {
+            self.insert_side(*entry, id);
         }
         if entry.deadline_ms != NEVER {
             let new = Expiring::of(entry, id);
@@ -136,8 +165,8 @@ impl Deadlines {
     /// Does nothing if neither the entry nor a field of it expires.
     #[inline]
     pub fn remove(&mut self, entry: &EntryRef<'_>, id: EntryId) {
-        if entry.field_deadlines().is_some() {
-            self.hashes.remove(*entry, id);
+        if has_side(entry) {
+            self.remove_side(*entry, id);
         }
         if entry.deadline_ms != NEVER {
             let was_kept = self.set_of(entry).remove(Expiring::of(entry, id));

@@ -202,6 +202,7 @@ pub struct Machine {
     evictions: u64,
     expirations: u64,
     expired_fields: u64,
+    expired_messages: u64,
     touches: u64,
 }
 
@@ -251,6 +252,7 @@ impl Machine {
             evictions: 0,
             expirations: 0,
             expired_fields: 0,
+            expired_messages: 0,
             touches: 0,
         }
     }
@@ -361,6 +363,9 @@ impl Machine {
         }
         if self.has_fields_to_reap() {
             self.reap_fields(&batch.writes);
+        }
+        if self.stream_to_reap(self.log_time_ms).is_some() {
+            self.reap_messages(&batch.writes);
         }
         self.budget.entry_work = 0;
         self.budget.entry_memory = 0;

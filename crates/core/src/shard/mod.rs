@@ -7,6 +7,7 @@ mod batch_state;
 pub mod digest;
 pub mod eviction;
 mod expiring_hashes;
+mod expiring_messages;
 pub mod expiry;
 pub mod follower;
 pub mod incoming_values;

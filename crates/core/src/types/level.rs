@@ -205,6 +205,12 @@ rules! {
     CLOSING_AT_LOSS = SIX, has_closing_at_loss;
     /// The reply of a pop does not become overdue while the pop is unconfirmed.
     HELD_POP_REPLIES = SIX, has_held_pop_replies;
+    /// `ZSCAN` prints the fewest digits of a score, instead of 17.
+    SHORTEST_SCORES = SIX, has_shortest_scores;
+    /// A command on a stream is not charged for the pending entries and remembered messages that it does not visit.
+    STREAM_SEARCHES = SIX, has_stream_searches;
+    /// A shard reaps the expired messages of idempotent producers, also if no further one arrives.
+    MESSAGE_REAPING = SIX, has_message_reaping;
 }
 
 // Rules of stored formats say which records, fields and commands a level has. They stay, because decoders and apply refuse

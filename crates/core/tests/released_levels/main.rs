@@ -294,7 +294,7 @@ fn shards_apply_level_5_as_released() {
 
 #[test]
 fn the_logs_of_single_rules_apply_as_released() {
-    assert_eq!(replay_all(Level::FIVE, OLDER), 14);
+    assert_eq!(replay_all(Level::FIVE, OLDER), 17);
 }
 
 #[test]

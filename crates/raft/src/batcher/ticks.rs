@@ -33,9 +33,9 @@ impl Ticks {
     }
 }
 
-/// Keys and hash fields that have expired.
+/// Keys, hash fields and remembered messages that have expired.
 fn reaped(machine: &Machine) -> u64 {
-    machine.removed().1 + machine.expired_fields()
+    machine.removed().1 + machine.expired_fields() + machine.expired_messages()
 }
 
 impl Batcher {

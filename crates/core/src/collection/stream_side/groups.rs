@@ -12,7 +12,8 @@
 //! | 4g + 2 | entry id | consumer id, delivery time, deliveries |
 //! | 4g + 3 | consumer id, entry id | |
 //!
-//! Counts are differences of ranks, so no record holds one. Malformed bytes read as zeros.
+//! Counts are differences of ranks, so no record holds one. No table has the pending entries by time: the tree finds them
+//! by their weights (`tree/weights.rs`). Malformed bytes read as zeros.
 
 use std::ops::{Bound, Range, RangeInclusive};
 
@@ -31,6 +32,8 @@ const LAST_GROUP_ID: u8 = 1;
 const LAST_CONSUMER_ID: u8 = 2;
 /// A scan passes about so many records in the time of one search.
 const SCANNED_PER_SEARCH: usize = 32;
+/// The least weight of a pending entry that is not released.
+const OWNED_WEIGHT: u64 = 1 << 63;
 
 #[derive(Clone, Copy)]
 enum GroupTable {
@@ -95,6 +98,16 @@ pub struct ConsumerRef<'a> {
 
 fn optional(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
+}
+
+/// The lower, the sooner `CLAIM` takes a pending entry.
+fn weight(is_released: bool, delivered_ms: u64) -> u64 {
+    delivered_ms.min(OWNED_WEIGHT - 1) + if is_released { 0 } else { OWNED_WEIGHT }
+}
+
+fn weight_of_record(value: &[u8]) -> u64 {
+    let [consumer, delivered_ms] = take_numbers(value).0;
+    weight(ConsumerId(consumer) == ConsumerId::NOBODY, delivered_ms)
 }
 
 fn group_key(name: &[u8]) -> Vec<u8> {
@@ -164,6 +177,10 @@ impl PendingEntry {
         let [consumer, delivered_ms, deliveries] = take_numbers(value).0;
         PendingEntry { id, consumer: ConsumerId(consumer), delivered_ms, deliveries }
     }
+
+    fn of_record(key: &[u8], value: &[u8]) -> Self {
+        Self::read(read_entry_id(take_numbers::<1>(key).1), value)
+    }
 }
 
 impl<'a> ConsumerRef<'a> {
@@ -215,8 +232,26 @@ impl<'a> GroupRef<'a> {
     /// In the order of their ids.
     pub fn pending(self, ids: RangeInclusive<StreamId>) -> impl ElementIter<PendingEntry> {
         self.side
-            .range(id_ranks(self.side, ids, |id| self.id.pending_key(id)))
-            .map(|(key, value)| PendingEntry::read(read_entry_id(take_numbers::<1>(key).1), value))
+            .range(self.pending_ranks(ids))
+            .map(|(key, value)| PendingEntry::of_record(key, value))
+    }
+
+    fn pending_ranks(self, ids: RangeInclusive<StreamId>) -> Range<usize> {
+        id_ranks(self.side, ids, |id| self.id.pending_key(id))
+    }
+
+    /// The released entries, and then the others. Both come by their last delivery, and then by their ids.
+    pub fn longest_idle(self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = PendingEntry> {
+        let records =
+            self.side.elements().lightest_first(self.pending_ranks(ids), weight_of_record);
+        records.map(|record| PendingEntry::of_record(record.key, record.value))
+    }
+
+    /// The first entry that is released, or was last delivered at `until_ms` or before.
+    pub fn first_idle(self, ids: RangeInclusive<StreamId>, until_ms: u64) -> Option<PendingEntry> {
+        let (ranks, weight_max) = (self.pending_ranks(ids), weight(false, until_ms));
+        let record = self.side.elements().first_up_to(&ranks, weight_of_record, weight_max)?;
+        Some(PendingEntry::of_record(record.key, record.value))
     }
 
     /// The ids of one consumer's pending entries, in order.

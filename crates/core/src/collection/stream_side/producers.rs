@@ -9,6 +9,7 @@
 //!
 //! A producer in a key is its length and its name. Malformed bytes read as zeros.
 
+use std::iter::from_fn;
 use std::ops::Range;
 
 use super::{
@@ -56,6 +57,11 @@ impl<'a> RememberedMessage<'a> {
         let ([added_ms], producer) = take_numbers(value);
         RememberedMessage { id, producer, added_ms }
     }
+
+    /// The last value time at which the message is recognised.
+    pub fn live_until_ms(self, settings: ProducerSettings) -> u64 {
+        self.added_ms.saturating_add(settings.duration_s.saturating_mul(1_000))
+    }
 }
 
 fn producer_key(table: u8, producer: &[u8], rest: &[u8]) -> Vec<u8> {
@@ -68,6 +74,10 @@ fn order_key(producer: &[u8], id: StreamId) -> Vec<u8> {
 
 fn age_key(id: StreamId) -> Vec<u8> {
     with_entry_id(BY_AGE.to_vec(), id)
+}
+
+fn message_by_age<'a>((key, value): (&[u8], &'a [u8])) -> RememberedMessage<'a> {
+    RememberedMessage::read(read_entry_id(&key[BY_AGE.len()..]), value)
 }
 
 fn ranks_of_messages(side: SideRef<'_>) -> Range<usize> {
@@ -91,8 +101,47 @@ impl<'a> StreamRef<'a> {
     /// Oldest first.
     pub fn remembered_messages(self) -> impl ElementIter<RememberedMessage<'a>> {
         let side = self.collection().side();
-        side.range(side.prefix_ranks(&BY_AGE))
-            .map(|(key, value)| RememberedMessage::read(read_entry_id(&key[BY_AGE.len()..]), value))
+        side.range(side.prefix_ranks(&BY_AGE)).map(message_by_age)
+    }
+
+    /// The messages from the oldest on that is live at this value time.
+    pub fn live_messages(self, now_ms: u64) -> impl ElementIter<RememberedMessage<'a>> {
+        let (side, settings) =
+            (self.collection().side(), self.producer_settings().unwrap_or_default());
+        let all = side.prefix_ranks(&BY_AGE);
+        let (mut low, mut high) = (all.start, all.end);
+        while low < high {
+            let middle = low.midpoint(high);
+            match side.at(middle).map(message_by_age) {
+                Some(message) if message.live_until_ms(settings) < now_ms => low = middle + 1,
+                _ => high = middle,
+            }
+        }
+        side.range(low..all.end).map(message_by_age)
+    }
+
+    /// The first log time at which the oldest message has expired.
+    pub fn first_message_expiry_ms(self) -> Option<u64> {
+        let settings = self.producer_settings()?;
+        let until_ms = self.remembered_messages().next()?.live_until_ms(settings);
+        Some(self.collection().side().log_time_ms(until_ms.saturating_add(1)))
+    }
+
+    /// The id of each producer's newest message.
+    pub fn newest_of_producers(self) -> impl Iterator<Item = StreamId> {
+        let (side, table) = (self.collection().side(), [PRODUCERS, BY_PRODUCER]);
+        let all = side.prefix_ranks(&table);
+        let mut rest = side.range(all.clone());
+        from_fn(move || {
+            let (key, _) = rest.next_back()?;
+            let ([len], named) = take_numbers(&key[table.len()..]);
+            let id = named.get(len as usize..).unwrap_or_default();
+            let producer = &key[..key.len() - id.len()];
+            if rest.clone().next_back().is_some_and(|(older, _)| older.starts_with(producer)) {
+                rest = side.range(all.start..side.rank(producer));
+            }
+            Some(read_entry_id(id))
+        })
     }
 
     /// The oldest message of a producer that has `count` or more.
@@ -128,6 +177,19 @@ impl StreamMut<'_> {
         for key in [by_name, by_producer, by_age] {
             side.remove(&key);
         }
+    }
+
+    /// Forgets up to `count` of the oldest messages, if they have expired at this log time. Returns their number.
+    pub fn forget_expired_messages(&mut self, log_time_ms: u64, count: usize) -> usize {
+        let stream = self.view();
+        let settings = stream.producer_settings().unwrap_or_default();
+        let now_ms = stream.collection().side().value_time_ms(log_time_ms);
+        let oldest = stream.remembered_messages().take(count);
+        let expired = oldest.take_while(|message| message.live_until_ms(settings) < now_ms);
+        let (ids, before) =
+            (Vec::from_iter(expired.map(|it| it.id)), stream.remembered_messages().len());
+        ids.into_iter().for_each(|id| self.forget_message(id));
+        before - self.view().remembered_messages().len()
     }
 
     pub fn forget_all_messages(&mut self) {

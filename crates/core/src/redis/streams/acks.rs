@@ -90,11 +90,7 @@ fn deletion_options(mut args: &[Bytes]) -> Result<(IfUnacknowledged, &[Bytes]), 
 }
 
 /// Whether a group has yet to read the entry, or one other than `acknowledging` has it pending.
-pub(super) fn is_needed(
-    stream: StreamRef<'_>,
-    id: StreamId,
-    acknowledging: Option<StreamGroupId>,
-) -> bool {
+fn is_needed(stream: StreamRef<'_>, id: StreamId, acknowledging: Option<StreamGroupId>) -> bool {
     stream.groups().any(|group| {
         id > group.position.last_id
             || (Some(group.id) != acknowledging && group.pending_entry(id).is_some())

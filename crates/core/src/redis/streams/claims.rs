@@ -188,39 +188,51 @@ fn claim_idle(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespVal
     Ok(RespValue::Array(vec![cursor, RespValue::Array(entries), RespValue::Array(deleted)]))
 }
 
-/// Visits the pending entries that the stream still has, and that have been idle for `min_idle_ms`. No index has them by time.
-pub(super) fn for_each_idle(
+/// Up to `count` pending entries that the stream still has, and that have been idle for `min_idle_ms`: the released ones
+/// first, and then those that have been idle the longest. `level` decides the charges.
+pub(super) fn idle_entries(
     view: &dyn View,
+    level: Level,
     (stream, group): (StreamRef<'_>, GroupRef<'_>),
-    min_idle_ms: u64,
-    mut visit: impl FnMut(PendingEntry) -> Result<(), RespValue>,
-) -> Result<(), RespValue> {
-    let (pending, now_ms) = (group.pending(StreamId::ALL), now_ms(view, stream));
-    view.charge_scan(pending.len(), 0)?;
-    for entry in pending.filter(|it| now_ms.saturating_sub(it.idle_since_ms()) >= min_idle_ms) {
+    (min_idle_ms, count): (u64, usize),
+) -> Result<Vec<PendingEntry>, RespValue> {
+    let (now_ms, mut idle) = (now_ms(view, stream), Vec::new());
+    let is_idle = |it: &PendingEntry| now_ms.saturating_sub(it.idle_since_ms()) >= min_idle_ms;
+    // Returns how many it has.
+    let mut collect = |entry: PendingEntry| {
         view.charge_lookups(1, 0)?;
         if stream.get(entry.id).is_some() {
-            visit(entry)?;
+            view.charge_scratch(CANDIDATE_BYTES)?;
+            idle.push(entry);
+        }
+        Ok::<_, RespValue>(idle.len())
+    };
+    if !level.has_stream_searches() {
+        let pending = group.pending(StreamId::ALL);
+        view.charge_scan(pending.len(), 0)?;
+        pending.filter(is_idle).try_for_each(|entry| collect(entry).map(drop))?;
+        idle.sort_unstable_by_key(|entry| (!entry.is_released(), entry.delivered_ms, entry.id));
+        idle.truncate(count);
+    } else if let Some((first, _)) = stream.at(0).filter(|_| count > 0) {
+        // Trimmed entries stay pending, and would be the oldest in every search.
+        for entry in group.longest_idle(first..=StreamId::MAX).take_while(is_idle) {
+            if collect(entry)? == count {
+                break;
+            }
         }
     }
-    Ok(())
+    Ok(idle)
 }
 
-/// Claims up to `count` entries for `XREADGROUP`: the released ones first, and then those that have been idle the longest.
+/// Claims the `idle_entries` for `XREADGROUP`.
 pub(super) fn take_idle(
     view: &dyn View,
     source: (StreamRef<'_>, GroupRef<'_>),
-    (min_idle_ms, count): (u64, usize),
+    limits: (u64, usize),
     delivery: &mut GroupDelivery<'_>,
 ) -> Result<Vec<RespValue>, RespValue> {
-    let (mut idle, mut entries) = (Vec::new(), Vec::new());
-    for_each_idle(view, source, min_idle_ms, |entry| {
-        view.charge_scratch(CANDIDATE_BYTES)?;
-        idle.push(entry);
-        Ok(())
-    })?;
-    idle.sort_unstable_by_key(|entry| (!entry.is_released(), entry.delivered_ms, entry.id));
-    for entry in idle.into_iter().take(count) {
+    let mut entries = Vec::new();
+    for entry in idle_entries(view, view.shard_level(), source, limits)? {
         let (id, delivered_ms) = (entry.id, delivery.now_ms);
         let fields = source.0.get(id).expect("the stream has each idle entry");
         let idle_ms = match entry.is_released() {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::access::{entry_reply, id_reply, no_key_or_group, now_ms, stream};
 use super::arguments::{StreamRead, entry_id, min_idle_ms};
-use super::claims::{for_each_idle, take_idle, with_history};
+use super::claims::{idle_entries, take_idle, with_history};
 use super::delivery::{AssignedEntry, GroupDelivery, RECORDS_EACH};
 use super::lag::StreamCounts;
 use crate::collection::{Collection, GroupRef, StreamId, StreamRef};
@@ -39,8 +39,8 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .effect(CallEffect::Delivers).cause(Cause::GROUP_PROGRESS).if_abandoned(Cancel)
         .blocking(blocking_read).key_calls(read_each_stream).level_of_options(StreamRead::level)
         .note("See [consumer groups](../guide/job-queues.md#use-consumer-groups) and \
-            [blocking commands](blocking.md#consumer-groups). `CLAIM` looks at every pending \
-            entry of the group. Entries that were delivered or released in one millisecond come in the order of their ids."),
+            [blocking commands](blocking.md#consumer-groups). With `CLAIM`, entries that were \
+            delivered or released in one millisecond come in the order of their ids."),
 ];
 
 /// Only nodes send this call: the table finds it by its id, but not by its name.
@@ -62,7 +62,7 @@ pub(in crate::redis) fn readiness_call(key: &Bytes, names: &[Bytes]) -> Call {
     }
 }
 
-/// Counts the entries that `CLAIM` would take.
+/// Gives 1 if `CLAIM` would take an entry.
 pub(in crate::redis) fn idle_call(key: &Bytes, reader: &GroupReader, min_idle_ms: u64) -> Call {
     let args = [reader.group.clone(), reader.consumer.clone(), min_idle_ms.to_string().into()];
     Call { level: Level::REDIS_8_OPTIONS, ..readiness_call(key, &args) }
@@ -72,12 +72,9 @@ fn readiness(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
     let stream = stream(view, &keys[0])?.unwrap_or_default();
     let group = group_of(stream, &keys[0], &args[0])?;
     if let Some(limit) = args.get(2).filter(|_| view.call_level().has_redis_8_options()) {
-        let mut count = 0;
-        for_each_idle(view, (stream, group), min_idle_ms(limit)?, |_| {
-            count += 1;
-            Ok(())
-        })?;
-        return Ok(integer(count));
+        // This read is never logged.
+        let idle = idle_entries(view, Level::MAX, (stream, group), (min_idle_ms(limit)?, 1))?;
+        return Ok(integer(idle.len() as u64));
     }
     let Some(consumer) = args.get(1) else {
         return Ok(integer(stream.ranks_after(group.position.last_id).len() as u64));

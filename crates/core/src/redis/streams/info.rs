@@ -220,15 +220,20 @@ fn pending(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
     let count = usize::try_from(parse_i64(count)?).unwrap_or(0);
     let (first, last) = id_range(start, end)?;
     let (stream, group) = existing_group(view, &keys[0], &args[0])?;
+    let (now_ms, mut entries) = (now_ms(view, stream), Vec::new());
     let mut candidates: Box<dyn Iterator<Item = PendingEntry> + '_> =
         match consumer.first().map(|name| group.consumer(name)) {
-            None => Box::new(group.pending(first..=last)),
             Some(None) => Box::new(std::iter::empty()),
+            owner if min_idle_ms > 0 && view.shard_level().has_stream_searches() => {
+                let owner = owner.flatten().map(|owner| owner.id);
+                let search = (now_ms.saturating_sub(min_idle_ms), count);
+                Box::new(idle_in_order(view, (group, owner), (first, last), search)?.into_iter())
+            }
+            None => Box::new(group.pending(first..=last)),
             Some(Some(owner)) => Box::new(
                 group.pending_of(owner.id, first..=last).map_while(|id| group.pending_entry(id)),
             ),
         };
-    let (now_ms, mut entries) = (now_ms(view, stream), Vec::new());
     while entries.len() < count
         && let Some(entry) = candidates.next()
     {
@@ -242,6 +247,34 @@ fn pending(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
         }
     }
     Ok(RespValue::Array(entries))
+}
+
+/// The first `count` entries that are released, or were last delivered until `until_ms`. With an owner, the search alternates
+/// between its entries and the idle ones, so it is short if either are few.
+fn idle_in_order(
+    view: &dyn View,
+    (group, owner): (GroupRef<'_>, Option<ConsumerId>),
+    (first, last): (StreamId, StreamId),
+    (until_ms, count): (u64, usize),
+) -> Result<Vec<PendingEntry>, RespValue> {
+    let (mut from, mut found) = (Some(first), Vec::new());
+    while found.len() < count
+        && let Some(entry) = from.and_then(|from| group.first_idle(from..=last, until_ms))
+    {
+        view.charge_lookups(2, 0)?;
+        // Each step moves on, also among the keys of a malformed side tree.
+        let after = entry.id.successor().filter(|after| *after <= last && Some(*after) > from);
+        from = match owner.filter(|owner| *owner != entry.consumer) {
+            Some(owner) => after
+                .and_then(|after| Some(group.pending_of(owner, after..=last).next()?.max(after))),
+            None => {
+                view.charge_scratch(FIELD_BYTES)?;
+                found.push(entry);
+                after
+            }
+        };
+    }
+    Ok(found)
 }
 
 /// The count, the first and the last id, and the consumers that have pending entries.

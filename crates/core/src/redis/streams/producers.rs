@@ -80,7 +80,7 @@ fn name_of(fields: &[Bytes]) -> [u8; 16] {
 }
 
 fn is_live(message: RememberedMessage<'_>, settings: ProducerSettings, now_ms: u64) -> bool {
-    now_ms.saturating_sub(message.added_ms) <= settings.duration_s.saturating_mul(1_000)
+    now_ms <= message.live_until_ms(settings)
 }
 
 /// What one `XADD` changes about the remembered messages.
@@ -135,22 +135,41 @@ impl<'a> ProducedMessage<'a> {
     }
 }
 
+/// The producers that have live messages, and those messages.
+fn count_live(
+    view: &dyn View,
+    stream: StreamRef<'_>,
+    settings: ProducerSettings,
+) -> Result<(usize, usize), RespValue> {
+    let now_ms = now_ms(view, stream);
+    if !view.shard_level().has_stream_searches() {
+        let messages = stream.remembered_messages();
+        view.charge_lookups(messages.len(), 0)?;
+        view.charge_scratch(messages.len() * size_of::<u128>())?;
+        let live = messages.filter(|message| is_live(*message, settings, now_ms));
+        return Ok((BTreeSet::from_iter(live.clone().map(|it| it.producer)).len(), live.count()));
+    }
+    let (live, mut producers) = (stream.live_messages(now_ms), 0);
+    let Some(oldest) = live.clone().next() else { return Ok((0, 0)) };
+    for newest in stream.newest_of_producers() {
+        view.charge_lookups(1, 0)?;
+        producers += usize::from(newest >= oldest.id);
+    }
+    Ok((producers, live.len()))
+}
+
 /// The fields of `XINFO STREAM`. A stream without such producers has none, because older clients refuse unknown fields.
 pub(super) fn producer_fields(
     view: &dyn View,
     stream: StreamRef<'_>,
 ) -> Result<Vec<(&'static str, u64)>, RespValue> {
     let Some(settings) = stream.producer_settings() else { return Ok(Vec::new()) };
-    let (messages, now_ms) = (stream.remembered_messages(), now_ms(view, stream));
-    view.charge_lookups(messages.len(), 0)?;
-    view.charge_scratch(messages.len() * size_of::<u128>())?;
-    let live = messages.filter(|message| is_live(*message, settings, now_ms));
-    let producers = BTreeSet::from_iter(live.clone().map(|message| message.producer));
+    let (producers, messages) = count_live(view, stream, settings)?;
     Ok(vec![
         ("idmp-duration", settings.duration_s),
         ("idmp-maxsize", settings.messages_max),
-        ("pids-tracked", producers.len() as u64),
-        ("iids-tracked", live.count() as u64),
+        ("pids-tracked", producers as u64),
+        ("iids-tracked", messages as u64),
         ("iids-added", settings.added),
         ("iids-duplicates", settings.duplicates),
     ])
@@ -190,7 +209,9 @@ fn configure(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
     if stream.producer_settings().is_none() {
         db.check_growth(&keys[0], 1, FIXED_BYTES)?;
     }
-    db.charge_trim(RECORDS * stream.remembered_messages().len() * WORK_SCAN_BYTES)?;
+    if new != old || !db.shard_level().has_stream_searches() {
+        db.charge_trim(RECORDS * stream.remembered_messages().len() * WORK_SCAN_BYTES)?;
+    }
     change(db, &keys[0], &mut |stream| {
         if new != old {
             stream.forget_all_messages();

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use super::acks::{IfUnacknowledged, is_needed};
+use super::acks::IfUnacknowledged;
 use super::arguments::StreamWrite;
 use super::delivery::RECORDS_EACH;
-use crate::collection::{StreamGroupId, StreamId, StreamMut, StreamRef};
+use crate::collection::{GroupRef, StreamGroupId, StreamId, StreamMut, StreamRef};
 use crate::redis::call::Db;
 use crate::types::RespValue;
 
@@ -68,11 +68,11 @@ impl Trim {
     }
 
     /// `ACKED`. To reach `MAXLEN`, newer entries go in place of those that a group needs.
-    fn keep_needed(
+    fn keep_needed<'a>(
         &mut self,
         db: &dyn Db,
         write: &StreamWrite<'_>,
-        stream: StreamRef<'_>,
+        stream: StreamRef<'a>,
         added: Option<StreamId>,
     ) -> Result<(), RespValue> {
         let groups = stream.groups().len();
@@ -81,12 +81,22 @@ impl Trim {
             return Ok(());
         };
         let mut left = std::mem::take(&mut self.oldest);
+        // One pass over each group's pending entries is much faster than a search for each entry of the stream.
+        let first = stream.at(0).map(|(id, _)| id).or(added).unwrap_or(StreamId::MIN);
+        let ids_of =
+            |group: GroupRef<'a>| group.pending(first..=StreamId::MAX).map(|it| it.id).peekable();
+        let mut pending = Vec::from_iter(stream.groups().map(ids_of));
+        let is_scan = db.shard_level().has_stream_searches();
         for (rank, id) in stream.iter().map(|(id, _)| id).chain(added).enumerate() {
             if left == 0 || id > read_by_all || write.min_id().is_some_and(|min| id >= min) {
                 break;
             }
-            db.charge_lookups(groups, 0)?;
-            if is_needed(stream, id, None) {
+            if is_scan { db.charge_scan(groups, 0) } else { db.charge_lookups(groups, 0) }?;
+            let is_pending = pending.iter_mut().any(|ids| {
+                while ids.next_if(|next| *next < id).is_some() {}
+                ids.peek() == Some(&id)
+            });
+            if is_pending {
                 continue;
             }
             left -= 1;

@@ -17,8 +17,8 @@ const ENTRY_WORK_BYTES: usize = 8 * 1024;
 const TICK_WORK_BYTES: usize = 256 * 1024;
 /// The work of one change of a hash. Its patch must fit into the change feed.
 const CHANGE_WORK_BYTES: usize = 128 * 1024;
-/// Hashes of locked or leaving slots that one search passes over.
-const FROZEN_HASHES_MAX: usize = 64;
+/// Keys of locked or leaving slots that one search passes over.
+const FROZEN_KEYS_MAX: usize = 64;
 
 fn work_of_field(field: &[u8]) -> usize {
     WORK_LOOKUP_BYTES + field.len()
@@ -88,7 +88,11 @@ impl Machine {
 
     /// The next hash whose expired fields an entry at `log_time_ms` would reap, outside a follower.
     pub(in crate::shard::machine) fn hash_to_reap(&self, log_time_ms: u64) -> Option<EntryId> {
-        self.deadlines.hashes().with_expired(log_time_ms).take(FROZEN_HASHES_MAX).find(|id| {
+        self.first_unfrozen(self.deadlines.hashes().with_expired(log_time_ms))
+    }
+
+    pub(super) fn first_unfrozen(&self, ids: impl Iterator<Item = EntryId>) -> Option<EntryId> {
+        ids.take(FROZEN_KEYS_MAX).find(|id| {
             let slot = slot_of(self.keyspace.get(*id).key());
             self.ownership.owned().contains(slot) && !self.is_locked(slot)
         })

@@ -62,11 +62,12 @@ impl Machine {
             }
     }
 
-    /// Whether a tick at `log_time_ms` would reap a key or a field.
+    /// Whether a tick at `log_time_ms` would reap a key, a field or a remembered message.
     pub fn has_expired(&self, log_time_ms: u64) -> bool {
         !self.is_follower()
             && (self.has_more_expired_keys(0, log_time_ms)
-                || self.hash_to_reap(log_time_ms).is_some())
+                || self.hash_to_reap(log_time_ms).is_some()
+                || self.stream_to_reap(log_time_ms).is_some())
     }
 
     /// Whether so much has expired at `log_time_ms` that other shards may need its room.

@@ -31,8 +31,8 @@ use crate::types::{
     Answer, CollectionMeta, Deadline, Found, GetRange, Meta, Query, Refusal, Value, Version,
 };
 
-/// A log time (milliseconds) that the leader's clock has passed and that decides the answer or its remaining time
-/// to live. The caller proposes a `Tick`, waits until it is applied, and reads again.
+/// A log time (milliseconds) that the leader's clock has passed and that decides the answer. The caller proposes a
+/// `Tick`, waits until it is applied, and reads again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Due(pub u64);
 
@@ -311,13 +311,13 @@ impl Machine {
         self.wall_offset_ms
     }
 
-    /// The earliest deadline of any entry or field, milliseconds of log time. It may have passed, except on a follower, which
-    /// keeps such entries.
+    /// The earliest deadline of any entry, field or remembered message, milliseconds of log time. It may have passed, except
+    /// on a follower, which keeps such entries.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         if self.is_follower() {
             self.deadlines.first_after(self.log_time_ms)
         } else {
-            self.deadlines.first()
+            self.deadlines.first().into_iter().chain(self.next_message_reaping_ms()).min()
         }
     }
 

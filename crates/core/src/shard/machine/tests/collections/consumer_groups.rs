@@ -9,7 +9,7 @@ use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, 
 use crate::shard::machine::tests::transfers::must;
 use crate::shard::machine::tests::{apply, at, config, put};
 use crate::types::RespValue::{self, Array, Integer};
-use crate::types::{Answer, EvictionPolicy, Reply, TransactionStep};
+use crate::types::{Answer, Command, EvictionPolicy, Level, Reply, TransactionStep};
 
 /// The stream `s` has the group `g`, and as many of these entries as fit. Their ids count from 1-0.
 fn shard(bytes_max: u64, entries: usize, entry_bytes: usize) -> Machine {
@@ -151,6 +151,89 @@ fn a_message_is_remembered_by_every_replica_until_its_time_ends() {
         assert_eq!(redis(machine, "xlen s"), Integer(3));
         let entry = machine.live_entry(b"s").unwrap();
         assert_eq!(entry.collection().unwrap().stream().unwrap().remembered_messages().len(), 1);
+    }
+    assert_eq!(replica.digest(), machine.digest());
+}
+
+fn run_line(machine: &mut Machine, at_ms: u64, line: &str) -> RespValue {
+    run_at(machine, at_ms, &Vec::from_iter(line.split(' ').map(str::as_bytes)))
+}
+
+#[test]
+fn the_work_of_a_search_does_not_grow_with_the_backlog() {
+    let work_of = |entries: usize| {
+        let machine = &mut timed_shard(0);
+        for n in 0..entries {
+            must(machine, &format!("xadd s idmp p{} {n} * f v", n % 20));
+        }
+        must(machine, "xreadgroup group g c streams s >");
+        must(machine, &format!("xtrim s maxlen {}", entries / 2));
+        [
+            "xreadgroup group g d count 10 claim 0 streams s >",
+            "xreadgroup group g d count 10 claim 9000 streams s >",
+            "xpending s g idle 9000 - + 10",
+            "xpending s g idle 9000 - + 10 c",
+            "xinfo stream s",
+        ]
+        .map(|line| {
+            send(machine, request(machine.version, &format!("multi: set {{s}}k v; {line}")));
+            machine.budget.entry_work
+        })
+    };
+    let (small, large) = (work_of(200), work_of(1_000));
+    assert!(small[0] > 0);
+    assert!(
+        small.iter().zip(large).all(|(small, large)| large <= small + 100),
+        "{small:?} {large:?}"
+    );
+}
+
+#[test]
+fn searches_find_what_the_scans_of_level_5_find() {
+    const LINES: &str = "xreadgroup group g cC count 3 streams s >,xclaim s g cC 0 1-N 1-N idle T,xnack s g fail ids 1 1-N,\
+        xack s g 1-N,xdel s 1-N,xreadgroup group g cC count 4 claim T streams s >,xpending s g idle T 1-N + 5,\
+        xpending s g idle T - 1-N 5 cC,xtrim s maxlen 580 acked,xtrim s minid 1-T,xadd m idmp pC N * f v,xinfo stream m";
+    let (lines, mut draws) =
+        (Vec::from_iter(LINES.split(',')), (1..).map(crate::shard::digest::mix));
+    let (mut old, mut new) = (Machine { level: Level::FIVE, ..timed_shard(600) }, timed_shard(600));
+    for machine in [&mut old, &mut new] {
+        must(machine, "xreadgroup group g c0 count 300 streams s >");
+        must(machine, "xadd m 1-1 f v");
+        must(machine, "xcfgset m idmp-duration 1");
+    }
+    for now_ms in (0..3_000).map(|n| 2 * n) {
+        let mut draw = |bound: usize| draws.next().unwrap() as usize % bound;
+        let line = String::from_iter(lines[draw(lines.len())].chars().map(|letter| match letter {
+            'C' => draw(3).to_string(),
+            'N' => draw(600).to_string(),
+            'T' => draw(150).to_string(),
+            letter => letter.to_string(),
+        }));
+        let [scanned, found] = [&mut old, &mut new].map(|machine| run_line(machine, now_ms, &line));
+        assert!(!matches!(found, RespValue::Error(_)), "{line}: {found:?}");
+        assert_eq!(found, scanned, "{line}");
+    }
+}
+
+/// INV-8.
+#[test]
+fn the_messages_of_silent_producers_are_freed() {
+    let machine = &mut timed_shard(0);
+    let add = |machine: &mut Machine, n: usize| {
+        must(machine, &format!("xadd s maxlen 1 idmp p{n} a * f v"))
+    };
+    add(machine, 0);
+    let bytes = machine.bytes();
+    (1..600).for_each(|n| add(machine, n));
+    let due_ms = machine.next_deadline_ms().expect("the leader logs ticks");
+    let replica = &mut restored(machine);
+    for machine in [&mut *machine, &mut *replica] {
+        assert!(!machine.has_expired(100_000));
+        for has_more in [true, true, false] {
+            apply(machine, &at(due_ms, vec![Command::Tick.into()]));
+            assert_eq!(machine.has_expired(due_ms), has_more);
+        }
+        assert!(machine.bytes() < bytes && machine.next_deadline_ms().is_none());
     }
     assert_eq!(replica.digest(), machine.digest());
 }
