@@ -13,9 +13,8 @@ use raftcache_core::types::{FlatElement, FlatReply, RespValue};
 use crate::heap_limit::{VALUE_BYTES_MAX, build_within};
 use crate::libraries::number_format::format_g;
 
-/// Digits of a number in `tostring`, and as the argument of a command.
+/// Digits of a number in `tostring`.
 pub(crate) const TEXT_DIGITS: usize = 14;
-const ARGUMENT_DIGITS: usize = 17;
 
 /// Elements of a reply between two polls.
 const POLL_ELEMENTS: usize = 1024;
@@ -37,21 +36,21 @@ pub(crate) fn number_of(value: &Value) -> Option<f64> {
     }
 }
 
-fn bytes_of(value: &Value, digits: usize) -> Option<Bytes> {
+fn bytes_of(value: &Value, print: fn(f64) -> Bytes) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        other => number_of(other).map(|number| format_g(number, digits).into()),
+        other => number_of(other).map(print),
     }
 }
 
 /// A string, or a number as Lua 5.1 turns it into one.
 pub(crate) fn text_of(value: &Value) -> Option<Bytes> {
-    bytes_of(value, TEXT_DIGITS)
+    bytes_of(value, |number| format_g(number, TEXT_DIGITS).into())
 }
 
-/// A string, or a number with all its digits.
+/// A string, or a number with the digits that tell it from any other. As in Redis, -0 becomes 0.
 pub(crate) fn argument_of(value: &Value) -> Option<Bytes> {
-    bytes_of(value, ARGUMENT_DIGITS)
+    bytes_of(value, |number| Bytes::copy_from_slice(DoubleText::new(number + 0.0).as_bytes()))
 }
 
 /// Text for a line of the protocol: up to the first zero byte, with spaces for line breaks.

@@ -1,9 +1,9 @@
-//! Doubles as Redis 7.0 parses (`strtod`) and prints (`%.17g`) them. No C library is involved, so all replicas agree.
+//! Doubles as Redis parses (`strtod`) and prints them. No C library is involved, so all replicas agree.
 
 use std::fmt::{self, Write as _};
 
-/// Significant digits of a printed double.
-const DIGITS: usize = 17;
+/// Redis prints all digits of an integer up to this one.
+pub const PLAIN_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
 /// The text of a double, on the stack.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,66 +13,83 @@ pub struct DoubleText {
 }
 
 impl DoubleText {
-    /// The length of `-1.7976931348623157e+308`.
-    pub const BYTES_MAX: usize = 24;
+    /// A sign, 17 digits and 7 zeros.
+    const BYTES_MAX: usize = 25;
 
-    /// A NaN is `nan` whatever its sign: processors disagree about the sign.
+    /// The fewest digits that parse to the same number, in the layout of Redis 7.2 and later. A NaN is `nan` whatever its
+    /// sign: processors disagree about the sign.
     pub fn new(number: f64) -> Self {
-        let mut text = DoubleText::default();
-        text.print(number).expect("every double fits the buffer");
-        text
+        Self::printed(number, Self::shortest)
     }
 
-    /// All digits, without an exponent.
-    pub fn of_integer(number: i64) -> Self {
-        let mut text = DoubleText::default();
-        write!(text, "{number}").expect("every integer fits the buffer");
-        text
+    /// As `%.17g`, which `ZSCAN` uses below level 6.
+    pub fn with_17_digits(number: f64) -> Self {
+        Self::printed(number, Self::rounded)
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 
-    fn print(&mut self, number: f64) -> fmt::Result {
-        if number.is_nan() {
-            return self.write_str("nan");
-        }
-        if number.is_sign_negative() {
-            self.write_str("-")?;
-        }
-        let number = number.abs();
-        if number.is_infinite() {
-            return self.write_str("inf");
-        }
-        if number < 1e17 && (number as u64) as f64 == number {
+    /// `print` gets a finite number without its sign.
+    fn printed(number: f64, print: impl FnOnce(&mut Self, f64) -> fmt::Result) -> Self {
+        let mut text = DoubleText::default();
+        let sign = if number.is_sign_negative() { "-" } else { "" };
+        let result = match number.abs() {
+            size if size.is_nan() => text.write_str("nan"),
+            size if size.is_infinite() => write!(text, "{sign}inf"),
+            size => text.write_str(sign).and_then(|()| print(&mut text, size)),
+        };
+        result.expect("every double fits the buffer");
+        text
+    }
+
+    fn shortest(&mut self, number: f64) -> fmt::Result {
+        if number <= PLAIN_INTEGER_MAX && (number as u64) as f64 == number {
             return write!(self, "{}", number as u64);
         }
-        // Rounding can carry into the exponent, so the exponent is read from the rounded text: `d.ddde-n`.
-        let mut rounded = DoubleText::default();
-        write!(rounded, "{number:.*e}", DIGITS - 1)?;
-        let rounded = std::str::from_utf8(rounded.as_bytes()).map_err(|_| fmt::Error)?;
-        let (first, rest) = (&rounded[..1], &rounded[2..=DIGITS]);
-        let exponent: i32 = rounded[DIGITS + 2..].parse().map_err(|_| fmt::Error)?;
-        let places = exponent.unsigned_abs() as usize;
-        match exponent {
-            -4..0 => write!(self, "0.{first:0>places$}{}", rest.trim_end_matches('0')),
-            0..17 => {
-                write!(self, "{first}{}", &rest[..places])?;
-                self.fraction(&rest[places..])
+        let mut text = DoubleText::default();
+        let (first, rest, exponent) = text.scientific(format_args!("{number:e}"))?;
+        // The power of ten of the last digit.
+        match exponent - rest.len() as i32 {
+            last if (-6..8).contains(&last) || exponent.abs() < 4 => {
+                self.plain(first, rest, exponent)
             }
             _ => {
-                self.write_str(first)?;
-                self.fraction(rest)?;
-                write!(self, "e{exponent:+03}")
+                self.plain(first, rest, 0)?;
+                write!(self, "e{exponent:+}")
             }
         }
     }
 
-    fn fraction(&mut self, digits: &str) -> fmt::Result {
-        match digits.trim_end_matches('0') {
-            "" => Ok(()),
-            digits => write!(self, ".{digits}"),
+    fn rounded(&mut self, number: f64) -> fmt::Result {
+        let mut text = DoubleText::default();
+        let (first, rest, exponent) = text.scientific(format_args!("{number:.16e}"))?;
+        if (-4..17).contains(&exponent) {
+            return self.plain(first, rest, exponent);
+        }
+        self.plain(first, rest, 0)?;
+        write!(self, "e{exponent:+03}")
+    }
+
+    /// Writes `d.ddde-n`, and returns the first digit, the others without trailing zeros, and the exponent.
+    fn scientific(&mut self, number: fmt::Arguments<'_>) -> Result<(&str, &str, i32), fmt::Error> {
+        self.write_fmt(number)?;
+        let text = std::str::from_utf8(self.as_bytes()).map_err(|_| fmt::Error)?;
+        let (digits, exponent) = text.split_once('e').ok_or(fmt::Error)?;
+        let (first, rest) = digits.split_once('.').unwrap_or((digits, ""));
+        Ok((first, rest.trim_end_matches('0'), exponent.parse().map_err(|_| fmt::Error)?))
+    }
+
+    /// Writes the parts of `scientific` without an exponent.
+    fn plain(&mut self, first: &str, rest: &str, exponent: i32) -> fmt::Result {
+        let places = exponent.unsigned_abs() as usize;
+        if exponent < 0 {
+            write!(self, "0.{first:0>places$}{rest}")
+        } else if places < rest.len() {
+            write!(self, "{first}{}.{}", &rest[..places], &rest[places..])
+        } else {
+            write!(self, "{first}{rest:0<places$}")
         }
     }
 }
@@ -205,7 +222,23 @@ mod tests {
             (f64::NEG_INFINITY, "-inf"),
             (-f64::NAN, "nan"),
         ] {
-            assert_eq!(DoubleText::new(number).as_bytes(), text.as_bytes(), "{text}");
+            assert_eq!(DoubleText::with_17_digits(number).as_bytes(), text.as_bytes(), "{text}");
+        }
+    }
+
+    /// These texts are a rule of level 6.
+    #[test]
+    fn doubles_print_with_the_fewest_digits() {
+        let texts = "0 -0 19.99 -12.5 0.1 0.30000000000000004 0.000001 1e-7 1.5e-7 0.000025 1.234567e-5 0.0012345678 \
+            1.2345678e-4 1234.1234567 1.23451234567e+4 12345.123456 1234567890123456.8 100000000000000000 \
+            4611686018427387904 5e+18 12345678901234567000 -123456789012345690000000 1.2345678901234568e+24 1e+23 \
+            -1.7976931348623157e+308 5e-324 inf -inf nan";
+        for text in texts.split(' ') {
+            assert_eq!(
+                DoubleText::new(text.parse().unwrap()).as_bytes(),
+                text.as_bytes(),
+                "{text}"
+            );
         }
     }
 
@@ -238,8 +271,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_printed_double_parses_to_itself(number in any::<f64>()) {
-            let parsed = parse_double(DoubleText::new(number).as_bytes());
-            prop_assert_eq!(parsed.map(f64::to_bits), Some(number.to_bits()));
+            for text in [DoubleText::new(number), DoubleText::with_17_digits(number)] {
+                prop_assert_eq!(parse_double(text.as_bytes()).map(f64::to_bits), Some(number.to_bits()));
+            }
         }
     }
 }

@@ -39,8 +39,8 @@ fn replies_of_commands_survive_the_round_trip_in_resp3_and_flatten_in_resp2() {
         flat.finish()
     };
     for (reply, resp2) in [
-        (flat(FlatShape::Pairs), "['a' '0.10000000000000001']"),
-        (flat(FlatShape::Map), "['a' '0.10000000000000001']"),
+        (flat(FlatShape::Pairs), "['a' '0.1']"),
+        (flat(FlatShape::Map), "['a' '0.1']"),
         (RespValue::by_protocol(a(), one()), "'a'"),
         (RespValue::NestedMap(vec![(a(), one())]), "[['a' 1]]"),
         (RespValue::Status("OK".into()), "+OK"),
@@ -146,7 +146,7 @@ fn the_redis_table_is_complete() {
         return redis.acl_check_cmd('get','a') => 1
         return redis.acl_check_cmd('del','a') => Null
         return {redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} => ['7.4.0' 459776]
-        return {redis.call('echo',0.1),redis.call('echo',1e17)} => ['0.10000000000000001' '1e+17']
+        return {redis.call('echo',0.1),redis.call('echo',1e17)} => ['0.1' '100000000000000000']
         return redis.call('echo',1700000000123456) => '1700000000123456'
         ",
     );

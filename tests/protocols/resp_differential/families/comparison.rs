@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use raftcache_core::types::double::{DoubleText, parse_double};
+
 use crate::resp_differential::client::{Client, Words, words};
 use crate::resp_differential::pair::typed;
 use crate::resp_differential::reply::Reply;
@@ -181,7 +183,10 @@ impl Comparison {
         }
         let name = name(command);
         let theirs = &if name.trim_start_matches('b').starts_with('z') {
-            without_negative_zero(theirs)
+            if with_fewest_digits(theirs) == *ours {
+                return Some("the fewest digits");
+            }
+            as_our_scores(theirs)
         } else {
             theirs.clone()
         };
@@ -247,7 +252,7 @@ impl Comparison {
             picks.iter().map(|pick| with_key(lookup, command, &pick[..1])).collect();
         let found = self.theirs.ask_all(&lookups, usize::MAX).await;
         let exist = picks.iter().zip(&found).all(|(pick, found)| match pick.get(1) {
-            Some(value) => *value == without_negative_zero(found),
+            Some(value) => *value == as_our_scores(found),
             None => {
                 matches!(found, Reply::Bulk(Some(_)) | Reply::Integer(1) | Reply::Other(',', ..))
             }
@@ -297,7 +302,7 @@ async fn finish_scan(
 ) -> Option<Vec<Vec<Reply>>> {
     let (mut command, mut page, mut found) = (command.clone(), first.clone(), Vec::new());
     for _ in 0..10_000 {
-        page = without_negative_zero(&page);
+        page = as_our_scores(&page);
         let [cursor, items] = page.array()? else { return None };
         found.extend_from_slice(items.array()?);
         command[2] = cursor.bulk()?.to_vec();
@@ -359,12 +364,30 @@ fn without_tree(reply: &Reply) -> Reply {
     reply
 }
 
+fn as_our_scores(reply: &Reply) -> Reply {
+    without_negative_zero(&with_fewest_digits(reply))
+}
+
 fn without_negative_zero(reply: &Reply) -> Reply {
+    with_texts(reply, |text| if text == b"-0" { b"0".into() } else { text.into() })
+}
+
+/// Redis 7.0 prints 17 digits, and later versions still do in the `ZSCAN` of a large set.
+fn with_fewest_digits(reply: &Reply) -> Reply {
+    with_texts(reply, |text| {
+        let score =
+            parse_double(text).filter(|it| DoubleText::with_17_digits(*it).as_bytes() == text);
+        score.map_or_else(|| text.into(), |score| DoubleText::new(score).as_bytes().into())
+    })
+}
+
+/// Changes the strings and doubles of a reply.
+fn with_texts(reply: &Reply, change: fn(&[u8]) -> Vec<u8>) -> Reply {
     match reply {
-        Reply::Bulk(Some(text)) if text == b"-0" => Reply::Bulk(Some(b"0".into())),
-        Reply::Other(',', text, _) if text == b"-0" => Reply::Other(',', b"0".into(), Vec::new()),
+        Reply::Bulk(Some(text)) => Reply::Bulk(Some(change(text))),
+        Reply::Other(',', text, _) => Reply::Other(',', change(text), Vec::new()),
         Reply::Array(Some(items)) => {
-            Reply::Array(Some(items.iter().map(without_negative_zero).collect()))
+            Reply::Array(Some(items.iter().map(|item| with_texts(item, change)).collect()))
         }
         other => other.clone(),
     }

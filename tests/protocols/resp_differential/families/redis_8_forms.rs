@@ -60,7 +60,7 @@ const SORTED_SETS: Family = Family {
     ..Family::DEFAULT
 };
 
-/// raftcache prints a large score as Redis 7.0 does, and Redis 8 prints the same number with other digits.
+/// For a few large scores, Redis 8 prints other digits of the same number.
 fn by_value(_: &Words, mut reply: Reply) -> Reply {
     fn reprint(reply: &mut Reply) {
         let number = |text: &[u8]| String::from_utf8_lossy(text).parse::<f64>().ok();
@@ -159,4 +159,25 @@ async fn new_forms_of_strings_and_sorted_sets_match_redis_8() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_forms_of_streams_match_redis_8() {
     compare_everywhere(&STREAMS).await;
+}
+
+#[rustfmt::skip]
+const SCORES: Family = Family {
+    oracle: Oracle::Redis8,
+    fill: "ZADD $key",
+    element: "#.99 m#",
+    dump: "ZRANGE $key 0 -1 WITHSCORES",
+    commands: &["ZADD $key $score $member", "ZSCORE $key $member", "ZPOPMAX $key"],
+    generic: &["TYPE $key"],
+    rules: &[("score", &["19.99|0.1|-0.000001|1e-7|2.5e-5|0.00001234567|1700000000.123|1e17|4e18|5e18|1e30|5e-324"])],
+    cases: &[
+        "ZADD z 19.99 a 0.1 b 12345.1234567 c 1.2345678901234567e19 d 1e18 e\nZSCAN z 0\nZINCRBY z 0.2 b\nZMSCORE z a b c d e\n\
+         ZRANK z a WITHSCORE\nZMPOP 1 z MIN\nINCREX f BYFLOAT 19.99\nGEOADD g 13.361389 38.115556 a\nGEOPOS g a",
+    ],
+    ..Family::DEFAULT
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scores_have_the_digits_of_redis_8() {
+    compare_everywhere(&SCORES).await;
 }

@@ -24,7 +24,7 @@ use crate::collection::{CollectionRef, SortedSetRef};
 use crate::types::CallEffect::{Adds, Pops, Removes, Stores};
 use crate::types::commands::PopSource;
 use crate::types::database::client_key;
-use crate::types::double::{DoubleText, parse_double};
+use crate::types::double::{DoubleText, PLAIN_INTEGER_MAX, parse_double};
 use crate::types::waiting::Awaited;
 use crate::types::{FlatBuilder, FlatShape, Level, RespValue};
 
@@ -70,7 +70,9 @@ pub(super) const ROWS: &[Row] = &[
         .flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about(GROUP, "Add members, or change their scores").bounded(Level::FOUR)
         .effect(Adds).cause(Cause::ZADD).proof(ChangeProof::Positive)
-        .note("A score of -0 is stored as 0. Redis does so only in a small sorted set."),
+        .note("A score of -0 is stored as 0. Redis does so only in a small sorted set. Replies have the fewest digits \
+            that give the same score, as from Redis 7.2 on, and also in the `ZSCAN` of a large set. For a few scores, such as \
+            1e23, Redis prints other digits of the same number."),
     Row::read("zcard", 2, 404, Level::TWO, cardinality)
         .flags(&["readonly", "fast"]).key(&[LENGTH])
         .about(GROUP, "Count the members").bounded(Level::FOUR),
@@ -406,27 +408,31 @@ fn scan(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     }
     let (options, with_scores) = ScanOptions::of_pairs(&args[1..], "noscores", view.call_level())?;
     let mut sizes =
-        set.scan(cursor, options.count).1.map(|(member, _)| member.len() + DoubleText::BYTES_MAX);
+        set.scan(cursor, options.count).1.map(|(member, _)| member.len() + SCANNED_SCORE_BYTES);
     let (next, members) = set.scan(cursor, options.count_within_budget(&mut sizes));
     let mut items = Vec::new();
     for (member, score) in members {
         if is_scanned(view, &options, member)? {
             items.push(view.bulk(member)?);
             if with_scores {
-                items.push(view.bulk(scanned_score(set, score).as_bytes())?);
+                items.push(view.bulk(scanned_score(view.shard_level(), set, score).as_bytes())?);
             }
         }
     }
     Ok(arguments::scan_reply(next, items))
 }
 
-/// `ZSCAN` returns scores as strings. In a small sorted set, Redis prints integers up to 2^62 without an exponent.
-fn scanned_score(set: SortedSetRef<'_>, score: f64) -> DoubleText {
+/// Charged for a score when `ZSCAN` chooses the size of its page. A rule of level 2.
+const SCANNED_SCORE_BYTES: usize = 24;
+
+/// `ZSCAN` returns scores as strings, so a logged reply has their text. Below level 6 it is that of Redis 7.0.
+fn scanned_score(level: Level, set: SortedSetRef<'_>, score: f64) -> DoubleText {
     let is_small = matches!(set.collection(), CollectionRef::Small(_));
-    if is_small && (1e17..=(1u64 << 62) as f64).contains(&score.abs()) {
-        return DoubleText::of_integer(score as i64);
+    if level.has_shortest_scores() || is_small && (1e17..=PLAIN_INTEGER_MAX).contains(&score.abs())
+    {
+        return DoubleText::new(score);
     }
-    DoubleText::new(score)
+    DoubleText::with_17_digits(score)
 }
 
 /// `ZPOPMIN`, `ZPOPMAX`.
