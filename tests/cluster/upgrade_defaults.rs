@@ -76,7 +76,7 @@ async fn finish_waits_until_the_operator_has_chosen_for_cluster_clients_of_the_p
     let slots = redis::cmd("CLUSTER").arg("SLOTS").clone();
     slots.exec(&mut client).unwrap();
     let status = raftcache(&cluster, 0, &["upgrade", "status"]);
-    assert!(status.contains("clients use listen.resp (1 at node 1)"), "{status}");
+    assert!(status.contains("clients have used listen.resp (1 at node 1)"), "{status}");
     let refused = ask(&cluster, 0, &["upgrade", "finish", "--yes"]);
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && said.contains("resp.standalone = false"), "{refused:?}");

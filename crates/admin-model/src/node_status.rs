@@ -55,9 +55,10 @@ pub struct NodeStatus {
     pub durability: String,
     /// How leaders confirm the linearizable reads of this node's clients.
     pub linearizable_reads: LinearizableReads,
-    /// The cluster clients of `listen.resp`, while that port presents a cluster only until `upgrade finish`.
+    /// The cluster clients that `listen.resp` has had since the start, while it presents a cluster only until `upgrade finish`.
+    /// Closed connections count, because many libraries read the slots once, on a connection of their own.
     #[serde(default)]
-    pub plain_cluster_clients: usize,
+    pub plain_cluster_clients: u64,
     /// Other nodes of the cluster, and how many of them are connected.
     pub peers: usize,
     /// See `peers`.

@@ -104,7 +104,7 @@ impl StatusSource for NodeStatusSource {
             loading: host.start_progress().into_iter().chain(host.copy_progress()).collect(),
             move_stalled,
             durability: durability.to_owned(),
-            plain_cluster_clients: metrics.balance.plain_cluster_clients.count(),
+            plain_cluster_clients: metrics.balance.plain_cluster_clients.get(),
             peers: peers().count(),
             peers_connected: connected.len(),
             peers_unreachable,

@@ -76,8 +76,8 @@ pub fn cluster_clients_obstacle(
     let counts = Vec::from_iter(counts).join(", ");
     (!counts.is_empty()).then(|| {
         format!(
-            "Redis Cluster clients use listen.resp ({counts}), which will present a plain Redis: set resp.standalone = \
-             false on every node, or move them to listen.resp_cluster and wait two minutes"
+            "Redis Cluster clients have used listen.resp ({counts}), which will present a plain Redis: set resp.standalone = \
+             false on every node, or move them to listen.resp_cluster and restart these nodes"
         )
     })
 }

@@ -185,7 +185,7 @@ pub(super) fn restrict(resp: &Resp, session: &Session, plan: &mut Plan) -> Resul
 #[cold]
 fn restrict_whole(resp: &Resp, session: &Session, plan: &mut Plan) -> Result<(), RespValue> {
     let mut slots = own_slots(resp);
-    let seen = session.slots_read.as_ref().map(|read| read.version).unwrap_or_default();
+    let seen = session.slots_read.unwrap_or_default();
     let lost = former_slots(resp).lost_since(seen);
     // An operator may flush a drained node before its removal, as with Redis. That must not delete the keys of others.
     if slots.is_empty() && !lost.is_empty() && matches!(plan, Plan::Operation { .. }) {
@@ -240,7 +240,6 @@ fn restrict_scan(resp: &Resp, plan: &mut Plan) {
 #[cfg(test)]
 mod tests {
     use raftcache_base::runtime::task::spawn;
-    use raftcache_service::metrics::SLOTS_RELOAD_MAX;
     use tokio::time::sleep;
 
     use super::*;
@@ -309,7 +308,7 @@ mod tests {
         assert_eq!(covered(&mut session(&resp), "FLUSHDB").await, Ok(16_384));
         assert_eq!(covered(&mut outdated, "DBSIZE").await, Ok(8_192));
         assert_eq!(covered(&mut current, "FLUSHALL").await, Ok(8_192));
-        sleep(SLOTS_RELOAD_MAX).await;
+        sleep(former_slots::RECENT).await;
         assert_eq!(covered(&mut outdated, "FLUSHALL").await, Ok(8_192));
 
         place(&service, &[2, 1], &[2, 1]);

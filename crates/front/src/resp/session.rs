@@ -23,8 +23,8 @@ use raftcache_service::BatchPermit;
 use super::budget::BufferOverdraft;
 use super::clients::Registration;
 use super::login::Login;
+use super::master_scan::SlotsVersion;
 use super::resp_options::Redirect;
-use super::server::cluster::SlotsRead;
 use super::statistics::ErrorCounts;
 use super::statistics::usage::BatchUsage;
 use super::subscriptions::Subscriptions;
@@ -48,8 +48,8 @@ pub(super) struct Session {
     /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
     pub(super) redirect: Redirect,
     redirect_default: Redirect,
-    /// `None` until the client asks for the cluster's slot map.
-    pub(super) slots_read: Option<Box<SlotsRead>>,
+    /// The version at which the client last read the cluster's slot map.
+    pub(super) slots_read: Option<SlotsVersion>,
     /// Between `MULTI` and `EXEC`.
     pub(super) queue: Option<MultiState>,
     pub(super) nested: Nested,

@@ -1,12 +1,8 @@
 //! Metrics of automatic splits and leader moves.
 
-use std::sync::Arc;
-
 use prometheus::{IntCounter, IntCounterVec, IntGauge};
 use raftcache_base::metric_set;
 use raftcache_base::metrics::{Section, WithZeros as _};
-
-use super::plain_cluster_clients::PlainClusterClients;
 
 metric_set! {
     pub struct BalanceMetrics(r) {
@@ -34,6 +30,8 @@ metric_set! {
         /// `CLUSTER SLOTS`, `SHARDS` and `NODES`, by which cluster clients find the leaders.
         #[metric(Section::Requests, "requests")]
         pub topology_requests: IntCounter = r.counter("topology_requests_total", "Requests for the leaders of the slots");
-        pub plain_cluster_clients: Arc<PlainClusterClients> = Arc::default();
+        /// Connections that have read the slots at `listen.resp`, while that port presents a cluster only until `upgrade finish`.
+        #[metric(Section::Requests, "connections")]
+        pub plain_cluster_clients: IntCounter = r.counter("plain_cluster_clients_total", "Cluster clients of the plain port");
     }
 }

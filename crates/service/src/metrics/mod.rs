@@ -5,7 +5,6 @@ pub mod cross_shard_metrics;
 pub mod feed_metrics;
 pub mod follow_metrics;
 pub mod hot_key_metrics;
-mod plain_cluster_clients;
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge};
 use raftcache_base::metric_set;
@@ -19,7 +18,6 @@ use self::cross_shard_metrics::CrossShardMetrics;
 use self::feed_metrics::FeedMetrics;
 use self::follow_metrics::FollowMetrics;
 use self::hot_key_metrics::HotKeyMetrics;
-pub use self::plain_cluster_clients::{PlainClusterClient, SLOTS_RELOAD_MAX};
 
 metric_set! {
     pub struct ServiceMetrics(r) {

@@ -1,12 +1,15 @@
 //! The slots for which a client with an outdated list of masters may still come to this node.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet};
 use raftcache_service::Execute;
-use raftcache_service::metrics::SLOTS_RELOAD_MAX;
+
+/// Longer than the periods at which libraries reload their slots.
+pub(super) const RECENT: Duration = Duration::from_secs(120);
 
 /// Counts the changes of the slots that a node leads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -25,7 +28,7 @@ pub(super) struct FormerSlots {
     source: Option<(RoutingEpoch, BTreeSet<ShardId>)>,
     led: SlotSet,
     version: SlotsVersion,
-    /// The losses within `SLOTS_RELOAD_MAX`. At most one for each change of a leader or the table.
+    /// The losses within `RECENT`. At most one for each change of a leader or the table.
     losses: VecDeque<Loss>,
     /// All values of `led` together.
     pub(super) since_start: SlotSet,
@@ -34,7 +37,7 @@ pub(super) struct FormerSlots {
 impl FormerSlots {
     /// Notes the slots that `node` leads.
     pub(super) fn observe(&mut self, service: &dyn Execute, node: NodeId) -> SlotsVersion {
-        self.losses.retain(|loss| now() < loss.at + SLOTS_RELOAD_MAX);
+        self.losses.retain(|loss| now() < loss.at + RECENT);
         let table = service.table();
         let led = table.shards.keys().copied().filter(|shard| service.leader(*shard) == Some(node));
         let source = (table.epoch, BTreeSet::from_iter(led));

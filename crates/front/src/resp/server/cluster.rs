@@ -25,39 +25,28 @@ use raftcache_core::types::{
     Answer, Consistency, Database, Error, Level, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId,
     Size, Slot,
 };
-use raftcache_service::metrics::{PlainClusterClient, ServiceMetrics};
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{Operation, Response};
 
 use crate::publishing::count_reply;
 use crate::resp::action::Action;
 use crate::resp::dispatch;
-use crate::resp::master_scan::{SlotsVersion, slots_version};
+use crate::resp::master_scan::slots_version;
 use crate::resp::redirect::{address, master};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
-
-/// A connection's last read of the slot map.
-pub(in crate::resp) struct SlotsRead {
-    pub(in crate::resp) version: SlotsVersion,
-    /// `Some` if the port presents a cluster only until `upgrade finish`.
-    _counted: Option<PlainClusterClient>,
-}
-
-impl SlotsRead {
-    fn now(resp: &Resp) -> Self {
-        let clients = &resp.metrics.of::<ServiceMetrics>().balance.plain_cluster_clients;
-        let counted = resp.is_standalone_at(Level::MAX).then(|| clients.add());
-        SlotsRead { version: slots_version(resp), _counted: counted }
-    }
-}
 
 pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) -> Action {
     if resp.is_standalone() {
         return Action::error("ERR This instance has cluster support disabled");
     }
     if matches!(command.name, "cluster|slots" | "cluster|shards" | "cluster|nodes") {
-        session.slots_read = Some(Box::new(SlotsRead::now(resp)));
-        resp.metrics.of::<ServiceMetrics>().balance.topology_requests.inc();
+        let metrics = &resp.metrics.of::<ServiceMetrics>().balance;
+        metrics.topology_requests.inc();
+        let is_first = session.slots_read.replace(slots_version(resp)).is_none();
+        if is_first && resp.is_standalone_at(Level::MAX) {
+            metrics.plain_cluster_clients.inc();
+        }
     }
     let map = || Topology::of(resp);
     Action::Reply(match command.name {

@@ -2,7 +2,7 @@
 
 mod client;
 mod client_tracking;
-pub(super) mod cluster;
+mod cluster;
 pub(super) mod command;
 mod config;
 pub(super) mod hello;
