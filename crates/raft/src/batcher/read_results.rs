@@ -10,7 +10,6 @@ use raftcache_core::types::limits::BATCH_BYTES_MAX;
 use raftcache_core::types::{Command, Postponed, Refusal, Reply, ScriptResult, Write};
 
 use super::{Batcher, Callers, UnitResult};
-use crate::log_clock::Stamp;
 use crate::reads::term_check::{TermCheck, may_forget_reply};
 
 /// Stands in the log for a reply that the leader keeps.
@@ -22,6 +21,13 @@ fn read_result(write: &Write, may_repeat: bool) -> Option<&ScriptResult> {
     let is_known = matches!(result.reply, Reply::Refused(Refusal::Postponed(Postponed::KnownId)));
     let is_read = result.writes.is_empty() && !is_known;
     (is_read && may_forget_reply(write.request_id, may_repeat)).then_some(&**result)
+}
+
+/// Whether an entry would change the shard: its keys, its remembered replies, or the clock of `TIME`.
+pub(super) fn has_effect(writes: &[Write], may_repeat: bool) -> bool {
+    writes
+        .iter()
+        .any(|write| read_result(write, may_repeat).is_none_or(|read| read.time_us.is_some()))
 }
 
 /// The replies that the leader keeps while their entry is logged, with their places in it.
@@ -76,15 +82,6 @@ impl UnloggedReplies {
 }
 
 impl Batcher {
-    /// Whether an entry would change the shard, or must log a time that a script has seen: by `TIME`, or by an expiry.
-    pub(super) fn needs_entry(&self, stamp: &Stamp, writes: &[Write], may_repeat: bool) -> bool {
-        let needs_log = |write: &Write| {
-            read_result(write, may_repeat).is_none_or(|read| read.time_us.is_some())
-        };
-        writes.iter().any(needs_log)
-            || self.replica.with_machine(|machine| machine.may_expire_by(stamp.at_ms))
-    }
-
     /// Answers scripts that need no entry. Their callers wait for the barrier, so that the batcher can go on.
     pub(super) async fn answer_unlogged(
         &mut self,

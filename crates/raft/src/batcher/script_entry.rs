@@ -19,7 +19,7 @@ use raftcache_core::types::{
 use tokio::time::timeout;
 
 use super::limit::Decision;
-use super::read_results::WithheldReplies;
+use super::read_results::{WithheldReplies, has_effect};
 use super::{Batcher, Callers, EntryForm, QueuedUnit};
 use crate::log_clock::Stamp;
 use crate::safeguards::RaftSafeguards as _;
@@ -53,6 +53,8 @@ pub(super) struct ScriptOrder {
     is_script: Vec<bool>,
     published: ScriptMessages,
     withheld: WithheldReplies,
+    /// See `ScriptsRun::shows_expiry`.
+    shows_expiry: bool,
     /// The term and the applied index that the scripts ran on.
     ran_on: (u64, u64),
     /// How long each script ran.
@@ -133,7 +135,7 @@ impl Batcher {
         // Messages take their order from the log.
         let publishes = order.published.has_any();
         let may_repeat = !publishes && callers.scripts_deadline.is_none_or(|end| now() < end);
-        if !publishes && !self.needs_entry(&stamp, &writes, may_repeat) {
+        if !publishes && !order.shows_expiry && !has_effect(&writes, may_repeat) {
             callers.order = Some(order);
             return self.answer_unlogged(stamp.term, writes, callers).await;
         }
@@ -259,9 +261,14 @@ impl Batcher {
         run.touches.into_iter().for_each(|hash| self.touches.push(hash));
         run.writes.extend(others);
         let ran_on = (stamp.term, after_index);
-        let withheld = WithheldReplies::default();
-        let order =
-            ScriptOrder { is_script, published: run.published, withheld, ran_on, scripts_ns };
+        let order = ScriptOrder {
+            is_script,
+            published: run.published,
+            withheld: WithheldReplies::default(),
+            shows_expiry: run.shows_expiry,
+            ran_on,
+            scripts_ns,
+        };
         Ok((run.writes, order, run.is_long))
     }
 }

@@ -13,6 +13,7 @@ pub(super) mod request_steps;
 mod uses;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -75,6 +76,8 @@ pub(super) struct Overlay {
     newly_used: Vec<u32>,
     /// For each database that was swapped or flushed, the shard's database that has its unloaded keys, if any.
     origins: BTreeMap<Database, Option<Database>>,
+    /// It has met an expired key or field of the shard, or has listed or counted keys.
+    has_met_expiry: AtomicBool,
 }
 
 impl Overlay {
@@ -113,6 +116,7 @@ impl Overlay {
             newly_used: Vec::new(),
             is_lfu: shard.eviction().policy.is_lfu(),
             origins: BTreeMap::new(),
+            has_met_expiry: AtomicBool::new(false),
         }
     }
 
@@ -161,10 +165,24 @@ impl Overlay {
         self.touches.extend(touch);
         if let Some(entry) = entry {
             self.has_tiered |= entry.view().tiered().is_some();
+            self.note_expiry(&entry.view());
             // Also one that has expired: a watch must learn of its removal.
             self.machine.insert(&entry.view());
         }
         Ok(())
+    }
+
+    #[inline]
+    fn note_expiry(&self, entry: &EntryRef<'_>) {
+        let now_ms = self.machine.log_time_ms;
+        if !entry.is_alive(now_ms) || entry.has_expired_field(now_ms) {
+            self.has_met_expiry.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether its requests may have seen a key or a field as expired that is alive in `shard`.
+    pub(super) fn shows_unlogged_expiry(&self, shard: &Machine) -> bool {
+        self.has_met_expiry.load(Ordering::Relaxed) && shard.may_expire_by(self.machine.log_time_ms)
     }
 
     /// The shard's entry with the name of `key` in `origin`, as an entry of `key`.
@@ -240,6 +258,7 @@ impl Overlay {
                 shard.entry(key)
             }
         };
+        let entry = entry.inspect(|entry| self.note_expiry(entry));
         Ok(entry.filter(|entry| entry.is_alive(self.machine.log_time_ms)).map(EntryRef::to_entry))
     }
 
@@ -275,6 +294,7 @@ impl Overlay {
 
     /// One page of the keys as the scripts see them, and where the next page begins. It loads none of them.
     pub(super) fn scan(&self, source: &impl ShardSource, scan: &Scan) -> Keys {
+        self.has_met_expiry.store(true, Ordering::Relaxed);
         let page_of = |machine: &Machine, scan: &Scan| {
             let page = machine.scan(scan, 0).expect("nothing is due before log time 0");
             (Vec::from_iter(page.positions.into_iter().zip(page.keys)), page.next)
@@ -298,6 +318,7 @@ impl Overlay {
 
     /// The live keys of a database as the scripts see them.
     pub(super) fn size(&self, source: &impl ShardSource, database: Database) -> u64 {
+        self.has_met_expiry.store(true, Ordering::Relaxed);
         let log_time_ms = self.machine.log_time_ms;
         let own = self.machine.keys_alive_at(database, log_time_ms);
         let Some(origin) = self.origin(database) else { return own as u64 };

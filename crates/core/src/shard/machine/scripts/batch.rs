@@ -32,6 +32,8 @@ pub struct ScriptsRun {
     pub published: ScriptMessages,
     /// The results exceed the budget of an ordinary entry.
     pub is_long: bool,
+    /// A script may have seen an expiry that the log has not reached. So the entry's stamp must be logged (INV-4).
+    pub shows_expiry: bool,
 }
 
 /// The replies that carry published messages or the keys that were read. Only the leader that ran the scripts has them,
@@ -155,6 +157,8 @@ impl ScriptBatch {
             writes.push(Write { request_id, command: Command::ScriptResult(Box::new(result)) });
         }
         let is_long = run.overlay.machine.is_long() && run.budget.needs_long();
-        ScriptsRun { touches: unwritten_touches(run.overlay, &writes), writes, published, is_long }
+        let shows_expiry = env.with_machine(|shard| run.overlay.shows_unlogged_expiry(shard));
+        let touches = unwritten_touches(run.overlay, &writes);
+        ScriptsRun { writes, touches, published, is_long, shows_expiry }
     }
 }

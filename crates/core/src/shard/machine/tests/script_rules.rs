@@ -583,3 +583,17 @@ fn a_scripts_calls_store_the_time_of_its_entry() {
     let left = super::call_rows::redis(&mut machine, "hpttl h fields 1 f");
     assert_eq!(super::transfers::integers(left), [70]);
 }
+
+#[test]
+fn a_run_tells_whether_it_has_shown_an_expiry_before_the_log() {
+    let mut machine = shard();
+    run(&mut machine, Command::Set(set("due", "x", Expiry::AfterMs(500), Condition::Always)));
+    let shows_expiry = |stamp_ms: u64, text: &str| {
+        let batch = Batch { stamp_ms, writes: vec![script(1, text)], ..Batch::default() };
+        let env = TestEnvironment(&machine, Cell::new(0));
+        ScriptBatch { after_index: INDEX, batch }.run(&env, &mut Commands).shows_expiry
+    };
+    for (text, shows) in [("GET due", true), ("DBSIZE", true), ("SCAN 0", true), ("GET a", false)] {
+        assert_eq!([shows_expiry(1, text), shows_expiry(1_500, text)], [false, shows], "{text}");
+    }
+}
