@@ -15,6 +15,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::LogKey;
 use raftcache_storage::disk::offload;
 use raftcache_storage::health::{LowSpace, TIER_STALL};
+use raftcache_storage::wal::wal_slot::WalSlot;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -70,6 +71,7 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
             }
             healed = Some(now());
         }
+        replace_damaged_logs(&host);
         let measure = polls.is_multiple_of(POLLS_PER_MEASUREMENT);
         polls = polls.wrapping_add(1);
         report_pressure(&host, check_space(&host, measure).await);
@@ -96,6 +98,26 @@ async fn restart_unreadable(host: &Host, restarted: &mut BTreeMap<LogKey, Instan
             return;
         }
         host.stop_for_restart(key).await;
+    }
+}
+
+/// The replicas still have their state in memory. At their next start, a damaged record would cost them their logs.
+fn replace_damaged_logs(host: &Host) {
+    let is_damaged = |slot: &WalSlot| {
+        let is_damaged = slot.get().is_ok_and(|wal| wal.take_damage());
+        if is_damaged {
+            let what = format!("{} is damaged: snapshots replace its logs", slot.name());
+            host.storage.health.reporter().report_transient("log", &what);
+        }
+        is_damaged
+    };
+    if host.storage.shard_wal.as_deref().is_some_and(is_damaged) {
+        host.registry.all().iter().for_each(|(_, group)| group.replica().replace_log());
+    }
+    if is_damaged(&host.storage.control_wal)
+        && let Some(replica) = host.controller_replica()
+    {
+        replica.replace_log();
     }
 }
 

@@ -188,6 +188,30 @@ async fn compact_all<M: StateMachine>(
     raft.trigger().purge_log(index.min(context.purge_limit().unwrap_or(index))).await
 }
 
+/// Writes the state in memory in place of a damaged snapshot, or of a log that may be damaged. Call it until it is done.
+async fn replace_damaged<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    log: &LogStore,
+    machine: &SharedMachine<M>,
+    (builds, backups): (&BuildStatus, &BackupRetention),
+    purger: &mut Purger<'_, M>,
+) -> Result<(), Fatal<TypeConfig>> {
+    let doubted = builds.doubted_index.load(Ordering::Acquire);
+    if !log.is_durable() || builds.backups.is_announced() {
+        return Ok(());
+    }
+    if builds.is_file_damaged() {
+        raft.trigger().snapshot().await?;
+    }
+    if doubted <= log.purged_index() {
+        return Ok(());
+    }
+    let wanted = machine.applied().map(|id| id.index.min(doubted));
+    let snapshot = pin!(snapshot_past(raft, wanted, builds, build_allowance(machine.live_bytes())));
+    let Some(covered) = purger.release_during(snapshot).await? else { return Ok(()) };
+    purger.purge(covered.min(doubted).min(backups.stored_index(log))).await
+}
+
 /// Runs until dropped, or until Raft stops.
 pub async fn run<M: StateMachine>(
     raft: Raft<TypeConfig, StateStore<M>>,
@@ -223,9 +247,7 @@ pub async fn run<M: StateMachine>(
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
         };
-        if builds.is_file_damaged() && log.is_durable() && !builds.backups.is_announced() {
-            raft.trigger().snapshot().await?;
-        }
+        replace_damaged(&raft, &log, &machine, (&builds, &backups), &mut purger).await?;
         if let Some(index) = trim_point.filter(|index| *index > log.purged_index()) {
             trim(&raft, log.purged_index(), index, &builds).await?;
         }
@@ -318,6 +340,32 @@ mod tests {
         tokio::time::timeout(60 * POLL_INTERVAL, first).await.unwrap();
         assert!(bytes() >= 500 << 10, "{} of {whole} bytes remain", bytes());
         cluster.until("the rest is trimmed", |_| bytes() <= 256 << 10).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_doubted_log_is_replaced_to_its_last_entry_and_survives_a_crash() {
+        let mut cluster = Cluster::with(Options { wal: true, ..Options::default() }).await;
+        let (_, leader) = cluster.leader(&[]).await;
+        put(&leader, "before", &"v".repeat(10_000)).await.unwrap();
+        cluster.wait_same_index().await;
+        let nodes = Vec::from_iter(cluster.groups.keys().copied());
+        cluster.groups.values().for_each(|group| group.replica().replace_log());
+        let last = leader.replica().progress().last_index;
+        let is_replaced = |cluster: &Cluster| {
+            let mut all = cluster.groups.values().map(|group| group.replica().progress());
+            all.all(|progress| progress.snapshot_index >= last && progress.log_bytes < 10_000)
+        };
+        cluster.until("the large entry is purged", is_replaced).await;
+        for node in &nodes {
+            cluster.crash(*node).await;
+        }
+        for node in nodes {
+            cluster.start_node(node, true).await.unwrap();
+        }
+        let (_, leader) = cluster.leader(&[]).await;
+        put(&leader, "after", "v").await.unwrap();
+        cluster.wait_equal().await;
+        assert_eq!(leader.replica().summary().stats.keys, 2);
     }
 
     #[tokio::test(start_paused = true)]

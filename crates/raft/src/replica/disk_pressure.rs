@@ -267,6 +267,11 @@ impl<M: StateMachine> Replica<M> {
         self.progress().snapshot_index >= applied
     }
 
+    /// Starts to replace the whole log by a snapshot, because its records on the disk may be damaged.
+    pub fn replace_log(&self) {
+        self.inner.builds.doubted_index.store(self.inner.log.last_index(), Ordering::Release);
+    }
+
     /// Whether these writes may be proposed here as far as the disk is concerned.
     pub(crate) fn check_disk_pressure(&self, writes: &[Write]) -> Result<(), Error> {
         self.check_disk_for(writes.iter().map(|write| &write.command))

@@ -160,6 +160,8 @@ impl<M: StateMachine> SnapshotBuilder<M> {
 #[derive(Debug, Default)]
 pub struct BuildStatus {
     pub(crate) backups: BackupState,
+    /// The write-ahead log may be damaged up to this index, so a snapshot must replace those entries.
+    pub(crate) doubted_index: AtomicU64,
     /// Set until a build has replaced the current file.
     is_file_damaged: AtomicBool,
     failing: AtomicBool,

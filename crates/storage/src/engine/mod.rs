@@ -119,6 +119,11 @@ pub trait Engine: Send + Sync + Sized + 'static {
         0
     }
 
+    /// How many reads and rewrites have gone on past damaged bytes.
+    fn damaged_reads(&self) -> u64 {
+        0
+    }
+
     /// Reclaims disk space by replacing every file. `write` waits meanwhile.
     fn rewrite_all(&self) {}
 

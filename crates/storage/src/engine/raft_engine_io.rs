@@ -8,7 +8,7 @@
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Permission};
@@ -21,19 +21,26 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// raft-engine's default file system with `BlockReader` and `ZeroingWriter`.
 pub(crate) struct EngineFiles {
     is_recovered: AtomicBool,
-    warning: Arc<DamageWarning>,
+    damage: Arc<FoundDamage>,
 }
 
-struct DamageWarning {
+struct FoundDamage {
     /// Directory of the store.
     path: PathBuf,
     limit: LogLimit<()>,
+    reads: AtomicU64,
 }
 
 impl EngineFiles {
     pub(crate) fn new(path: &Path) -> Self {
-        let warning = DamageWarning { path: path.to_owned(), limit: LogLimit::new(LOG_INTERVAL) };
-        EngineFiles { is_recovered: AtomicBool::new(false), warning: Arc::new(warning) }
+        let (limit, reads) = (LogLimit::new(LOG_INTERVAL), AtomicU64::new(0));
+        let damage = FoundDamage { path: path.to_owned(), limit, reads };
+        EngineFiles { is_recovered: AtomicBool::new(false), damage: Arc::new(damage) }
+    }
+
+    /// How many reads have met a damaged block.
+    pub(crate) fn damaged_reads(&self) -> u64 {
+        self.damage.reads.load(Ordering::Relaxed)
     }
 
     /// From now on, each read is of one whole block. Recovery reads other parts too, and finds a torn batch by its CRC.
@@ -64,8 +71,8 @@ impl FileSystem for EngineFiles {
     }
 
     fn new_reader(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Reader> {
-        let warning = self.is_recovered.load(Ordering::Acquire).then(|| Arc::clone(&self.warning));
-        Ok(BlockReader { file: DefaultFileSystem.new_reader(handle)?, warning })
+        let damage = self.is_recovered.load(Ordering::Acquire).then(|| Arc::clone(&self.damage));
+        Ok(BlockReader { file: DefaultFileSystem.new_reader(handle)?, damage })
     }
 
     fn new_writer(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Writer> {
@@ -77,12 +84,12 @@ impl FileSystem for EngineFiles {
 pub(crate) struct BlockReader {
     file: <DefaultFileSystem as FileSystem>::Reader,
     /// `None` during recovery, which gets the bytes of the file.
-    warning: Option<Arc<DamageWarning>>,
+    damage: Option<Arc<FoundDamage>>,
 }
 
 impl Read for BlockReader {
     fn read(&mut self, block: &mut [u8]) -> io::Result<usize> {
-        let Some(warning) = &self.warning else { return self.file.read(block) };
+        let Some(damage) = &self.damage else { return self.file.read(block) };
         match self.file.read_exact(block) {
             // The end of a file that was cut off is damage like any other.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
@@ -90,9 +97,12 @@ impl Read for BlockReader {
         }
         if let Some((records, stored)) = block.split_last_chunk_mut() {
             let actual = crc32fast::hash(records).to_le_bytes();
-            if std::mem::replace(stored, actual) != actual && warning.limit.allows(()) {
-                let path = warning.path.display();
-                tracing::warn!(%path, "a block of the write-ahead log is damaged");
+            if std::mem::replace(stored, actual) != actual {
+                damage.reads.fetch_add(1, Ordering::Relaxed);
+                if damage.limit.allows(()) {
+                    let path = damage.path.display();
+                    tracing::warn!(%path, "a block of the write-ahead log is damaged");
+                }
             }
         }
         Ok(block.len())

@@ -112,6 +112,7 @@ fn entry(value: Numbered) -> BytesValue {
 /// One store of raft-engine.
 pub struct RaftEngine {
     engine: raft_engine::Engine<EngineFiles>,
+    file_system: Arc<EngineFiles>,
     path: PathBuf,
     sizes: Sizes,
     /// Changed by the flusher alone; held briefly.
@@ -310,6 +311,7 @@ impl Engine for RaftEngine {
         };
         Ok(RaftEngine {
             engine,
+            file_system,
             path: path.to_owned(),
             sizes: sizes.clone(),
             directory: Mutex::new(directory),
@@ -391,6 +393,10 @@ impl Engine for RaftEngine {
     fn reclaim_sizes(&self) -> Option<ReclaimSizes> {
         let Sizes { file_bytes, purge_bytes } = self.sizes;
         Some(ReclaimSizes { step_bytes: file_bytes, floor_bytes: purge_bytes })
+    }
+
+    fn damaged_reads(&self) -> u64 {
+        self.file_system.damaged_reads()
     }
 
     fn used_bytes(&self) -> u64 {

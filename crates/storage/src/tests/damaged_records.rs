@@ -92,7 +92,10 @@ fn a_log_stays_writable_when_only_the_rewrite_meets_its_damage() {
     let wal = open(dir.path());
     write_logs(wal.as_ref());
     flip(&first_file(dir.path()), 0);
+    assert!(!wal.take_damage());
     overwrite(wal.as_ref(), dir.path());
+    wal.wait_reclaimed();
+    assert!(wal.take_damage() && !wal.take_damage());
     write(wal.as_ref(), DAMAGED, append(ENTRIES)).unwrap();
     assert_only_the_record_is_lost(wal.as_ref());
     // A snapshot makes the record needless.

@@ -282,6 +282,10 @@ impl<E: Engine> Wal for EngineWal<E> {
         self.shared.passes.request_shrink(free_bytes);
     }
 
+    fn take_damage(&self) -> bool {
+        self.shared.passes.take_damage()
+    }
+
     fn keys(&self) -> Result<Vec<LogKey>, Error> {
         let engine = self.engine()?;
         let mut found = guarded::<E, _>(&self.path, || engine.logs())?;

@@ -217,6 +217,11 @@ pub trait Wal: Send + Sync + Debug + 'static {
         let _ = free_bytes;
     }
 
+    /// True once after the reclaim of files has met damage. Any log may hold a record that its next `open` would refuse.
+    fn take_damage(&self) -> bool {
+        false
+    }
+
     /// All logs present.
     fn keys(&self) -> Result<Vec<LogKey>, Error>;
 

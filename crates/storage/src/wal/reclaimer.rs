@@ -74,6 +74,8 @@ struct PassState {
     shrink: Option<u64>,
     running: bool,
     closing: bool,
+    /// See `Wal::take_damage`.
+    has_met_damage: bool,
 }
 
 /// The passes of one store. The lock is held briefly, never during a pass.
@@ -96,6 +98,10 @@ impl Passes {
                 state.shrink = Some(free_bytes);
             }
         });
+    }
+
+    pub(crate) fn take_damage(&self) -> bool {
+        std::mem::take(&mut self.state.lock().has_met_damage)
     }
 
     /// Blocks until no pass is requested or running.
@@ -228,6 +234,7 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
     let mut unopened = UnopenedLogs::default();
     while shared.passes.begin_next() {
         let free_bytes = shared.passes.state.lock().shrink.take();
+        let damaged_reads = engine.damaged_reads();
         // A store that has failed is not written again.
         if shared.check().is_ok() {
             let _timer = shared.metrics.reclaim_seconds.start_timer();
@@ -244,7 +251,10 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
                 None => engine.reclaim(),
             });
         }
-        shared.passes.update(|state| state.running = false);
+        shared.passes.update(|state| {
+            state.running = false;
+            state.has_met_damage |= engine.damaged_reads() > damaged_reads;
+        });
         release_free_pages();
     }
 }

@@ -201,6 +201,10 @@ impl Wal for WatchedWal {
         self.engine.shrink(free_bytes);
     }
 
+    fn take_damage(&self) -> bool {
+        self.engine.take_damage()
+    }
+
     fn keys(&self) -> Result<Vec<LogKey>, Error> {
         self.watched(self.engine.keys())
     }
