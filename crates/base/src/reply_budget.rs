@@ -10,7 +10,7 @@ mod sharing;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
@@ -52,6 +52,8 @@ pub struct ConnectionReplyBudget {
     shared: AtomicUsize,
     /// Its class, and the bytes that count there: `held`, or none up to `REPLIES_FREE_BYTES`. parking_lot: held for moments.
     class: Mutex<(BudgetClass, usize)>,
+    /// Its client has taken more than the kernels hold, without a pause.
+    is_quick: AtomicBool,
     /// Kept here because every request already holds its connection. A handle of its own would cost each request two atomics.
     pub client: Arc<ClientPresence>,
 }
@@ -110,6 +112,7 @@ impl NodeReplyBudget {
             held: AtomicUsize::new(0),
             shared: AtomicUsize::new(0),
             class: Mutex::new((BudgetClass::of_size(0), 0)),
+            is_quick: AtomicBool::new(false),
             client: Arc::default(),
         })
     }
@@ -125,6 +128,11 @@ impl ConnectionReplyBudget {
     pub fn crowds_others(&self) -> bool {
         self.load() + self.shared_bytes() > REPLIES_FREE_BYTES
             && self.replies.all.used() > self.replies.all.limit() / 2
+    }
+
+    /// A quick reader need not wait with the slow readers of its size.
+    pub fn set_quick(&self, is_quick: bool) {
+        self.is_quick.store(is_quick, Ordering::Relaxed);
     }
 
     fn load(&self) -> usize {

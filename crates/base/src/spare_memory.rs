@@ -1,7 +1,8 @@
 //! The memory that a node keeps for large requests and replies. They reserve it before they buffer (INV-8).
 //!
 //! New reservations wait in the queue of their [`BudgetClass`], and hold nothing meanwhile. A reservation that grows does
-//! hold memory, so two of them could wait for each other. Therefore one at a time may take more than its class has room for.
+//! hold memory, so two of them could wait for each other. Therefore one at a time may take more than its class has room for,
+//! and one slow sender beside it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -28,8 +29,8 @@ struct LargeRequestPool {
     budget: ByteBudget,
     /// What the process may still take, as last measured.
     free_bytes: AtomicUsize,
-    /// A live reservation has grown past the limit.
-    is_overdrawn: AtomicBool,
+    /// A live reservation has grown past the limit. The second is for slow senders, which may keep it for long.
+    is_overdrawn: [AtomicBool; 2],
     released: Notify,
 }
 
@@ -157,7 +158,7 @@ impl LargeRequestReservation {
         }
         self.reserved.resize(bytes);
         if self.bytes() == 0 && std::mem::take(&mut self.overdraws) {
-            self.pool.is_overdrawn.store(false, SeqCst);
+            self.is_overdrawn().store(false, SeqCst);
         }
         self.pool.released.notify_waiters();
     }
@@ -176,6 +177,10 @@ impl LargeRequestReservation {
         }
     }
 
+    fn is_overdrawn(&self) -> &AtomicBool {
+        &self.pool.is_overdrawn[usize::from(self.reserved.class() == BudgetClass::SLOW_SENDERS)]
+    }
+
     fn take(&mut self, more: usize) -> bool {
         if self.reserved.try_grow(more) {
             return true;
@@ -185,7 +190,7 @@ impl LargeRequestReservation {
         let may_overdraw = self.bytes() > 0
             || of_all <= budget.bytes_max() / 2
             || budget.may_exceed(of_class, of_all);
-        if !may_overdraw || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
+        if !may_overdraw || (!self.overdraws && self.is_overdrawn().swap(true, SeqCst)) {
             return false;
         }
         self.overdraws = true;

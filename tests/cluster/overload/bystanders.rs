@@ -111,21 +111,29 @@ async fn steady_readers_of_one_value_are_all_served_beside_a_quick_one() {
     let (mut cluster, mut crowd) = (small_nodes().await, SlowCrowd::default());
     let (node, value) = (cluster.members[0].clone(), vec![b'v'; 10 * MB]);
     ask(&cluster, &[b"SET", b"large", &value], b"+OK\r\n").await;
-    ask(&cluster, &[b"SET", b"message", &value[..4 * MB]], b"+OK\r\n").await;
-    let http = b"GET /cache/large?raw=1 HTTP/1.1\r\nhost: localhost\r\n\r\n";
-    let grpc = [raw::greeting(), raw::get(1, "message")].concat();
-    for count in [2, 4] {
-        crowd.add_reader(&node.http, http).await;
-        crowd.add_reader(&node.grpc, &grpc).await;
-        crowd.until_moved(count, 1).await;
-    }
     for _ in 0..160 {
         crowd.add_reader(&node.resp, &command(&[b"GET", b"large"])).await;
     }
     ask(&cluster, &[b"GET", b"large"], &bulk(&value)).await;
-    crowd.until_moved(164, 1).await;
-    // That takes longer than `clients.stall_timeout`.
-    crowd.until_moved(4, 2 * MB + MB / 5).await;
+    crowd.until_moved(160, 1).await;
+    crowd.assert_unharmed(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn steady_readers_of_every_protocol_outlast_the_stall_timeout() {
+    let _turn = turn().await;
+    // The raw gRPC client answers no ping.
+    let flags = &["--set", "clients.keepalive_timeout=10m"];
+    let mut cluster = ProcessCluster::start(Shape { flags, ..Shape::new("memory") }).await;
+    let (node, mut crowd) = (cluster.members[0].clone(), SlowCrowd::default());
+    ask(&cluster, &[b"SET", b"large", &vec![b'v'; 4 * MB]], b"+OK\r\n").await;
+    crowd.add_reader(&node.resp, &command(&[b"GET", b"large"])).await;
+    crowd
+        .add_reader(&node.http, b"GET /cache/large?raw=1 HTTP/1.1\r\nhost: localhost\r\n\r\n")
+        .await;
+    crowd.add_reader(&node.grpc, &[raw::greeting(), raw::get(1, "large")].concat()).await;
+    crowd.until_moved(3, 2 * MB + MB / 5).await;
     crowd.assert_unharmed(&mut cluster).await;
 }
 

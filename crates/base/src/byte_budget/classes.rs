@@ -43,7 +43,9 @@ impl BudgetClass {
     pub const READ_AHEAD: BudgetClass = BudgetClass(SIZES + 1);
     /// The node's own work, which waits for no client.
     pub const NODE: BudgetClass = BudgetClass(SIZES + 2);
-    pub const COUNT: usize = SIZES as usize + 3;
+    /// Replies that have no room in the class of their size, to clients that have been reading quickly.
+    pub const QUICK_READERS: BudgetClass = BudgetClass(SIZES + 3);
+    pub const COUNT: usize = SIZES as usize + 4;
 
     pub fn of_size(bytes: usize) -> Self {
         let doublings = usize::BITS - (bytes.saturating_sub(1) / FIRST_BYTES).leading_zeros();

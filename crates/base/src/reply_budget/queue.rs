@@ -56,13 +56,20 @@ impl ReplyBudget {
             return Ok(());
         }
         let all = &held.share.replies.all;
-        let class = self.class.unwrap_or(BudgetClass::of_size(connection.saturating_add(bytes)));
-        if self.is_waiting() && all.has_waiters(class) {
-            return Err(Error::exhausted(Resource::ReplyBytes, all.limit()));
+        let enter = |class: BudgetClass| -> Result<(), Error> {
+            if self.is_waiting() && all.has_waiters(class) {
+                return Err(Error::exhausted(Resource::ReplyBytes, all.limit()));
+            }
+            held.share.check(own, connection, bytes, || class)?;
+            held.share.update_class(Some(class));
+            Ok(())
+        };
+        match enter(self.class.unwrap_or(BudgetClass::of_size(connection.saturating_add(bytes)))) {
+            Err(_) if self.class.is_none() && held.share.is_quick.load(Relaxed) => {
+                enter(BudgetClass::QUICK_READERS)
+            }
+            entered => entered,
         }
-        held.share.check(own, connection, bytes, || class)?;
-        held.share.update_class(Some(class));
-        Ok(())
     }
 
     /// The size that the reply would have had if all its values had fitted. It is at least twice a grant that was too
@@ -138,6 +145,9 @@ mod tests {
             let mut wait = pin!(first.wait_for(first.needed_bytes()));
             timeout(LONG, &mut wait).await.unwrap_err();
             budget().reserve(MIB).expect("another size does not wait behind it");
+            let quick = node.share();
+            quick.set_quick(true);
+            quick.budget(usize::MAX).queueing().reserve(3 * MIB).expect("nor does a quick reader");
             unread.resize(2 * MIB);
             budget().reserve(3 * MIB).expect_err("it would overtake");
             timeout(LONG, wait).await.unwrap();

@@ -28,6 +28,9 @@ use super::wrong_transport::refuse_tls;
 const TLS_BUFFER_BYTES: usize = 80 * 1024;
 /// So many written bytes show that the client reads its replies. Fewer may be the keepalives of HTTP/2.
 const PROGRESS_BYTES: usize = 16 * 1024;
+/// A client is quick once it has taken this much without blocking a write for `QUICK_BLOCKED_US_MAX`.
+const QUICK_BYTES: usize = 4 << 20;
+const QUICK_BLOCKED_US_MAX: u64 = 200_000;
 
 /// A client's connection. Dropping it releases its permit.
 pub struct Connection {
@@ -42,6 +45,8 @@ pub struct Connection {
     blocked_us: Option<u64>,
     /// Bytes written since `activity` last learnt of progress.
     progress_bytes: usize,
+    /// Bytes written since a write last blocked for long.
+    quick_bytes: usize,
     /// No write was tried since the last flush.
     is_flushed: bool,
     /// Until the first byte: a stopping node waits for no first request.
@@ -78,6 +83,7 @@ impl Connection {
             reader: None,
             blocked_us,
             progress_bytes: 0,
+            quick_bytes: 0,
             is_flushed: true,
             silent,
             read_bytes_max: usize::MAX,
@@ -250,11 +256,19 @@ impl Connection {
             self.activity.unsent_pops.on_write(bytes);
             self.progress_bytes += bytes;
             if self.progress_bytes >= PROGRESS_BYTES {
-                self.progress_bytes = 0;
-                self.activity.on_progress();
+                self.on_progress();
             }
         }
         self.written(cx, wrote)
+    }
+
+    #[inline(never)]
+    fn on_progress(&mut self) {
+        let (bytes, now_us) = (std::mem::take(&mut self.progress_bytes), self.activity.now_us());
+        let was_slow = self.blocked_us.is_some_and(|since| now_us > since + QUICK_BLOCKED_US_MAX);
+        self.quick_bytes = if was_slow { 0 } else { self.quick_bytes.saturating_add(bytes) };
+        self.activity.replies().set_quick(self.quick_bytes >= QUICK_BYTES);
+        self.activity.on_progress();
     }
 
     /// Notes whether the socket takes what is written.

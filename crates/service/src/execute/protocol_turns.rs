@@ -4,10 +4,12 @@
 //! a Redis client with one, and bulk loaders nothing to a few gRPC callers. Therefore time is divided into *turns*, which
 //! belong to the two sides alternately. A side that overloads the node pauses in the other's turn, for as long as the other
 //! uses it. Turns follow the wall clock, so that all nodes pause together: they share the queues of their shards.
+//!
+//! The side's requests in flight still run in the other's turn. So between its pauses, a *window* keeps them few.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,15 +20,18 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::limits::ADMISSION_DELAY_IN_FLIGHT_MIN;
 use raftcache_core::types::request::Operation;
 use raftcache_core::types::{Error, Resource, ShardOp};
-use tokio::sync::Notify;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout_at;
 
 use crate::admission::rate_limit::is_by_holder;
 use crate::request::Request;
 
-/// Several times as long as the queues of an overloaded node take to drain.
+/// Four times as long as a window takes to drain, on default settings.
 const TURN: Duration = Duration::from_millis(400);
 /// One operation in this many is timed, and may begin a pause. The others only count.
 const SAMPLE_OPERATIONS: usize = 64;
+/// Samples that stand for fewer operations show no overload.
+const EVIDENCE_OPERATIONS: usize = 4 * SAMPLE_OPERATIONS;
 /// A load, or a request, is light beside one that is this many times as large.
 const LIGHT_DIVISOR: usize = 8;
 /// How often a pause looks at the other side.
@@ -35,43 +40,63 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 const IDLE_CHECKS_MAX: u32 = 8;
 /// Requests that do not end within this many checks wait for something else than the node.
 const STUCK_CHECKS: u32 = 50;
-/// Paused requests of gRPC and HTTP (INV-8). The number of connections bounds those of Redis clients.
-const PAUSED_MAX: usize = 4096;
+/// Waiting operations of gRPC and HTTP (INV-8). The number of connections bounds those of Redis clients.
+const WAITING_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(crate) struct ProtocolTurns {
     /// gRPC and HTTP, then Redis.
     sides: [ProtocolSide; 2],
-    /// A request that takes this long is slow.
+    /// A request that takes this long is slow. A window holds the work of twice this time.
     delay_target: Duration,
     clock: Arc<ClusterClock>,
 }
 
 #[derive(Debug, Default)]
 struct ProtocolSide {
-    /// Operations so far. They wrap around, and their difference is in flight or paused.
+    /// Operations so far. They wrap around, and their difference is in flight, which includes `waiting`.
     begun: AtomicUsize,
     ended: AtomicUsize,
-    /// Requests of at least this many operations wait; 0 outside a pause.
-    paused_weight: AtomicUsize,
-    /// Counts the paused requests.
-    paused: ByteBudget,
-    resumed: Notify,
-    /// parking_lot: held for moments, by sampled requests.
-    samples: Mutex<TurnSamples>,
+    /// Counts the operations that wait for the window.
+    waiting: ByteBudget,
+    /// Invariant: whether `state` has a window.
+    has_window: AtomicBool,
+    /// parking_lot: held for moments.
+    state: Mutex<SideState>,
 }
 
-/// The sampled requests that have ended since the side last decided about a turn.
 #[derive(Debug, Default)]
-struct TurnSamples {
-    /// The number of that turn.
+struct SideState {
+    /// The last turn of the other side about which this one has decided.
     turn: u64,
     /// The other side's `begun` at that time.
     other_begun: usize,
+    /// The sampled requests that have ended since.
+    samples: TurnSamples,
+    window: Option<TurnWindow>,
+}
+
+#[derive(Debug, Default)]
+struct TurnSamples {
     requests: usize,
     slow_requests: usize,
+    /// Sums over the requests: their operations, their times, and the side's running operations at their ends.
     operations: usize,
+    time: Duration,
+    running: usize,
     in_flight_max: usize,
+}
+
+/// Bounds the running operations of a side from one decision to the next, which closes it.
+#[derive(Clone, Debug)]
+struct TurnWindow {
+    /// It has no permits during the pause.
+    room: Arc<Semaphore>,
+    size: u32,
+    /// Half of the overload's first size. If a round trip takes longer than the target, each window would be smaller than the last.
+    size_min: u32,
+    /// Requests of up to this many operations pass: single commands do not wait behind the bulk loaders of their protocol.
+    light_weight: usize,
 }
 
 /// Counts a request as in flight until dropped.
@@ -83,15 +108,47 @@ pub(crate) struct TurnPermit<'a> {
     weight: usize,
     /// Set if the request is sampled.
     since: Option<Instant>,
+    room: Option<OwnedSemaphorePermit>,
 }
 
-/// Ends a pause when dropped.
-struct ProtocolPause<'a>(&'a ProtocolSide);
+/// Opens a window when dropped.
+struct ProtocolPause(TurnWindow);
 
 impl ProtocolSide {
     fn in_flight(&self) -> usize {
         let ended = self.ended.load(SeqCst);
         self.begun.load(SeqCst).wrapping_sub(ended)
+    }
+
+    /// Waits until `weight` operations fit the window, if there is one.
+    async fn enter_window(&self, weight: usize) -> Option<OwnedSemaphorePermit> {
+        loop {
+            let window = self.state.lock().window.clone().filter(|it| weight > it.light_weight)?;
+            let cost = window.size.min(u32::try_from(weight).unwrap_or(u32::MAX));
+            if let Ok(room) = window.room.acquire_many_owned(cost).await {
+                return Some(room);
+            }
+        }
+    }
+}
+
+impl TurnSamples {
+    /// Whether the side overloads the node, beside `other_in_flight` operations.
+    fn show_overload(&self, other_in_flight: usize) -> bool {
+        self.slow_requests > self.requests / 4
+            && self.operations.max(self.requests * SAMPLE_OPERATIONS) >= EVIDENCE_OPERATIONS
+            && self.in_flight_max >= ADMISSION_DELAY_IN_FLIGHT_MIN
+            && self.in_flight_max >= other_in_flight / LIGHT_DIVISOR
+    }
+
+    /// A window that drains in `time`, by Little's law. Needs a slow sample.
+    fn window(&self, time: Duration, last: Option<&TurnWindow>) -> TurnWindow {
+        let fitting = (self.running as f64 * time.div_duration_f64(self.time)) as u32;
+        let fitting = fitting.clamp(SAMPLE_OPERATIONS as u32, 1 << 24);
+        let size_min = last.map_or(fitting / 2, |last| last.size_min);
+        let light_weight = self.operations / self.requests / LIGHT_DIVISOR;
+        let room = Arc::new(Semaphore::new(0));
+        TurnWindow { room, size: fitting.max(size_min), size_min, light_weight }
     }
 }
 
@@ -100,42 +157,47 @@ impl ProtocolTurns {
         ProtocolTurns { sides: Default::default(), delay_target, clock }
     }
 
-    /// Counts a request. Call `wait` next, if the permit `may_wait`. The node's own requests belong to no side.
+    /// Counts a request. Call `wait` next, if the permit `may_wait`.
     #[inline]
     pub(crate) fn enter(&self, request: &Request) -> TurnPermit<'_> {
         let side = &self.sides[usize::from(request.is_redis)];
-        let weight = request.budget.connection().map_or(0, |_| request.operation.weight());
+        let weight = match &request.operation {
+            // It waits for another client, however idle the node is.
+            Operation::Shard(ShardOp::GetOrFill(_)) => 0,
+            // The node's own requests belong to no side.
+            operation => request.budget.connection().map_or(0, |_| operation.weight()),
+        };
         let is_sampled =
             side.begun.fetch_add(weight, SeqCst) % SAMPLE_OPERATIONS + weight >= SAMPLE_OPERATIONS;
-        TurnPermit { turns: self, side, weight, since: is_sampled.then_some(request.arrived) }
+        let since = is_sampled.then_some(request.arrived);
+        TurnPermit { turns: self, side, weight, since, room: None }
     }
 
     /// Decides once in each turn of the other side. Returns the end of the pause that has then begun.
-    fn begin_pause(&self, is_redis: bool) -> Option<(ProtocolPause<'_>, Instant)> {
+    fn begin_pause(&self, is_redis: bool) -> Option<(ProtocolPause, Instant)> {
         let (wall_ms, turn_ms) = (self.clock.own_wall_ms(), millis(TURN));
         let turn = wall_ms / turn_ms;
         if turn % 2 == u64::from(is_redis) {
             return None;
         }
         let [side, other] = [is_redis, !is_redis].map(|at| &self.sides[usize::from(at)]);
-        let mut samples = side.samples.lock();
-        if samples.turn == turn {
+        let mut state = side.state.lock();
+        if state.turn == turn {
             return None;
         }
         let other_begun = other.begun.load(Relaxed);
-        let seen = std::mem::replace(
-            &mut *samples,
-            TurnSamples { turn, other_begun, ..TurnSamples::default() },
-        );
-        let is_overload = seen.slow_requests > seen.requests / 4
-            && seen.in_flight_max >= ADMISSION_DELAY_IN_FLIGHT_MIN
-            && seen.in_flight_max >= other.in_flight() / LIGHT_DIVISOR;
-        let is_wanted = other_begun != seen.other_begun || other.in_flight() > 0;
-        (is_overload && is_wanted).then(|| {
-            // Single commands still pass the bulk loaders of their own protocol.
-            side.paused_weight.store(1 + seen.operations / seen.requests / LIGHT_DIVISOR, SeqCst);
-            (ProtocolPause(side), now() + Duration::from_millis(turn_ms - wall_ms % turn_ms))
-        })
+        let last =
+            std::mem::replace(&mut *state, SideState { turn, other_begun, ..SideState::default() });
+        let is_wanted = other_begun != last.other_begun || other.in_flight() > 0;
+        if is_wanted && last.samples.show_overload(other.in_flight()) {
+            state.window = Some(last.samples.window(2 * self.delay_target, last.window.as_ref()));
+        }
+        side.has_window.store(state.window.is_some(), Relaxed);
+        if let Some(window) = last.window {
+            window.room.close();
+        }
+        let end = now() + Duration::from_millis(turn_ms - wall_ms % turn_ms);
+        state.window.clone().map(|window| (ProtocolPause(window), end))
     }
 
     /// Returns at `end`, or once the other side leaves the node idle.
@@ -160,48 +222,55 @@ impl ProtocolTurns {
 impl TurnPermit<'_> {
     #[inline]
     pub(crate) fn may_wait(&self) -> bool {
-        self.since.is_some() || self.side.paused_weight.load(Relaxed) > 0
+        self.since.is_some() || self.side.has_window.load(Relaxed)
     }
 
-    /// Waits while the request's side pauses. Cancel safe.
+    /// Waits while the request's side pauses, and for its window. A Redis client goes on at its deadline. Cancel safe.
     ///
     /// # Errors
-    /// `ResourceExhausted` for a request of gRPC or HTTP that cannot wait so long, or is one too many.
+    /// `ResourceExhausted` for a request of gRPC or HTTP that is one too many, or has waited for two turns.
     pub(crate) async fn wait(&mut self, request: &Request) -> Result<(), Error> {
         let (turns, side, is_redis) = (self.turns, self.side, request.is_redis);
         // The load of other clients must not cost a holder its lock.
-        if matches!(&request.operation, Operation::Shard(ShardOp::Write(write)) if is_by_holder(&write.command))
-        {
+        let is_holder = matches!(&request.operation, Operation::Shard(ShardOp::Write(write)) if is_by_holder(&write.command));
+        if is_holder || self.weight == 0 {
             return Ok(());
         }
-        let has_time = is_redis || now() + TURN < request.deadline;
-        let pause = self.since.filter(|_| has_time).and_then(|_| turns.begin_pause(is_redis));
-        // Created before the check, so that it sees the end of the pause.
-        let resumed = side.resumed.notified();
+        let pause = self.since.and_then(|_| turns.begin_pause(is_redis));
+        if pause.is_none() && !side.has_window.load(Relaxed) {
+            return Ok(());
+        }
+        // The wait must not pass for overload, or it would cause the next pause.
+        let is_sampled = self.since.take().is_some();
+        let mut waiting = ReservedBytes::new(&side.waiting);
+        let is_too_many = waiting.grow(self.weight) >= WAITING_MAX;
+        let refusal = || Error::exhausted(Resource::AdmissionDelay, 2 * millis(TURN) as usize);
         if let Some((_pause, end)) = pause {
-            turns.wait_while_used(is_redis, end).await;
-        } else if (1..=self.weight).contains(&side.paused_weight.load(SeqCst)) {
-            let mut place = ReservedBytes::new(&side.paused);
-            if place.grow(1) >= PAUSED_MAX && !is_redis || !has_time {
-                self.since = None;
-                return Err(Error::exhausted(Resource::AdmissionDelay, millis(TURN) as usize));
-            }
-            resumed.await;
+            turns.wait_while_used(is_redis, end.min(request.deadline)).await;
+        } else if is_redis {
+            self.room =
+                timeout_at(request.deadline, side.enter_window(self.weight)).await.unwrap_or(None);
+        } else if is_too_many {
+            return Err(refusal());
         } else {
-            return Ok(());
+            let end = request.deadline.min(now() + 2 * TURN);
+            self.room =
+                timeout_at(end, side.enter_window(self.weight)).await.map_err(|_| refusal())?;
         }
-        // The pause must not pass for overload, or it would cause the next one.
-        self.since = self.since.map(|_| now());
+        self.since = is_sampled.then(now);
         Ok(())
     }
 
     #[cold]
     fn sample(&self, since: Instant) {
-        let mut samples = self.side.samples.lock();
+        let (time, in_flight) = (since.elapsed(), self.side.in_flight());
+        let samples = &mut self.side.state.lock().samples;
         samples.requests += 1;
-        samples.slow_requests += usize::from(since.elapsed() >= self.turns.delay_target);
+        samples.slow_requests += usize::from(time >= self.turns.delay_target);
         samples.operations += self.weight;
-        samples.in_flight_max = samples.in_flight_max.max(self.side.in_flight());
+        samples.time += time;
+        samples.running += in_flight.saturating_sub(self.side.waiting.used());
+        samples.in_flight_max = samples.in_flight_max.max(in_flight);
     }
 }
 
@@ -215,10 +284,9 @@ impl Drop for TurnPermit<'_> {
     }
 }
 
-impl Drop for ProtocolPause<'_> {
+impl Drop for ProtocolPause {
     fn drop(&mut self) {
-        self.0.paused_weight.store(0, SeqCst);
-        self.0.resumed.notify_waiters();
+        self.0.room.add_permits(self.0.size as usize);
     }
 }
 
@@ -265,8 +333,8 @@ mod tests {
             while now() < end {
                 let request = Request { is_redis, budget: connection.budget(0), ..set("", 5_000) };
                 let mut permit = turns.enter(&request);
-                if permit.may_wait() {
-                    permit.wait(&request).await.unwrap();
+                if permit.may_wait() && permit.wait(&request).await.is_err() {
+                    continue;
                 }
                 let place = queue.acquire().await.unwrap();
                 sleep(SERVICE_TIME).await;
@@ -284,7 +352,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_side_keeps_a_quarter_of_its_rate() {
-        for callers in [[1_000, 1], [1, 1_000], [1_000, 200]] {
+        // The queue of 4,000 takes a whole turn to drain.
+        for callers in [[1_000, 1], [1, 1_000], [1_000, 200], [4_000, 1]] {
             let both = served(callers, Duration::ZERO).await;
             let [grpc, _] = served([callers[0], 0], Duration::ZERO).await;
             let [_, redis] = served([0, callers[1]], Duration::ZERO).await;
