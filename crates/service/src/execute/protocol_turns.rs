@@ -120,6 +120,14 @@ impl ProtocolSide {
         self.begun.load(SeqCst).wrapping_sub(ended)
     }
 
+    fn close_window(&self) {
+        let mut state = self.state.lock();
+        self.has_window.store(false, Relaxed);
+        if let Some(window) = state.window.take() {
+            window.room.close();
+        }
+    }
+
     /// Waits until `weight` operations fit the window, if there is one.
     async fn enter_window(&self, weight: usize) -> Option<OwnedSemaphorePermit> {
         loop {
@@ -225,7 +233,7 @@ impl TurnPermit<'_> {
         self.since.is_some() || self.side.has_window.load(Relaxed)
     }
 
-    /// Waits while the request's side pauses, and for its window. A Redis client goes on at its deadline. Cancel safe.
+    /// Waits while the request's side pauses, and for its window. A Redis client goes on after two turns. Cancel safe.
     ///
     /// # Errors
     /// `ResourceExhausted` for a request of gRPC or HTTP that is one too many, or has waited for two turns.
@@ -247,15 +255,19 @@ impl TurnPermit<'_> {
         let refusal = || Error::exhausted(Resource::AdmissionDelay, 2 * millis(TURN) as usize);
         if let Some((_pause, end)) = pause {
             turns.wait_while_used(is_redis, end.min(request.deadline)).await;
-        } else if is_redis {
-            self.room =
-                timeout_at(request.deadline, side.enter_window(self.weight)).await.unwrap_or(None);
-        } else if is_too_many {
+        } else if is_too_many && !is_redis {
             return Err(refusal());
         } else {
-            let end = request.deadline.min(now() + 2 * TURN);
-            self.room =
-                timeout_at(end, side.enter_window(self.weight)).await.map_err(|_| refusal())?;
+            let (end, ended) = (request.deadline.min(now() + 2 * TURN), side.ended.load(Relaxed));
+            match timeout_at(end, side.enter_window(self.weight)).await {
+                Ok(room) => self.room = room,
+                // Its holders wait for something else, such as a leader or a slow client.
+                Err(_) if end < request.deadline && side.ended.load(Relaxed) == ended => {
+                    side.close_window();
+                }
+                Err(_) if is_redis => {}
+                Err(_) => return Err(refusal()),
+            }
         }
         self.since = is_sampled.then(now);
         Ok(())

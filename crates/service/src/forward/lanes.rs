@@ -102,6 +102,8 @@ enum LaneKind {
     Usual,
     /// Reads of long values. Each holds a reservation, so the reply budget bounds the lane.
     Long,
+    /// Reads of large collections. Their replies are built in turn, and may be far longer than their reservations.
+    Calls,
     /// Reads that wait for the peer's disk. Each belongs to a running request, so admission bounds the lane.
     Cold,
     /// Large requests, and reads of large values, one at a time. Their wait is no sign of overload.
@@ -112,7 +114,13 @@ impl LaneKind {
     /// The lane of an operation whose answer is known to be long.
     fn of_long(outgoing: &Outgoing) -> Self {
         let bytes = outgoing.reservation.as_ref().map_or(0, Reservation::bytes);
-        if bytes > LARGE_FORWARD_BYTES { LaneKind::Large } else { LaneKind::Long }
+        if bytes > LARGE_FORWARD_BYTES {
+            LaneKind::Large
+        } else if bytes > ANSWERS_FREE_BYTES && outgoing.reads_by_call() {
+            LaneKind::Calls
+        } else {
+            LaneKind::Long
+        }
     }
 }
 

@@ -143,6 +143,15 @@ impl Outgoing {
         matches!(&self.payload, Payload::One(ShardOp::Write(write)) if write.command.may_increase_size())
     }
 
+    pub(super) fn reads_by_call(&self) -> bool {
+        let is_call = |query: &Query| matches!(query, Query::Call(_));
+        match &self.payload {
+            Payload::One(ShardOp::Read { query, .. }) => is_call(query),
+            Payload::Reads { queries, .. } => queries.iter().any(is_call),
+            Payload::One(_) => false,
+        }
+    }
+
     /// Whether its answer is known to be long.
     pub(super) fn is_long(&self) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.bytes() > SHORT_BYTES_MAX)
