@@ -1,6 +1,7 @@
 //! Reaps the expired messages that streams remember for their idempotent producers. A rule of level 6.
 //!
-//! Commands ignore an expired message by its time, so no reply depends on when it is reaped.
+//! Commands ignore an expired message by its time, so their replies do not depend on when it is reaped. The stream gets a new
+//! version, because the change feed and the copies of follower clusters take one version for one value.
 
 use crate::collection::{Collection, Form};
 use crate::redis::cause::Cause;
