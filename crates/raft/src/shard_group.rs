@@ -510,13 +510,15 @@ impl ShardGroup {
         age_ms: u64,
     ) -> (Vec<Answer>, Freshness) {
         let (inner, leads) = (&self.inner, self.inner.replica.is_leader());
+        let estimate_ms = inner.replica.clock().estimate_us().unwrap_or(0) / 1_000;
         inner.replica.with_applied(|machine, term, index| {
             let touch = |keys: &[(u32, &[u8])]| match leads {
                 true => self.touch(keys),
                 false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
             };
             let read = || machine.read_all_lazily(queries, 0, true, touch, &mut late.list);
-            let answers = measure_reads(queries, read);
+            let answers =
+                machine.read_with_estimate(queries, estimate_ms, || measure_reads(queries, read));
             let freshness =
                 Freshness { term, index, age_ms, version: shown_version(machine, queries) };
             let answers = answers.expect("nothing is due before the beginning of time");

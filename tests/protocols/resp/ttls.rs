@@ -30,6 +30,9 @@ async fn a_ttl_counts_the_time_in_which_nothing_is_written() {
         "MULTI;INCR n;PTTL k;EXEC",
         "EVAL return(redis.call('pttl','k')) 1 k",
         "EVAL_RO return(redis.call('hpttl','h','fields',1,'f')) 1 h",
+        // It holds from here on.
+        "READONLY;PTTL k",
+        "HPTTL h FIELDS 1 f",
     ] {
         assert_eq!(client.ask(&format!("SET k v PX {TTL_MS}")).await, ok());
         assert_eq!(

@@ -215,6 +215,18 @@ async fn a_remaining_time_follows_the_leaders_clock_without_a_log_entry() {
         );
     }
     assert_eq!(leader.replica().progress().applied_index, index);
+    let expected_ms = ttl_ms(&leader, "k").await.expect("it lives");
+    for group in cluster.groups.values() {
+        let query = Query::Inspect(Inspect { key: "k".into() });
+        let (answers, _) = group.read(vec![query], Consistency::Stale, soon()).await.unwrap();
+        let [Answer::Meta(Some(Meta { ttl_ms: Some(left_ms), .. }))] = answers[..] else {
+            panic!("{answers:?}")
+        };
+        assert!(
+            left_ms.abs_diff(expected_ms) < 50,
+            "a stale read shows {left_ms} ms of {expected_ms} ms"
+        );
+    }
 }
 
 /// A remaining time goes on falling on a shard that nobody writes to, whoever leads.

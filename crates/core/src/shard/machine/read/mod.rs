@@ -3,9 +3,11 @@
 //! `scan.rs` lists and counts keys, and `refill.rs` answers a caller that may fill a key. `late_answer.rs` lets the
 //! caller finish an answer outside the machine's lock. `idle_times.rs` knows when a key was last used. `stats.rs` has the metrics.
 //! `decompressed.rs` serves repeated reads of a compressed string, and `distinct_counts.rs` those of a HyperLogLog.
+//! `estimated_time.rs` lowers the TTLs of stale and bounded reads.
 
 pub(super) mod decompressed;
 pub(super) mod distinct_counts;
+mod estimated_time;
 mod idle_times;
 pub(super) mod late_answer;
 pub(super) mod refill;
