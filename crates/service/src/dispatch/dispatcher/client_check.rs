@@ -64,9 +64,11 @@ impl<G: LocalGroup> Dispatcher<G> {
             tokio::time::sleep(CHECK_PAUSE).await;
             tokio::time::sleep(CHECK_PAUSE).await;
             client.on_checked(interruption.unwrap_or_default());
+            // This also dates a stall that has just ended. Noticed only by a queue, it would seem to follow the attempt, which
+            // would return for another check, and again on a node that stalls in each.
+            let has_stalled = self.unchecked_interruption(retry, now()).is_some();
             // A Redis connection goes on watching its socket.
-            if retry.request.caller.is_redis || self.unchecked_interruption(retry, now()).is_none()
-            {
+            if retry.request.caller.is_redis || !has_stalled {
                 break;
             }
         }
