@@ -162,6 +162,10 @@ fn a_damaged_page_of_old_records_is_found_at_open() {
         let payload = Bytes::from_static(if index == 100 { MARK } else { b"intact" });
         put(&wal, key(1, 1), WalOp::Append(vec![LogRecord { term: 1, index, tag: 1, payload }]));
     }
+    // sled reads its newest segment at open in any case.
+    for index in 200..340 {
+        put(&wal, key(1, 1), WalOp::Append(entries(1, index, 1, 128 << 10)));
+    }
     wal.close().unwrap();
     // sled then has an index of its pages, and reads them only on demand.
     open(dir.path()).unwrap().close().unwrap();
