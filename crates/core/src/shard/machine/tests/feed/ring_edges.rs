@@ -118,6 +118,9 @@ fn a_large_entry_outgrows_its_ring_for_a_minute_and_a_reader_of_keys_can_take_it
     apply(&mut machine, &at(0, vec![transaction(Vec::from_iter(deletes))]));
     let whole = request(from, Detail::Keys);
     let usual = FeedRequest { bytes_max: 1 << 16, ..whole.clone() };
+    let at_group = read(&machine, &usual);
+    assert!(at_group.records.is_empty() && at_group.head.is_none());
+    let usual = FeedRequest { from: ReadFrom::Point(at_group.next), ..usual };
     assert_eq!(machine.read_feed(&usual), FeedReply::TooOld);
     assert_eq!(read(&machine, &whole).records.len(), keys.len());
     tick(&mut machine, 59_000);

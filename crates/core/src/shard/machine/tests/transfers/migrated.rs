@@ -85,12 +85,16 @@ impl SlotMove {
         panic!("the migration does not end: {:?}", self.lag());
     }
 
-    /// Fences, commits and compares. Returns the bytes that were sent behind the fence.
+    /// Fences, commits and compares. Returns the bytes that were sent behind the fence, without the source's removed keys.
     fn finish(mut self) -> usize {
         assert!(log(&mut self.source, MigrationStep::Fence));
         let (parts, manifest) =
             self.source.take_final_delta(MIGRATION).unwrap().into_parts(self.parts);
-        let bytes = self.stage(parts);
+        let mut bytes = self.stage(parts);
+        if self.source.level.has_removal_handovers() {
+            let removed = self.source.removed_keys.to_hand_over(0);
+            bytes -= crate::shard::removed_keys::handover_record(MIGRATION, &removed).len();
+        }
         assert_eq!((self.target.bytes(), self.target.staged_bytes()), (0, self.source.bytes()));
         assert!(log(&mut self.target, MigrationStep::Seal(manifest)));
         restart(&mut self.target);
