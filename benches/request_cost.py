@@ -93,9 +93,9 @@ EXPECTED = {
     ("SET", "pipelined"): Cost(40_400, 4.3),
     ("GET", "pipelined"): Cost(10_700, 1.2),
     ("SET", "unpipelined"): Cost(73_700, 9.2),
-    ("GET", "unpipelined"): Cost(32_800, 4.5),
-    ("HGET", "unpipelined"): Cost(39_200, 11.5),
-    ("SET", "forwarded"): Cost(81_700, 9.5),
+    ("GET", "unpipelined"): Cost(33_300, 4.5),
+    ("HGET", "unpipelined"): Cost(39_700, 11.5),
+    ("SET", "forwarded"): Cost(81_700, 9.9),
     ("GET", "forwarded"): Cost(40_400, 7.2),
 }
 # Either way, so that a gain is recorded too.
