@@ -110,9 +110,13 @@ def many_jobs(library, target, cluster, count):
 
 
 def socket_io(target, keys):
-    """An event goes from an emitter over pub/sub to a server, and on to that server's client."""
+    """An event goes from an emitter over pub/sub to a server, and on to that server's client.
+
+    A crash closes the server's subscription. Only then may an event be missing.
+    """
     channel, received = uuid.uuid4().hex, queue.Queue()
-    server = socketio.Server(async_mode="threading", client_manager=socketio.RedisManager(target.url(), channel))
+    manager = socketio.RedisManager(target.url(), channel, redis_options={"client_name": channel})
+    server = socketio.Server(async_mode="threading", client_manager=manager)
     emitter = socketio.RedisManager(target.url(), channel, write_only=True)
     for name in ("werkzeug", "engineio.client"):
         logging.getLogger(name).setLevel(logging.ERROR)
@@ -122,14 +126,30 @@ def socket_io(target, keys):
     client.on("event", received.put)
     client.connect(f"http://127.0.0.1:{http.port}", transports=["polling"], wait_timeout=PATIENCE_S)
     with redis.Redis.from_url(target.url()) as connection:
-        while not connection.pubsub_channels(channel):
+
+        def subscription():
+            return [client["id"] for client in connection.client_list("pubsub") if client["name"] == channel]
+
+        excused = set()
+        for key in keys:
+            deadline = time.monotonic() + PATIENCE_S
+            while not (before := subscription()):
+                assert time.monotonic() < deadline, "the server does not subscribe"
+                time.sleep(PAUSE_S)
+            emitter.emit("event", key)
+            while key not in excused:
+                try:
+                    if (event := received.get(timeout=1)) not in excused:
+                        equal(event, key)
+                        break
+                except queue.Empty:
+                    assert time.monotonic() < deadline, "an event is missing on an open connection"
+                    if subscription() != before:
+                        excused.add(key)
             time.sleep(PAUSE_S)
-    for key in keys:
-        emitter.emit("event", key)
-        equal(received.get(timeout=PATIENCE_S), key)
-        time.sleep(PAUSE_S)
     # The server's listener cannot be stopped, and would report the end of the cluster.
     server.logger.disabled = True
+    return f", {len(excused)} events missed while it subscribed again"
 
 
 CHECKS = {f"{library}: jobs and results": partial(jobs, library) for library in APPS} | {"python-socketio: RedisManager": socket_io}
