@@ -113,16 +113,16 @@ def check_follower(binary, source, follower):
         follower.stop()
 
 
-def check_exporter(node, port, directory):
+def check_exporter(redis_address, cluster_line, port, directory):
     if not shutil.which("prometheus-redis-exporter"):
         print("skipped: the test of the Redis exporter (no prometheus-redis-exporter)")
         return
     log, address = directory / "exporter.log", f"127.0.0.1:{port}"
-    flags = [f"-redis.addr={node.address['resp']}", f"-web.listen-address={address}", "-export-client-list", "-debug"]
+    flags = [f"-redis.addr={redis_address}", f"-web.listen-address={address}", "-export-client-list", "-debug"]
     with background(log, "prometheus-redis-exporter", *flags):
         expect("the exporter's health", lambda: get(f"http://{address}/health"), "ok")
         page = get(f"http://{address}/metrics")
-    for line in ("up 1", 'exporter_last_scrape_error{err=""} 0', "slowlog_length ", "config_maxmemory ", "db_keys{", "cluster_state "):
+    for line in ("up 1", 'exporter_last_scrape_error{err=""} 0', "slowlog_length ", "config_maxmemory ", "db_keys{", cluster_line):
         assert f"\nredis_{line}" in page, f"no redis_{line} in:\n{page}"
     # The exporter logs some failed commands only at the level debug.
     errors = re.findall(r".*(?:level=(?:error|warn)|err: ).*", log.read_text())
@@ -180,7 +180,8 @@ def check_cluster(binary, until_firing):
             follow = ["backup", "follow", directory / "changes", f"--addr={cluster.entry.address['grpc']}"]
             with background(directory / "follow.log", binary, *follow):
                 check_data(cluster, prometheus, queries)
-            check_exporter(cluster.entry, next(ports), directory)
+            for listener, cluster_line in (("resp", "cluster_enabled 0"), ("resp_cluster", "cluster_state ")):
+                check_exporter(cluster.entry.address[listener], cluster_line, next(ports), directory)
         check_follower(binary, cluster, Cluster(binary, 1, ports, directory / "follower"))
         check_failures(cluster, prometheus, queries, until_firing)
 
