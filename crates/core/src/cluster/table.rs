@@ -506,8 +506,13 @@ impl RoutingTable {
 
     /// Slots that a shard owns.
     pub fn owned_by(&self, shard: ShardId) -> SlotSet {
+        self.owned_by_any(&[shard].into())
+    }
+
+    /// Slots that one of these shards owns.
+    pub fn owned_by_any(&self, shards: &BTreeSet<ShardId>) -> SlotSet {
         let owners = self.slots.iter().zip((0..).map(Slot));
-        owners.filter(|(owner, _)| **owner == shard).map(|(_, slot)| slot).collect()
+        owners.filter(|(owner, _)| shards.contains(owner)).map(|(_, slot)| slot).collect()
     }
 
     /// Number of slots that still have to migrate.

@@ -129,19 +129,21 @@ fn slots_of_others(service: &dyn Execute, node: NodeId) -> SlotsByMaster {
 /// Keeps the former slots of the cluster port `resp` current, until the front end closes.
 pub(super) async fn observe_slots(resp: Arc<Resp>) {
     while !resp.cancel.is_cancelled() {
-        slots_version(&resp);
+        drop(former_slots(&resp));
         resp.cancel.run_until_cancelled(tokio::time::sleep(OBSERVE_EVERY)).await;
     }
 }
 
 /// The version of the slots that this node leads now.
 pub(super) fn slots_version(resp: &Resp) -> SlotsVersion {
-    resp.scan_passes.former_slots.lock().observe(&*resp.front.service, resp.node)
+    former_slots(resp).version
 }
 
+/// Brings them up to date first.
 fn former_slots(resp: &Resp) -> MutexGuard<'_, FormerSlots> {
-    slots_version(resp);
-    resp.scan_passes.former_slots.lock()
+    let mut former = resp.scan_passes.former_slots.lock();
+    former.observe(&*resp.front.service, resp.node);
+    former
 }
 
 /// The slot of all keys that match `pattern`, if a hash tag comes before its first wildcard.

@@ -1,14 +1,12 @@
 //! Whether a command is answered here or its client sent to another node
 //! (<https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>, "MOVED Redirection").
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
+use raftcache_core::types::{NodeId, RespValue, ShardId, SlotSet};
 use raftcache_service::Execute;
 
 use super::session::{Burst, Session};
@@ -157,10 +155,8 @@ pub(super) fn own_slots(resp: &Resp) -> SlotSet {
         return SlotSet::all();
     }
     let shards = table.shards.keys().copied();
-    let own: BTreeSet<ShardId> =
-        shards.filter(|shard| master(resp, &table, *shard) == Some(resp.node)).collect();
-    let is_own = |slot: &Slot| table.owner(*slot).is_some_and(|shard| own.contains(&shard));
-    (0..SLOTS).map(Slot).filter(is_own).collect()
+    let own = shards.filter(|shard| master(resp, &table, *shard) == Some(resp.node));
+    table.owned_by_any(&own.collect())
 }
 
 /// Where Redis clients reach a node. An IPv6 address has no brackets, as Redis prints it: what
@@ -178,7 +174,7 @@ pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
 #[cfg(test)]
 mod tests {
     use raftcache_core::cluster::table::{ReplicaPlacement, ShardPlacement};
-    use raftcache_core::types::{Generation, ReplicaId};
+    use raftcache_core::types::{Generation, ReplicaId, SLOTS, Slot};
 
     use super::*;
     use crate::FrontLimits;

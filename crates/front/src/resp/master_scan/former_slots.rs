@@ -4,8 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet};
+use raftcache_core::types::{NodeId, RoutingEpoch, ShardId, SlotSet};
 use raftcache_service::Execute;
 
 /// Longer than the periods at which libraries reload their slots.
@@ -27,7 +26,7 @@ pub(super) struct FormerSlots {
     /// The table and the shards that gave `led`.
     source: Option<(RoutingEpoch, BTreeSet<ShardId>)>,
     led: SlotSet,
-    version: SlotsVersion,
+    pub(super) version: SlotsVersion,
     /// The losses within `RECENT`. At most one for each change of a leader or the table.
     losses: VecDeque<Loss>,
     /// All values of `led` together.
@@ -36,19 +35,19 @@ pub(super) struct FormerSlots {
 
 impl FormerSlots {
     /// Notes the slots that `node` leads.
-    pub(super) fn observe(&mut self, service: &dyn Execute, node: NodeId) -> SlotsVersion {
+    pub(super) fn observe(&mut self, service: &dyn Execute, node: NodeId) {
         self.losses.retain(|loss| now() < loss.at + RECENT);
         let table = service.table();
         let led = table.shards.keys().copied().filter(|shard| service.leader(*shard) == Some(node));
         let source = (table.epoch, BTreeSet::from_iter(led));
         if table.slots.is_empty() || self.source.as_ref() == Some(&source) {
-            return self.version;
+            return;
         }
         if self.source.is_none() {
             // The node probably led these before its restart.
-            self.led = slots_of(&table, &table.preferred_on(node).collect());
+            self.led = table.owned_by_any(&table.preferred_on(node).collect());
         }
-        let mut slots = std::mem::replace(&mut self.led, slots_of(&table, &source.1));
+        let mut slots = std::mem::replace(&mut self.led, table.owned_by_any(&source.1));
         slots.remove_all(&self.led);
         self.since_start.insert_all(&slots);
         self.since_start.insert_all(&self.led);
@@ -57,7 +56,6 @@ impl FormerSlots {
             self.losses.push_back(Loss { at: now(), version: self.version, slots });
         }
         self.source = Some(source);
-        self.version
     }
 
     /// The slots that the node has recently lost, and that it still led at version `seen` or later.
@@ -67,9 +65,4 @@ impl FormerSlots {
         unseen.for_each(|loss| slots.insert_all(&loss.slots));
         slots
     }
-}
-
-fn slots_of(table: &RoutingTable, shards: &BTreeSet<ShardId>) -> SlotSet {
-    let is_theirs = |slot: &Slot| table.owner(*slot).is_some_and(|shard| shards.contains(&shard));
-    (0..SLOTS).map(Slot).filter(is_theirs).collect()
 }

@@ -13,6 +13,11 @@ use crate::types::{Answer, Found, Meta, Query};
 /// Bounds the effect of a wrong clock. A shard with deadlines logs a tick within 11 s.
 const LEAD_MS_MAX: u64 = 12_000;
 
+fn names_fields(query: &Query) -> bool {
+    let Query::Call(call) = query else { return false };
+    call_row(call.id).is_some_and(|row| row.time_use == TimeUse::NamedFields)
+}
+
 impl Machine {
     /// Runs `read`, which answers the queries at log time, and lowers their TTLs by the lead of `estimate_ms`. A key that was
     /// found keeps a millisecond.
@@ -26,7 +31,6 @@ impl Machine {
         read: impl FnOnce() -> Result<Vec<Answer>, Due>,
     ) -> Result<Vec<Answer>, Due> {
         let lead_ms = estimate_ms.saturating_sub(self.log_time_ms).min(LEAD_MS_MAX);
-        let names_fields = |query: &Query| matches!(query, Query::Call(call) if call_row(call.id).is_some_and(|row| row.time_use == TimeUse::NamedFields));
         if queries.iter().any(names_fields) {
             self.budget.leader_now_ms.fetch_max(self.log_time_ms + lead_ms, Ordering::Relaxed);
         }
