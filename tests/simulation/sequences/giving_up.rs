@@ -1,5 +1,6 @@
 //! INV-4: a write that its client has given up does not run late, when the client may have deleted the key elsewhere.
 
+use futures_util::FutureExt as _;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::ShardId;
@@ -79,6 +80,49 @@ fn without_a_check_after_a_stall_the_commands_of_closed_connections_run() {
 fn commands_before_a_close_run_after_a_short_stall() {
     let story = async |cluster: &Cluster| stall(cluster, FOLLOWER, 190, KEYS).await;
     assert_eq!(play(&fixed_delay(2), &story), Ok(()));
+}
+
+/// The node stalls for 400 ms, and then runs for 4 ms.
+async fn starve_once(cluster: &Cluster, newest_first: bool) {
+    cluster.process(FOLLOWER).pause();
+    sleep(ms(400)).await;
+    cluster.process(FOLLOWER).resume(newest_first);
+    sleep(ms(4)).await;
+}
+
+/// The node reads the write after one stall, forwards it after the second, and replies after the third.
+#[test]
+fn a_starved_node_answers_a_write_after_three_stalls() {
+    let story = async |cluster: &Cluster| {
+        gather_leaders(cluster).await;
+        let mut client = RedisClient::to(cluster, FOLLOWER);
+        for count in 1..=6 {
+            cluster.process(FOLLOWER).pause();
+            client.send(&["INCR patient".to_owned()]).await.unwrap();
+            for _ in 0..3 {
+                starve_once(cluster, count % 2 == 0).await;
+            }
+            let reply = client.reply().now_or_never().flatten();
+            require(reply == Some(vec![count.to_string()]), "the reply", &(count, reply))?;
+        }
+        Ok(())
+    };
+    assert_eq!(play(&fixed_delay(2), &story), Ok(()));
+}
+
+#[test]
+fn a_close_counts_if_it_arrives_in_a_stall_during_the_check() {
+    needs(Safeguard::ClientCheckAfterStall, "keys", &fixed_delay(2), async |cluster| {
+        gather_leaders(cluster).await;
+        cluster.process(FOLLOWER).pause();
+        let patient = patient(cluster, FOLLOWER).await;
+        let clients = send_each(cluster, FOLLOWER, &shapes(cluster)).await;
+        starve_once(cluster, false).await;
+        cluster.process(FOLLOWER).pause();
+        drop(clients);
+        starve_once(cluster, false).await;
+        expect_keys(cluster, patient, 0).await
+    });
 }
 
 #[test]

@@ -130,10 +130,10 @@ impl Interruptions {
         self.reconnects_until_ms.fetch_max(self.ms(now()) + RECONNECT_MS, SeqCst);
     }
 
-    /// Whether a stall has ended after `since`. `at` is the present time.
+    /// Whether a stall has held up a request that was queued at `since`. `at` is the present time.
     pub fn has_stalled(&self, since: Instant, at: Instant) -> bool {
-        let ended_ms = self.observe(self.ms(at));
-        ended_ms > 0 && ended_ms > self.ms(since)
+        // A stall ends when it is noticed, which may be just after a new request was queued.
+        self.observe(self.ms(at)) >= self.ms(since) + STALL_MS
     }
 
     /// Whether a long stall has ended so recently that the silence of the peers proves nothing.
@@ -229,6 +229,16 @@ mod tests {
             })
             .await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_that_is_noticed_late_has_not_held_up_a_request_that_followed_it() {
+        watched(3, async |node| {
+            let (before, queued) = (now(), now() + ms(400));
+            assert!(!node.has_stalled(queued, queued + ms(2)));
+            assert!(node.has_stalled(before, queued + ms(2)));
+        })
+        .await;
     }
 
     #[tokio::test(start_paused = true)]

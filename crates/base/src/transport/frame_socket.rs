@@ -232,8 +232,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
     /// # Errors
     /// If the peer was silent for too long.
     pub fn poll_keepalive(&mut self, cx: &mut Context<'_>, listens: bool) -> io::Result<()> {
-        while self.keepalive_timer.poll_tick(cx).is_ready() {
-            if !self.has_sent && self.unsent_bytes == 0 {
+        while let Poll::Ready(due) = self.keepalive_timer.poll_tick(cx) {
+            // A node that stalls again and again may not skip a tick. Its peer would take the next frames for late ones.
+            let is_late = due.elapsed() > self.keepalive_timer.period() / 4;
+            if (is_late || !self.has_sent) && self.unsent_bytes == 0 {
                 self.push(Frame::answer(0, Status::Keepalive, Bytes::new()));
             }
             self.has_sent = false;
@@ -338,6 +340,19 @@ mod tests {
         let mut said = Vec::new();
         raw.read_to_end(&mut said).await.unwrap();
         assert_eq!(said.len(), 5 * HEAD_BYTES, "each quarter of a second but the first");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frame_before_a_stall_does_not_replace_the_keepalive_after_it() {
+        let (one, _raw) = duplex(1 << 10);
+        let mut one = socket(one);
+        for (pause_ms, unsent_bytes) in [(0, 0), (250, 0), (400, HEAD_BYTES)] {
+            one.push(frame(1, 1));
+            poll_fn(|cx| one.poll_flush(cx)).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            poll_fn(|cx| Poll::Ready(one.poll_keepalive(cx, true))).await.unwrap();
+            assert_eq!(one.unsent_bytes(), unsent_bytes, "after {pause_ms} ms");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,13 +10,15 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::interruptions::{CLIENT_PATIENCE, Interruption};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, Reason, ShardId, ShardOp};
+use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use super::{Dispatcher, RetryState};
 use crate::routing::local_group::LocalGroup;
 use crate::safeguards::ServiceSafeguards as _;
 
-/// A check has two such pauses. On a busy node, the first may end before the socket's task has run. Together they exceed
-/// Linux's delayed acknowledgement of a retransmitted command, before which the client does not send its close again.
+/// A check lasts two such pauses. That exceeds Linux's delayed acknowledgement of a retransmitted command, before which the
+/// client does not send its close again. On a busy node, the first may end before the task of a gRPC or HTTP socket has run.
 const CHECK_PAUSE: Duration = Duration::from_millis(30);
 /// A node that stalls during each check must still make progress.
 const CHECKS_MAX: usize = 3;
@@ -59,16 +61,21 @@ impl<G: LocalGroup> Dispatcher<G> {
         if !retry.is_write() {
             return;
         }
+        if retry.request.caller.is_redis {
+            // Only one timer, because on a starved node each ends in another stall.
+            sleep(2 * CHECK_PAUSE).await;
+            let interruption = self.unchecked_interruption(retry, now());
+            // The connection's task reads its socket before it resumes the write. But after a stall, timers may fire
+            // before the runtime has polled the sockets.
+            yield_now().await;
+            return client.on_checked(interruption.unwrap_or_default());
+        }
         for _ in 0..CHECKS_MAX {
             let interruption = self.unchecked_interruption(retry, now());
-            tokio::time::sleep(CHECK_PAUSE).await;
-            tokio::time::sleep(CHECK_PAUSE).await;
+            sleep(CHECK_PAUSE).await;
+            sleep(CHECK_PAUSE).await;
             client.on_checked(interruption.unwrap_or_default());
-            // This also dates a stall that has just ended. Noticed only by a queue, it would seem to follow the attempt, which
-            // would return for another check, and again on a node that stalls in each.
-            let has_stalled = self.unchecked_interruption(retry, now()).is_some();
-            // A Redis connection goes on watching its socket.
-            if retry.request.caller.is_redis || !has_stalled {
+            if self.unchecked_interruption(retry, now()).is_none() {
                 break;
             }
         }
