@@ -37,6 +37,8 @@ raftcache_core::safeguards! {
     ReadTransactionsAtLeader,
     /// The refusal of one read fails its whole transaction.
     ReadTransactionsFailWhole,
+    /// A transaction watches the keys that its node has read ahead of it.
+    EarlyReadsWatched,
     /// A follower returns its copy of a hot key only if the leader has the same version.
     CopyVersion,
     /// A batch takes no request after its first hold was sent.

@@ -239,7 +239,7 @@ impl Coordinator {
         let table = self.leaders.shards.routing_table();
         let mut queued = Vec::from(std::mem::take(&mut *self.queue.lock()));
         for QueuedRequest { request, caller } in &mut queued {
-            let judge = || is_small(&self.leaders, &table, &request.write.command);
+            let judge = || is_small(self, &table, &request.write.command);
             caller.is_small.get_or_insert_with(judge);
         }
         queued.sort_by_key(|one| one.caller.is_small != Some(true));

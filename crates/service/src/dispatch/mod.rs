@@ -14,7 +14,8 @@
 //!
 //! Reads can share work. A request's reads on one shard run in rounds (`shard_reads`), and so can the reads of a hot
 //! key (`hot_reads`). A read of several shards usually needs no coordinator (`baseline_reads`). A transaction
-//! that only reads takes the same ways (`multi::read_only`).
+//! that only reads takes the same ways (`multi::read_only`), and so do the large reads of one that writes
+//! (`multi::early_reads`).
 
 pub(crate) mod abandoned_pops;
 pub(crate) mod acknowledger;

@@ -1,6 +1,7 @@
 //! Several operations as one request: split by shard, or one transaction.
 
 mod atomic;
+mod early_reads;
 mod outages;
 mod read_only;
 mod refusals;
@@ -49,7 +50,15 @@ impl<G: LocalGroup> Dispatcher<G> {
             self.limit_steps(hot, &multi.steps)?;
             // Boxed: every pipeline would carry their size.
             if self.runs_as_read(&multi)
-                && let Some(response) = Box::pin(self.read_only(&multi, &mut caller)).await?
+                && let Some(response) =
+                    Box::pin(self.read_only(&multi, ReadOrder::AtOnce, &mut caller)).await?
+            {
+                return Ok(response);
+            }
+            let large = self.large_reads(&table, &multi, &caller);
+            if !large.is_empty()
+                && let Some(response) =
+                    Box::pin(self.with_early_reads(&multi, &large, &mut caller)).await?
             {
                 return Ok(response);
             }

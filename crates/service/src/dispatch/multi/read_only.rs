@@ -50,12 +50,13 @@ impl<G: LocalGroup> Dispatcher<G> {
     pub(super) async fn read_only(
         &self,
         multi: &Multi,
+        order: ReadOrder,
         caller: &mut Caller,
     ) -> Result<Option<Response>, Error> {
         let mut wait = None;
         loop {
             let (began, table) = (now(), self.router.table());
-            let Some(mut results) = self.read_whole(&table, multi, caller).await else {
+            let Some(mut results) = self.read_whole(&table, multi, order, caller).await else {
                 return Ok(None);
             };
             let failed = failed_watch(multi.watches(), &results);
@@ -92,12 +93,13 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
     }
 
-    /// One result for each watch and then for each step, all of one point in time. `None` if a step spans shards, or the
-    /// caller may not use all the shards.
+    /// One result for each watch and then for each step, all of one point in time if `order` says so. `None` if a step
+    /// spans shards, or the caller may not use all the shards.
     async fn read_whole(
         &self,
         table: &Arc<RoutingTable>,
         multi: &Multi,
+        order: ReadOrder,
         caller: &Caller,
     ) -> Option<Vec<StepResult>> {
         let inspect = |watch: &Watch| {
@@ -115,7 +117,10 @@ impl<G: LocalGroup> Dispatcher<G> {
             budget = budget.waiting();
         }
         let reader = Caller { span: ShardSpan::Whole, budget, ..caller.clone() };
-        if parts.len() > 1 && !is_disabled(Safeguard::ReadTransactionsAtOnce) {
+        if parts.len() > 1
+            && order == ReadOrder::AtOnce
+            && !is_disabled(Safeguard::ReadTransactionsAtOnce)
+        {
             let reads = self.reads_at_once(table, parts, &|_| false, multi.consistency, &reader);
             return Some(reads.await);
         }
@@ -123,7 +128,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         let (reader, consistency) = (&reader, multi.consistency);
         let read = |(shard, Indexed { indices, items }): (ShardId, Indexed<TransactionStep>)| async move {
             let queries = queries_of(items);
-            let reads = self.shard_reads(shard, queries, consistency, ReadOrder::AtOnce, reader);
+            let reads = self.shard_reads(shard, queries, consistency, order, reader);
             Indexed { indices, items: reads.await }
         };
         Some(Indexed::merge(join_all(parts.into_iter().map(read)).await))
