@@ -174,6 +174,7 @@ impl<G: LocalGroup> Service<G> {
                 coordinator: Coordinator::new(leaders, &broker, seed, &metrics),
                 coordinator_search: Default::default(),
                 spanning_scripts: Default::default(),
+                script_replies: Default::default(),
                 busy,
                 shortage: Default::default(),
                 ids: RequestIds::new(seed),

@@ -361,6 +361,20 @@ async fn a_node_that_is_down_is_passed_by() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wait_for_acknowledgements_is_counted_once() {
+    for (node, is_redis) in [(1, true), (2, true), (2, false)] {
+        let cluster = Cluster::new(2, &[1], Some(1));
+        (0..3)
+            .for_each(|_| cluster.fault(Fault::Refuse(Refusal::LargeRepliesFull { bytes_max: 1 })));
+        cluster.node(node).execute(Request { is_redis, ..set("a", 1000) }).await.unwrap();
+        let waits = &cluster.metrics[&NodeId(node)].waits;
+        let seconds = waits.seconds.with_label_values(&["large_replies"]);
+        assert_eq!((seconds.get_sample_count(), waits.waiting.get()), (1, 0));
+        assert!(seconds.get_sample_sum() > 0.0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_newer_epoch_in_an_answer_is_told_and_a_new_table_wakes_the_waiter() {
     let cluster = Cluster::new(2, &[1], Some(1));
     cluster.tables[&NodeId(1)].send_replace(Arc::new(table(7, &[1])));

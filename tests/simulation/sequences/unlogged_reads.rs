@@ -13,6 +13,7 @@ use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::safeguards::RaftSafeguards as _;
 use raftcache_service::Request;
 use raftcache_service::metrics::ServiceMetrics;
+use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::sleep;
 
 use super::redis_client::{RedisClient, RedisPort, eval, is_error, multi};
@@ -255,7 +256,99 @@ fn without_a_majority_an_overlay_answers_reads() {
     }
 }
 
-/// Each of the large transactions writes, so its reply is logged, and fills a batch.
+#[test]
+fn the_large_reads_of_a_transaction_that_writes_are_not_logged() {
+    simulate(fixed_delay(3), async |cluster| {
+        let [a, b] = fill(&cluster).await;
+        let [get_a, get_b] = [&a, &b].map(|keys| format!("GET {}", keys.large));
+        let (incr, count) = (format!("INCR {}", a.counter), format!("GET {}", a.counter));
+        let watch = format!("WATCH {}", b.counter);
+        let shapes = [
+            (
+                multi([incr.clone(), get_a.clone(), count, get_b.clone()]),
+                vec![1, VALUE_BYTES, 1, VALUE_BYTES],
+            ),
+            ([vec![watch], multi([get_a.clone(), incr.clone()])].concat(), vec![VALUE_BYTES, 1]),
+            (
+                multi([get_a, incr.clone(), "PUBLISH news hello".to_owned()]),
+                vec![VALUE_BYTES, 1, 1],
+            ),
+            (
+                multi([get_b.clone(), format!("DEL {}", b.large), get_b, incr]),
+                vec![VALUE_BYTES, 1, 1],
+            ),
+        ];
+        let before = logged_bytes(&cluster);
+        for ((lines, lengths), node) in shapes.iter().zip([LEADER, FOLLOWER].repeat(2)) {
+            let reply = RedisClient::to(&cluster, node).must(lines).await;
+            assert_eq!(&Vec::from_iter(reply.iter().map(String::len)), lengths, "{lines:?}");
+            let bytes = logged_bytes(&cluster) - before;
+            assert!(bytes < VALUE_BYTES as u64 / 10, "{bytes} bytes were logged: {lines:?}");
+        }
+        let [mut reader, mut writer] = [FOLLOWER, LEADER].map(|at| RedisClient::to(&cluster, at));
+        let lines = multi([format!("GET {}", a.large), format!("INCR {}", b.counter)]);
+        reader.must(&[format!("WATCH {}", b.counter)]).await;
+        writer.must(&[format!("SET {} 7", b.counter)]).await;
+        assert!(reader.must(&lines).await.is_empty(), "the client's own watch aborts it");
+        assert_eq!(reader.must(&lines).await[1], "8");
+    });
+}
+
+/// INV-9. Each transaction adds one byte to the value that it has read, and one to the counter.
+#[test]
+fn without_a_watch_an_early_read_shows_an_old_value() {
+    needs(Safeguard::EarlyReadsWatched, "outdated", &fixed_delay(3), async |cluster| {
+        let [a, b] = fill(cluster).await;
+        let append = format!("APPEND {} y", a.large);
+        let lines = multi([format!("GET {}", a.large), append, format!("INCR {}", b.counter)]);
+        let clients = (0..6).map(async |at| {
+            let reply = RedisClient::to(cluster, 1 + at % 2).must(&lines).await;
+            (reply[0].len() + 1 - VALUE_BYTES, reply[2].parse::<usize>().unwrap())
+        });
+        let mut seen = join_all(clients).await;
+        seen.sort_unstable();
+        require(seen == Vec::from_iter((1..=6).zip(1..=6)), "a value is outdated", &seen)
+    });
+}
+
+/// Another connection fills the budget until all readers wait. A call on short values passes them.
+#[test]
+fn a_script_whose_last_reply_was_large_waits_for_room_and_runs_once() {
+    const READERS: u64 = 12;
+    const BUDGET_BYTES: usize = 1 << 20;
+    for (shards, node) in [(1, LEADER), (1, FOLLOWER), (3, FOLLOWER)] {
+        simulate(fixed_delay(shards), async |cluster| {
+            let [a, b] = fill(&cluster).await;
+            let mut port = RedisPort::default();
+            port.limits.clients.replies_size_max = BUDGET_BYTES;
+            let budget = NodeReplyBudget::new(BUDGET_BYTES, BUDGET_BYTES, &port.metrics);
+            let call = async |keys: [&String; 2]| {
+                let line = eval(GET_ALL, &format!("2 {} {}", keys[0], keys[1]));
+                let mut client = RedisClient::connect_at(&cluster, node, &port).unwrap();
+                large_values(&client.must(&[line.replacen("EVAL", "EVAL_RO", 1)]).await)
+            };
+            let runs = || {
+                cluster.counted(|of| {
+                    of.of::<RaftMetrics>().scripts.with_label_values(&["replied"]).get()
+                })
+            };
+            assert_eq!(call([&a.large, &b.large]).await, 2);
+            let (before, unread) = (runs(), budget.share().hold(2 * BUDGET_BYTES));
+            let readers = (0..READERS).map(|_| call([&a.large, &b.large]));
+            let make_room = async {
+                let waiting = || cluster.counted(|of| of.waits.waiting.get().cast_unsigned());
+                until("all scripts wait", || waiting() == READERS).await;
+                assert_eq!(call([&a.counter, &b.counter]).await, 0);
+                drop(unread);
+            };
+            let (found, ()) = tokio::join!(biased; join_all(readers), make_room);
+            assert_eq!(found, [2; READERS as usize]);
+            assert_eq!(runs() - before, READERS + 1, "{shards} shards, node {node}");
+        });
+    }
+}
+
+/// Each of the large transactions reads keys after it has written them, so its reply is logged, and fills a batch.
 #[test]
 fn a_small_transaction_passes_those_with_large_replies() {
     const LARGE: u64 = 20;
@@ -264,7 +357,9 @@ fn a_small_transaction_passes_those_with_large_replies() {
         let incr = |keys: &ShardKeys| format!("INCR {}", keys.counter);
         let finished = Cell::new(0);
         let large = (0..LARGE).map(async |_| {
-            let lines = multi([incr(&a), format!("GET {}", a.large), format!("GET {}", b.large)]);
+            let of =
+                |keys: &ShardKeys| ["PERSIST", "GET"].map(|name| format!("{name} {}", keys.large));
+            let lines = multi([incr(&a)].into_iter().chain(of(&a)).chain(of(&b)));
             assert_eq!(large_values(&RedisClient::to(&cluster, FOLLOWER).must(&lines).await), 2);
             finished.set(finished.get() + 1);
         });

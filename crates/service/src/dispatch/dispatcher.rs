@@ -3,6 +3,7 @@
 
 mod client_check;
 mod one_shard;
+mod script_replies;
 mod spanning;
 mod waiting;
 
@@ -24,6 +25,7 @@ use raftcache_core::types::{
 };
 
 use self::client_check::ClientCheck;
+use self::script_replies::LargeScriptReplies;
 use self::waiting::{ExtensionCause, RefusedRequest};
 use crate::cross_shard::Coordinator;
 use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop};
@@ -60,6 +62,7 @@ pub(crate) struct Dispatcher<G> {
     pub(crate) forwarder: Forwarder,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) spanning_scripts: SpanningScripts,
+    pub(crate) script_replies: LargeScriptReplies,
     /// parking_lot: held for a look-up, and only while a leader is unknown.
     pub(crate) coordinator_search: parking_lot::Mutex<Option<CoordinatorSearch>>,
     pub(crate) busy: Arc<BusyShards>,
@@ -127,6 +130,8 @@ struct RetryState<'a, G: LocalGroup> {
     check: ClientCheck,
     /// Set once the request has waited for room.
     refused: Option<Box<RefusedRequest<'a>>>,
+    /// The reply budget has granted room for its reply.
+    has_reply_room: bool,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
     began: Instant,
@@ -169,6 +174,10 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut first_time = Some(retry.began);
         loop {
             let time = first_time.take().unwrap_or_else(now);
+            if let Some(bytes) = self.expected_reply(&retry) {
+                Box::pin(self.reserve_expected(&mut retry, bytes, time)).await;
+                continue;
+            }
             if self.doubts_client(&retry, time) {
                 Box::pin(self.check_client(&mut retry)).await;
             }
@@ -191,6 +200,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             retry.before_attempt();
             let error = match self.attempt(&mut retry, &at, target).await {
                 Ok(answer) => {
+                    self.note_reply(&retry, &answer);
                     retry.on_answer(&self.acknowledger, at.shard, &answer);
                     return Ok(answer);
                 }
@@ -200,9 +210,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             if self.leaves_shard(request, &error) {
                 break;
             }
-            if let Some(what) = request.caller.awaited_resource(&error)
-                && Box::pin(self.wait_for_room(&mut retry, what, &error, time)).await
-            {
+            if Box::pin(self.wait_for_room(&mut retry, &error, time)).await {
                 continue;
             }
             match self.after_failure(&mut retry, &at, target, error) {
@@ -456,6 +464,7 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
             extension: None,
             check: ClientCheck::Needless,
             refused: None,
+            has_reply_room: false,
             issued: None,
             began: now(),
             attempts,

@@ -108,6 +108,10 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut awaited = ShardId::default();
         let result = loop {
             let time = now();
+            if let Some(bytes) = self.expected_reply(retry) {
+                Box::pin(self.reserve_expected(retry, bytes, time)).await;
+                continue;
+            }
             if self.doubts_client(retry, time) {
                 Box::pin(self.check_client(retry)).await;
             }
@@ -120,9 +124,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 Err(error) => self.excuse_reconnect(&retry.request.caller, error),
             };
             retry.on_failure(&error)?;
-            if let Some(what) = retry.request.caller.awaited_resource(&error)
-                && Box::pin(self.wait_for_room(retry, what, &error, time)).await
-            {
+            if Box::pin(self.wait_for_room(retry, &error, time)).await {
                 continue;
             }
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
@@ -156,6 +158,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         trace::report_stage(began, Stage::CrossShard);
         let answer = result.map_err(|error| self.measures.refused(error))?;
         self.measures.answered(&answer);
+        self.note_reply(retry, &answer);
         self.acknowledge(retry, &answer);
         Ok(answer)
     }
@@ -292,7 +295,7 @@ impl ShardRequest {
         self.command().is_some_and(|command| command.only_reads() && !command.needs_overlay())
     }
 
-    fn command(&self) -> Option<&Command> {
+    pub(super) fn command(&self) -> Option<&Command> {
         match &self.operation {
             ShardOp::Write(write) => Some(&write.command),
             ShardOp::Read { .. } | ShardOp::GetOrFill(_) => None,

@@ -49,39 +49,59 @@ impl RefusedRequest<'_> {
 }
 
 impl<G: LocalGroup> Dispatcher<G> {
-    /// Waits for `what` after the attempt that began at `attempted`. Returns false at once if a lack of space has lasted.
+    /// Waits for the limit that has refused the attempt of `attempted`. Returns false at once if the caller does not wait
+    /// here, or a lack of space has lasted.
     pub(super) async fn wait_for_room<'a>(
         &'a self,
         retry: &mut RetryState<'a, G>,
-        what: Resource,
         error: &Error,
         attempted: Instant,
     ) -> bool {
+        let Reason::ResourceExhausted { what, .. } = error.reason else { return false };
         let caller = &retry.request.caller;
+        let waits = caller.awaited_resource(error).is_some();
         let shortage = lacks_space(&error.reason).then_some(&self.shortage);
-        if shortage.is_some_and(|shortage| !shortage.is_new()) {
+        if !(waits || error.reason.awaits_acknowledgement())
+            || shortage.is_some_and(|shortage| !shortage.is_new())
+        {
             return false;
         }
-        let refused = retry.refused.get_or_insert_with(|| {
+        let mut refused = retry.refused.take().unwrap_or_else(|| {
             Box::new(RefusedRequest { wait: RoomWait::new(&self.measures.waits, what), shortage })
         });
         refused.shortage = refused.shortage.or(shortage);
-        retry.attempts.on_no_room(error.clone());
-        self.measures.retried.inc();
-        // INV-6: the write keeps its id and its deadline, because its shard remembers the reply only for a while.
-        if retry.attempts.may_have_been_proposed() {
-            refused.wait.pause_briefly().await;
-            return true;
+        // Every caller waits for acknowledgements, in the pauses of `Attempts`. That wait is only counted here.
+        if waits {
+            retry.attempts.on_no_room(error.clone());
+            self.measures.retried.inc();
+            if retry.attempts.may_have_been_proposed() {
+                // INV-6: the write keeps its id and its deadline, because its shard remembers the reply only for a while.
+                refused.wait.pause_briefly().await;
+            } else if what.retry_rule() == RetryRule::WithReplyBudget {
+                retry.has_reply_room = true;
+                let granted = caller.budget.wait_for(caller.budget.needed_bytes());
+                self.wait_unproposed(retry, what, attempted, granted).await;
+            } else {
+                self.wait_unproposed(retry, what, attempted, refused.wait.pause()).await;
+            }
         }
+        retry.refused = Some(refused);
+        waits
+    }
+
+    /// Lets a request that is surely not proposed wait for `what`. Its deadline stands still from `attempted` on.
+    pub(super) async fn wait_unproposed(
+        &self,
+        retry: &mut RetryState<'_, G>,
+        what: Resource,
+        attempted: Instant,
+        wait: impl Future<Output = ()>,
+    ) {
+        let caller = &retry.request.caller;
         // An id in use stalls its session. Without `local_ids`, the next attempt might not take a new one.
         retry.issued.take_if(|_| self.options.local_ids);
         let paused = now();
-        match what.retry_rule() {
-            RetryRule::WithReplyBudget => {
-                caller.budget.wait_for(caller.budget.needed_bytes()).await
-            }
-            _ => refused.wait.pause().await,
-        }
+        wait.await;
         // The deadline stands still only for a client that is still there.
         if now() >= caller.deadline
             && retry.check != ClientCheck::Done
@@ -97,7 +117,6 @@ impl<G: LocalGroup> Dispatcher<G> {
             moved.deadline += retry.began - attempted;
             caller.presence().inspect(|client| client.on_waited());
         }
-        true
     }
 
     /// The error of an attempt that was sent with the caller's last deadline. It comes once the present deadline has passed,
