@@ -1,6 +1,9 @@
 //! `MULTI`, `EXEC`, `WATCH`.
 
+use std::time::Duration;
+
 use raftcache_base::runtime::clock::now;
+use raftcache_test_support::process::until;
 
 use crate::resp::client::{Reply, bulk, error, ok};
 use crate::resp::nodes::{FORMS, Nodes};
@@ -178,5 +181,26 @@ async fn watches_of_absent_keys_outlast_unrelated_deletes_and_the_moves_of_their
             [ok(), queued(), reply]
         );
     }
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_expiry_of_a_producers_messages_stops_no_transaction() {
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    client.ask("XADD s 1-1 f v").await;
+    assert_eq!(client.ask("XCFGSET s IDMP-DURATION 1").await, ok());
+    let message = "m".repeat(1_000);
+    client.send(format!("XADD s IDMP p {message} * f v\r\nWATCH s\r\n").as_bytes()).await;
+    client.reply().await;
+    assert_eq!(client.reply().await, ok());
+    until("the message is freed", Duration::from_secs(10), async || {
+        let Reply::Integer(bytes) = client.ask("MEMORY USAGE s").await else { panic!("a size") };
+        (bytes < 2_000).then_some(())
+    })
+    .await;
+    assert_eq!(client.ask("MULTI").await, ok());
+    assert_eq!(client.ask("XLEN s").await, queued());
+    assert_eq!(client.ask("EXEC").await.items(), [Reply::Integer(2)]);
     nodes.stop().await;
 }

@@ -26,7 +26,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .about("stream", "Set how long, and how many, messages of idempotent producers are remembered")
         .effect(Adds).cause(Cause::GROUP_PROGRESS).makes_length(|_| FIXED_BYTES as u64)
         .note("`DUMP` and an export leave out these settings and the remembered messages. The removal of expired \
-            messages aborts a transaction that watches the stream, and invalidates its tracked reads."),
+            messages invalidates the tracked reads of the stream."),
 ];
 
 /// Three records of a message, and the settings.

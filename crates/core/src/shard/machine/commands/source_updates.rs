@@ -293,6 +293,7 @@ impl Machine {
         let parts = |value, kind| EntryParts { key, value, kind, deadline_ms, version, is_kept };
         let is_same = old.is_some_and(|old| {
             (old.version, old.deadline_ms, old.is_kept_string) == (version, deadline_ms, is_kept)
+                && !self.may_miss_reaping(&old)
         });
         match &effect.content {
             _ if is_listed && is_same => {}

@@ -1,11 +1,11 @@
 //! Reaps the expired messages that streams remember for their idempotent producers. A rule of level 6.
 //!
-//! Commands ignore an expired message by its time, so their replies do not depend on when it is reaped. The stream gets a new
-//! version, because the change feed and the copies of follower clusters take one version for one value.
+//! Commands ignore an expired message by its time, so their replies do not depend on when it is reaped. So the stream keeps its
+//! version, and no watch is aborted. Follower clusters get the change as a patch of that same version.
 
 use crate::collection::{Collection, Form};
 use crate::redis::cause::Cause;
-use crate::shard::keyspace::EntryId;
+use crate::shard::keyspace::{EntryId, EntryRef};
 use crate::shard::machine::Machine;
 use crate::types::{Command, Write};
 
@@ -17,6 +17,13 @@ impl Machine {
     /// Messages reaped since this replica started; not replicated.
     pub fn expired_messages(&self) -> u64 {
         self.expired_messages
+    }
+
+    /// Whether the source of a follower may have reaped from this copy of a stream, and kept its version.
+    pub(in crate::shard::machine) fn may_miss_reaping(&self, copy: &EntryRef<'_>) -> bool {
+        let stream = copy.tree().and_then(|tree| tree.view().stream());
+        self.level.has_message_reaping()
+            && stream.is_some_and(|stream| stream.first_message_expiry_ms().is_some())
     }
 
     /// A follower leaves the reaping to its source.
@@ -33,7 +40,7 @@ impl Machine {
         self.first_unfrozen(self.deadlines.streams().due(log_time_ms))
     }
 
-    /// Runs where `reap_fields` does, and for the same reason.
+    /// Runs behind the entry's scripts or `Prepare`, which were computed without it.
     #[cold]
     pub(in crate::shard::machine) fn reap_messages(&mut self, writes: &[Write]) {
         let has_tick = writes.iter().any(|write| matches!(write.command, Command::Tick));
@@ -54,7 +61,8 @@ impl Machine {
             self.remove_expired(id);
             return 0;
         }
-        let (version, mut forgotten) = (self.extra_version(), 0);
+        let (version, base, mut forgotten) =
+            (self.keyspace.get(id).version, self.patch_base(id), 0);
         self.change_unused_tree(id, |tree| {
             let mut value = Collection::from_form(Form::Large(tree), seed);
             forgotten =
@@ -64,6 +72,10 @@ impl Machine {
             };
             (tree, version)
         });
+        if base.is_some() {
+            let entry = self.keyspace.get(id).to_entry();
+            self.record_tree_change(&entry.view(), version, base);
+        }
         self.expired_messages += forgotten as u64;
         forgotten
     }

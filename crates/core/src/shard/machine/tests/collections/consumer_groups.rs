@@ -6,10 +6,12 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::tests::call_rows::{redis, restored, run_at};
 use crate::shard::machine::tests::policies::change;
 use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
-use crate::shard::machine::tests::transfers::must;
+use crate::shard::machine::tests::transfers::{must, restore};
 use crate::shard::machine::tests::{apply, at, config, put};
 use crate::types::RespValue::{self, Array, Integer};
-use crate::types::{Answer, Command, EvictionPolicy, Level, Reply, TransactionStep};
+use crate::types::{
+    Answer, Command, EvictionPolicy, Level, Reply, Transaction, TransactionStep, Version, Watch,
+};
 
 /// The stream `s` has the group `g`, and as many of these entries as fit. Their ids count from 1-0.
 fn shard(bytes_max: u64, entries: usize, entry_bytes: usize) -> Machine {
@@ -213,6 +215,24 @@ fn searches_find_what_the_scans_of_level_5_find() {
         assert!(!matches!(found, RespValue::Error(_)), "{line}: {found:?}");
         assert_eq!(found, scanned, "{line}");
     }
+}
+
+#[test]
+fn reaped_messages_abort_no_watch_and_change_no_snapshot() {
+    let machine = &mut timed_shard(0);
+    must(machine, "xadd s idmp p a * f v");
+    let watch = Watch::of("s".into(), Some(Version(machine.live_entry(b"s").unwrap().version)));
+    let (digest, due_ms) = (machine.digest(), machine.next_deadline_ms().unwrap());
+    machine.snapshot_begin();
+    apply(machine, &at(due_ms, vec![Command::Tick.into()]));
+    assert_eq!(machine.expired_messages(), 1);
+    let chunks = Vec::from_iter(std::iter::from_fn(|| machine.snapshot_chunk(1024)));
+    machine.snapshot_end();
+    assert_eq!(restore(chunks).unwrap().digest(), digest);
+    assert_eq!(restored(machine).digest(), machine.digest());
+    let steps = vec![TransactionStep::Write(put("k", "v").command)];
+    let reply = send(machine, Command::Transaction(Transaction::new(vec![watch], steps)));
+    assert!(matches!(reply, Reply::Transaction(_)), "{reply:?}");
 }
 
 /// INV-8.

@@ -294,6 +294,17 @@ fn field_deadlines_and_idle_times_continue_from_the_seal() {
 }
 
 #[test]
+fn a_stream_whose_messages_are_reaped_on_the_way_is_patched() {
+    let mut moving = SlotMove::of_one_key("{t}x", 1_000);
+    must(&mut moving.source, "xadd {t}x idmp p a * f v");
+    moving.catch_up(&mut |_| {});
+    apply(&mut moving.source, &at(200_000, Vec::new()));
+    assert_eq!((moving.source.expired_messages(), moving.lag().changed), (1, 1));
+    apply(&mut moving.target, &at(200_000, Vec::new()));
+    assert!(moving.finish() < 1_000);
+}
+
+#[test]
 fn record_maps_move_once_and_are_then_patched() {
     let mut moving = SlotMove::begin(record_maps());
     assert!(moving.catch_up(&mut |_| {}) > 100_000);

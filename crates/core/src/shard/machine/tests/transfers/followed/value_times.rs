@@ -62,3 +62,27 @@ fn a_hidden_field_stays_hidden_when_the_source_delays_its_clock() {
         }
     }
 }
+
+/// INV-8. The stream keeps its version, so that does not tell the follower what it lacks.
+#[test]
+fn the_follower_frees_the_messages_that_its_source_reaps() {
+    for is_listed in [false, true] {
+        let (mut source, mut follower) = (SourceShard::of(timed_values(100)), follower());
+        source.must("xcfgset {t}x idmp-duration 1");
+        source.must("xadd {t}x idmp p a * f v");
+        source.send(&mut follower).unwrap();
+        let messages = |machine: &Machine| {
+            let entry = machine.entry(b"{t}x").unwrap();
+            entry.collection().unwrap().stream().unwrap().remembered_messages().len()
+        };
+        assert_eq!(messages(&follower), 1);
+        tick(&mut source.machine, 8_000);
+        if is_listed {
+            source.restart();
+        }
+        source.send(&mut follower).unwrap();
+        assert_eq!([&source.machine, &follower].map(messages), [0, 0]);
+        source.must("xadd {t}x * f v");
+        source.send(&mut follower).unwrap();
+    }
+}
