@@ -9,11 +9,12 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
-use raftcache_core::types::limits::SESSION_IDLE_MS_MAX;
+use raftcache_core::types::limits::{POP_REPLY_HOLD_MS, SESSION_IDLE_MS_MAX};
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallerRequestId, Command, Condition, Delete, Error, GroupId, Reason, RequestId, Sent, ShardId,
 };
-use raftcache_service::Request;
+use raftcache_service::{Request, Response};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -21,6 +22,7 @@ use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
 use crate::run::{Clients, heals, in_virtual_time, settled, started, try_all, with_seeded_sizes};
+use crate::scripts::{redis_step, reply};
 
 /// `SlotsGone` is the last one: then the source has forgotten them.
 const STEPS: [Probe; 5] = [
@@ -123,8 +125,17 @@ fn slots_move_whoever_is_killed_at_whichever_step() {
 /// Deletes the key of this number under a caller's request id.
 async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Result<(), Error> {
     let delete = Delete { key: Bytes::from(format!("key-{key}")), condition: Condition::Always };
+    write(cluster, Command::Delete(delete), session, sent).await.map(drop)
+}
+
+async fn write(
+    cluster: &Cluster,
+    command: Command,
+    session: u128,
+    sent: Sent,
+) -> Result<Response, Error> {
     let request = Request {
-        operation: Command::Delete(delete).into(),
+        operation: command.into(),
         request_id: Some(CallerRequestId { id: RequestId { session, sequence: 0 }, sent }),
         arrived: now(),
         deadline: now() + Duration::from_secs(10),
@@ -135,7 +146,7 @@ async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Resu
         recipient: None,
         budget: ReplyBudget::default(),
     };
-    cluster.life(1).expect("it runs").service.execute(request).await.map(drop)
+    cluster.life(1).expect("it runs").service.execute(request).await
 }
 
 /// The old shard has forgotten requests of ten minutes ago, and the new one is younger than that.
@@ -176,4 +187,44 @@ fn a_new_shard_of_an_old_cluster_refuses_only_what_was_forgotten() {
         }
     });
     assert!(panics.is_empty(), "{panics:?}");
+}
+
+/// INV-6. The caller sends no receipt, so the replies are pinned or overdue when their slots move.
+#[test]
+fn a_large_pop_is_answered_by_the_new_owner_of_its_slot() {
+    const QUEUES: [&str; 4] = ["a", "b", "c", "d"];
+    for waited_ms in [0, 2 * POP_REPLY_HOLD_MS] {
+        let plan = Plan { shard_bytes: 64 << 20, reshards: true, ..Plan::new(5, Bug::None) };
+        let plan = Plan { nodes: 1, shards: 1, drop_probability: 0.0, ..plan };
+        let ((), panics) = in_virtual_time(plan.seed, async {
+            let cluster = started(plan).await.unwrap();
+            let send = async |line: String, session, sent| {
+                let command = redis_step(&line).write().unwrap().clone();
+                reply(&Box::pin(write(&cluster, command, session, sent)).await.unwrap())
+            };
+            let mut popped = Vec::new();
+            for (session, key) in (1..).zip(QUEUES) {
+                for n in 1..=3 {
+                    let push = format!("rpush {key} {}", key.repeat(800_000));
+                    send(push, 100 * n + session, Sent::First).await;
+                }
+                popped.push(send(format!("lpop {key} 3"), session, Sent::First).await);
+            }
+            sleep(Duration::from_millis(waited_ms)).await;
+            let add = Order::ChangeShards(ChangeShards::Add { shards: 2 });
+            cluster.life(1).expect("it runs").service.order(add, now() + REACHED).await.unwrap();
+            let (until, moved) =
+                (now() + REACHED, || cluster.table().unwrap().owned_by(ShardId(1)));
+            while moved().len() < 8_192 {
+                assert!(now() < until, "the slots do not move");
+                sleep(Duration::from_millis(20)).await;
+            }
+            assert!(QUEUES.iter().any(|key| moved().contains(slot_of(key.as_bytes()))));
+            for ((session, key), first) in (1..).zip(QUEUES).zip(popped) {
+                let again = send(format!("lpop {key} 3"), session, Sent::Unspecified).await;
+                assert!(again == first, "{key}");
+            }
+        });
+        assert!(panics.is_empty(), "{panics:?}");
+    }
 }

@@ -57,7 +57,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(5);
 const LONG_ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Migrations that fail in a row before writers are paused ahead of the fence; in very large slots, from the start.
 const FAILED_BEFORE_PAUSE: u32 = 2;
-/// Times that a migration finds too large patches before it keeps the slots' writers paused.
+/// Times that a migration finds too large patches or an unsent large reply before it keeps the slots' writers paused.
 const SETTLE_ATTEMPTS: u32 = 3;
 /// The fence may last `FENCE_ROUNDS` times as long as the slowest part, within these bounds. The lower bound doubles
 /// with each failed migration.
@@ -345,7 +345,7 @@ impl Migrations {
         Ok(fenced)
     }
 
-    /// Sends as much as has changed by now, however small the estimate of it is.
+    /// Sends as much as has changed by now, however small the estimate of it is, and the present large replies.
     async fn send_round(
         &self,
         start: &StartMigration,
@@ -354,9 +354,11 @@ impl Migrations {
     ) -> Result<(), Error> {
         let mut lag = leaving.behind().ok_or_else(tracking_lost)?;
         let resent_bytes = lag.resent_bytes + lag.changed_bytes;
-        while lag.changed > 0 && lag.resent_bytes < resent_bytes {
+        let mut reply_pieces = lag.reply_pieces;
+        while (lag.changed > 0 && lag.resent_bytes < resent_bytes) || reply_pieces > 0 {
             self.send_parts(start, leaving, &step).await?;
             lag = leaving.behind().ok_or_else(tracking_lost)?;
+            reply_pieces = reply_pieces.saturating_sub(1).min(lag.reply_pieces);
         }
         Ok(())
     }

@@ -211,6 +211,8 @@ rules! {
     STREAM_SEARCHES = SIX, has_stream_searches;
     /// A shard reaps the expired messages of idempotent producers, also if no further one arrives.
     MESSAGE_REAPING = SIX, has_message_reaping;
+    /// Large replies migrate with their slots, so no fence waits for one. The source drops the replies of slots that have left.
+    MIGRATING_REPLIES = SIX, has_migrating_replies;
 }
 
 // Rules of stored formats say which records, fields and commands a level has. They stay, because decoders and apply refuse

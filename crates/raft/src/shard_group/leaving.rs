@@ -188,11 +188,6 @@ impl Leaving {
         Some(delta.encode_within(FINAL_DELTA_BYTES_MAX).is_some())
     }
 
-    /// Whether an unacknowledged large reply keeps the slots from being fenced.
-    pub fn holds_large_reply(&self) -> bool {
-        self.group.inner.replica.with_machine(|machine| machine.holds_large_reply(&self.slots))
-    }
-
     fn bound(&self, bytes: Option<u64>) {
         let bound = ChangedBound {
             migration: self.migration,

@@ -33,7 +33,13 @@ impl Machine {
 
     /// `None` if the migration is not tracked.
     pub fn lag(&self, migration: MigrationId) -> Option<MigrationLag> {
-        self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.lag())
+        let outgoing = self.outgoing.as_ref().filter(|out| out.migration == migration)?;
+        Some(outgoing.lag(self.unsent_reply_pieces(outgoing)))
+    }
+
+    fn unsent_reply_pieces(&self, outgoing: &OutgoingMigration) -> usize {
+        let unsent = outgoing.replies.unsent_pieces(&self.migrating_replies(&outgoing.slots));
+        unsent + usize::from(self.holds_large_reply(&outgoing.slots))
     }
 
     /// The unsent changes of large collections; `None` if the migration is not tracked.
@@ -42,8 +48,8 @@ impl Machine {
         Some(outgoing.trees.delta(&self.keyspace))
     }
 
-    /// Reads the unread positions, and after those the changed ones and the large collections. Returns one part, or
-    /// several if the last position or page does not fit. `None` if the migration is not tracked.
+    /// Reads the unread positions, and after those the changed ones, the large collections and a piece of a large reply.
+    /// Returns one part, or several if the last record does not fit. `None` if the migration is not tracked.
     pub fn next_parts_lazily(
         &mut self,
         migration: MigrationId,
@@ -60,6 +66,9 @@ impl Machine {
                 writer.end(position);
             }
             self.read_trees(&mut outgoing, &mut writer);
+            for piece in outgoing.replies.next_pieces(&self.migrating_replies(&outgoing.slots)) {
+                writer.tree_record(&piece.to_record());
+            }
         } else {
             self.read_unread_positions(&mut outgoing, &mut writer);
         }
@@ -134,7 +143,8 @@ impl Machine {
         let Some(mut outgoing) = self.outgoing.take_if(|out| out.migration == migration) else {
             return;
         };
-        let is_small = outgoing.changed_bytes() <= FENCED_ENTRY_BYTES_MAX;
+        let is_small = outgoing.changed_bytes() <= FENCED_ENTRY_BYTES_MAX
+            && self.unsent_reply_pieces(&outgoing) == 0;
         if is_small && outgoing.next.is_none() && outgoing.final_delta.is_none() {
             let owned = |(entry, mark): (EntryRef<'_>, u64)| (entry.to_entry(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
@@ -158,8 +168,8 @@ impl Machine {
     }
 
     /// Takes the unsent data of slots that were fenced while they were tracked. `None` also if large collections have
-    /// changed by more than `FENCED_TREE_BYTES_MAX`, or other entries by more than `FENCED_ENTRY_BYTES_MAX`: the
-    /// migration must be aborted.
+    /// changed by more than `FENCED_TREE_BYTES_MAX`, or other entries by more than `FENCED_ENTRY_BYTES_MAX`, or if a
+    /// large reply is unsent: the migration must be aborted.
     pub fn take_final_delta(&mut self, migration: MigrationId) -> Option<FinalDelta> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         let (delta, trees) = outgoing.final_delta.take()?;

@@ -10,6 +10,7 @@ use std::mem::take;
 
 use bytes::{Bytes, BytesMut};
 
+use super::large_replies::SentReplies;
 use super::outgoing_trees::{OutgoingTrees, TreeDelta};
 use super::staging::StagedSession;
 use crate::shard::digest::of_entry;
@@ -40,6 +41,7 @@ pub struct OutgoingMigration {
     /// read.
     totals: (u64, u64),
     pub trees: OutgoingTrees,
+    pub replies: SentReplies,
     /// Set when the slots are fenced.
     pub final_delta: Option<(FinalDelta, TreeDelta)>,
 }
@@ -59,6 +61,8 @@ pub struct MigrationLag {
     pub changed_bytes: u64,
     /// Logical bytes that were sent again because they had changed. Only grows.
     pub resent_bytes: u64,
+    /// Unsent pieces of large replies. Below level 6 none is sent, and this is 1 while a reply delays the fence.
+    pub reply_pieces: usize,
 }
 
 /// The data to send after the fence.
@@ -88,11 +92,12 @@ impl OutgoingMigration {
             resent_bytes,
             totals: (0, 0),
             trees: OutgoingTrees::default(),
+            replies: SentReplies::default(),
             final_delta: None,
         }
     }
 
-    pub fn lag(&self) -> MigrationLag {
+    pub fn lag(&self, reply_pieces: usize) -> MigrationLag {
         let (trees, changed_bytes, resent_bytes) = self.trees.lag();
         MigrationLag {
             unread: self.next.is_some() || self.trees.is_in_first_pass(),
@@ -101,6 +106,7 @@ impl OutgoingMigration {
             changed: self.changed.len() + trees,
             changed_bytes: self.changed_bytes + changed_bytes,
             resent_bytes: self.resent_bytes + resent_bytes,
+            reply_pieces,
         }
     }
 
@@ -226,7 +232,7 @@ impl PartWriter {
         self.keys += 1;
     }
 
-    /// Appends a record of a large collection, between ranges. A large record gets a part of its own.
+    /// Appends a record that is no entry, between ranges. A large record gets a part of its own.
     pub fn tree_record(&mut self, record: &[u8]) {
         if !self.is_empty() && self.records.len() + record.len() > MIGRATION_PART_BYTES {
             self.cut();

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::large_replies::{MigratingPiece, StagedReplies};
 use crate::collection::{Large, ValueClock};
 use crate::shard::digest::{fold, of_entry};
 use crate::shard::eviction::tick_of;
@@ -41,6 +42,7 @@ pub struct SealedStaging {
     /// Least recently used first.
     pub entries: Vec<StagedEntry>,
     pub sessions: Vec<StagedSession>,
+    pub replies: StagedReplies,
     pub popped: PoppedKeys,
 }
 
@@ -99,6 +101,7 @@ pub struct Staging {
     /// Only in a follower cluster.
     pub(in crate::shard) cursor: Option<MovedCursor>,
     pub(in crate::shard) popped: PoppedKeys,
+    pub(in crate::shard) replies: StagedReplies,
     entries: BTreeMap<u32, Vec<StagedEntry>>,
     /// The entries with large collections, by key. Until the seal, one may lack pages or patches.
     trees: BTreeMap<Bytes, StagedEntry>,
@@ -134,6 +137,7 @@ pub struct DecodedPart {
     entries: Vec<(u32, StagedEntry)>,
     popped: Vec<PoppedKey>,
     unconfirmed: Vec<UnconfirmedPop>,
+    pub(in crate::shard) replies: Vec<MigratingPiece>,
     sessions: Vec<StagedSession>,
 }
 
@@ -169,6 +173,7 @@ impl DecodedPart {
                 Record::RemovedKeys(body) => decoded.handover = Some(decode_handover(body)?.1),
                 Record::PoppedKey(popped) => decoded.popped.push(popped),
                 Record::UnconfirmedPop(pop) => decoded.unconfirmed.push(pop),
+                Record::MigratingReply(piece) => decoded.replies.push(piece),
                 Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
@@ -247,6 +252,7 @@ impl Staging {
             garbage.extend(self.replace_tree(key, staged));
         }
         self.sessions.extend(decoded.sessions);
+        decoded.replies.into_iter().for_each(|piece| self.replies.add(piece));
         decoded.popped.into_iter().for_each(|popped| self.popped.insert(popped));
         decoded.unconfirmed.into_iter().for_each(|pop| self.popped.unconfirmed.insert(pop));
         self.stream = fold(&[self.stream, part.number.into(), xxh3_64(&part.records)]);
@@ -352,7 +358,8 @@ impl Staging {
         // Locks have no mark: their versions tell them apart.
         entries.sort_by_key(|staged| (tick_of(staged.mark), staged.entry.version));
         let (manifest, _) = self.sealed?;
-        Some(SealedStaging { manifest, entries, sessions: self.sessions, popped: self.popped })
+        let (sessions, replies, popped) = (self.sessions, self.replies, self.popped);
+        Some(SealedStaging { manifest, entries, sessions, replies, popped })
     }
 
     pub fn digest(&self) -> u64 {
@@ -416,6 +423,10 @@ impl Staging {
             }
             Record::PoppedKey(popped) => {
                 self.popped.insert(popped);
+                Ok(())
+            }
+            Record::MigratingReply(piece) => {
+                self.replies.add(piece);
                 Ok(())
             }
             Record::Follower(item) => {

@@ -1,5 +1,5 @@
 //! A remembered reply above the limit of the fast path. It is kept encoded, so that a session is cloned in constant time
-//! and a snapshot takes the reply in pieces.
+//! and a snapshot or a migration takes the reply in pieces.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -79,6 +79,15 @@ impl LargeReply {
         ])
     }
 
+    pub fn encoded(&self) -> &Bytes {
+        &self.encoded
+    }
+
+    pub fn set_encoded(&mut self, encoded: Bytes) {
+        (self.hash, self.missing_bytes) = (xxh3_64(&encoded), 0);
+        self.encoded = encoded;
+    }
+
     /// The encoded reply, for a snapshot.
     pub fn pieces(&self) -> impl Iterator<Item = Bytes> {
         self.encoded.chunks(TRANSFER_PAGE_BYTES).map(|piece| self.encoded.slice_ref(piece))
@@ -109,8 +118,7 @@ impl LargeReply {
         if pieces.len() < self.missing_bytes {
             return false;
         }
-        self.encoded = pieces.split_to(std::mem::take(&mut self.missing_bytes)).freeze();
-        self.hash = xxh3_64(&self.encoded);
+        self.set_encoded(pieces.split_to(self.missing_bytes).freeze());
         true
     }
 }

@@ -4,7 +4,10 @@
 //! Both age by the **age** of the group and not by log time, which a leader's clock can make leap:
 //! each log entry adds the growth of log time, but at most `AGE_STEP_MS_MAX`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::large_reply::LargeReply;
 use super::session::{RetryStatus, Session, Slots};
@@ -15,7 +18,7 @@ use crate::shard::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
-use crate::types::{BudgetShare, IdempotencyKey, Origin, Reply, RequestId};
+use crate::types::{BudgetShare, IdempotencyKey, Level, Origin, Reply, RequestId};
 
 /// The session tables of nodes and of callers, and the group's age.
 #[derive(Debug)]
@@ -144,6 +147,11 @@ impl RetryMemory {
         [&self.nodes, &self.callers].iter().any(|table| table.holds_large_in(slots, self.age_ms))
     }
 
+    /// See `Sessions::large_in`.
+    pub fn large_in(&self, slots: &SlotSet) -> BTreeMap<u64, Bytes> {
+        self.nodes.large_in(slots).chain(self.callers.large_in(slots)).collect()
+    }
+
     pub fn reply(&self, idempotency_key: &IdempotencyKey) -> Option<&StoredReply> {
         self.of(idempotency_key.origin).reply(idempotency_key)
     }
@@ -206,9 +214,9 @@ impl RetryMemory {
     }
 
     /// The sessions that migrate with these slots. The target also needs `forgotten`.
-    pub fn of_slots(&self, slots: &SlotSet) -> Vec<(Origin, u128, Session)> {
+    pub fn of_slots(&self, slots: &SlotSet, level: Level) -> Vec<(Origin, u128, Session)> {
         let of = |origin: Origin| {
-            let parts = self.of(origin).of_slots(slots);
+            let parts = self.of(origin).of_slots(slots, level);
             parts.into_iter().flat_map(move |(id, part)| {
                 split_session(origin, id, part).into_iter().map(move |part| (origin, id, part))
             })
@@ -225,11 +233,12 @@ impl RetryMemory {
     }
 
     /// Merges the sessions of slots that migrated here. The first argument is the source's `forgotten`, in the
-    /// source's age.
+    /// source's age. `encoded` is as for `Session::fill_migrated`.
     pub fn merge(
         &mut self,
         [their_age_ms, nodes_ms, callers_ms]: [u64; 3],
-        parts: &[(Origin, u128, Session)],
+        parts: Vec<(Origin, u128, Session)>,
+        mut encoded: impl FnMut(u64) -> Bytes,
         mut next_version: impl FnMut() -> u64,
     ) {
         let age_ms = self.age_ms;
@@ -240,9 +249,10 @@ impl RetryMemory {
         self.nodes.inherit_forgotten_ms(here(nodes_ms));
         self.callers.inherit_forgotten_ms(here(callers_ms));
         // The seal has refused malformed fragments.
-        let joined = join_fragments(parts).unwrap_or_default();
-        for (origin, id, part) in parts.iter().chain(&joined) {
-            self.of_mut(*origin).merge(*id, part, (their_age_ms, age_ms), &mut next_version);
+        let joined = join_fragments(&parts).unwrap_or_default();
+        for (origin, id, mut part) in parts.into_iter().chain(joined) {
+            part.fill_migrated(&mut encoded);
+            self.of_mut(origin).merge(id, &part, (their_age_ms, age_ms), &mut next_version);
         }
     }
 

@@ -309,25 +309,30 @@ impl Session {
         parts.map(|(_, retention)| *retention).find(|one| one.pinned_until_ms.is_some())
     }
 
+    /// The weight of all replies.
+    pub fn weight(&self) -> usize {
+        self.replies().map(|remembered| remembered.reply.weight()).sum()
+    }
+
     /// The weight of the pinned replies.
     pub fn pinned_bytes(&self) -> usize {
         let pinned = self.heavy.iter().filter(|(_, one)| one.pinned_until_ms.is_some());
         pinned.filter_map(|(name, _)| self.reply(*name)).map(|one| one.reply.weight()).sum()
     }
 
-    /// The replies for these slots, for the target of a migration. A long reply that is not pinned, and any
-    /// `LargeReply`, is replaced by the refusal that a retry then gets.
-    /// Many replies are split over several sessions.
-    pub fn of_slots(&self, slots: &SlotSet) -> Vec<Session> {
+    /// The replies for these slots, for the target of a migration. Unless `migrates` accepts a reply with values, it is
+    /// replaced by the refusal that a retry then gets. Many replies are split over several sessions.
+    pub fn of_slots(
+        &self,
+        slots: &SlotSet,
+        migrates: impl Fn(&StoredReply, Retention) -> bool,
+    ) -> Vec<Session> {
         let new = || Session { forgotten_below: self.forgotten_below, ..Session::default() };
         let (mut parts, mut bytes) = (vec![new()], 0);
         for remembered in self.replies.iter().filter(|remembered| remembered.slots.are_in(slots)) {
             let mut remembered = remembered.clone();
             let mut retention = self.retention(remembered.name());
-            let is_pinned = retention.is_some_and(|one| one.pinned_until_ms.is_some());
-            if remembered.reply.large().is_some()
-                || (!is_pinned && remembered.reply.weight() > MIGRATION_REPLY_BYTES_MAX)
-            {
+            if retention.is_some_and(|retention| !migrates(&remembered.reply, retention)) {
                 (remembered.reply, retention) =
                     (StoredReply::Whole(Reply::Refused(Refusal::SessionExpired)), None);
             }
@@ -445,6 +450,17 @@ impl Session {
             StoredReply::Large(large) => large.fill(pieces),
             _ => true,
         })
+    }
+
+    /// Gives its large replies the bytes that a migration has sent ahead. `encoded` has them by the version of their write.
+    pub fn fill_migrated(&mut self, mut encoded: impl FnMut(u64) -> Bytes) {
+        for remembered in &mut self.replies {
+            if let Some(retention) = self.heavy.get(&remembered.name())
+                && let StoredReply::Large(large) = &mut remembered.reply
+            {
+                large.set_encoded(encoded(retention.version));
+            }
+        }
     }
 
     /// Digest of all but the replies.

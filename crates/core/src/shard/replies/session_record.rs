@@ -24,9 +24,9 @@ const LARGE_REPLY: u8 = 201;
 /// From level 3 on, in place of the number of slots: their bitmap follows.
 const SLOT_BITMAP: u64 = SLOTS as u64;
 
-/// Cuts the record of a migrating session into fragments, if its pinned replies are too large for one part.
+/// Cuts the record of a migrating session into fragments, if its replies are too large for one part.
 pub fn split_session(origin: Origin, id: u128, session: Session) -> Vec<Session> {
-    if session.pinned_bytes() <= MIGRATION_PART_BYTES {
+    if session.weight() <= MIGRATION_PART_BYTES {
         return vec![session];
     }
     fragments(origin, id, &session)

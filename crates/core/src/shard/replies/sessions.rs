@@ -13,6 +13,7 @@
 //! (`sessions/large_replies.rs`). The bounds on the table grow with the shard's slots (`sessions/shares.rs`).
 
 mod large_replies;
+mod migration;
 mod pins;
 mod shares;
 
@@ -36,7 +37,6 @@ use crate::types::limits::{
     SESSIONS_BYTES_MAX, SESSIONS_MAX,
 };
 use crate::types::reply::reply_record::put_reply;
-use crate::types::slot_set::SlotSet;
 use crate::types::{BudgetShare, IdempotencyKey, Refusal, Reply};
 
 /// Sessions dropped for idleness by one log entry.
@@ -425,65 +425,6 @@ impl Sessions {
         self.totals.bytes -= session.bytes();
     }
 
-    /// The sessions that migrate with these slots, least recently used first: the replies for the slots, and each
-    /// session's `forgotten_below`. Dropped sessions are covered by `forgotten_ms`.
-    pub fn of_slots(&self, slots: &SlotSet) -> Vec<(u128, Session)> {
-        let parts = |(id, session): (&u128, &Arc<Session>)| {
-            let id = *id;
-            session.of_slots(slots).into_iter().map(move |part| (id, part))
-        };
-        let matters = |part: &Session| part.replies().len() > 0 || part.forgotten_below > 0;
-        let mut parts: Vec<_> =
-            self.sessions.iter().flat_map(parts).filter(|(_, part)| matters(part)).collect();
-        parts.reverse();
-        parts
-    }
-
-    /// Records a source group's `forgotten_ms`, converted to this group's age.
-    pub fn inherit_forgotten_ms(&mut self, forgotten_ms: u64) {
-        self.inherited_forgotten_ms = self.inherited_forgotten_ms.max(forgotten_ms);
-    }
-
-    /// Merges the source's part of a session after slots migrated here. `next_version` returns versions of this
-    /// group that no write has. The bounds may be exceeded until `trim`.
-    pub fn merge(
-        &mut self,
-        id: u128,
-        part: &Session,
-        (source_age_ms, age_ms): (u64, u64),
-        mut next_version: impl FnMut() -> u64,
-    ) {
-        let (session, totals) = self.begin_change(id);
-        session.forgotten_below = session.forgotten_below.max(part.forgotten_below);
-        let below = session.forgotten_below;
-        // Lower sequences are forgotten from now on, also if `part` has no reply.
-        while session.replies().next().is_some_and(|remembered| remembered.sequence < below)
-            && let Some((dropped, retention)) = session.evict_for(below)
-        {
-            totals.subtract(id, &dropped, retention);
-        }
-        for remembered in part.replies() {
-            if session.reply(remembered.name()).is_some() {
-                continue;
-            }
-            while let Some((dropped, retention)) = session.evict_for(remembered.sequence) {
-                totals.subtract(id, &dropped, retention);
-            }
-            let pinned_until_ms = part
-                .retention(remembered.name())
-                .and_then(|retention| retention.pinned_until_ms)
-                .map(|until_ms| until_ms.saturating_add(age_ms).saturating_sub(source_age_ms));
-            let retention = Retention { pinned_until_ms, version: next_version() };
-            if session.remember(remembered.clone(), retention) {
-                let (name, heavy) = (remembered.name(), session.retention(remembered.name()));
-                totals.add(id, session.reply(name).expect("just remembered"), heavy);
-            }
-        }
-        (session.used_version, session.used_age_ms) = (next_version(), age_ms);
-        totals.bytes += session.bytes();
-        self.trim_heavy(age_ms);
-    }
-
     /// The sessions as they are now, least recently used first.
     pub fn export(&self) -> Vec<(u128, Arc<Session>)> {
         let mut all: Vec<_> = self.sessions.iter().map(|(id, s)| (*id, Arc::clone(s))).collect();
@@ -500,7 +441,6 @@ impl Sessions {
     pub fn import(&mut self, id: u128, session: Session) -> bool {
         let versions = || session.replies().filter_map(|r| session.retention(r.name()));
         let distinct: BTreeSet<Retention> = versions().collect();
-        let values: usize = session.replies().map(|remembered| remembered.reply.weight()).sum();
         let ordered = self
             .sessions
             .iter()
@@ -509,7 +449,7 @@ impl Sessions {
         let valid = ordered
             && distinct.len() == versions().count()
             && !distinct.iter().any(|version| self.totals.heavy.contains_key(version))
-            && self.totals.fits(values, session.pinned_bytes())
+            && self.totals.fits(session.weight(), session.pinned_bytes())
             && session.fragment.is_empty()
             && self.totals.bytes + session.bytes() <= self.limit(SESSIONS_BYTES_MAX)
             && self.sessions.len() < self.limit(SESSIONS_MAX)

@@ -108,6 +108,8 @@ struct StagingWalk {
     next: Option<u64>,
     /// Sessions written.
     sessions: usize,
+    /// Pieces of large replies written.
+    reply_pieces: usize,
     /// The key of the last large collection that was begun.
     tree: Option<Bytes>,
 }
@@ -168,6 +170,14 @@ impl StagingWalk {
             out.session(*origin, *id, session);
             self.sessions += 1;
         }
+        for piece in self.staging.replies.pieces().skip(self.reply_pieces) {
+            if out.records_bytes() >= bytes_max {
+                return true;
+            }
+            out.staged(self.migration);
+            out.page(&piece.to_record());
+            self.reply_pieces += 1;
+        }
         false
     }
 }
@@ -227,6 +237,7 @@ impl SnapshotWalk {
             staging,
             next: None,
             sessions: 0,
+            reply_pieces: 0,
             tree: None,
         });
         let end = keyspace.ids_end();
@@ -318,8 +329,7 @@ impl SnapshotWalk {
             if let Some(piece) = self.reply_pieces.pop_front() {
                 out.reply_piece(&piece);
             } else if let Some((origin, id, session)) = self.sessions.pop_front() {
-                let weight: usize = session.replies().map(|one| one.reply.weight()).sum();
-                if weight <= REMEMBERED_BYTES_MAX {
+                if session.weight() <= REMEMBERED_BYTES_MAX {
                     out.session(origin, id, &session);
                     continue;
                 }

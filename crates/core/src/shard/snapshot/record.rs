@@ -15,6 +15,7 @@ use crate::shard::assembly::{LoggedPart, RECORD_PART};
 use crate::shard::batch_state::RECORD_BATCH_PIECE;
 use crate::shard::eviction::EvictionRecord;
 use crate::shard::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
+use crate::shard::migration::large_replies::{MigratingPiece, RECORD_MIGRATING_REPLY};
 use crate::shard::migration::staging::Staging;
 use crate::shard::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
 use crate::shard::removals::{Removals, get_removals};
@@ -314,6 +315,8 @@ pub enum Record {
     Session(Origin, u128, Session),
     /// An item of `Session::large_pieces`.
     ReplyPiece(Bytes),
+    /// Only in a migration, or staged.
+    MigratingReply(MigratingPiece),
     Removals(Removals),
     /// The body of a record of `RemovedKeys::export`.
     RemovedKeys(Bytes),
@@ -352,6 +355,7 @@ impl Record {
             Record::Staged(_, record) => record.level(),
             Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::BatchPiece(_) => Level::THREE,
+            Record::MigratingReply(_) => Level::MIGRATING_REPLIES,
             Record::UnconfirmedPop(_) => Level::POP_CONFIRMATIONS,
             Record::RemovedKeys(body) => level_of_body(body),
             Record::Eviction(record) => record.settings.level(),
@@ -444,6 +448,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         RECORD_PAGE => get_page(input).map(Record::Page),
         RECORD_FOLLOWER => get_bytes(input, "follower").map(Record::Follower),
         RECORD_REPLY_PIECE => get_bytes(input, "reply").map(Record::ReplyPiece),
+        RECORD_MIGRATING_REPLY => MigratingPiece::decode(input).map(Record::MigratingReply),
         RECORD_TREE_REMOVED => get_key(input).map(Record::TreeRemoved),
         RECORD_UPLOAD => match get_u8(input, "upload")? {
             RECORD_PAGE => get_page(input).map(Record::Upload),

@@ -177,7 +177,9 @@ impl PartialMachine {
             Record::Upload(page) => self
                 .add_page(&page)?
                 .map_or(Ok(()), |entry| self.uploads.import(entry, page.entry.mark)),
-            Record::TreeRemoved(_) => Err(Error::Malformed { what: "snapshot record" }),
+            Record::TreeRemoved(_) | Record::MigratingReply(_) => {
+                Err(Error::Malformed { what: "snapshot record" })
+            }
             Record::ReplyPiece(piece) => {
                 self.reply_pieces.extend_from_slice(&piece);
                 Ok(())

@@ -366,7 +366,7 @@ pub const UPLOAD_IDLE_MS_MAX: u64 = 120_000;
 pub const VALUE_TRANSFERS_MAX: usize = 64;
 /// A shard drops such a value unless its coordinator renews it within this time.
 pub const VALUE_TRANSFER_IDLE_MS_MAX: u64 = 30_000;
-/// Unpinned replies with more bytes of values do not move with their slot: a retry is told that they are forgotten.
+/// A longer unpinned reply moves with its slot only if it is among the newest `SESSION_REPLY_BYTES_MAX` of its table.
 pub const MIGRATION_REPLY_BYTES_MAX: usize = 64 * 1024;
 /// Unfinished migrations: each shard sends slots to one other at a time, and a few more wait for their groups to clean
 /// up.
@@ -409,10 +409,8 @@ const _: () = assert!(
     MIGRATION_PART_BYTES + KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX + 1024 < TRANSACTION_BYTES_MAX
 );
 // Remembered replies migrate a few at a time, each with the slots of a transaction.
-const _: () = assert!(
-    MIGRATION_PART_BYTES + 2 * MIGRATION_REPLY_BYTES_MAX + 6 * ORDINARY_ENTRY_STEPS_MAX
-        < TRANSACTION_BYTES_MAX / 2
-);
+const _: () =
+    assert!(2 * MIGRATION_PART_BYTES + 6 * ORDINARY_ENTRY_STEPS_MAX < TRANSACTION_BYTES_MAX / 2);
 // The positions and slots of a part fit in the framing overhead allowed for a transaction.
 const _: () = assert!(8 * MIGRATION_POSITIONS_MAX + 3 * (super::ids::SLOTS as usize) < 64 * 1024);
 const _: () = assert!(TRANSACTION_REPLY_BYTES_MAX < SESSION_REPLY_BYTES_MAX);

@@ -6,8 +6,11 @@ use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
 use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::{Machine, entry_bytes_max};
+use crate::shard::migration::large_replies::StagedReplies;
 use crate::shard::migration::ownership::SlotState;
-use crate::shard::migration::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
+use crate::shard::migration::staging::{
+    DecodedPart, SealedStaging, StagedEntry, StagedSession, Staging,
+};
 use crate::shard::removal_handover::RemovedKey;
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::testing::probe::{Probe, reached};
@@ -89,6 +92,9 @@ impl Machine {
         if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
             return false;
         }
+        if !decoded.replies.is_empty() && !self.has_room_for_reply_piece() {
+            return false;
+        }
         self.feed.lease.inherit(decoded.feed_lease, self.log_time_ms);
         if let Some(handover) = decoded.handover.take() {
             self.removed_keys.put_handover(migration, handover);
@@ -154,7 +160,7 @@ impl Machine {
             self.adopt_cursor(moved);
         }
         let clock = staging.as_ref().and_then(|staged| staged.arrival_clock(self.wall_offset_ms));
-        let (clock, SealedStaging { manifest, entries, sessions, popped }) =
+        let (clock, SealedStaging { manifest, entries, sessions, replies, popped }) =
             clock.zip(staging.and_then(Staging::into_sealed)).expect("what is sealed is staged");
         self.version = self.version.max(manifest.version);
         let owned = self.ownership.own(migration, slots, self.version);
@@ -207,13 +213,21 @@ impl Machine {
             // A prefetch may have assumed another wall offset.
             tier.arrival_hashes().clear();
         }
-        let version = &mut self.version;
-        let next_version = || {
-            *version += 1;
-            *version
-        };
-        self.retries.merge(manifest.ages_ms, &sessions, next_version);
+        self.merge_replies(&manifest, sessions, replies);
         true
+    }
+
+    fn merge_replies(
+        &mut self,
+        manifest: &Manifest,
+        sessions: Vec<StagedSession>,
+        mut large: StagedReplies,
+    ) {
+        let next_version = || {
+            self.version += 1;
+            self.version
+        };
+        self.retries.merge(manifest.ages_ms, sessions, |version| large.take(version), next_version);
     }
 
     /// An arriving key may be removed here before a watch that began at the source is checked.
@@ -281,11 +295,15 @@ impl Machine {
         }
     }
 
-    /// Drops the replies and popped keys of slots that took their budget with them. The target has copies. Here they would
-    /// displace those of the remaining slots, or stay in an empty shard for ever.
+    /// Drops the replies and popped keys of slots that have left. The target has copies. Here they would displace those of
+    /// the remaining slots, or stay in an empty shard for ever. And a reply that is forgotten here would hide the target's
+    /// copy when its slot returns (INV-6).
     fn free_replies(&mut self, gone: &SlotSet) {
         let budget = self.eviction().budget;
-        if budget.is_enlarged() || budget.quotas_follow_slots() {
+        if self.level.has_migrating_replies()
+            || budget.is_enlarged()
+            || budget.quotas_follow_slots()
+        {
             let mut kept = self.ownership.hidden();
             kept.insert_all(self.ownership.owned());
             self.retries.remove_slots(gone, &kept);

@@ -1,8 +1,11 @@
-//! A large reply stays until it is acknowledged or overdue. Further ones wait for that, and so does the fence of its slots:
-//! it is too large to migrate behind a fence (docs/adr/0006-remembered-replies.md).
+//! A large reply stays until it is acknowledged or overdue, and further ones wait for that. From level 6 on, it migrates
+//! with its slots (docs/adr/0006-remembered-replies.md).
+
+use bytes::Bytes;
 
 use crate::redis::pops::{is_pop, is_revocable};
 use crate::shard::machine::Machine;
+use crate::shard::migration::large_replies::EncodedReplies;
 use crate::shard::replies::large_reply::{LargeReply, is_large};
 use crate::shard::replies::session::Slots;
 use crate::types::reply::STEP_REPLY_BYTES;
@@ -12,6 +15,9 @@ use crate::types::{
 
 /// The large replies of one origin may take one part in this many of the limit on a reply, besides the newest.
 const BUDGET_SHARE: usize = 8;
+/// A shard takes migrating large replies until it has this many times the limit on a reply. Those of both origins of one
+/// source always fit a shard that has none.
+const GATHERED_REPLIES_MAX: usize = 3;
 
 /// Bounds a number or an error text in a reply.
 const OUTCOME_BYTES_MAX: usize = 512;
@@ -91,8 +97,23 @@ impl Machine {
         self.retries.has_large()
     }
 
-    /// Whether a large reply keeps these slots from being fenced.
-    pub fn holds_large_reply(&self, slots: &SlotSet) -> bool {
-        self.retries.holds_large_in(slots)
+    /// Whether a large reply keeps these slots from being fenced, because it cannot migrate.
+    pub(in crate::shard::machine) fn holds_large_reply(&self, slots: &SlotSet) -> bool {
+        !self.level.has_migrating_replies() && self.retries.holds_large_in(slots)
+    }
+
+    /// The large replies that migrate with these slots.
+    pub(in crate::shard::machine) fn migrating_replies(&self, slots: &SlotSet) -> EncodedReplies {
+        match self.level.has_migrating_replies() {
+            true => self.retries.large_in(slots),
+            false => EncodedReplies::new(),
+        }
+    }
+
+    /// Whether the shard may stage a further piece of a large reply (INV-8).
+    pub(in crate::shard::machine) fn has_room_for_reply_piece(&self) -> bool {
+        let own: usize = self.retries.large_in(&SlotSet::all()).values().map(Bytes::len).sum();
+        let staged: usize = self.stagings.values().map(|staging| staging.replies.bytes()).sum();
+        own + staged <= GATHERED_REPLIES_MAX * self.request_limits().reply_bytes
     }
 }

@@ -80,7 +80,7 @@ impl Machine {
         slots: &SlotSet,
     ) -> Vec<StagedSession> {
         let marker = self.horizons(slots.iter(), &self.markers()).to_marker(migration);
-        std::iter::once(marker).chain(self.retries.of_slots(slots)).collect()
+        std::iter::once(marker).chain(self.retries.of_slots(slots, self.level)).collect()
     }
 
     /// Whether `limit_retry_ages` may have to change one of these writes.

@@ -1,6 +1,8 @@
 //! Large replies, from level 3 on. Each is pinned, and their bytes have a budget of their own. A write that may have one is
 //! admitted while the held ones fit that budget, so a table exceeds it by one reply at most (INV-8).
 
+use bytes::Bytes;
+
 use super::{Sessions, WriteStamp};
 use crate::shard::replies::large_reply::LargeReply;
 use crate::shard::replies::session::{RememberedReply, Retention, Slots};
@@ -41,6 +43,12 @@ impl Sessions {
         self.large().any(|(retention, remembered, large)| {
             is_held(retention, large, age_ms) && remembered.slots.are_in(slots)
         })
+    }
+
+    /// The encoded large replies for these slots, with the versions of their writes.
+    pub fn large_in(&self, slots: &SlotSet) -> impl Iterator<Item = (u64, Bytes)> {
+        let own = self.large().filter(move |(_, remembered, _)| remembered.slots.are_in(slots));
+        own.map(|(retention, _, large)| (retention.version, large.encoded().clone()))
     }
 
     pub fn large_bytes(&self) -> usize {

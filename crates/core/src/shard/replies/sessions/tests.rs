@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::types::slot_set::SlotSet;
-use crate::types::{Found, Origin, RequestId, Slot, Value, ValueKind, Version};
+use crate::types::{Found, Level, Origin, RequestId, Slot, Value, ValueKind, Version};
 
 fn idempotency_key(session: u128, sequence: u64) -> IdempotencyKey {
     RequestId { session, sequence }.into()
@@ -215,7 +215,7 @@ fn what_belongs_to_slots_is_listed() {
     }
     let listed = |slots: &[u16]| {
         let set: SlotSet = slots.iter().map(|slot| Slot(*slot)).collect();
-        let parts = sessions.of_slots(&set).into_iter();
+        let parts = sessions.of_slots(&set, Level::MAX).into_iter();
         let sequences = |part: &Session| {
             part.replies().map(|remembered| remembered.sequence).collect::<Vec<_>>()
         };

@@ -1,13 +1,14 @@
 //! INV-6 and INV-8 for replies above the limit of the fast path, and for transactions over most slots.
 
-use super::pinned_replies::{id, migrate, pass, request};
+use super::pinned_replies::{id, pass, request};
 use crate::redis::pops::put_backs;
-use crate::shard::machine::Machine;
 use crate::shard::machine::tests::script_rules::eval;
 use crate::shard::machine::tests::transfers::{chunks_of, must, restore};
 use crate::shard::machine::tests::{apply, at, config};
+use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLY_HOLD_MS, SNAPSHOT_CHUNK_BYTES};
+use crate::types::slot::slot_of;
 use crate::types::*;
 
 const FORGOTTEN: Reply = Reply::Refused(Refusal::SessionExpired);
@@ -54,10 +55,9 @@ fn a_retry_gets_a_large_reply_until_it_is_acknowledged() {
         let first = large(machine, request(1, text));
         let replica = &mut replica_of(machine);
         assert!(send(replica, request(1, text)) == first, "{text}");
-        assert!(!migrate(replica, MigrationStep::Fence), "{text}");
         acknowledge(replica, 1);
         assert!(send(replica, request(1, text)) == FORGOTTEN, "{text}");
-        assert!(replica.retries.bytes() < 4096 && migrate(replica, MigrationStep::Fence));
+        assert!(replica.retries.bytes() < 4096);
     }
 }
 
@@ -92,7 +92,6 @@ fn a_reply_that_no_caller_acknowledges_delays_nothing() {
     };
     let first = [1, 2, 3, 4].map(|sequence| large(machine, of_caller(sequence)));
     assert!(send(machine, of_caller(1)) == FORGOTTEN && send(machine, of_caller(4)) == first[3]);
-    assert!(migrate(machine, MigrationStep::Fence));
 }
 
 #[test]
@@ -104,6 +103,128 @@ fn an_overdue_large_pop_is_still_put_back() {
     let replica = &mut replica_of(machine);
     assert_eq!(send(replica, Write { request_id: Some(id(2).into()), command }), Reply::Done);
     assert!(send(replica, request(3, "lpop a 7")) == first);
+}
+
+/// A migration of the slot of `a`.
+struct SlotMove<'a> {
+    migration: MigrationId,
+    source: &'a mut Machine,
+    target: &'a mut Machine,
+    parts: u32,
+}
+
+fn empty_shard() -> Machine {
+    Machine::new(MachineConfig { owned: SlotSet::empty(), ..config(256 << 20) })
+}
+
+fn log_step(machine: &mut Machine, migration: MigrationId, step: MigrationStep) -> bool {
+    let (slots, epoch) = (SlotSet::from_iter([slot_of(b"a")]), RoutingEpoch(1));
+    let command = Command::Migrate(Migrate { migration, slots, epoch, step });
+    apply(machine, &at(0, vec![command.into()])) == [Reply::Done]
+}
+
+impl<'a> SlotMove<'a> {
+    fn begin(number: u64, source: &'a mut Machine, target: &'a mut Machine) -> Self {
+        let migration = MigrationId(number);
+        assert!(log_step(target, migration, MigrationStep::Begin));
+        source.follow(migration, SlotSet::from_iter([slot_of(b"a")]));
+        SlotMove { migration, source, target, parts: 0 }
+    }
+
+    fn stage(&mut self, parts: Vec<Part>) -> bool {
+        self.parts += parts.len() as u32;
+        parts
+            .into_iter()
+            .all(|one| log_step(self.target, self.migration, MigrationStep::Stage(one)))
+    }
+
+    /// False if the target refuses a part.
+    fn catch_up(&mut self) -> bool {
+        loop {
+            let parts = self.source.next_parts(self.migration, self.parts).unwrap();
+            if parts.is_empty() {
+                return true;
+            } else if !self.stage(parts) {
+                return false;
+            }
+        }
+    }
+
+    /// Returns the bytes that were sent behind the fence.
+    fn finish(mut self) -> usize {
+        assert!(self.catch_up() && log_step(self.source, self.migration, MigrationStep::Fence));
+        let delta = self.source.take_final_delta(self.migration).unwrap();
+        let (parts, manifest) = delta.into_parts(self.parts);
+        let bytes = parts.iter().map(|part| part.records.len()).sum();
+        assert!(self.stage(parts));
+        for step in [MigrationStep::Seal(manifest), MigrationStep::Own] {
+            assert!(log_step(self.target, self.migration, step));
+            *self.target = replica_of(self.target);
+        }
+        assert!(log_step(self.source, self.migration, MigrationStep::Drop));
+        bytes
+    }
+}
+
+#[test]
+fn a_large_pop_is_retried_and_put_back_at_the_new_owner() {
+    for waited_ms in [0, 2 * POP_REPLY_HOLD_MS] {
+        let (source, target, pop) = (&mut shard(), &mut empty_shard(), request(1, "lpop a 7"));
+        let first = large(source, pop.clone());
+        pass(source, waited_ms);
+        assert!(SlotMove::begin(1, source, target).finish() < 4096, "the reply is sent ahead");
+        assert!(!source.has_large_replies() && send(target, pop.clone()) == first);
+        let command = Command::PutBack(Box::new(put_backs(&pop.command, id(1), 0).remove(0)));
+        assert_eq!(send(target, Write { request_id: Some(id(2).into()), command }), Reply::Done);
+        acknowledge(target, 1);
+        assert!(!target.has_large_replies() && send(target, request(3, "lpop a 7")) == first);
+    }
+}
+
+#[test]
+fn the_target_frees_a_reply_that_is_acknowledged_on_its_way() {
+    let (source, target) = (&mut shard(), &mut empty_shard());
+    large(source, request(1, READS));
+    let mut moving = SlotMove::begin(1, source, target);
+    assert!(moving.catch_up());
+    acknowledge(moving.source, 1);
+    let second = large(moving.source, request(2, READS));
+    assert!(moving.catch_up());
+    assert!(
+        (7_000_000..8_000_000).contains(&moving.target.stagings[&MigrationId(1)].replies.bytes())
+    );
+    moving.finish();
+    assert!(
+        send(target, request(1, READS)) == FORGOTTEN && send(target, request(2, READS)) == second
+    );
+}
+
+#[test]
+fn no_slot_leaves_without_its_pinned_large_reply() {
+    for level in [Level::FIVE, Level::MAX] {
+        let (source, target) = (&mut Machine { level, ..shard() }, &mut empty_shard());
+        let mut moving = SlotMove::begin(1, source, target);
+        assert!(moving.catch_up());
+        large(source, request(1, "lpop a 7"));
+        assert!(source.lag(MigrationId(1)).unwrap().reply_pieces > 0);
+        assert_eq!(log_step(source, MigrationId(1), MigrationStep::Fence), level == Level::MAX);
+        assert!(source.take_final_delta(MigrationId(1)).is_none());
+    }
+}
+
+#[test]
+fn a_reply_of_any_length_moves_with_its_slot_and_returns_with_it() {
+    for text in ["multi: incr {a}n; lrange a 0 0", "multi: incr {a}n; lrange a 0 1", READS] {
+        let (home, away) = (&mut shard(), &mut empty_shard());
+        let first = send(home, request(1, text));
+        SlotMove::begin(1, home, away).finish();
+        assert!(send(away, request(1, text)) == first, "{text}");
+        // These would displace a copy of the reply.
+        must(home, &format!("set b {}", "v".repeat(1_000_000)));
+        (2..8).for_each(|sequence| drop(send(home, request(sequence, "multi: incr c; get b"))));
+        SlotMove::begin(2, away, home).finish();
+        assert!(send(home, request(1, text)) == first, "{text}");
+    }
 }
 
 #[test]
