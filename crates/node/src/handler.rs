@@ -84,6 +84,7 @@ impl Handler for PeerHandler {
             FrameKind::HotKeys => {
                 Box::pin(std::future::ready(Ok(self.service.hot_keys().report())))
             }
+            FrameKind::Turns => Box::pin(std::future::ready(Ok(self.service.report_turns()))),
             FrameKind::BusyFunction => {
                 Box::pin(std::future::ready(Ok(self.service.report_busy_functions())))
             }

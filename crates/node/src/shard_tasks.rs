@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use raftcache_base::runtime::{task, watchdog};
 use raftcache_base::transport::SharedTransport;
 use raftcache_controller::leaders::load;
@@ -17,8 +17,8 @@ use crate::guards::leader_guard;
 use crate::host::Host;
 use crate::process_load;
 
-/// Tells all nodes which local shards are doing long work, notes when this node stalls or hears no peer, and hands its
-/// leaderships over while it lags.
+/// Tells all nodes which local shards are doing long work, notes when this node stalls or hears no peer, hands its
+/// leaderships over while it lags, and lets the protocols take turns while it is overloaded.
 pub(crate) fn watch_delays(
     host: &Arc<Host>,
     controller: &Controller,
@@ -31,10 +31,13 @@ pub(crate) fn watch_delays(
     let (table, cancel) = (controller.table(), cancel.clone());
     let transport: SharedTransport = host.relay.clone();
     let interruptions = Arc::clone(&host.metrics.interruptions);
+    let service = Arc::clone(service);
     let delays = async move {
         let long_work = busy.announce((node, &work), &transport, &table);
         let interruptions = interruptions.watch(&sampler, || table.borrow().nodes.len());
-        cancel.run_until_cancelled(join(long_work, interruptions)).await;
+        cancel
+            .run_until_cancelled(join3(long_work, interruptions, service.take_turns(&sampler)))
+            .await;
     };
     [task::spawn("leader guard", guard), task::spawn("delays", delays)]
 }

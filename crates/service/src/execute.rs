@@ -27,6 +27,7 @@ use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::sampler::Sampler;
 use raftcache_base::runtime::watch;
 use raftcache_base::trace::Tracer;
 use raftcache_base::transport::cluster_clock::ClusterClock;
@@ -40,7 +41,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::metrics::RaftMetrics;
 
-use self::protocol_turns::ProtocolTurns;
+use self::protocol_turns::{ProtocolTurns, fetch_reports};
 use crate::admission::batch_queue::BatchQueue;
 use crate::admission::shedder::Shedder;
 use crate::admission::{Admission, Permit};
@@ -162,7 +163,7 @@ impl<G: LocalGroup> Service<G> {
             replica_counter: ReplicaCounter::new(node, router.clone(), &transport),
             admission: Admission::new(options.admission, raft.queue_delay_interval, &metrics),
             batch_queue: BatchQueue::new(&options.admission, raft.queue_delay_target),
-            turns: ProtocolTurns::new(raft.queue_delay_target, parts.clock),
+            turns: ProtocolTurns::new(raft.queue_delay_target, parts.clock, &metrics.read_gate),
             scripts: ScriptStore::new(&options.limits, table, control, &metrics),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
@@ -232,6 +233,22 @@ impl<G: LocalGroup> Service<G> {
         payload: Bytes,
     ) -> Result<Bytes, PeerRefusal> {
         serve_frame(&self.inner.dispatcher, &self.inner.admission, from, group, payload).await
+    }
+
+    /// Answers a `FrameKind::Turns`.
+    pub fn report_turns(&self) -> Bytes {
+        Bytes::copy_from_slice(&[self.inner.turns.report()])
+    }
+
+    /// Shares an overload between the protocols, until dropped.
+    pub async fn take_turns(&self, sampler: &Sampler) {
+        let Dispatcher { node, router, measures, .. } = &*self.inner.dispatcher;
+        let fetch = || {
+            let table = router.table();
+            let is_asked = |peer: &NodeId| peer != node && table.level.has_turn_reports();
+            fetch_reports(&router.transport, table.nodes.keys().copied().filter(is_asked).collect())
+        };
+        self.inner.turns.run(sampler, &measures.met_standing_queue, fetch).await;
     }
 
     /// Stops the forwarding tasks and awaits them. Drain first.
@@ -539,6 +556,7 @@ impl<G: LocalGroup> Inner<G> {
                 Box::pin(dispatcher.flush(database, slots, caller)).await
             }
         };
+        turn.on_end(result.as_ref().err());
         if let (Some(sampled), Ok(response)) = (sampled, &result) {
             sampled.answered(response);
         }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::sampler::Sampler;
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, NodeId, Query, Reason, Reply, ShardId, ShardOp,
@@ -44,6 +45,10 @@ pub trait NodeService: Admin {
     fn admission(&self) -> &Admission;
 
     fn report_busy_functions(&self) -> Bytes;
+
+    fn report_turns(&self) -> Bytes;
+
+    async fn take_turns(&self, sampler: &Sampler);
 
     /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
     async fn run_internal(
@@ -102,6 +107,14 @@ impl NodeService for Service<ShardGroup> {
 
     fn report_busy_functions(&self) -> Bytes {
         Service::report_busy_functions(self)
+    }
+
+    fn report_turns(&self) -> Bytes {
+        Service::report_turns(self)
+    }
+
+    async fn take_turns(&self, sampler: &Sampler) {
+        Service::take_turns(self, sampler).await
     }
 
     fn admission(&self) -> &Admission {

@@ -6,6 +6,7 @@
 mod bystanders;
 mod crowd;
 mod idle_buffers;
+mod protocols;
 mod raw;
 mod resident;
 mod slow;

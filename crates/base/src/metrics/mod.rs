@@ -35,6 +35,7 @@ use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
 pub use self::registrar::{Description, MetricDescriptor, Registrar, Section, WithZeros};
 use self::time_ledger::TimeLedger;
+use crate::caller::read_gate::ReadGate;
 use crate::log_backup::BackupReaders;
 use crate::metric_set;
 use crate::runtime::interruptions::Interruptions;
@@ -70,6 +71,7 @@ metric_set! {
         pub events: Arc<EventLog> = Arc::default();
         pub script_calls: Arc<ScriptCalls> = Arc::default();
         pub interruptions: Arc<Interruptions> = Arc::default();
+        pub read_gate: Arc<ReadGate> = Arc::default();
         pub history: Arc<CounterHistory> = Arc::default();
         pub backup_readers: Arc<BackupReaders> = Arc::default();
         pub time_ledger: Arc<TimeLedger> = Arc::default();

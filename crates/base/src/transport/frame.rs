@@ -238,6 +238,7 @@ mod tests {
             (68, Pops),
             (69, Broadcast),
             (70, Clients),
+            (74, Turns),
         ]) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));

@@ -116,6 +116,8 @@ pub enum FrameKind {
     Broadcast = 69,
     /// List, close, unblock or pause a node's Redis clients, or send them invalidations. Sent from level 6 on.
     Clients = 70,
+    /// Read which protocols are busy at a node, and whether it is saturated. Sent from level 6 on.
+    Turns = 74,
 }
 
 impl FrameKind {
@@ -160,6 +162,7 @@ impl FrameKind {
             68 => FrameKind::Pops,
             69 => FrameKind::Broadcast,
             70 => FrameKind::Clients,
+            74 => FrameKind::Turns,
             _ => return None,
         })
     }

@@ -290,6 +290,8 @@ rules! {
     NUMBERED_MESSAGES = SIX, has_numbered_messages;
     /// `CLIENT` commands and invalidations reach the clients of other nodes.
     PEER_CLIENTS = SIX, has_peer_clients;
+    /// A protocol that overloads the cluster also pauses for the clients of other nodes.
+    TURN_REPORTS = SIX, has_turn_reports;
     /// A script names the client that sent it.
     SCRIPT_SENDERS = SIX, has_script_senders;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt as _;
 use prometheus::{IntCounterVec, IntGauge};
+use raftcache_base::caller::read_gate::ReadGate;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
 use raftcache_client::shared::cork::Corked;
@@ -53,6 +54,9 @@ pub struct Connection {
     silent: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Most bytes that one read returns.
     pub(super) read_bytes_max: usize,
+    /// Set for gRPC and HTTP.
+    pub(super) gate: Option<Arc<ReadGate>>,
+    gate_ticket: Option<usize>,
     open: IntGauge,
     /// Until the connection is counted: a server may read again after the end.
     closed: Option<IntCounterVec>,
@@ -87,6 +91,8 @@ impl Connection {
             is_flushed: true,
             silent,
             read_bytes_max: usize::MAX,
+            gate: None,
+            gate_ticket: None,
             open,
             closed: Some(closed),
             _permit: permit,
@@ -322,8 +328,14 @@ impl AsyncRead for Connection {
             // End of file. The listener has counted it.
             return Poll::Ready(Ok(()));
         }
+        if let Some(gate) = &this.gate {
+            ready!(gate.poll_pass(&mut this.gate_ticket, cx));
+        }
         let before = buf.filled().len();
         if let Poll::Ready(read) = this.poll_socket(cx, buf) {
+            if let Some(gate) = &this.gate {
+                gate.on_read(buf.filled().len() - before);
+            }
             // A client may read its reply and end the connection before the next flush.
             if buf.filled().len() == before && this.is_flushed {
                 this.activity.unsent_pops.on_flushed(cx.waker());

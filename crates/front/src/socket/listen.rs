@@ -9,6 +9,7 @@ use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use prometheus::{IntCounter, IntCounterVec, IntGauge};
+use raftcache_base::caller::read_gate::ReadGate;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::NodeReplyBudget;
 use raftcache_base::runtime::task::guarded;
@@ -105,6 +106,7 @@ struct Acceptor {
     keeps_quiet: bool,
     limiter: Arc<ConnectionLimiter>,
     replies: Arc<NodeReplyBudget>,
+    gate: Arc<ReadGate>,
     open: IntGauge,
     closed: IntCounterVec,
     refused: IntCounter,
@@ -136,6 +138,7 @@ impl Listener {
                 limits.connection_replies_size_max,
                 metrics,
             ),
+            gate: Arc::clone(&metrics.read_gate),
             open: metrics.of::<FrontMetrics>().connections.with_label_values(&[protocol]),
             closed: metrics.of::<FrontMetrics>().connections_closed.clone(),
             refused: metrics.refused.with_label_values(&["connections"]),
@@ -188,10 +191,17 @@ impl Listener {
         self.acceptor.connection(socket.into(), client)
     }
 
+    /// The next connection of gRPC or HTTP.
+    async fn next_gated(&mut self) -> (Connection, SocketAddr) {
+        let (mut connection, peer) = self.next().await;
+        connection.gate = Some(Arc::clone(&self.acceptor.gate));
+        (connection, peer)
+    }
+
     /// The connections as tonic takes them.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
         stream::unfold(self, |mut listener| async move {
-            let (connection, _) = listener.next().await;
+            let (connection, _) = listener.next_gated().await;
             Some((Ok(connection), listener))
         })
     }
@@ -335,7 +345,7 @@ impl axum::serve::Listener for Listener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let (mut connection, peer) = self.next().await;
+        let (mut connection, peer) = self.next_gated().await;
         connection.read_bytes_max = HTTP_READ_BYTES_MAX;
         (connection, peer)
     }

@@ -206,6 +206,7 @@ impl<G: LocalGroup> Dispatcher<G> {
                 }
                 Err(error) => self.excuse_reconnect(&request.caller, error),
             };
+            self.measures.on_failed_attempt(&error);
             retry.on_failure(&error)?;
             if self.leaves_shard(request, &error) {
                 break;

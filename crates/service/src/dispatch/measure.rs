@@ -1,6 +1,7 @@
 //! The service's metrics. The front ends measure durations.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::metrics::Metrics;
@@ -8,7 +9,7 @@ use raftcache_base::metrics::client_waits::ClientWaits;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_base::runtime::interruptions::Interruptions;
 use raftcache_core::types::{
-    Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
+    Answer, Error, FillAnswer, OperationKind, Reason, Reply, Resource, ShardAnswer, TransactionStep,
 };
 
 use crate::metrics::ServiceMetrics;
@@ -45,6 +46,8 @@ pub(crate) struct Measures {
     pub(crate) interruptions: Arc<Interruptions>,
     pub(crate) abandoned_writes: IntCounter,
     refused: IntCounterVec,
+    /// The queue of a shard or a peer has refused an attempt for its delay. `execute::protocol_turns` resets it.
+    pub(crate) met_standing_queue: AtomicBool,
 }
 
 impl Measures {
@@ -72,6 +75,14 @@ impl Measures {
             interruptions: Arc::clone(&metrics.interruptions),
             abandoned_writes: metrics.abandoned_writes.clone(),
             refused: metrics.refused.clone(),
+            met_standing_queue: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn on_failed_attempt(&self, error: &Error) {
+        use Resource::{ForwardDelay, ShardDelay};
+        if let Reason::ResourceExhausted { what: ForwardDelay | ShardDelay, .. } = error.reason {
+            self.met_standing_queue.store(true, Ordering::Relaxed);
         }
     }
 

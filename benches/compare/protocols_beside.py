@@ -1,0 +1,116 @@
+"""Measures the share of its rate that a load keeps beside a load of the other protocol, at the same node and at another.
+
+The first node leads every shard. The exit code is 1 if a load keeps less than a quarter.
+"""
+
+import argparse
+import json
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+from .clusters import Raftcache
+from .machine import describe
+from .raw_client import raise_file_limit
+
+HANG_S = 300
+# For a load to build its queues.
+WARMUP_S = 2
+
+
+class Load(NamedTuple):
+    """Closed loops of `SET`s. A refused caller retries at once."""
+
+    via: str
+    callers: int
+    connections: int
+
+    @classmethod
+    def parse(cls, text: str) -> "Load":
+        via, callers, connections = text.split(":")
+        return cls(via, int(callers), int(connections))
+
+    def __str__(self) -> str:
+        return ":".join(map(str, self))
+
+
+PAIRS = [
+    ("resp:1:1", "pipeline:20000:80"),
+    ("resp:1:1", "unary:2000:8"),
+    ("resp:1:1", "unary:20000:80"),
+    ("resp:1:1", "http:2000:2000"),
+    ("resp:16000:16", "pipeline:20000:80"),
+    ("resp:100000:300", "pipeline:64:1"),
+    ("resp:3000:3000", "unary:1:1"),
+]
+
+
+@contextmanager
+def running(cluster: Raftcache, load: Load, node: int, seconds: int) -> Iterator[subprocess.Popen[bytes]]:
+    port = cluster.ports[load.via if load.via in ("resp", "http") else "grpc"][node]
+    command = [cluster.binary, "bench", "--json", "--threads=1", f"--via={load.via}", f"--addr=127.0.0.1:{port}"]
+    command += [f"--callers={load.callers}", f"--connections={load.connections}", f"--warmup={WARMUP_S}", f"--duration={seconds}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def rates(cluster: Raftcache, loads: list[tuple[Load, int]], seconds: int) -> list[float]:
+    """Runs each load at its node, all at once."""
+    with ExitStack() as stack:
+        processes = [stack.enter_context(running(cluster, load, node, seconds)) for load, node in loads]
+        outputs = [process.communicate(timeout=HANG_S) for process in processes]
+    for (load, _), (output, progress) in zip(loads, outputs, strict=True):
+        if not output:
+            raise RuntimeError(f"{load}: {progress.decode()}")
+    return [json.loads(output)["operations_per_second"] for output, _ in outputs]
+
+
+def peak_mib(pid: int) -> int:
+    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) // 1024
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python3 -m benches.compare.protocols_beside", description=__doc__)
+    add = parser.add_argument
+    add("--binary", type=Path, required=True, help="the server")
+    add("--seconds", type=int, default=4, help="of each measurement (4)")
+    add("--pair", nargs=2, type=Load.parse, action="append", metavar="VIA:CALLERS:CONNECTIONS", help="two loads; may be repeated")
+    add("--nodes", nargs="+", choices=("11", "12", "21"), default=["11", "12", "21"], help="the node of each load of a pair (all)")
+    add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every node; may be repeated")
+    return parser.parse_args()
+
+
+def main() -> int:
+    options = arguments()
+    # Unwinds, so that the cluster is stopped.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    raise_file_limit()
+    settings = ["memory.process_max=512MiB", *options.set]
+    shares: list[float] = []
+    with Raftcache(Path(tempfile.gettempdir()), options.binary.absolute(), settings=settings) as cluster:
+        cluster.gather_leaders()
+        alone = cache(lambda placed: rates(cluster, [placed], options.seconds)[0])
+        for pair in options.pair or [map(Load.parse, pair) for pair in PAIRS]:
+            loads = list(pair)
+            for nodes in options.nodes:
+                placed = [(load, int(node) - 1) for load, node in zip(loads, nodes, strict=True)]
+                for (load, node), rate in zip(placed, rates(cluster, placed, options.seconds), strict=True):
+                    shares.append(rate / max(alone((load, node)), 1))
+                    print(f"{load} at node {node + 1}: {shares[-1]:.0%} of {alone((load, node)):,.0f}/s", end="; ")
+                print(f"peak {max(map(peak_mib, cluster.pids()))} MiB", flush=True)
+        print(*(f"- {note}" for note in (describe(), cluster.describe(), *settings)), sep="\n")
+    return int(min(shares) < 1 / 4)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
