@@ -492,7 +492,9 @@ impl Machine {
         pops: bool,
         version: u64,
     ) {
-        if self.is_long() && self.is_large_reply(id.origin, reply) {
+        if self.is_long() && self.is_large_reply(id.origin, reply)
+            || pops && self.would_hold_up_pops(id, reply)
+        {
             self.remember_large(id, slots, (command, reply), version);
         } else if pops {
             self.remember_pop(id, slots, (command, reply), version);

@@ -203,7 +203,7 @@ rules! {
     /// With `wait`, a shard closes as soon as it loses its majority, whatever survives, and keeps its quota. A recovery begins with
     /// an empty generation, and takes only a replica of the lost one.
     CLOSING_AT_LOSS = SIX, has_closing_at_loss;
-    /// The reply of a pop does not become overdue while the pop is unconfirmed.
+    /// The reply of an unconfirmed pop does not become overdue, and is kept as a large one if it would hold up other pops.
     HELD_POP_REPLIES = SIX, has_held_pop_replies;
     /// `ZSCAN` prints the fewest digits of a score, instead of 17.
     SHORTEST_SCORES = SIX, has_shortest_scores;

@@ -10,6 +10,9 @@ use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLIES_BYTES_MAX, REMEMBERED_BYTES_MAX};
 use crate::types::{Command, IdempotencyKey, MigrationId, Origin, Refusal, Reply};
 
+/// A writable socket takes a reply of this size at once. Part of the rules of apply.
+const SOCKET_REPLY_BYTES_MAX: usize = 256 * 1024;
+
 impl Machine {
     /// Admits a pop while the largest reply still fits, so that nobody has to predict its size.
     pub(in crate::shard::machine) fn admit_pop(&self, origin: Origin) -> Result<(), Refusal> {
@@ -21,6 +24,21 @@ impl Machine {
         let bytes_max = self.eviction().budget.scale(POP_REPLIES_BYTES_MAX);
         let fits = self.retries.pins_fit(origin, reserved + staged.sum::<usize>(), bytes_max);
         if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
+    }
+
+    /// Whether a pop's reply is better kept as a large one. It stays pinned until its client has read it, so it must leave
+    /// as much room for other pops as it takes. The large replies keep half of their budget for long writes.
+    #[inline]
+    pub(in crate::shard::machine) fn would_hold_up_pops(
+        &self,
+        id: &IdempotencyKey,
+        reply: &Reply,
+    ) -> bool {
+        self.awaits_confirmation(id)
+            && self.level.has_held_pop_replies()
+            && reply.payload_bytes() > SOCKET_REPLY_BYTES_MAX
+            && self.admit_pop_beside(id.origin, 2 * reply.payload_bytes()).is_err()
+            && self.admit_large_beside(id.origin, self.large_replies_bytes_max() / 2).is_ok()
     }
 
     /// Admits a script's reply and its writes on the overlay (for pops, `admit_pop`). `origin` is that of its request id.

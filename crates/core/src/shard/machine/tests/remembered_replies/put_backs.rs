@@ -162,31 +162,47 @@ fn unconfirmed_pops_are_bounded() {
     assert_ne!(send(machine, pop(refused)), full);
 }
 
-/// Three unconfirmed pops fill the budget for replies, and a fourth comes much later. Returns the replies to their put-backs.
+/// Eleven unconfirmed pops fill the budget for replies, and another comes much later. Returns the replies to their put-backs.
 fn late_put_backs(level: Level) -> Vec<Reply> {
     let machine = &mut Machine::new(MachineConfig { level, ..config(256 << 20) });
-    let push = format!("rpush a {}", "x".repeat(1_000_000));
-    (0..4).for_each(|_| drop(send(machine, request(0, &push).command)));
-    (1..=3).for_each(|sequence| drop(send(machine, unconfirmed(sequence, "lpop a"))));
+    let push = format!("rpush a {}", "x".repeat(200_000));
+    (0..12).for_each(|_| drop(send(machine, request(0, &push).command)));
+    (1..=11).for_each(|sequence| drop(send(machine, unconfirmed(sequence, "lpop a"))));
     let pops = machine.unconfirmed_pops();
     pass(machine, 3 * POP_REPLY_HOLD_MS);
     *machine = restored(machine);
-    send(machine, request(4, "lpop a"));
+    send(machine, request(12, "lpop a"));
     let commands = pops.into_iter().map(|pop| Command::PutBack(Box::new(pop.put_back)));
     let replies = Vec::from_iter(commands.map(|command| send(machine, command)));
     // No node acknowledges these replies, and they still yield.
     pass(machine, POP_REPLY_HOLD_MS);
-    assert!(send(machine, request(5, "lpop a")).payload_bytes() >= 1_000_000);
+    assert!(send(machine, request(13, "lpop a")).payload_bytes() >= 200_000);
     replies
 }
 
 #[test]
 fn without_held_replies_a_late_put_back_loses_its_element() {
     let forgotten = Reply::Refused(Refusal::SessionExpired);
-    assert_eq!(late_put_backs(Level::MAX), [Reply::Done, Reply::Done, Reply::Done]);
+    assert_eq!(late_put_backs(Level::MAX), vec![Reply::Done; 11]);
     assert!(late_put_backs(Level::FIVE).contains(&forgotten));
     let _disabled = disable(Safeguard::HeldPopReplies);
     assert!(late_put_backs(Level::MAX).contains(&forgotten));
+}
+
+#[test]
+fn long_replies_that_wait_for_their_clients_hold_up_no_other_pop() {
+    let machine = &mut Machine::new(config(256 << 20));
+    let push = format!("rpush a {}", "x".repeat(1_000_000));
+    (0..8).for_each(|_| drop(send(machine, request(0, &push).command)));
+    for sequence in 1..=8 {
+        assert!(send(machine, unconfirmed(sequence, "lpop a")).payload_bytes() >= 1_000_000);
+    }
+    *machine = restored(machine);
+    for pop in machine.unconfirmed_pops() {
+        let put_back = Command::PutBack(Box::new(pop.put_back));
+        assert_eq!(machine.as_long(|machine| send(machine, put_back)), Reply::Done);
+    }
+    assert_eq!(redis(machine, "llen a"), RespValue::Integer(8));
 }
 
 #[test]
