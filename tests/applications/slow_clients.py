@@ -9,7 +9,7 @@ from functools import partial
 
 import loads
 from clients.counters import NodeRedis, PhpRedis
-from clients.values import Getter, Setter
+from clients.values import Getter, NewcomerGetter, Setter
 from tally import Tally
 
 from benches.compare.raw_client import RawClient, encode
@@ -21,6 +21,8 @@ LINGER_S = 2
 # The clients begin during this share of the time. If all began at once, any server would spend seconds on filling their sockets.
 RAMP_SHARE = 0.2
 READ_BYTES = 10_000_000
+# With those of the bystanders, so many values nearly fill a node of 512 MiB.
+SMALL_NODE_VALUES = 10
 # A node has one budget for commands of up to 4 MiB, and another for larger ones.
 SENT_BYTES = (3_000_000, 10_000_000)
 SEGMENT_BYTES = 1 << 14
@@ -52,10 +54,11 @@ class SlowLink(RawClient):
         return chunk
 
 
-def beside_bystanders(stage, tally, clients, rate, requests):
+def beside_bystanders(stage, tally, clients, rate, requests, more_bystanders=()):
     """Each client repeats one of `requests`, which are functions of its link."""
     sized = [partial(kind, size_bytes=size_bytes) for size_bytes in BYSTANDER_BYTES for kind in (Getter, Setter)]
     bystanders = [stage.start(kind, node) for node in stage.nodes for kind in (PhpRedis, NodeRedis, *sized)]
+    bystanders += [stage.start(kind, stage.nodes[0]) for kind in more_bystanders]
     length_s = max(stage.lengths_s, default=LENGTH_S)
 
     async def repeat(fast_at, client, number):
@@ -74,19 +77,32 @@ def beside_bystanders(stage, tally, clients, rate, requests):
     load.result()
 
 
-def readers(clients, rate, stage):
+def read_slowly(stage, clients, rate, values, more_bystanders=()):
     clients *= stage.scale
-    tally, value = Tally(f"{clients} x GET, {rate // 1000} KB/s"), random.randbytes(READ_BYTES)
-    keys, expected = [f"{{{tag}}}large".encode() for tag in stage.servers.near_and_far_keys()], zlib.crc32(value)
+    tally = Tally(f"{clients} x GET, {rate // 1000} KB/s")
     with loads.inspector(stage.ports[0]) as server:
-        for key in keys:
+        for key, value in values.items():
             server.set(key, value)
 
-    async def read(key, link):
+    async def read(key, expected, link):
         await link.send(encode(b"GET", key))
         loads.count_read(tally, await link.checksum(), expected)
 
-    beside_bystanders(stage, tally, clients, rate, [partial(read, key) for key in keys])
+    requests = [partial(read, key, zlib.crc32(value)) for key, value in values.items()]
+    beside_bystanders(stage, tally, clients, rate, requests, more_bystanders)
+
+
+def readers(clients, rate, stage):
+    keys = [f"{{{tag}}}large".encode() for tag in stage.servers.near_and_far_keys()]
+    read_slowly(stage, clients, rate, dict.fromkeys(keys, random.randbytes(READ_BYTES)))
+
+
+def different_readers(clients, rate, stage):
+    """The values are spread evenly, so that no shard evicts one."""
+    count = SMALL_NODE_VALUES if "memory.process_max" in stage.servers.settings else clients
+    tags = stage.servers.key_of_each_shard() if stage.servers.has_shards else ["near"]
+    values = {f"{{{tags[at % len(tags)]}}}{at}".encode(): random.randbytes(READ_BYTES) for at in range(count)}
+    read_slowly(stage, clients, rate, values, [partial(NewcomerGetter, size_bytes=READ_BYTES)])
 
 
 def senders(clients, rate, stage):
@@ -112,5 +128,6 @@ def senders(clients, rate, stage):
 SCENARIOS = {
     "slow-readers": partial(readers, 32, 400_000),
     "steady-readers": partial(readers, 16, 100_000),
+    "different-readers": partial(different_readers, 32, 400_000),
     "slow-senders": partial(senders, 32, 100_000),
 }

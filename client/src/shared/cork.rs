@@ -49,6 +49,12 @@ impl<S> AsRef<S> for Corked<S> {
     }
 }
 
+impl<S> AsMut<S> for Corked<S> {
+    fn as_mut(&mut self) -> &mut S {
+        &mut self.socket
+    }
+}
+
 #[cfg(feature = "server")]
 impl Connected for Corked {
     type ConnectInfo = TcpConnectInfo;

@@ -7,6 +7,7 @@
 //! A budget only counts. Its caller decides whether to refuse, wait, or drop something at the limit.
 
 mod classes;
+mod demand;
 mod shared_buffers;
 
 use std::borrow::Borrow;
@@ -16,6 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use self::classes::ClassAccount;
 pub use self::classes::{BudgetClass, ClassBytes};
+pub(crate) use self::demand::BudgetDemand;
 pub(crate) use self::shared_buffers::{SharedBuffer, SharedBuffers};
 
 /// A budget owns one part in this many of its limit.
@@ -52,6 +54,8 @@ pub struct ReservedBytes<B: Borrow<ByteBudget> = ByteBudget> {
 pub struct BudgetPool {
     /// What all members may borrow together.
     lent_max: AtomicUsize,
+    /// The part of the process's free memory that is never lent.
+    kept_free: AtomicUsize,
     /// Filled from the front, so that reading them takes no lock.
     members: [OnceLock<ByteBudget>; MEMBERS_MAX],
 }
@@ -194,7 +198,8 @@ impl<B: Borrow<ByteBudget>> Drop for ReservedBytes<B> {
 
 impl Default for BudgetPool {
     fn default() -> Self {
-        BudgetPool { lent_max: AtomicUsize::new(usize::MAX), members: Default::default() }
+        let (kept_free, members) = Default::default();
+        BudgetPool { lent_max: AtomicUsize::new(usize::MAX), kept_free, members }
     }
 }
 
@@ -218,11 +223,17 @@ impl BudgetPool {
         self.members.iter().map_while(OnceLock::get)
     }
 
+    /// Sets the part of the free memory that is never lent.
+    pub fn keep_free(&self, bytes: usize) {
+        self.kept_free.store(bytes, Relaxed);
+    }
+
     /// Lets the budgets hold `assured_bytes` together, or `free_bytes` more than now if that is more.
     pub(crate) fn set_memory(&self, assured_bytes: usize, free_bytes: usize) {
         let owned: usize = self.members().map(ByteBudget::owned).sum();
         let used: usize = self.members().map(|it| it.used().min(it.bytes_max())).sum();
-        let bytes_max = assured_bytes.max(used.saturating_add(free_bytes));
+        let lendable = used.saturating_add(free_bytes).saturating_sub(self.kept_free.load(Relaxed));
+        let bytes_max = assured_bytes.max(lendable);
         self.lent_max.store(bytes_max.saturating_sub(owned), Relaxed);
     }
 }
@@ -280,5 +291,8 @@ mod tests {
         assert_eq!(second.limit(), 700);
         pool.set_memory(1_000, 5_000);
         assert_eq!(second.limit(), 1_600);
+        pool.keep_free(4_500);
+        pool.set_memory(1_000, 5_000);
+        assert_eq!(second.limit(), 500);
     }
 }

@@ -10,7 +10,7 @@ mod sharing;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
@@ -19,7 +19,7 @@ use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::queue::ReplyGrant;
-use super::byte_budget::{BudgetClass, ByteBudget, SharedBuffers};
+use super::byte_budget::{BudgetClass, BudgetDemand, ByteBudget, SharedBuffers};
 use super::caller::presence::ClientPresence;
 use super::metrics::Metrics;
 
@@ -27,6 +27,8 @@ use super::metrics::Metrics;
 const REPLY_OVERHEAD_BYTES: usize = 1024;
 /// Upper bound of the overhead of each value: version, time to live, tags and lengths.
 pub const ANSWER_OVERHEAD_BYTES: usize = 64;
+/// The kernels take most of a shorter reply at once, so the pace of its reader matters little.
+const PACED_BYTES_MIN: usize = 2 << 20;
 
 /// The bytes held by all replies of a node, over all its front ends.
 #[derive(Debug)]
@@ -34,8 +36,7 @@ pub struct NodeReplyBudget {
     connection_bytes_max: usize,
     /// Invariant: it counts the sum of `held` over all connections, and each shared buffer once.
     all: ByteBudget,
-    /// What the connections that wait for room hold of `all`. They may not release it before their turn.
-    held_by_waiters: ByteBudget,
+    demand: Arc<BudgetDemand>,
     shared: Arc<SharedBuffers>,
     refused: IntCounter,
     refused_connection: IntCounter,
@@ -52,10 +53,22 @@ pub struct ConnectionReplyBudget {
     shared: AtomicUsize,
     /// Its class, and the bytes that count there: `held`, or none up to `REPLIES_FREE_BYTES`. parking_lot: held for moments.
     class: Mutex<(BudgetClass, usize)>,
-    /// Its client has taken more than the kernels hold, without a pause.
-    is_quick: AtomicBool,
+    /// parking_lot: held for moments.
+    pace: Mutex<ReadingPace>,
     /// Kept here because every request already holds its connection. A handle of its own would cost each request two atomics.
     pub client: Arc<ClientPresence>,
+}
+
+/// How a client has lately read its replies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ReadingPace {
+    /// Its replies have the class of their size.
+    #[default]
+    Unknown,
+    /// Its large replies have `BudgetClass::SLOW_CLIENTS`.
+    Slow,
+    /// Its replies have `BudgetClass::QUICK_READERS` if the class of their size is full.
+    Quick,
 }
 
 /// Bytes counted against a connection; released on drop.
@@ -97,7 +110,7 @@ impl NodeReplyBudget {
         Arc::new(NodeReplyBudget {
             connection_bytes_max,
             all: metrics.budgets.named("replies", bytes_max),
-            held_by_waiters: metrics.budgets.held_by_waiters.clone(),
+            demand: Arc::clone(&metrics.budgets.reply_demand),
             shared: Arc::clone(&metrics.budgets.shared_replies),
             refused: refused("reply_bytes"),
             refused_connection: refused("connection_reply_bytes"),
@@ -112,7 +125,7 @@ impl NodeReplyBudget {
             held: AtomicUsize::new(0),
             shared: AtomicUsize::new(0),
             class: Mutex::new((BudgetClass::of_size(0), 0)),
-            is_quick: AtomicBool::new(false),
+            pace: Mutex::default(),
             client: Arc::default(),
         })
     }
@@ -130,9 +143,27 @@ impl ConnectionReplyBudget {
             && self.replies.all.used() > self.replies.all.limit() / 2
     }
 
-    /// A quick reader need not wait with the slow readers of its size.
-    pub fn set_quick(&self, is_quick: bool) {
-        self.is_quick.store(is_quick, Ordering::Relaxed);
+    /// Whether the connection holds so much that the pace of its client matters.
+    #[inline]
+    pub fn holds_much(&self) -> bool {
+        self.load() + self.shared_bytes() >= PACED_BYTES_MIN
+    }
+
+    /// Whether a reply of the node waits for the budget, or was just refused.
+    pub fn is_node_short(&self) -> bool {
+        self.replies.demand.is_unmet()
+    }
+
+    pub fn set_pace(&self, pace: ReadingPace) {
+        *self.pace.lock() = pace;
+    }
+
+    /// The class in which the connection asks for a total of `bytes`.
+    fn class_for(&self, bytes: usize) -> BudgetClass {
+        match bytes >= PACED_BYTES_MIN && *self.pace.lock() == ReadingPace::Slow {
+            true => BudgetClass::SLOW_CLIENTS,
+            false => BudgetClass::of_size(bytes),
+        }
     }
 
     fn load(&self) -> usize {
@@ -233,7 +264,8 @@ impl ConnectionReplyBudget {
                 self.replies.refused_connection.inc();
             }
             Reason::ResourceExhausted { what: Resource::ReplyBytes, .. } => {
-                self.replies.refused.inc()
+                self.replies.demand.on_unmet();
+                self.replies.refused.inc();
             }
             Reason::ReplyTooLarge { .. } => self.replies.refused_request.inc(),
             _ => {}

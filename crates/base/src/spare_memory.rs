@@ -178,7 +178,7 @@ impl LargeRequestReservation {
     }
 
     fn is_overdrawn(&self) -> &AtomicBool {
-        &self.pool.is_overdrawn[usize::from(self.reserved.class() == BudgetClass::SLOW_SENDERS)]
+        &self.pool.is_overdrawn[usize::from(self.reserved.class() == BudgetClass::SLOW_CLIENTS)]
     }
 
     fn take(&mut self, more: usize) -> bool {

@@ -66,9 +66,9 @@ section! {
         pipeline_size_max: usize = 8 << 20, 1..=1 << 30;
         /// Unread replies over all connections and protocols. At least `clients.connection_replies_size_max` and
         /// `resp.output_size_max`. Replies of one size [take a part](docs/operate/shed-load.md#slow-clients) of it.
-        /// Capped at 1/4 of `memory.process_max`.
+        /// Capped at 1/2 of `memory.process_max`.
         #[serde(with = "size")]
-        replies_size_max: usize = 256 << 20, 1..=1 << 40;
+        replies_size_max: usize = 1 << 30, 1..=1 << 40;
         /// Unread replies per connection. A single larger reply is allowed.
         #[serde(with = "size")]
         connection_replies_size_max: usize = 64 << 20, 1..=1 << 40;
@@ -79,7 +79,8 @@ section! {
         /// and no limit for Redis.
         idle_timeout: QuietTimeout<600> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(86_400).into();
         /// The node closes a connection whose client reads no replies, or pauses inside a Redis command, for this time.
-        /// [Subscribers](docs/guide/pubsub.md#limits) may pause longer.
+        /// [Subscribers](docs/guide/pubsub.md#limits) may pause longer. While replies lack memory, a
+        /// [tenth](docs/operate/shed-load.md#slow-clients) can suffice.
         #[serde(with = "time")]
         stall_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);
         /// Idle time before the node sends a keepalive on a gRPC connection.

@@ -36,6 +36,16 @@ class Getter(Sized):
         super().add(token)
 
 
+class NewcomerGetter(Getter):
+    """The server knows nothing of its pace, because each GET has a new connection."""
+
+    command = "new GET"
+
+    def add(self, token):
+        self.client.connection_pool.disconnect()
+        super().add(token)
+
+
 class Setter(Sized):
     command = "SET"
 

@@ -25,13 +25,18 @@ const MB: usize = 1_000_000;
 const STEP_BYTES: usize = 10_000;
 const STEP: Duration = Duration::from_millis(100);
 
+const SMALL: &[&str] = &["--set", "memory.process_max=512MiB"];
+
 async fn small_nodes() -> ProcessCluster {
-    let flags = &["--set", "memory.process_max=512MiB"];
-    ProcessCluster::start(Shape { flags, ..Shape::new("memory") }).await
+    ProcessCluster::start(Shape { flags: SMALL, ..Shape::new("memory") }).await
 }
 
 fn command(words: &[&[u8]]) -> Vec<u8> {
     redis::Cmd::new().arg(words).get_packed_command()
+}
+
+fn http_get(key: &str) -> Vec<u8> {
+    format!("GET /cache/{key}?raw=1 HTTP/1.1\r\nhost: localhost\r\n\r\n").into_bytes()
 }
 
 fn bulk(value: &[u8]) -> Vec<u8> {
@@ -60,13 +65,19 @@ struct SlowCrowd(Vec<(JoinHandle<Option<()>>, Arc<AtomicUsize>)>);
 
 impl SlowCrowd {
     async fn add_reader(&mut self, address: &str, request: &[u8]) {
+        self.add_reader_with_steps(address, request, 1).await;
+    }
+
+    /// It takes so many steps at once, and pauses as much longer.
+    async fn add_reader_with_steps(&mut self, address: &str, request: &[u8], steps: u32) {
+        let bytes = STEP_BYTES * steps as usize;
         let mut socket = raw::send(address, request).await.unwrap();
         let moved = Arc::<AtomicUsize>::default();
         let count = Arc::clone(&moved);
         let read = async move {
-            while socket.read_exact(&mut vec![0; STEP_BYTES]).await.is_ok() {
-                count.fetch_add(STEP_BYTES, Relaxed);
-                sleep(STEP).await;
+            while socket.read_exact(&mut vec![0; bytes]).await.is_ok() {
+                count.fetch_add(bytes, Relaxed);
+                sleep(STEP * steps).await;
             }
         };
         self.0.push((spawn("slow reader", read), moved));
@@ -129,9 +140,7 @@ async fn steady_readers_of_every_protocol_outlast_the_stall_timeout() {
     let (node, mut crowd) = (cluster.members[0].clone(), SlowCrowd::default());
     ask(&cluster, &[b"SET", b"large", &vec![b'v'; 4 * MB]], b"+OK\r\n").await;
     crowd.add_reader(&node.resp, &command(&[b"GET", b"large"])).await;
-    crowd
-        .add_reader(&node.http, b"GET /cache/large?raw=1 HTTP/1.1\r\nhost: localhost\r\n\r\n")
-        .await;
+    crowd.add_reader(&node.http, &http_get("large")).await;
     crowd.add_reader(&node.grpc, &[raw::greeting(), raw::get(1, "large")].concat()).await;
     crowd.until_moved(3, 2 * MB + MB / 5).await;
     crowd.assert_unharmed(&mut cluster).await;
@@ -151,12 +160,79 @@ async fn slow_readers_of_different_replies_hold_up_no_other_size() {
         let range = format!("GETRANGE 12000000 0 {}\r\n", 7 * MB + at);
         crowd.add_reader(&node.resp, range.as_bytes()).await;
     }
-    until_waiting(&cluster, 50).await;
+    until_waiting(&cluster, 40).await;
     for value in &values {
         ask(&cluster, &[b"GET", value.len().to_string().as_bytes()], &bulk(value)).await;
     }
     client(&node.grpc).get(get("1000000")).await.unwrap();
     crowd.assert_unharmed(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn slow_readers_of_different_values_hold_up_no_new_client_of_their_size() {
+    const VALUES: u8 = 13;
+    let _turn = turn().await;
+    // One shard has all the node's room for data.
+    let shape = Shape { shards: 1, flags: SMALL, ..Shape::new("memory") };
+    let (mut cluster, mut crowd) = (ProcessCluster::start(shape).await, SlowCrowd::default());
+    let (node, value) = (cluster.members[0].clone(), |at: u8| vec![at; 10 * MB]);
+    for at in 0..=VALUES {
+        ask(&cluster, &[b"SET", at.to_string().as_bytes(), &value(at)], b"+OK\r\n").await;
+    }
+    for at in 1..=3 {
+        crowd.add_reader(&node.http, &http_get(&at.to_string())).await;
+        crowd.until_moved(at, 1).await;
+    }
+    for at in (1..=VALUES).cycle().take(157) {
+        crowd.add_reader(&node.resp, format!("GET {at}\r\n").as_bytes()).await;
+    }
+    let newcomers = async {
+        crowd.until_moved(160, 1).await;
+        ask(&cluster, &[b"GET", b"0"], &bulk(&value(0))).await;
+        client(&node.grpc).get(get("0")).await.unwrap();
+    };
+    tokio::select! {
+        () = newcomers => {}
+        () = crowd.until_moved(1, 6 * MB) => panic!("a client waits for the slow readers"),
+    }
+    crowd.assert_unharmed(&mut cluster).await;
+}
+
+/// The steady readers are the clock: they move 2 MB in `clients.stall_timeout`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn while_others_wait_hung_clients_are_closed_early_and_steady_readers_are_not() {
+    let _turn = turn().await;
+    let flags =
+        &["--set", "clients.replies_size_max=96MiB", "--set", "clients.keepalive_timeout=10m"];
+    let cluster = ProcessCluster::start(Shape { flags, ..Shape::new("memory") }).await;
+    let (node, mut crowd) = (cluster.members[0].clone(), SlowCrowd::default());
+    ask(&cluster, &[b"SET", b"large", &vec![b'v'; 8 * MB]], b"+OK\r\n").await;
+    let requests = [
+        (&node.grpc, [raw::greeting(), raw::get(1, "large")].concat()),
+        (&node.http, http_get("large")),
+        (&node.resp, command(&[b"GET", b"large"])),
+    ];
+    let mut hung = Vec::new();
+    for (at, (address, request)) in requests.iter().enumerate() {
+        let mut socket = raw::send(address, request).await.unwrap();
+        socket.read_exact(&mut [0; 1_000]).await.unwrap();
+        hung.push(socket);
+        crowd.add_reader(address, request).await;
+        crowd.add_reader_with_steps(address, request, 40).await;
+        crowd.until_moved(2 * at + 2, 1).await;
+    }
+    for at in 0..20 {
+        let range = format!("GETRANGE large 0 {}\r\n", 7 * MB + at);
+        crowd.add_reader(&node.resp, range.as_bytes()).await;
+    }
+    crowd.until_moved(1, MB + MB / 2).await;
+    assert!(metric(&cluster, 0, "raftcache_requests_waiting").await > 0.0);
+    assert_eq!(metric(&cluster, 0, "raftcache_connections_closed_total").await, 3.0);
+    for mut socket in hung {
+        socket.read_exact(&mut vec![0; 7 * MB]).await.expect_err("a hung client is still served");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,5 +281,25 @@ async fn pipelines_of_pops_that_nobody_reads_hold_up_no_other_pop() {
     }
     let replies = bulk(&job).repeat(POPS);
     futures_util::future::join_all(silent.iter_mut().map(|socket| expect(socket, &replies))).await;
+    SlowCrowd::default().assert_unharmed(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn pops_that_exceed_their_sockets_hold_up_no_other_pop() {
+    let _turn = turn().await;
+    let mut cluster = small_nodes().await;
+    let (job, mut silent) = (vec![b'j'; 2 * MB], Vec::new());
+    for _ in 0..6 {
+        ask(&cluster, &[b"RPUSH", b"jobs", &job], b":1\r\n").await;
+        let socket = raw::send(&cluster.members[0].resp, b"LPOP jobs\r\n").await.unwrap();
+        timeout(FORMS, socket.readable()).await.unwrap().unwrap();
+        silent.push(socket);
+    }
+    ask(&cluster, &[b"RPUSH", b"jobs", b"job"], b":1\r\n").await;
+    ask(&cluster, &[b"LPOP", b"jobs"], &bulk(b"job")).await;
+    for socket in &mut silent {
+        expect(socket, &bulk(&job)).await;
+    }
     SlowCrowd::default().assert_unharmed(&mut cluster).await;
 }

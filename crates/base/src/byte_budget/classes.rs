@@ -13,9 +13,9 @@ use super::{ByteBudget, ReservedBytes};
 
 /// The largest size of the first class. Each further class doubles it.
 const FIRST_BYTES: usize = 128 << 10;
-const SIZES: u8 = 13;
-/// However much the others hold, they leave a class one part in this many of the limit.
-const LEFT_DIVISOR: usize = 32;
+const SIZES: u8 = 12;
+/// Each class owns one part in this many of the limit, whatever the others hold. The classes divide the rest.
+const OWNED_DIVISOR: usize = 256;
 
 /// The holders that share a part of a budget, and a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,8 +37,8 @@ pub struct ClassBytes {
 }
 
 impl BudgetClass {
-    /// Requests whose beginning has arrived slowly.
-    pub const SLOW_SENDERS: BudgetClass = BudgetClass(SIZES);
+    /// Large requests and replies of clients that have been slow. They leave the class of their size to new clients.
+    pub const SLOW_CLIENTS: BudgetClass = BudgetClass(SIZES);
     /// The replies of a pipeline beyond the next one. Without room, the pipeline goes on one reply at a time.
     pub const READ_AHEAD: BudgetClass = BudgetClass(SIZES + 1);
     /// The node's own work, which waits for no client.
@@ -88,17 +88,21 @@ impl ByteBudget {
             return true;
         }
         let limit = self.limit();
-        let left = limit.saturating_sub(of_all.saturating_sub(of_class)).max(limit / LEFT_DIVISOR);
+        let left = divided_bytes(limit).saturating_sub(of_all.saturating_sub(of_class));
         of_class == 0 && total <= limit
-            || of_class.saturating_add(bytes) <= left / 4 * 3
-                && total <= limit.saturating_add(limit / 2)
+            || of_class.saturating_add(bytes) <= (left / 4 * 3).max(limit / OWNED_DIVISOR)
     }
 
-    /// Whether a holder without room may exceed the limit instead. It must be the only one of its class, and crowds of up to
-    /// two other classes must not prevent it.
+    /// Whether a holder without room may exceed the limit instead. It must be the only one of its class. Crowds do not
+    /// prevent it, but another such holder does.
     pub(crate) fn may_exceed(&self, of_class: usize, of_all: usize) -> bool {
-        of_class == 0 && of_all <= self.limit() / 8 * 7
+        of_class == 0 && of_all <= divided_bytes(self.limit())
     }
+}
+
+/// The part of a limit that no class owns.
+fn divided_bytes(limit: usize) -> usize {
+    limit - limit / OWNED_DIVISOR * BudgetClass::COUNT
 }
 
 impl ClassBytes {
@@ -168,26 +172,35 @@ mod tests {
     #[test]
     fn each_class_doubles_the_size() {
         let sizes = [0, FIRST_BYTES, FIRST_BYTES + 1, 2 * FIRST_BYTES, MIB, usize::MAX];
-        assert_eq!(sizes.map(|bytes| BudgetClass::of_size(bytes).index()), [0, 0, 1, 1, 3, 12]);
+        assert_eq!(sizes.map(|bytes| BudgetClass::of_size(bytes).index()), [0, 0, 1, 1, 3, 11]);
     }
 
     #[test]
     fn crowds_of_any_sizes_leave_room_for_another_size() {
         let budget = ByteBudget::new(128 * MIB);
         let crowds = [10, 4, 2, 1].map(|mib| crowd(&budget, mib * MIB));
-        assert_eq!(crowds.each_ref().map(Vec::len), [9, 7, 3, 3]);
+        assert_eq!(crowds.each_ref().map(Vec::len), [9, 5, 3, 3]);
         let small = crowd(&budget, 100_000);
-        assert_eq!(small.len(), 31);
+        assert_eq!(small.len(), 7);
         drop((crowds, small));
         assert_eq!((budget.used(), budget.class_used(BudgetClass::of_size(MIB))), (0, 0));
     }
 
     /// INV-8.
     #[test]
-    fn far_above_the_limit_no_class_has_room() {
+    fn crowds_of_all_sizes_stay_within_the_limit() {
+        let budget = ByteBudget::new(128 * MIB);
+        let sizes = (0..10).rev().map(|doublings| 100_000 << doublings);
+        let crowds = Vec::from_iter(sizes.map(|bytes| crowd(&budget, bytes)));
+        assert!(crowds.last().is_some_and(|smallest| smallest.len() > 1));
+        assert!(budget.used() <= 128 * MIB, "{}", budget.used());
+    }
+
+    #[test]
+    fn above_the_limit_a_class_has_only_its_own_part() {
         let budget = ByteBudget::new(128 * MIB);
         let mut held = ClassBytes::new(&budget, BudgetClass::NODE);
         held.resize(192 * MIB);
-        assert!(crowd(&budget, 100_000).is_empty());
+        assert_eq!([100_000, MIB].map(|bytes| crowd(&budget, bytes).len()), [5, 0]);
     }
 }

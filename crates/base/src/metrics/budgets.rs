@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
 
 use super::Section;
-use crate::byte_budget::{BudgetPool, ByteBudget, SharedBuffers};
+use crate::byte_budget::{BudgetDemand, BudgetPool, ByteBudget, SharedBuffers};
 use crate::metric_set;
 use crate::script_memory::ScriptMemory;
 use crate::spare_memory::LargeRequestMemory;
@@ -17,7 +17,7 @@ metric_set! {
         /// parking_lot: locked when a node starts and when metrics are read.
         budgets: Arc<Mutex<Vec<BudgetGauge>>> = Arc::default();
         pub pool: Arc<BudgetPool> = Arc::clone(pool);
-        pub(crate) held_by_waiters: ByteBudget = ByteBudget::default();
+        pub(crate) reply_demand: Arc<BudgetDemand> = Arc::default();
         pub(crate) shared_replies: Arc<SharedBuffers> = Arc::default();
         pub spare: LargeRequestMemory = LargeRequestMemory::new(pool.add());
         pub scripts: Arc<ScriptMemory> = Arc::new(ScriptMemory::new(pool.add()));

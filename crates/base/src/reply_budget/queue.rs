@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftcache_core::types::{Error, Resource};
 
-use super::{HeldReplyBytes, ReplyBudget};
+use super::{HeldReplyBytes, ReadingPace, ReplyBudget};
 use crate::byte_budget::{BudgetClass, ReservedBytes};
 use crate::runtime::backoff::Backoff;
 
@@ -64,8 +64,9 @@ impl ReplyBudget {
             held.share.update_class(Some(class));
             Ok(())
         };
-        match enter(self.class.unwrap_or(BudgetClass::of_size(connection.saturating_add(bytes)))) {
-            Err(_) if self.class.is_none() && held.share.is_quick.load(Relaxed) => {
+        let total = connection.saturating_add(bytes);
+        match enter(self.class.unwrap_or_else(|| held.share.class_for(total))) {
+            Err(_) if self.class.is_none() && *held.share.pace.lock() == ReadingPace::Quick => {
                 enter(BudgetClass::QUICK_READERS)
             }
             entered => entered,
@@ -97,13 +98,13 @@ impl ReplyBudget {
     pub async fn wait_for(&self, bytes: usize) {
         let Some(held) = &self.held else { return };
         let (share, all) = (&held.share, &held.share.replies.all);
-        let held_by_waiters = &share.replies.held_by_waiters;
+        let held_by_waiters = &share.replies.demand.held_by_waiters;
         held.spend_grant(usize::MAX);
         let mut queued = ReservedBytes::new(held_by_waiters);
         queued.grow(share.load());
         let more = bytes.saturating_sub(held.load()).min(self.bytes_max);
         let total = || share.load().saturating_add(more);
-        let class = BudgetClass::of_size(total());
+        let class = share.class_for(total());
         let _first = all.queue(class).lock().await;
 
         // Waiters would wait for each other, so the first goes once little else is left to be sent.
@@ -111,6 +112,7 @@ impl ReplyBudget {
             || all.used().saturating_sub(held_by_waiters.used()) <= all.limit() / 4;
         let mut backoff = BACKOFF;
         while !share.has_room(total(), class) && !is_nearly_alone() {
+            share.replies.demand.on_unmet();
             tokio::time::sleep(backoff.pause()).await;
         }
         share.add(more);
@@ -123,6 +125,7 @@ impl ReplyBudget {
 
 #[cfg(test)]
 mod tests {
+    use std::iter::repeat_with;
     use std::pin::pin;
 
     use tokio::time::timeout;
@@ -146,7 +149,7 @@ mod tests {
             timeout(LONG, &mut wait).await.unwrap_err();
             budget().reserve(MIB).expect("another size does not wait behind it");
             let quick = node.share();
-            quick.set_quick(true);
+            quick.set_pace(ReadingPace::Quick);
             quick.budget(usize::MAX).queueing().reserve(3 * MIB).expect("nor does a quick reader");
             unread.resize(2 * MIB);
             budget().reserve(3 * MIB).expect_err("it would overtake");
@@ -157,6 +160,24 @@ mod tests {
         assert!(node.all.used() <= 8 * MIB);
         drop((first, unread));
         assert_eq!(node.all.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_have_been_slow_leave_room_for_a_new_one_of_their_size() {
+        let node = NodeReplyBudget::new(128 * MIB, 64 * MIB, &Metrics::new());
+        let slow = || {
+            let share = node.share();
+            share.set_pace(ReadingPace::Slow);
+            share.budget(usize::MAX).queueing()
+        };
+        let fitting = repeat_with(slow).take_while(|budget| budget.reserve(10 * MIB).is_ok());
+        let (_crowd, waiter) = (Vec::from_iter(fitting), slow());
+        assert!(!node.share().is_node_short());
+        let mut wait = pin!(waiter.wait_for(10 * MIB));
+        timeout(LONG, &mut wait).await.unwrap_err();
+        assert!(node.share().is_node_short());
+        node.share().budget(usize::MAX).queueing().reserve(10 * MIB).unwrap();
+        slow().reserve(MIB).expect("a shorter reply does not wait with them");
     }
 
     #[tokio::test(start_paused = true)]

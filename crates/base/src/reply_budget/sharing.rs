@@ -12,7 +12,7 @@ use crate::byte_budget::SharedBuffer;
 /// A shorter buffer is not worth its entry.
 const BYTES_MIN: usize = 16 << 10;
 /// Nothing is compared while the replies hold less than one part in this many of their budget.
-const USED_DIVISOR: usize = 8;
+const USED_DIVISOR: usize = 32;
 
 /// One connection's use of a shared buffer.
 struct SharedReply {

@@ -1,6 +1,6 @@
 //! A TCP connection with or without TLS.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -45,12 +45,46 @@ impl MaybeTls {
         matches!(self, MaybeTls::Tls(_))
     }
 
+    /// Writes without waiting for the kernel to call the socket writable, which Linux does only once a third of the send
+    /// buffer is free. `None` if the socket takes nothing. The next ordinary write reports a failure.
+    pub fn write_if_any_room(&mut self, data: &[u8]) -> Option<usize> {
+        let written = match self {
+            MaybeTls::Plain(socket) => UnpolledSocket(socket).write(data),
+            MaybeTls::Tls(stream) => {
+                let TlsStream::Server(stream) = &mut **stream else { return None };
+                let (socket, session) = stream.get_mut();
+                session.write_tls(&mut UnpolledSocket(socket.get_ref())).ok()?;
+                session.writer().write(data)
+            }
+            #[cfg(any(test, feature = "testing"))]
+            MaybeTls::Memory(_) => return None,
+        };
+        written.ok().filter(|bytes| *bytes > 0)
+    }
+
     /// The verified certificate of the other side, if it showed one.
     pub fn peer_certificate(&self) -> io::Result<Option<CertificateInfo>> {
         let MaybeTls::Tls(stream) = self else { return Ok(None) };
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let info = leaf.map(|der| CertificateInfo::parse(der)).transpose();
         info.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    }
+}
+
+/// Writes past tokio, which makes no system call while it takes the socket for full.
+struct UnpolledSocket<'a>(&'a TcpStream);
+
+impl Write for UnpolledSocket<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        Ok(rustix::io::write(self.0, data)?)
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        Ok(rustix::io::writev(self.0, parts)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

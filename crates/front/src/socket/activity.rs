@@ -26,6 +26,9 @@ use crate::front_limits::ClientLimits;
 pub const HTTP2_GREETING_BYTES: usize = 33;
 /// A request whose beginning takes this long to arrive has a slow sender.
 const SLOW_SENDER_US: u64 = 50_000;
+/// While the node is short of memory for replies, a client that holds much may pause for one part in this many of
+/// `clients.stall_timeout`, and beyond that only while it keeps the least rate.
+const PATIENCE_DIVISOR: u64 = 10;
 /// A request that is arriving must grow by this much in each `clients.deadline_max`.
 pub(crate) const REQUEST_PROGRESS_BYTES: usize = 1 << 20;
 
@@ -202,7 +205,7 @@ impl Activity {
     pub(crate) fn sender_class(&self, bytes: usize) -> BudgetClass {
         match self.partial_us.load(Ordering::Relaxed) {
             since_us @ 1.. if self.now_us() >= since_us + SLOW_SENDER_US => {
-                BudgetClass::SLOW_SENDERS
+                BudgetClass::SLOW_CLIENTS
             }
             _ => BudgetClass::of_size(bytes),
         }
@@ -305,6 +308,18 @@ impl Activity {
         Ok(held)
     }
 
+    /// How long the client may pause at any rate. `None` if its rate is not judged.
+    #[inline]
+    pub(super) fn patience_us(&self) -> Option<u64> {
+        let is_judged = self.replies.holds_much() && !self.subscribed.load(Ordering::Relaxed);
+        is_judged.then_some(self.timeouts.stall_us / PATIENCE_DIVISOR)
+    }
+
+    /// Since when a response frame has been waiting for the client.
+    pub(super) fn offered_us(&self) -> Option<u64> {
+        (self.offered.load(Ordering::Relaxed) > 0).then(|| self.taken_us.load(Ordering::Relaxed))
+    }
+
     /// Returns why the connection must close at `now_us`, or else the time of the next check. `blocked_us` is since
     /// when writes have blocked.
     pub fn verdict(&self, now_us: u64, blocked_us: Option<u64>) -> Result<u64, CloseReason> {
@@ -342,8 +357,8 @@ impl Activity {
                 due(partial_us, request_us, CloseReason::Stalled)?;
             }
         } else {
-            if self.offered.load(Ordering::Relaxed) > 0 {
-                due(self.taken_us.load(Ordering::Relaxed), stall_us, CloseReason::Stalled)?;
+            if let Some(since_us) = self.offered_us() {
+                due(since_us, stall_us, CloseReason::Stalled)?;
             }
             // What is not offered yet may be at any time.
             check_us = check_us.min(now_us.saturating_add(stall_us));

@@ -13,6 +13,7 @@ use raftcache_base::caller::read_gate::ReadGate;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
 use raftcache_client::shared::cork::Corked;
+use rustix::net::sockopt::socket_send_buffer_size;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::coop;
@@ -22,6 +23,7 @@ use tonic::transport::server::Connected;
 
 use super::activity::{Activity, CloseReason};
 use super::limiter::ConnectionPermit;
+use super::reading_meter::{PAUSE_US, ReadingMeter};
 use super::tracking::ConnectionHandle;
 use super::wrong_transport::refuse_tls;
 
@@ -29,9 +31,8 @@ use super::wrong_transport::refuse_tls;
 const TLS_BUFFER_BYTES: usize = 80 * 1024;
 /// So many written bytes show that the client reads its replies. Fewer may be the keepalives of HTTP/2.
 const PROGRESS_BYTES: usize = 16 * 1024;
-/// A client is quick once it has taken this much without blocking a write for `QUICK_BLOCKED_US_MAX`.
-const QUICK_BYTES: usize = 4 << 20;
-const QUICK_BLOCKED_US_MAX: u64 = 200_000;
+/// The rate of a client that holds much is checked so many times within its `Activity::patience_us`.
+const RATE_CHECKS: u64 = 4;
 
 /// A client's connection. Dropping it releases its permit.
 pub struct Connection {
@@ -46,8 +47,7 @@ pub struct Connection {
     blocked_us: Option<u64>,
     /// Bytes written since `activity` last learnt of progress.
     progress_bytes: usize,
-    /// Bytes written since a write last blocked for long.
-    quick_bytes: usize,
+    meter: ReadingMeter,
     /// No write was tried since the last flush.
     is_flushed: bool,
     /// Until the first byte: a stopping node waits for no first request.
@@ -87,7 +87,7 @@ impl Connection {
             reader: None,
             blocked_us,
             progress_bytes: 0,
-            quick_bytes: 0,
+            meter: ReadingMeter::default(),
             is_flushed: true,
             silent,
             read_bytes_max: usize::MAX,
@@ -137,7 +137,10 @@ impl Connection {
 
     /// The client is still sending, so it has not stalled although it reads no replies.
     pub(crate) fn restart_stall_timeout(&mut self) {
-        self.blocked_us = self.blocked_us.map(|_| self.activity.now_us());
+        if let Some(since_us) = &mut self.blocked_us {
+            *since_us = self.activity.now_us();
+            self.meter.excuse(*since_us);
+        }
     }
 
     /// The most bytes that writes have accepted, and that reach the kernel only with a flush.
@@ -186,11 +189,31 @@ impl Connection {
         self.reader = None;
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            match self.activity.verdict(self.activity.now_us(), self.blocked_us) {
+            match self.verdict(self.activity.now_us()) {
                 Ok(check_us) => self.check_at(check_us),
                 Err(why) => return Poll::Ready(why),
             }
         }
+    }
+
+    /// Returns why the connection must close at `now_us`, or else the time of the next check.
+    fn verdict(&self, now_us: u64) -> Result<u64, CloseReason> {
+        let check_us = self.activity.verdict(now_us, self.blocked_us)?;
+        let Some(patience_us) = self.activity.patience_us() else { return Ok(check_us) };
+        let paused_us = self.blocked_us.or_else(|| self.activity.offered_us());
+        if paused_us.is_some_and(|since_us| now_us >= since_us + patience_us)
+            && self.activity.replies().is_node_short()
+            && self.meter.is_behind(now_us, self.unsent_bytes())
+        {
+            return Err(CloseReason::Stalled);
+        }
+        Ok(check_us.min(now_us + patience_us / RATE_CHECKS))
+    }
+
+    /// The written bytes that are surely in this node's kernel. `write_to_any_room` keeps a blocked socket full.
+    fn unsent_bytes(&self) -> usize {
+        let full = self.socket.as_ref().tcp().filter(|_| self.blocked_us.is_some());
+        full.and_then(|tcp| socket_send_buffer_size(tcp).ok()).unwrap_or(0)
     }
 
     fn check_at(&mut self, check_us: u64) {
@@ -256,8 +279,14 @@ impl Connection {
     fn after_write(
         &mut self,
         cx: &mut Context<'_>,
-        wrote: Poll<io::Result<usize>>,
+        mut wrote: Poll<io::Result<usize>>,
+        parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if wrote.is_pending()
+            && let Some(since_us) = self.blocked_us
+        {
+            wrote = self.write_to_any_room(since_us, parts).map(Ok);
+        }
         if let Poll::Ready(Ok(bytes)) = wrote {
             self.activity.unsent_pops.on_write(bytes);
             self.progress_bytes += bytes;
@@ -268,13 +297,26 @@ impl Connection {
         self.written(cx, wrote)
     }
 
+    /// Finds the progress of a client that is too slow to make its socket writable.
+    #[cold]
+    fn write_to_any_room(&mut self, since_us: u64, parts: &[io::IoSlice<'_>]) -> Poll<usize> {
+        let has_paused = self.activity.now_us() > since_us + PAUSE_US;
+        let first = parts.iter().find(|part| has_paused && !part.is_empty());
+        let written = first.and_then(|data| self.socket.as_mut().write_if_any_room(data));
+        written.map_or(Poll::Pending, Poll::Ready)
+    }
+
     #[inline(never)]
     fn on_progress(&mut self) {
         let (bytes, now_us) = (std::mem::take(&mut self.progress_bytes), self.activity.now_us());
-        let was_slow = self.blocked_us.is_some_and(|since| now_us > since + QUICK_BLOCKED_US_MAX);
-        self.quick_bytes = if was_slow { 0 } else { self.quick_bytes.saturating_add(bytes) };
-        self.activity.replies().set_quick(self.quick_bytes >= QUICK_BYTES);
+        let blocked_for_us = self.blocked_us.map_or(0, |since_us| now_us - since_us);
+        self.meter.on_progress(now_us, bytes, blocked_for_us);
+        self.activity.replies().set_pace(self.meter.pace());
         self.activity.on_progress();
+        // A full window of HTTP/2 blocks no write.
+        if let Some(patience_us) = self.activity.patience_us() {
+            self.check_by(now_us + patience_us / RATE_CHECKS);
+        }
     }
 
     /// Notes whether the socket takes what is written.
@@ -291,7 +333,7 @@ impl Connection {
             let now_us = self.activity.now_us();
             self.blocked_us = Some(now_us);
             // A verdict cannot be due yet, but must be before the stall has lasted too long.
-            if let Ok(check_us) = self.activity.verdict(now_us, self.blocked_us) {
+            if let Ok(check_us) = self.verdict(now_us) {
                 self.check_by(check_us);
             }
         }
@@ -372,7 +414,7 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         self.before_write()?;
         let wrote = Pin::new(&mut self.socket).poll_write(cx, data);
-        self.after_write(cx, wrote)
+        self.after_write(cx, wrote, &[io::IoSlice::new(data)])
     }
 
     fn poll_write_vectored(
@@ -382,7 +424,7 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         self.before_write()?;
         let wrote = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
-        self.after_write(cx, wrote)
+        self.after_write(cx, wrote, parts)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -8,6 +8,7 @@ pub(crate) mod connection;
 pub(crate) mod in_memory;
 mod limiter;
 pub mod listen;
+mod reading_meter;
 pub mod timeout;
 pub mod tracking;
 pub mod unix_socket;

@@ -71,8 +71,9 @@ pub(crate) fn fitted(config: &Config) -> Config {
             *bytes = most;
         }
     };
-    // With a tier, the values always fill their share.
-    let replies_share = if config.tier.is_on() { 8 } else { 4 };
+    // Equal replies are held once, so half has room for a copy of most data. The pool lends that much only while it is
+    // free. With a tier, the values always fill their share.
+    let replies_share = if config.tier.is_on() { 8 } else { 2 };
     fit("clients.replies_size_max", &mut config.clients.replies_size_max, replies_share);
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
@@ -115,6 +116,7 @@ impl MemoryGuard {
             return cancel.cancelled().await;
         }
         let mut pressure = MemoryPressure::new(self.limit, now());
+        budgets.pool.keep_free(saturated(pressure.margin_bytes()));
         let mut defragmenter = Defragmenter::new(&self.host, self.limit, &cancel);
         loop {
             // Before the measurement, which must show what the pass has freed.
@@ -202,7 +204,7 @@ mod tests {
         assert_eq!(fitted(&config), config, "there is enough");
         config.memory.process_max = 400 << 20;
         let fitted = fitted(&config);
-        assert_eq!(fitted.clients.replies_size_max, 100 << 20);
+        assert_eq!(fitted.clients.replies_size_max, 200 << 20);
         assert_eq!(fitted.resp.buffers_size_max, 25 << 20);
         assert_eq!(fitted.raft.feed_ring_size, (50 << 20) / 6);
         (config.tier.dir, config.cluster.shards) = ("/tier".into(), 5);

@@ -48,6 +48,11 @@ impl MemoryPressure {
         }
     }
 
+    /// The shards evict once less memory than this is free. So buffers do not borrow it.
+    pub(crate) fn margin_bytes(&self) -> u64 {
+        self.limit / 100 * (100 - EVICT_PERCENT)
+    }
+
     /// Large requests and fragmentation hold `transient_bytes` of `bytes`. They end soon, so nothing is evicted for them.
     pub(crate) fn observe(&mut self, bytes: u64, transient_bytes: u64, at: Instant) {
         let (limit, lasting) = (self.limit, bytes.saturating_sub(transient_bytes));
