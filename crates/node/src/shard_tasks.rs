@@ -31,13 +31,11 @@ pub(crate) fn watch_delays(
     let (table, cancel) = (controller.table(), cancel.clone());
     let transport: SharedTransport = host.relay.clone();
     let interruptions = Arc::clone(&host.metrics.interruptions);
-    let service = Arc::clone(service);
+    let (service, is_simulated) = (Arc::clone(service), host.shard_files.is_simulated());
     let delays = async move {
         let long_work = busy.announce((node, &work), &transport, &table);
         let interruptions = interruptions.watch(&sampler, || table.borrow().nodes.len());
-        cancel
-            .run_until_cancelled(join3(long_work, interruptions, service.take_turns(&sampler)))
-            .await;
+        cancel.run_until_cancelled(join3(long_work, interruptions, turns)).await;
     };
     [task::spawn("leader guard", guard), task::spawn("delays", delays)]
 }

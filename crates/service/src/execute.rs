@@ -17,7 +17,8 @@ mod protocol_turns;
 mod start_waits;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
-use raftcache_base::runtime::sampler::Sampler;
+use raftcache_base::runtime::sampler::{self, Sampler};
 use raftcache_base::runtime::watch;
 use raftcache_base::trace::Tracer;
 use raftcache_base::transport::cluster_clock::ClusterClock;
@@ -240,15 +241,21 @@ impl<G: LocalGroup> Service<G> {
         Bytes::copy_from_slice(&[self.inner.turns.report()])
     }
 
-    /// Shares an overload between the protocols, until dropped.
-    pub async fn take_turns(&self, sampler: &Sampler) {
+    /// Shares an overload between the protocols, until dropped. A simulated node is never busy, so that a seed replays.
+    pub async fn take_turns(&self, sampler: &Sampler, is_simulated: bool) {
         let Dispatcher { node, router, measures, .. } = &*self.inner.dispatcher;
         let fetch = || {
             let table = router.table();
             let is_asked = |peer: &NodeId| peer != node && table.level.has_turn_reports();
             fetch_reports(&router.transport, table.nodes.keys().copied().filter(is_asked).collect())
         };
-        self.inner.turns.run(sampler, &measures.met_standing_queue, fetch).await;
+        let mut busy = sampler::busy_time();
+        let was_saturated = move |time: Duration| {
+            let before = std::mem::replace(&mut busy, sampler::busy_time());
+            let was_busy = !is_simulated && busy.saturating_sub(before) >= time / 2;
+            measures.met_standing_queue.swap(false, Ordering::Relaxed) || was_busy
+        };
+        self.inner.turns.run(sampler, was_saturated, fetch).await;
     }
 
     /// Stops the forwarding tasks and awaits them. Drain first.

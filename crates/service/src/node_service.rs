@@ -48,7 +48,7 @@ pub trait NodeService: Admin {
 
     fn report_turns(&self) -> Bytes;
 
-    async fn take_turns(&self, sampler: &Sampler);
+    async fn take_turns(&self, sampler: &Sampler, is_simulated: bool);
 
     /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
     async fn run_internal(
@@ -113,8 +113,8 @@ impl NodeService for Service<ShardGroup> {
         Service::report_turns(self)
     }
 
-    async fn take_turns(&self, sampler: &Sampler) {
-        Service::take_turns(self, sampler).await
+    async fn take_turns(&self, sampler: &Sampler, is_simulated: bool) {
+        Service::take_turns(self, sampler, is_simulated).await
     }
 
     fn admission(&self) -> &Admission {

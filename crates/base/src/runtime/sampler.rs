@@ -55,6 +55,14 @@ impl Sampler {
     }
 }
 
+/// The real time for which a worker of the current runtime has not been idle, on average.
+pub fn busy_time() -> Duration {
+    let metrics = tokio::runtime::Handle::current().metrics();
+    let workers = 0..metrics.num_workers();
+    let total: Duration = workers.map(|worker| metrics.worker_total_busy_duration(worker)).sum();
+    total / metrics.num_workers() as u32
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::advance;

@@ -370,12 +370,14 @@ impl AsyncRead for Connection {
             // End of file. The listener has counted it.
             return Poll::Ready(Ok(()));
         }
-        if let Some(gate) = &this.gate {
-            ready!(gate.poll_pass(&mut this.gate_ticket, cx));
-        }
         let before = buf.filled().len();
+        let paced = this.gate.as_ref().filter(|gate| gate.is_paced()).cloned();
+        if let Some(gate) = &paced {
+            let read_at = this.silent.is_none().then(|| this.activity.read_at());
+            ready!(gate.poll_pass(&mut this.gate_ticket, read_at, cx));
+        }
         if let Poll::Ready(read) = this.poll_socket(cx, buf) {
-            if let Some(gate) = &this.gate {
+            if let Some(gate) = paced {
                 gate.on_read(buf.filled().len() - before);
             }
             // A client may read its reply and end the connection before the next flush.

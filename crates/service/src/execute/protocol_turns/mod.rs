@@ -42,7 +42,7 @@ const PROBE_TURNS: usize = 8;
 const ACTIVE: u8 = 1;
 /// It ran over twice as many operations in its own turn as in the other's.
 const GAINING: u8 = 1 << 2;
-/// In its turn, tasks waited for a CPU, or a standing queue refused requests.
+/// In its turn, the node was busy for half of the time, or a standing queue refused requests.
 const SATURATED: u8 = 1 << 4;
 
 #[derive(Debug)]
@@ -75,8 +75,6 @@ struct TurnLoad {
 #[derive(Clone, Copy, Debug)]
 struct SideLimits {
     window: usize,
-    /// Half of the first window. If a round trip takes longer than the target, each window would be smaller than the last.
-    window_min: usize,
     turns_without_gain: usize,
 }
 
@@ -106,12 +104,12 @@ impl TurnLoad {
         let window = match cluster & (SATURATED << side) {
             // Requests are slow because of a disk or a link, or because the window is too small.
             0 => last.filter(|it| it.window < self.in_flight[side])?.window * 5 / 4,
-            _ => fitting,
+            // A turn may have served little because the other side drained in it.
+            _ => fitting.max(last.map_or(0, |last| last.window * 3 / 4)),
         };
-        let window_min = last.map_or(window / 2, |last| last.window_min);
         let without_gain = last.filter(|_| cluster & (GAINING << (1 - side)) == 0);
         let turns_without_gain = without_gain.map_or(0, |last| last.turns_without_gain + 1);
-        let limits = SideLimits { window: window.max(window_min), window_min, turns_without_gain };
+        let limits = SideLimits { window, turns_without_gain };
         let is_victim = self.in_flight[side] < self.in_flight[1 - side] / LIGHT_DIVISOR;
         (self.is_heavy(side, target) && (last.is_some() || !is_victim)).then_some(limits)
     }
@@ -148,7 +146,7 @@ pub(crate) async fn fetch_reports(transport: &SharedTransport, peers: Vec<NodeId
 impl ProtocolTurns {
     pub(crate) fn new(target: Duration, clock: Arc<ClusterClock>, gate: &Arc<ReadGate>) -> Self {
         ProtocolTurns {
-            sides: [ProtocolSide::new(Some(Arc::clone(gate))), ProtocolSide::new(None)],
+            sides: Default::default(),
             delay_target: target,
             clock,
             gate: Arc::clone(gate),
@@ -168,11 +166,11 @@ impl ProtocolTurns {
         self.report.load(Relaxed)
     }
 
-    /// Runs until dropped. It resets `met_standing_queue` after each turn.
+    /// Runs until dropped. `was_saturated` judges the time since its last call, which it is given.
     pub(crate) async fn run<F: Future<Output = u8>>(
         &self,
         sampler: &Sampler,
-        met_standing_queue: &AtomicBool,
+        was_saturated: impl FnMut(Duration) -> bool,
         fetch_reports: impl Fn() -> F,
     ) {
         let _lift = LiftLimits(self);
@@ -186,32 +184,34 @@ impl ProtocolTurns {
                 }
             }
         };
-        join3(self.take_turns(sampler, met_standing_queue), ask_peers, self.gate.pace()).await;
+        let pace = self.gate.pace(|| self.sides[0].has_room());
+        join3(self.take_turns(sampler, was_saturated), ask_peers, pace).await;
     }
 
-    async fn take_turns(&self, sampler: &Sampler, met_standing_queue: &AtomicBool) {
+    async fn take_turns(&self, sampler: &Sampler, mut was_saturated: impl FnMut(Duration) -> bool) {
         let target = self.delay_target;
         let (mut turns, mut limits) = ([TurnLoad::default(); 2], [None; 2]);
         for side in [0, 1].into_iter().cycle() {
             let mut load = self.watch_until(self.end_of_turn(side), sampler).await;
-            load.is_saturated |= met_standing_queue.swap(false, Relaxed);
+            load.is_saturated = was_saturated(load.time);
             turns[side] = load;
             self.report.store(report_of(&turns), Relaxed);
             self.has_heavy_side.store((0..2).any(|at| turns[at].is_heavy(at, target)), Relaxed);
             let cluster = self.report() | self.peer_reports.load(Relaxed);
             limits[side] = load.limits(side, target, cluster, limits[side]);
             self.sides[1 - side].resume();
-            let Some(limits) = limits[side].filter(|_| cluster & (ACTIVE << (1 - side)) != 0)
-            else {
-                self.sides[side].lift();
-                continue;
-            };
-            tracing::debug!(side, cluster, ?load, ?limits, "a protocol overloads the cluster");
-            let mean_weight = load.operations[side] / load.requests[side].max(1);
-            self.sides[side].pause(limits.window, mean_weight / LIGHT_DIVISOR);
-            if !limits.pauses() {
-                self.sides[side].resume();
+            match limits[side].filter(|_| cluster & (ACTIVE << (1 - side)) != 0) {
+                Some(limits) => {
+                    tracing::debug!(side, cluster, ?load, ?limits, "a protocol is limited");
+                    let mean_weight = load.operations[side] / load.requests[side].max(1);
+                    self.sides[side].pause(limits.window, mean_weight / LIGHT_DIVISOR);
+                    if !limits.pauses() {
+                        self.sides[side].resume();
+                    }
+                }
+                None => self.sides[side].lift(),
             }
+            self.gate.set_paced(self.sides[0].has_window());
         }
     }
 
@@ -225,19 +225,17 @@ impl ProtocolTurns {
 
     async fn watch_until(&self, end: Instant, sampler: &Sampler) -> TurnLoad {
         let (began, mut load) = (now(), TurnLoad::default());
-        let (mut samples, mut lateness) = (0_u32, Duration::ZERO);
+        let mut samples = 0_usize;
         while now() < end {
-            let sample = timeout_at(end, sampler.next()).await;
-            lateness += sample.unwrap_or_else(|_| now().saturating_duration_since(end));
+            // The end of the turn is a sample too.
+            let _ = timeout_at(end, sampler.next()).await;
             samples += 1;
             (0..2).for_each(|at| load.in_flight[at] += self.sides[at].in_flight());
         }
         for (at, side) in self.sides.iter().enumerate() {
-            load.in_flight[at] = load.in_flight[at].div_ceil(samples.max(1) as usize);
+            load.in_flight[at] = load.in_flight[at].div_ceil(samples.max(1));
             (load.operations[at], load.requests[at]) = side.take_served();
         }
-        // A request passes the scheduler several times.
-        load.is_saturated = lateness > samples * self.delay_target / 10;
         load.time = began.elapsed().max(sampler::INTERVAL);
         load
     }
@@ -246,6 +244,7 @@ impl ProtocolTurns {
 impl Drop for LiftLimits<'_> {
     fn drop(&mut self) {
         self.0.sides.iter().for_each(ProtocolSide::lift);
+        self.0.gate.set_paced(false);
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
-use raftcache_base::caller::read_gate::{ReadGate, ReadMode};
 use raftcache_base::runtime::clock::now;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::request::Operation;
@@ -18,8 +17,8 @@ use tokio::time::timeout_at;
 use crate::admission::rate_limit::is_by_holder;
 use crate::request::Request;
 
-/// So many operations of gRPC and HTTP may wait, or two windows if that is more (INV-8). The number of connections bounds
-/// those of Redis clients.
+/// So many operations may wait, or two windows if that is more. Then gRPC and HTTP connections stop reading (INV-8). A Redis
+/// connection does so while its batch waits.
 const WAITING_MIN: usize = 1024;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -33,10 +32,8 @@ pub(super) struct ProtocolSide {
     waiting: ByteBudget,
     /// Invariant: whether there is a `window`.
     has_window: AtomicBool,
-    /// parking_lot: held for moments, and while the mode of `gate` changes.
+    /// parking_lot: held for moments.
     window: Mutex<Option<TurnWindow>>,
-    /// Redis connections have none: they stop reading while their batch waits.
-    gate: Option<Arc<ReadGate>>,
 }
 
 /// Bounds the running operations of a side from one pause to the next.
@@ -46,6 +43,8 @@ struct TurnWindow {
     room: Arc<Semaphore>,
     is_paused: bool,
     size: usize,
+    /// Operations that may still be refused at once. Refused callers retry, so more refusals would use up the turn.
+    refusals: usize,
     /// Requests of up to this many operations pass: single commands do not wait behind the bulk loaders of their protocol.
     light_weight: usize,
 }
@@ -59,11 +58,13 @@ pub(crate) struct TurnPermit<'a> {
     room: Option<OwnedSemaphorePermit>,
 }
 
-impl ProtocolSide {
-    pub(super) fn new(gate: Option<Arc<ReadGate>>) -> Self {
-        ProtocolSide { gate, ..ProtocolSide::default() }
+impl TurnWindow {
+    fn waiting_max(&self) -> usize {
+        WAITING_MIN.max(2 * self.size)
     }
+}
 
+impl ProtocolSide {
     #[inline]
     pub(super) fn enter(&self, request: &Request) -> TurnPermit<'_> {
         let weight = match &request.operation {
@@ -85,37 +86,45 @@ impl ProtocolSide {
         (self.served_operations.swap(0, Relaxed), self.served_requests.swap(0, Relaxed))
     }
 
+    /// Whether a further request could wait, or be refused.
+    pub(super) fn has_room(&self) -> bool {
+        let window = self.window.lock();
+        window.as_ref().is_none_or(|it| it.refusals > 0 || self.waiting.used() < it.waiting_max())
+    }
+
+    #[inline]
+    pub(super) fn has_window(&self) -> bool {
+        self.has_window.load(Relaxed)
+    }
+
     /// Holds requests back until `resume` opens a window of `size`. The window is new, so stuck requests hold none of it.
     pub(super) fn pause(&self, size: usize, light_weight: usize) {
         let room = Arc::new(Semaphore::new(0));
-        self.replace_window(Some(TurnWindow { room, is_paused: true, size, light_weight }));
+        self.set_window(Some(TurnWindow {
+            room,
+            is_paused: true,
+            size,
+            refusals: 0,
+            light_weight,
+        }));
     }
 
     pub(super) fn resume(&self) {
-        let mut window = self.window.lock();
-        if let Some(window) = window.as_mut().filter(|window| window.is_paused) {
-            window.is_paused = false;
+        if let Some(window) = self.window.lock().as_mut().filter(|window| window.is_paused) {
+            (window.is_paused, window.refusals) = (false, 2 * window.size);
             window.room.add_permits(window.size);
-            self.set_reads(ReadMode::Paced);
         }
     }
 
     pub(super) fn lift(&self) {
-        self.replace_window(None);
+        self.set_window(None);
     }
 
-    fn replace_window(&self, new: Option<TurnWindow>) {
-        let mut window = self.window.lock();
+    fn set_window(&self, new: Option<TurnWindow>) {
         self.has_window.store(new.is_some(), Relaxed);
-        self.set_reads(if new.is_some() { ReadMode::Paced } else { ReadMode::Free });
-        if let Some(last) = std::mem::replace(&mut *window, new) {
+        let last = std::mem::replace(&mut *self.window.lock(), new);
+        if let Some(last) = last {
             last.room.close();
-        }
-    }
-
-    fn set_reads(&self, mode: ReadMode) {
-        if let Some(gate) = &self.gate {
-            gate.set_mode(mode);
         }
     }
 }
@@ -123,7 +132,7 @@ impl ProtocolSide {
 impl TurnPermit<'_> {
     #[inline]
     pub(crate) fn may_wait(&self) -> bool {
-        self.side.has_window.load(Relaxed)
+        self.side.has_window()
     }
 
     /// Counts the request as served, unless a limit has refused it.
@@ -150,15 +159,12 @@ impl TurnPermit<'_> {
         let mut ahead = waiting.grow(self.weight);
         loop {
             let entered = {
-                let window = side.window.lock();
-                let window = window.as_ref().filter(|it| self.weight > it.light_weight);
+                let mut window = side.window.lock();
+                let window = window.as_mut().filter(|it| self.weight > it.light_weight);
                 let Some(window) = window else { return Ok(()) };
-                if !request.is_redis && ahead >= WAITING_MIN.max(2 * window.size) {
-                    if !window.is_paused {
-                        break;
-                    }
-                    // A refused caller would retry, and so use up the turn of the other side.
-                    side.set_reads(ReadMode::Stopped);
+                if !request.is_redis && ahead >= window.waiting_max() && window.refusals > 0 {
+                    window.refusals = window.refusals.saturating_sub(self.weight);
+                    break;
                 }
                 let cost = u32::try_from(self.weight.min(window.size)).unwrap_or(u32::MAX);
                 Arc::clone(&window.room).acquire_many_owned(cost)

@@ -72,7 +72,7 @@ impl Scenario {
         };
         let run = |at: usize| {
             let (own, peer) = (&nodes[at], &nodes[1 - at].0);
-            own.0.run(&sampler, &own.1, move || ready(peer.report()))
+            own.0.run(&sampler, move |_| own.1.swap(false, Relaxed), move || ready(peer.report()))
         };
         tokio::select! {
             biased;
