@@ -97,7 +97,7 @@ def readers(clients, rate, stage):
     read_slowly(stage, clients, rate, dict.fromkeys(keys, random.randbytes(READ_BYTES)))
 
 
-def different_readers(clients, rate, stage):
+def mixed_readers(clients, rate, stage):
     """The values are spread evenly, so that no shard evicts one."""
     count = SMALL_NODE_VALUES if "memory.process_max" in stage.servers.settings else clients
     tags = stage.servers.key_of_each_shard() if stage.servers.has_shards else ["near"]
@@ -128,6 +128,6 @@ def senders(clients, rate, stage):
 SCENARIOS = {
     "slow-readers": partial(readers, 32, 400_000),
     "steady-readers": partial(readers, 16, 100_000),
-    "different-readers": partial(different_readers, 32, 400_000),
+    "mixed-readers": partial(mixed_readers, 32, 400_000),
     "slow-senders": partial(senders, 32, 100_000),
 }

@@ -4,6 +4,7 @@
 //! hold memory, so two of them could wait for each other. Therefore one at a time may take more than its class has room for,
 //! and one slow sender beside it.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{Error, Resource};
 use tokio::sync::Notify;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use crate::byte_budget::{BudgetClass, ByteBudget, ClassBytes};
 use crate::runtime::clock::{Instant, now};
@@ -32,6 +33,8 @@ struct LargeRequestPool {
     /// A live reservation has grown past the limit. The second is for slow senders, which may keep it for long.
     is_overdrawn: [AtomicBool; 2],
     released: Notify,
+    /// Grows whenever a holder releases memory, or has received more of its request.
+    progress: AtomicUsize,
 }
 
 /// Reserved bytes; released on drop.
@@ -141,6 +144,26 @@ impl LargeRequestReservation {
         waited.map_err(|_| self.pool.exhausted())
     }
 
+    /// Reserves `more` bytes, however long the queue is. False if no holder has made progress for `patience`. Cancel safe.
+    pub async fn grow_in_turn(&mut self, more: usize, patience: Duration) -> bool {
+        let pool = Arc::clone(&self.pool);
+        let mut grown = pin!(self.wait_for(more));
+        loop {
+            let before = pool.progress.load(SeqCst);
+            if timeout(patience, &mut grown).await.is_ok() {
+                return true;
+            }
+            if pool.progress.load(SeqCst) == before {
+                return false;
+            }
+        }
+    }
+
+    /// More of the request has arrived, so its memory will be released.
+    pub fn on_progress(&self) {
+        self.pool.progress.fetch_add(1, SeqCst);
+    }
+
     /// Reserves `more` bytes without waiting.
     ///
     /// # Errors
@@ -157,6 +180,7 @@ impl LargeRequestReservation {
             return;
         }
         self.reserved.resize(bytes);
+        self.on_progress();
         if self.bytes() == 0 && std::mem::take(&mut self.overdraws) {
             self.is_overdrawn().store(false, SeqCst);
         }
@@ -235,6 +259,18 @@ mod tests {
         assert_eq!(error.outcome(), Outcome::Rejected);
         drop(oversized);
         assert_eq!(spare.used_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_waits_for_as_long_as_a_holder_makes_progress() {
+        let (spare, _) = spare(100);
+        let (holder, mut waiter) = (spare.hold(90), spare.reservation(BudgetClass::NODE));
+        let mut grown = pin!(waiter.grow_in_turn(90, WAIT_MAX));
+        for _ in 0..20 {
+            timeout(WAIT_MAX / 2, &mut grown).await.unwrap_err();
+            holder.on_progress();
+        }
+        assert!(!grown.await);
     }
 
     #[tokio::test]

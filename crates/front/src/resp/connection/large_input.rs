@@ -59,6 +59,9 @@ impl RespConnection {
         let progress = arrived_bytes / REQUEST_PROGRESS_BYTES;
         if progress > std::mem::replace(&mut self.input_progress, progress) {
             self.activity.set_partial_request(false);
+            if let Some(reserved) = &self.spare {
+                reserved.on_progress();
+            }
         }
         if bytes <= MESSAGE_BYTES_MAX
             || self.session.login.is_stranger()
@@ -81,7 +84,7 @@ impl RespConnection {
         self.wire.input.await_argument(self.parser.awaited_bytes());
     }
 
-    /// Returns false if the reservation has not grown within `clients.deadline_max`, or the connection closes.
+    /// Returns false if no other request has made progress for `clients.deadline_max`, or the connection closes.
     async fn wait_for_spare(&mut self, more: usize) -> bool {
         // The client is neither idle nor stalled: the node keeps it waiting.
         self.set_busy(true);
@@ -89,15 +92,7 @@ impl RespConnection {
         self.session.batch_permit = None;
         let Some(reserved) = &mut self.spare else { return false };
         let _wait = self.resp.metrics.waits.begin(Resource::SpareMemory.label());
-        let deadline = now() + self.resp.front.limits.clients.deadline_max;
-        let grow = async {
-            while now() < deadline {
-                if reserved.grow(more, deadline).await.is_ok() {
-                    return true;
-                }
-            }
-            false
-        };
+        let grow = reserved.grow_in_turn(more, self.resp.front.limits.clients.deadline_max);
         let grow = pin!(self.session.registration.client.closing.run_until_cancelled(grow));
         let grown = self.wire.write_during(grow).await;
         self.resumed = now();
