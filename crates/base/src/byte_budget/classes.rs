@@ -14,7 +14,7 @@ use super::{ByteBudget, ReservedBytes};
 /// The largest size of the first class. Each further class doubles it.
 const FIRST_BYTES: usize = 128 << 10;
 const SIZES: u8 = 12;
-/// Each class owns one part in this many of the limit, whatever the others hold. The classes divide the rest.
+/// Each class owns one part in this many of the limit. The classes divide the rest.
 const OWNED_DIVISOR: usize = 256;
 
 /// The holders that share a part of a budget, and a queue.
@@ -89,8 +89,10 @@ impl ByteBudget {
         }
         let limit = self.limit();
         let left = divided_bytes(limit).saturating_sub(of_all.saturating_sub(of_class));
-        of_class == 0 && total <= limit
-            || of_class.saturating_add(bytes) <= (left / 4 * 3).max(limit / OWNED_DIVISOR)
+        // Only a single huge holder, or a pool that has shrunk, takes a budget this far.
+        let is_overrun = total / 3 > limit / 2;
+        let owned = if is_overrun { 0 } else { limit / OWNED_DIVISOR };
+        of_class == 0 && total <= limit || of_class.saturating_add(bytes) <= owned.max(left / 4 * 3)
     }
 
     /// Whether a holder without room may exceed the limit instead. It must be the only one of its class. Crowds do not
@@ -197,10 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn above_the_limit_a_class_has_only_its_own_part() {
+    fn above_the_limit_a_class_has_only_its_own_part_and_far_above_it_nothing() {
         let budget = ByteBudget::new(128 * MIB);
         let mut held = ClassBytes::new(&budget, BudgetClass::NODE);
-        held.resize(192 * MIB);
+        held.resize(160 * MIB);
         assert_eq!([100_000, MIB].map(|bytes| crowd(&budget, bytes).len()), [5, 0]);
+        held.resize(192 * MIB);
+        assert!(crowd(&budget, 100_000).is_empty());
     }
 }
