@@ -35,6 +35,7 @@ pub(crate) fn watch_delays(
     let delays = async move {
         let long_work = busy.announce((node, &work), &transport, &table);
         let interruptions = interruptions.watch(&sampler, || table.borrow().nodes.len());
+        let turns = service.take_turns(&sampler, is_simulated);
         cancel.run_until_cancelled(join3(long_work, interruptions, turns)).await;
     };
     [task::spawn("leader guard", guard), task::spawn("delays", delays)]
