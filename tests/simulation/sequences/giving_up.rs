@@ -84,10 +84,14 @@ fn commands_before_a_close_run_after_a_short_stall() {
 
 /// The node stalls for 400 ms, and then runs for 4 ms.
 async fn starve_once(cluster: &Cluster, newest_first: bool) {
+    stall_once(cluster, newest_first).await;
+    sleep(ms(4)).await;
+}
+
+async fn stall_once(cluster: &Cluster, newest_first: bool) {
     cluster.process(FOLLOWER).pause();
     sleep(ms(400)).await;
     cluster.process(FOLLOWER).resume(newest_first);
-    sleep(ms(4)).await;
 }
 
 /// The node reads the write after one stall, forwards it after the second, and replies after the third.
@@ -106,6 +110,33 @@ fn a_starved_node_answers_a_write_after_three_stalls() {
             require(reply == Some(vec![count.to_string()]), "the reply", &(count, reply))?;
         }
         Ok(())
+    };
+    assert_eq!(play(&fixed_delay(2), &story), Ok(()));
+}
+
+/// The write has passed its check, and waits in the forwarding lane through further stalls.
+#[test]
+fn a_starved_node_forwards_a_checked_write_unless_its_client_leaves() {
+    let story = async |cluster: &Cluster| {
+        gather_leaders(cluster).await;
+        let node = cluster.process(FOLLOWER);
+        node.pause();
+        let mut patient = patient(cluster, FOLLOWER).await;
+        let leaving = send_each(cluster, FOLLOWER, &shapes(cluster)[..1]).await;
+        for _ in 0..3 {
+            stall_once(cluster, false).await;
+            node.starve("forward");
+            sleep(ms(4)).await;
+        }
+        drop(leaving);
+        sleep(ms(1)).await;
+        for _ in 0..2 {
+            starve_once(cluster, false).await;
+        }
+        let reply = patient.reply().now_or_never().flatten();
+        require(reply == Some(vec!["1".to_owned()]), "the reply", &reply)?;
+        let keys = ask(&mut RedisClient::to(cluster, BYSTANDER), &["KEYS *".to_owned()]).await?;
+        require(keys == ["patient"], "keys", &keys)
     };
     assert_eq!(play(&fixed_delay(2), &story), Ok(()));
 }

@@ -63,7 +63,11 @@ impl ClientPresence {
         began: Instant,
         at: Instant,
     ) -> Option<Interruption> {
-        node.last(self.opened, began, at).filter(|last| *last > *self.checked.lock())
+        node.last(self.opened, began, at).filter(|last| !self.is_checked(*last))
+    }
+
+    pub fn is_checked(&self, interruption: Interruption) -> bool {
+        interruption <= *self.checked.lock()
     }
 
     pub fn on_checked(&self, interruption: Interruption) {

@@ -39,6 +39,9 @@ pub struct Interruptions {
     /// When the node was last seen running. `NEVER` while stalls are not watched.
     alive_ms: AtomicU64,
     stall_ended_ms: AtomicU64,
+    /// The end of the last stall that was no *repeat*: a short one within `CATCH_UP_MS` of another. On a starved node, a
+    /// repeat follows each step of a write, so a write that went back for each would never end.
+    onset_ended_ms: AtomicU64,
     recovers_until_ms: AtomicU64,
     reconnects_until_ms: AtomicU64,
     /// How much longer all peers may stay silent. It counts samples, so that a stall of this node is no silence.
@@ -55,6 +58,7 @@ impl Default for Interruptions {
             epoch: now(),
             alive_ms: AtomicU64::new(NEVER),
             stall_ended_ms: AtomicU64::new(0),
+            onset_ended_ms: AtomicU64::new(0),
             recovers_until_ms: AtomicU64::new(0),
             reconnects_until_ms: AtomicU64::new(0),
             silence_left_ms: AtomicU64::new(0),
@@ -89,6 +93,8 @@ impl Interruptions {
     /// A peer was heard, and will be again within `silence_ms` unless a link fails.
     #[inline]
     pub fn on_peer_heard(&self, silence_ms: u64) {
+        // A starved node may not reach `watch` between two stalls, which would then count as a long one.
+        self.observe(self.ms(now()));
         let was_silent = self.is_silent();
         self.silence_left_ms.store(silence_ms, Relaxed);
         if was_silent {
@@ -130,10 +136,16 @@ impl Interruptions {
         self.reconnects_until_ms.fetch_max(self.ms(now()) + RECONNECT_MS, SeqCst);
     }
 
-    /// Whether a stall has held up a request that was queued at `since`. `at` is the present time.
+    /// Whether a stall, other than a repeat, has held up a request that was queued at `since`. `at` is the present time.
     pub fn has_stalled(&self, since: Instant, at: Instant) -> bool {
+        self.observe(self.ms(at));
         // A stall ends when it is noticed, which may be just after a new request was queued.
-        self.observe(self.ms(at)) >= self.ms(since) + STALL_MS
+        self.onset_ended_ms.load(SeqCst) >= self.ms(since) + STALL_MS
+    }
+
+    /// The last known interruption that was not the repeat of a stall.
+    pub fn last_onset(&self) -> Interruption {
+        Interruption(self.onset_ended_ms.load(SeqCst).max(self.fell_silent_ms.load(Relaxed)))
     }
 
     /// Whether a long stall has ended so recently that the silence of the peers proves nothing.
@@ -165,8 +177,13 @@ impl Interruptions {
     /// Returns the end of the last stall. After one, any task may run before `watch` does.
     #[inline]
     fn observe(&self, at_ms: u64) -> u64 {
-        let unseen_ms = at_ms.saturating_sub(self.alive_ms.load(SeqCst));
+        let alive_ms = self.alive_ms.load(SeqCst);
+        let unseen_ms = at_ms.saturating_sub(alive_ms);
         if unseen_ms >= STALL_MS {
+            let last_ms = self.stall_ended_ms.load(SeqCst);
+            if unseen_ms >= LONG_STALL_MS || last_ms == 0 || alive_ms >= last_ms + CATCH_UP_MS {
+                self.onset_ended_ms.fetch_max(at_ms, SeqCst);
+            }
             self.stall_ended_ms.fetch_max(at_ms, SeqCst);
             if unseen_ms >= LONG_STALL_MS {
                 self.recovers_until_ms.fetch_max(at_ms + RECONNECT_MS, SeqCst);
@@ -237,6 +254,22 @@ mod tests {
             let (before, queued) = (now(), now() + ms(400));
             assert!(!node.has_stalled(queued, queued + ms(2)));
             assert!(node.has_stalled(before, queued + ms(2)));
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_stall_soon_after_another_is_a_repeat() {
+        watched(3, async |node| {
+            for (run_ms, stall_ms, is_repeat) in
+                [(4, 400, false), (4, 400, true), (4, 800, false), (600, 400, false)]
+            {
+                sleep(ms(run_ms)).await;
+                let (queued, onset) = (now(), node.last_onset());
+                advance(ms(stall_ms)).await;
+                assert_eq!(node.has_stalled(queued, now()), !is_repeat);
+                assert_eq!(node.last_onset() == onset, is_repeat);
+            }
         })
         .await;
     }

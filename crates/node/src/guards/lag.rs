@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raftcache_admin_model::FaultKind;
+use raftcache_base::runtime::interruptions::CLIENT_PATIENCE;
 use raftcache_base::runtime::sampler;
 
 const SAMPLE_INTERVAL: Duration = sampler::INTERVAL.saturating_mul(2);
@@ -20,6 +21,10 @@ const LAG_MIN: Duration = Duration::from_millis(75);
 /// Longer lags count as this one, so that a peer with a quarter of a second is never fast.
 const LAG_MAX: Duration = Duration::from_secs(2);
 const FASTER_BY: u32 = 8;
+/// The disk of a node that leads no shard, and is not the master, may lag this much while it catches up.
+const FOLLOWER_LAG_MIN: Duration = Duration::from_millis(500);
+/// A peer that answers later is not fast.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A process that gets this much of a CPU is late because of its load, which would follow the leaderships.
 const BUSY_CPUS: f64 = 0.2;
 
@@ -45,6 +50,20 @@ pub(super) struct LastingLag {
 impl LastingLag {
     pub(super) fn far_exceeds(self, peer_mean: Duration) -> bool {
         peer_mean < self.time / FASTER_BY
+    }
+
+    /// A starved node may lose its leaderships by elections, and still has their clients.
+    pub(super) fn is_long_for_follower(self) -> bool {
+        self.time >= FOLLOWER_LAG_MIN || self.stall() >= CLIENT_PATIENCE
+    }
+
+    /// On a starved node, each of the four steps of a call to a peer may wait for a stall.
+    pub(super) fn answer_timeout(self) -> Duration {
+        ANSWER_TIMEOUT + 4 * self.stall()
+    }
+
+    fn stall(self) -> Duration {
+        if self.kind == FaultKind::CpuStarved { self.time } else { Duration::ZERO }
     }
 }
 
@@ -89,6 +108,16 @@ impl LagHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_starved_node_allows_for_its_own_lag() {
+        let time = Duration::from_millis(350);
+        for (kind, is_starved) in [(FaultKind::CpuStarved, true), (FaultKind::DiskSlow, false)] {
+            let lag = LastingLag { time, resource: "", kind };
+            assert_eq!(lag.is_long_for_follower(), is_starved);
+            assert_eq!(lag.answer_timeout() > 4 * time, is_starved);
+        }
+    }
 
     #[test]
     fn neither_two_pauses_nor_the_own_load_are_a_lasting_lag() {

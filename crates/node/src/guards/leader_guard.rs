@@ -25,12 +25,8 @@ use crate::guards::lag::{LagHistory, LagSample, LastingLag};
 use crate::host::Host;
 use crate::safeguards::NodeSafeguards as _;
 
-/// A peer that answers later is not fast.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node counts as slow for so long after the last comparison that showed it.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A node that leads no shard, and is not the master, may lag this much while it catches up.
-const FOLLOWER_LAG_MIN: Duration = Duration::from_millis(500);
 /// A write that waits so long raises the alarm, also without a faster peer.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// Peers on the same full disk notice it within a second, and report that with a heartbeat. Before, they could refuse a
@@ -138,7 +134,7 @@ async fn act(host: &Host, sampled: &Notify) {
         let leads = shards.iter().any(|replica| replica.is_leader())
             || host.sentinel.followed_master() == Some(host.node);
         let was_slow = host.lag.slow.lock().is_some();
-        let lag = lag.filter(|lag| leads || was_slow || lag.time >= FOLLOWER_LAG_MIN);
+        let lag = lag.filter(|lag| leads || was_slow || lag.is_long_for_follower());
         let is_slow = host.lag.judge(lag.filter(|_| {
             shards.iter().any(|replica| replica.majority_on(&faster).is_some())
                 || controller.iter().any(|replica| replica.majority_on(&faster).is_some())
@@ -172,7 +168,7 @@ async fn step_aside<M: StateMachine>(replicas: &[&Replica<M>], faster: &BTreeSet
 /// The peers whose lag is far below `own`.
 async fn faster_peers(host: &Host, own: LastingLag) -> BTreeSet<NodeId> {
     let Some(table) = host.current_table() else { return BTreeSet::new() };
-    let until = now() + ANSWER_TIMEOUT;
+    let until = now() + own.answer_timeout();
     let mut answers = Vec::new();
     for &peer in table.nodes.keys() {
         if peer == host.node || !host.transport.is_connected(peer) {

@@ -350,9 +350,13 @@ fn return_stalled(lane: &mut Lane, node: &Interruptions) {
         node.has_stalled(first.queued_at, now()) && !is_disabled(Safeguard::QueuesReturnAfterStall)
     };
     while let Some(outgoing) = lane.queued.pop_front_if(is_late) {
-        let error = keep_unknown(&outgoing, Reason::DeadlineBeforePropose.into());
-        outgoing.answer(Err(error), None);
+        return_unsent(outgoing);
     }
+}
+
+fn return_unsent(outgoing: Outgoing) {
+    let error = keep_unknown(&outgoing, Reason::DeadlineBeforePropose.into());
+    outgoing.answer(Err(error), None);
 }
 
 /// Fails the operations of a frame. A full leader refuses a frame before it is proposed, so the writes that add no data
@@ -432,6 +436,12 @@ fn take_frame(
         let Some(outgoing) = lane.queued.pop_front() else { break };
         // A caller that went away before anything was sent takes its operation along.
         if outgoing.reply.is_closed() {
+            continue;
+        }
+        if outgoing.is_write()
+            && outgoing.budget.connection().is_some_and(|of| of.client.has_left())
+        {
+            return_unsent(outgoing);
             continue;
         }
         let waits_since = busy_until.map_or(outgoing.queued_at, |at| at.max(outgoing.queued_at));

@@ -40,7 +40,16 @@ impl<G: LocalGroup> Dispatcher<G> {
     #[inline]
     pub(super) fn doubts_client(&self, retry: &RetryState<'_, G>, time: Instant) -> bool {
         retry.check == ClientCheck::Due && time >= retry.began + CLIENT_PATIENCE
-            || retry.is_write() && self.unchecked_interruption(retry, time).is_some()
+            || retry.is_write()
+                && self.unchecked_interruption(retry, time).is_some()
+                && !self.is_watched(retry)
+    }
+
+    /// Whether only repeats of a stall have followed the request's check. Its front end has gone on reading the socket.
+    fn is_watched(&self, retry: &RetryState<'_, G>) -> bool {
+        let onset = self.measures.interruptions.last_onset();
+        retry.check == ClientCheck::Done
+            && retry.request.caller.presence().is_some_and(|client| client.is_checked(onset))
     }
 
     fn unchecked_interruption(
@@ -64,10 +73,10 @@ impl<G: LocalGroup> Dispatcher<G> {
         if retry.request.caller.is_redis {
             // Only one timer, because on a starved node each ends in another stall.
             sleep(2 * CHECK_PAUSE).await;
-            let interruption = self.unchecked_interruption(retry, now());
             // The connection's task reads its socket before it resumes the write. But after a stall, timers may fire
             // before the runtime has polled the sockets.
             yield_now().await;
+            let interruption = self.unchecked_interruption(retry, now());
             return client.on_checked(interruption.unwrap_or_default());
         }
         for _ in 0..CHECKS_MAX {
@@ -75,7 +84,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             sleep(CHECK_PAUSE).await;
             sleep(CHECK_PAUSE).await;
             client.on_checked(interruption.unwrap_or_default());
-            if self.unchecked_interruption(retry, now()).is_none() {
+            if !self.doubts_client(retry, now()) {
                 break;
             }
         }
