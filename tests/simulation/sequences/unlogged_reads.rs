@@ -348,6 +348,26 @@ fn a_script_whose_last_reply_was_large_waits_for_room_and_runs_once() {
     }
 }
 
+#[test]
+fn scripts_whose_replies_fill_an_entry_take_turns_at_their_node() {
+    for node in [LEADER, FOLLOWER] {
+        simulate(fixed_delay(1), async |cluster| {
+            let [a, b] = fill(&cluster).await;
+            let line = eval(GET_ALL, &format!("2 {} {}", a.large, b.large));
+            let lines = [line.replacen("EVAL", "EVAL_RO", 1)];
+            for clients in [1, 12] {
+                let call =
+                    async |_| large_values(&RedisClient::to(&cluster, node).must(&lines).await);
+                assert_eq!(join_all((0..clients).map(call)).await, vec![2; clients]);
+            }
+            let postponed = cluster.counted(|of| {
+                of.of::<RaftMetrics>().postponed.with_label_values(&["next_entry"]).get()
+            });
+            assert_eq!(postponed, 0, "node {node}");
+        });
+    }
+}
+
 /// Each of the large transactions reads keys after it has written them, so its reply is logged, and fills a batch.
 #[test]
 fn a_small_transaction_passes_those_with_large_replies() {

@@ -25,7 +25,7 @@ use raftcache_core::types::{
 };
 
 use self::client_check::ClientCheck;
-use self::script_replies::LargeScriptReplies;
+use self::script_replies::{LargeScriptReplies, ReplyRoom};
 use self::waiting::{ExtensionCause, RefusedRequest};
 use crate::cross_shard::Coordinator;
 use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop};
@@ -130,8 +130,7 @@ struct RetryState<'a, G: LocalGroup> {
     check: ClientCheck,
     /// Set once the request has waited for room.
     refused: Option<Box<RefusedRequest<'a>>>,
-    /// The reply budget has granted room for its reply.
-    has_reply_room: bool,
+    reply: ReplyRoom,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
     began: Instant,
@@ -174,10 +173,6 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut first_time = Some(retry.began);
         loop {
             let time = first_time.take().unwrap_or_else(now);
-            if let Some(bytes) = self.expected_reply(&retry) {
-                Box::pin(self.reserve_expected(&mut retry, bytes, time)).await;
-                continue;
-            }
             if self.doubts_client(&retry, time) {
                 Box::pin(self.check_client(&mut retry)).await;
             }
@@ -193,6 +188,10 @@ impl<G: LocalGroup> Dispatcher<G> {
                     continue;
                 }
             };
+            if let Some(bytes) = self.expected_reply(&retry) {
+                Box::pin(self.reserve_expected(&mut retry, bytes, Some(at.shard), time)).await;
+                continue;
+            }
             let target = self.target(&mut retry, &at);
             if let Some(last) = &mut last {
                 **last = target;
@@ -217,7 +216,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             match self.after_failure(&mut retry, &at, target, error) {
                 RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
                 RetryDecision::Follow(leader) => retry.hint = Some(leader),
-                RetryDecision::Pause => Box::pin(self.pause(&mut retry, &at, target)).await,
+                RetryDecision::Pause => Box::pin(self.pause(&mut retry, &at, target, time)).await,
             }
             self.measures.retried.inc();
         }
@@ -414,12 +413,20 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Waits until another attempt makes sense, at most until the deadline.
-    async fn pause(&self, retry: &mut RetryState<'_, G>, at: &Located<G>, target: Target) {
+    async fn pause(
+        &self,
+        retry: &mut RetryState<'_, G>,
+        at: &Located<G>,
+        target: Target,
+        attempted: Instant,
+    ) {
         retry.without_quorum.clear();
         let began = now();
         let leaderless = target == Target::Nowhere && at.local.is_some() && at.leader.is_none();
         let until = match leaderless && !retry.doubt_local {
             true => self.router.leaderless_until(),
+            // A script that has waited for an entry returns at once, or newer ones would pass it each time.
+            false if retry.attempts.is_postponed() => attempted + retry.attempts.pause(),
             false => began + retry.attempts.pause(),
         };
         let until = until.min(retry.caller().deadline);
@@ -465,7 +472,7 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
             extension: None,
             check: ClientCheck::Needless,
             refused: None,
-            has_reply_room: false,
+            reply: ReplyRoom::default(),
             issued: None,
             began: now(),
             attempts,

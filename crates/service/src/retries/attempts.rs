@@ -215,6 +215,11 @@ impl Attempts {
         self.backoff.pause().max(asked.unwrap_or_default())
     }
 
+    /// Whether the last attempt was a script that did not get its turn.
+    pub(crate) fn is_postponed(&self) -> bool {
+        self.last.as_ref().is_some_and(|error| error.reason == Reason::ScriptNotRun)
+    }
+
     /// Pauses so far.
     pub(crate) fn pauses(&self) -> u32 {
         self.backoff.taken()

@@ -100,6 +100,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
     pub(super) async fn coordinate<'a>(&'a self, retry: &mut RetryState<'a, G>) -> StepResult {
         self.count_coordinated(retry.request);
+        retry.reply.turn = None;
         let is_first = retry.request.caller.request_id.is_none_or(|id| id.sent == Sent::First);
         let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
         let began = now();
@@ -109,7 +110,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         let result = loop {
             let time = now();
             if let Some(bytes) = self.expected_reply(retry) {
-                Box::pin(self.reserve_expected(retry, bytes, time)).await;
+                Box::pin(self.reserve_expected(retry, bytes, None, time)).await;
                 continue;
             }
             if self.doubts_client(retry, time) {

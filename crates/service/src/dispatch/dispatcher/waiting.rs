@@ -72,13 +72,14 @@ impl<G: LocalGroup> Dispatcher<G> {
         refused.shortage = refused.shortage.or(shortage);
         // Every caller waits for acknowledgements, in the pauses of `Attempts`. That wait is only counted here.
         if waits {
+            retry.reply.turn = None;
             retry.attempts.on_no_room(error.clone());
             self.measures.retried.inc();
             if retry.attempts.may_have_been_proposed() {
                 // INV-6: the write keeps its id and its deadline, because its shard remembers the reply only for a while.
                 refused.wait.pause_briefly().await;
             } else if what.retry_rule() == RetryRule::WithReplyBudget {
-                retry.has_reply_room = true;
+                retry.reply.has_room = true;
                 let granted = caller.budget.wait_for(caller.budget.needed_bytes());
                 self.wait_unproposed(retry, what, attempted, granted).await;
             } else {
@@ -90,18 +91,18 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Lets a request that is surely not proposed wait for `what`. Its deadline stands still from `attempted` on.
-    pub(super) async fn wait_unproposed(
+    pub(super) async fn wait_unproposed<T>(
         &self,
         retry: &mut RetryState<'_, G>,
         what: Resource,
         attempted: Instant,
-        wait: impl Future<Output = ()>,
-    ) {
+        wait: impl Future<Output = T>,
+    ) -> T {
         let caller = &retry.request.caller;
         // An id in use stalls its session. Without `local_ids`, the next attempt might not take a new one.
         retry.issued.take_if(|_| self.options.local_ids);
         let paused = now();
-        wait.await;
+        let output = wait.await;
         // The deadline stands still only for a client that is still there.
         if now() >= caller.deadline
             && retry.check != ClientCheck::Done
@@ -117,6 +118,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             moved.deadline += retry.began - attempted;
             caller.presence().inspect(|client| client.on_waited());
         }
+        output
     }
 
     /// The error of an attempt that was sent with the caller's last deadline. It comes once the present deadline has passed,
