@@ -159,7 +159,7 @@ impl<'a> SlotMove<'a> {
         assert!(self.stage(parts));
         for step in [MigrationStep::Seal(manifest), MigrationStep::Own] {
             assert!(log_step(self.target, self.migration, step));
-            *self.target = replica_of(self.target);
+            *self.target = restore(chunks_of(self.target, SNAPSHOT_CHUNK_BYTES)).unwrap();
         }
         assert!(log_step(self.source, self.migration, MigrationStep::Drop));
         bytes
@@ -193,6 +193,7 @@ fn the_target_frees_a_reply_that_is_acknowledged_on_its_way() {
     assert!(
         (7_000_000..8_000_000).contains(&moving.target.stagings[&MigrationId(1)].replies.bytes())
     );
+    *moving.target = replica_of(moving.target);
     moving.finish();
     assert!(
         send(target, request(1, READS)) == FORGOTTEN && send(target, request(2, READS)) == second

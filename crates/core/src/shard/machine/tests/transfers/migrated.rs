@@ -300,8 +300,11 @@ fn a_stream_whose_messages_are_reaped_on_the_way_is_patched() {
     moving.catch_up(&mut |_| {});
     apply(&mut moving.source, &at(200_000, Vec::new()));
     assert_eq!((moving.source.expired_messages(), moving.lag().changed), (1, 1));
-    apply(&mut moving.target, &at(200_000, Vec::new()));
-    assert!(moving.finish() < 1_000);
+    assert!(log(&mut moving.source, MigrationStep::Fence));
+    let (parts, manifest) =
+        moving.source.take_final_delta(MIGRATION).unwrap().into_parts(moving.parts);
+    moving.stage(parts);
+    assert!(log(&mut moving.target, MigrationStep::Seal(manifest)), "the digests are equal");
 }
 
 #[test]
