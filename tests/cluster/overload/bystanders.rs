@@ -190,7 +190,7 @@ async fn slow_readers_of_different_values_hold_up_no_new_client_of_their_size() 
     let newcomers = async {
         crowd.until_moved(160, 1).await;
         ask(&cluster, &[b"GET", b"0"], &bulk(&value(0))).await;
-        client(&node.grpc).get(get("0")).await.unwrap();
+        expect(&mut raw::send(&node.http, &http_get("0")).await.unwrap(), b"HTTP/1.1 200").await;
     };
     tokio::select! {
         () = newcomers => {}
@@ -209,15 +209,16 @@ async fn while_others_wait_hung_clients_are_closed_early_and_steady_readers_are_
     let cluster = ProcessCluster::start(Shape { flags, ..Shape::new("memory") }).await;
     let (node, mut crowd) = (cluster.members[0].clone(), SlowCrowd::default());
     ask(&cluster, &[b"SET", b"large", &vec![b'v'; 8 * MB]], b"+OK\r\n").await;
+    ask(&cluster, &[b"SET", b"medium", &vec![b'v'; 4 * MB]], b"+OK\r\n").await;
     let requests = [
-        (&node.grpc, [raw::greeting(), raw::get(1, "large")].concat()),
-        (&node.http, http_get("large")),
-        (&node.resp, command(&[b"GET", b"large"])),
+        (&node.grpc, [raw::greeting(), raw::get(1, "medium")].concat()),
+        (&node.http, http_get("medium")),
+        (&node.resp, command(&[b"GET", b"medium"])),
     ];
     let mut hung = Vec::new();
     for (at, (address, request)) in requests.iter().enumerate() {
         let mut socket = raw::send(address, request).await.unwrap();
-        socket.read_exact(&mut [0; 1_000]).await.unwrap();
+        timeout(FORMS, socket.read_exact(&mut [0; 1_000])).await.unwrap().unwrap();
         hung.push(socket);
         crowd.add_reader(address, request).await;
         crowd.add_reader_with_steps(address, request, 40).await;
@@ -231,7 +232,7 @@ async fn while_others_wait_hung_clients_are_closed_early_and_steady_readers_are_
     assert!(metric(&cluster, 0, "raftcache_requests_waiting").await > 0.0);
     assert_eq!(metric(&cluster, 0, "raftcache_connections_closed_total").await, 3.0);
     for mut socket in hung {
-        socket.read_exact(&mut vec![0; 7 * MB]).await.expect_err("a hung client is still served");
+        socket.read_exact(&mut vec![0; 3 * MB]).await.expect_err("a hung client is still served");
     }
 }
 
