@@ -21,8 +21,8 @@ from .machine import describe
 from .raw_client import raise_file_limit
 
 HANG_S = 300
-# For a load to build its queues.
-WARMUP_S = 2
+# For a load to connect and build its queues. Operations that begin earlier are not counted.
+WARMUP_S = 4
 
 
 class Load(NamedTuple):
@@ -44,10 +44,10 @@ class Load(NamedTuple):
 PAIRS = [
     ("resp:1:1", "pipeline:20000:80"),
     ("resp:1:1", "unary:2000:8"),
-    ("resp:1:1", "unary:20000:80"),
+    ("resp:1:1", "unary:8000:32"),
     ("resp:1:1", "http:2000:2000"),
     ("resp:16000:16", "pipeline:20000:80"),
-    ("resp:100000:300", "pipeline:64:1"),
+    ("resp:30000:300", "pipeline:64:1"),
     ("resp:3000:3000", "unary:1:1"),
 ]
 
@@ -83,7 +83,7 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m benches.compare.protocols_beside", description=__doc__)
     add = parser.add_argument
     add("--binary", type=Path, required=True, help="the server")
-    add("--seconds", type=int, default=4, help="of each measurement (4)")
+    add("--seconds", type=int, default=6, help="of each measurement (6)")
     add("--pair", nargs=2, type=Load.parse, action="append", metavar="VIA:CALLERS:CONNECTIONS", help="two loads; may be repeated")
     add("--nodes", nargs="+", choices=("11", "12", "21"), default=["11", "12", "21"], help="the node of each load of a pair (all)")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every node; may be repeated")

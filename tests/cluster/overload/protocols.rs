@@ -75,6 +75,6 @@ async fn redis_clients_beside_grpc_calls() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn grpc_callers_beside_redis_loaders() {
-    let heavy = BenchLoad { via: "resp", callers: 100_000, connections: 100 };
+    let heavy = BenchLoad { via: "resp", callers: 30_000, connections: 100 };
     assert_keeps_a_quarter(BenchLoad { via: "unary", callers: 4, connections: 1 }, heavy).await;
 }

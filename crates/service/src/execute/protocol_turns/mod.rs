@@ -36,6 +36,9 @@ const TURN: Duration = Duration::from_millis(250);
 const LIGHT_DIVISOR: usize = 8;
 /// While pauses gain the other side nothing, only one in this many is taken.
 const PROBE_TURNS: usize = 8;
+/// A report may take this long, and peers are asked for this long after a side was heavy. Before its turns begin, a node may
+/// need half a second for each round of its scheduler, and its load comes in waves.
+const REPORT_TIME: Duration = Duration::from_secs(3);
 
 // The bits of a report, which is the answer to `FrameKind::Turns`. Shift them left by the side.
 /// The side has requests.
@@ -137,7 +140,7 @@ fn report_of(turns: &[TurnLoad; 2]) -> u8 {
 
 /// The union of the reports of `peers`. One that does not answer reports nothing.
 pub(crate) async fn fetch_reports(transport: &SharedTransport, peers: Vec<NodeId>) -> u8 {
-    let (group, deadline) = (GroupId::CONTROLLER, now() + 2 * TURN);
+    let (group, deadline) = (GroupId::CONTROLLER, now() + REPORT_TIME);
     let ask = |peer| transport.call(peer, group, FrameKind::Turns, Bytes::new(), deadline);
     let answers = join_all(peers.into_iter().map(ask)).await;
     answers.into_iter().flatten().flatten().fold(0, |union, report| union | report)
@@ -191,12 +194,16 @@ impl ProtocolTurns {
     async fn take_turns(&self, sampler: &Sampler, mut was_saturated: impl FnMut(Duration) -> bool) {
         let target = self.delay_target;
         let (mut turns, mut limits) = ([TurnLoad::default(); 2], [None; 2]);
+        let mut heavy_until = now();
         for side in [0, 1].into_iter().cycle() {
             let mut load = self.watch_until(self.end_of_turn(side), sampler).await;
             load.is_saturated = was_saturated(load.time);
             turns[side] = load;
             self.report.store(report_of(&turns), Relaxed);
-            self.has_heavy_side.store((0..2).any(|at| turns[at].is_heavy(at, target)), Relaxed);
+            if (0..2).any(|at| load.is_heavy(at, target)) {
+                heavy_until = now() + REPORT_TIME;
+            }
+            self.has_heavy_side.store(now() < heavy_until, Relaxed);
             let cluster = self.report() | self.peer_reports.load(Relaxed);
             limits[side] = load.limits(side, target, cluster, limits[side]);
             self.sides[1 - side].resume();
