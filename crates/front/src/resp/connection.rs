@@ -184,6 +184,9 @@ impl RespConnection {
                 }
                 continue;
             }
+            if self.writes_to_slow_replica(&requests) {
+                return Ok(Some(Exit::Stopped));
+            }
             self.activity.set_partial_request(false);
             self.set_busy(true);
             client.idle_timer.stop();

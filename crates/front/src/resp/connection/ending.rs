@@ -4,6 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::command_table;
 use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -107,6 +109,15 @@ impl RespConnection {
         }
     }
 
+    /// Whether the connection should end before this batch, so that its client asks for the master. After a close between
+    /// commands, phpredis only connects to the same address again.
+    #[inline]
+    pub(super) fn writes_to_slow_replica(&self, requests: &[Parsed]) -> bool {
+        self.resp.kind == RespPortKind::SentinelData
+            && self.resp.sentinel.is_slow_replica(self.resp.node)
+            && requests.iter().any(may_write)
+    }
+
     /// Whether a batch with errors should end the connection without replies, so that its client repeats it at another
     /// node. Late reports alone are no reason: Raft must have lost a quorum too.
     #[cold]
@@ -115,4 +126,9 @@ impl RespConnection {
             && self.resp.sentinel.port.view().is_cut_off
             && !self.resp.front.service.has_all_quorums()
     }
+}
+
+fn may_write(request: &Parsed) -> bool {
+    let Parsed::Arguments(args) = request else { return false };
+    matches!(command_table::resolve(args), Some(Ok(row)) if row.writes || row.runs_writing_script())
 }

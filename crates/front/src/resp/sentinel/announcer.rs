@@ -86,9 +86,7 @@ impl SentinelAnnouncer {
         let leads = |view: &SentinelView| view.master().map(|master| master.id == resp.node);
         self.may_have_writers |= leads(new) == Some(true);
         if let Some(port) = self.data_port
-            && resp.sentinel.is_slow()
-            && !new.has_master_role(resp.node)
-            && new.master().is_some()
+            && resp.sentinel.is_slow_replica(resp.node)
             && std::mem::take(&mut self.may_have_writers)
         {
             // Many libraries ask for the master only when they connect. By now no Sentinel names this node.

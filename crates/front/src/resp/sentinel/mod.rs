@@ -91,6 +91,14 @@ impl Sentinel {
         self.is_slow.load(Ordering::Relaxed)
     }
 
+    /// Whether this node, `own`, is slow, and every Sentinel names another master.
+    pub(in crate::resp) fn is_slow_replica(&self, own: NodeId) -> bool {
+        self.is_slow() && {
+            let view = self.port.view();
+            view.master().is_some() && !view.has_master_role(own)
+        }
+    }
+
     /// The master, for a load balancer. Anybody may ask, so this causes none of the closing that Sentinel clients need.
     pub fn on_master_check(&self) -> Option<NodeId> {
         self.is_followed.store(true, Ordering::Relaxed);
