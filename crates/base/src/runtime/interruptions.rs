@@ -183,6 +183,9 @@ impl Interruptions {
             let last_ms = self.stall_ended_ms.load(SeqCst);
             if unseen_ms >= LONG_STALL_MS || last_ms == 0 || alive_ms >= last_ms + CATCH_UP_MS {
                 self.onset_ended_ms.fetch_max(at_ms, SeqCst);
+            } else {
+                // A starved node hears of its leaders so late that its replicas may miss a quorum that exists.
+                self.reconnects_until_ms.fetch_max(at_ms + RECONNECT_MS, SeqCst);
             }
             self.stall_ended_ms.fetch_max(at_ms, SeqCst);
             if unseen_ms >= LONG_STALL_MS {
@@ -269,6 +272,7 @@ mod tests {
                 advance(ms(stall_ms)).await;
                 assert_eq!(node.has_stalled(queued, now()), !is_repeat);
                 assert_eq!(node.last_onset() == onset, is_repeat);
+                assert!(node.is_reconnecting() || !is_repeat);
             }
         })
         .await;
