@@ -21,7 +21,7 @@ from .machine import describe
 from .raw_client import raise_file_limit
 
 HANG_S = 300
-# For a load to connect and build its queues. Operations that begin earlier are not counted.
+# For a load to connect and build its queues.
 WARMUP_S = 4
 
 
@@ -69,6 +69,9 @@ def rates(cluster: Raftcache, loads: list[tuple[Load, int]], seconds: int) -> li
     with ExitStack() as stack:
         processes = [stack.enter_context(running(cluster, load, node, seconds)) for load, node in loads]
         outputs = [process.communicate(timeout=HANG_S) for process in processes]
+    # The nodes still run the commands that they have received.
+    gauges = [(node, f"raftcache_requests_{state}") for _, node in loads for state in ("in_flight", "waiting")]
+    cluster.wait(lambda: not any(sum(cluster.metric(*gauge).values()) for gauge in gauges))
     for (load, _), (output, progress) in zip(loads, outputs, strict=True):
         if not output:
             raise RuntimeError(f"{load}: {progress.decode()}")

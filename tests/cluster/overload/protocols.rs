@@ -49,6 +49,10 @@ async fn assert_keeps_a_quarter(light: BenchLoad, heavy: BenchLoad) {
         until("the load runs", FORMS, async || (in_flight().await > 0.0).then_some(())).await;
         let beside = light.rate(&cluster, at).await;
         overload.kill();
+        // The node still runs the commands that it has received.
+        let left =
+            async || in_flight().await + metric(&cluster, 0, "raftcache_requests_waiting").await;
+        until("the load has ended", FORMS, async || (left().await == 0.0).then_some(())).await;
         // The machine may have become busier.
         let alone = before.min(light.rate(&cluster, at).await);
         println!("{light:?} at node {at} beside {heavy:?}: {beside:.0} of {alone:.0} a second");
