@@ -114,7 +114,7 @@ impl UnsentPops {
     }
 
     #[inline]
-    fn has_any(&self) -> bool {
+    pub(super) fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Acquire)
     }
 

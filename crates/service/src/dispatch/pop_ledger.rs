@@ -174,10 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn renewals_end_after_thirty_seconds() {
+    fn renewals_end_after_two_minutes() {
         let (mut ledger, at) = leased();
-        (1..30).for_each(|second| ledger.on_renewed(id(0), at(second), at(second)));
-        assert!(!ledger.has_lapsed(id(0), at(29)) && ledger.has_lapsed(id(0), at(30)));
+        (1..120).for_each(|second| ledger.on_renewed(id(0), at(second), at(second)));
+        assert!(!ledger.has_lapsed(id(0), at(119)) && ledger.has_lapsed(id(0), at(120)));
     }
 
     #[test]

@@ -138,8 +138,8 @@ impl RetryMemory {
     }
 
     /// Logical bytes of the large replies that are neither acknowledged nor overdue.
-    pub fn held_large_bytes(&self, origin: Origin) -> usize {
-        self.of(origin).held_large_bytes(self.age_ms)
+    pub fn held_large_bytes(&self, origin: Origin, unread_bytes_max: usize) -> usize {
+        self.of(origin).held_large_bytes(self.age_ms, unread_bytes_max)
     }
 
     /// Whether one of those replies belongs to one of these slots.

@@ -234,7 +234,7 @@ pub const POP_LEASE_MS: u64 = 3_000;
 // The difference covers clocks that run at different rates, and the way from the check to the socket.
 const _: () = assert!(POP_LEASE_MS + 2_000 <= POP_CONFIRMATION_MS);
 /// How long a reply may wait for its socket while the node renews its pops.
-pub const POP_RENEWALS_MS_MAX: u64 = 30_000;
+pub const POP_RENEWALS_MS_MAX: u64 = PUT_BACK_MS_MAX / 2;
 /// The latest delivered pops that a node remembers of itself, and of each peer.
 pub const POP_NOTICES_MAX: usize = 16 * 1024;
 /// Abandoned pops that a node takes back at a time.

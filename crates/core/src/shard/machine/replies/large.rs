@@ -15,6 +15,8 @@ use crate::types::{
 
 /// The large replies of one origin may take one part in this many of the limit on a reply, besides the newest.
 const BUDGET_SHARE: usize = 8;
+/// From level 6 on, unconfirmed pops have one part in this many beside that, because their clients may read slowly.
+const UNREAD_SHARE: usize = 2;
 /// A shard takes migrating large replies until it has this many times the limit on a reply. Those of both origins of one
 /// source always fit a shard that has none.
 const GATHERED_REPLIES_MAX: usize = 3;
@@ -74,7 +76,12 @@ impl Machine {
         reserved: usize,
     ) -> Result<(), Refusal> {
         let bytes_max = self.large_replies_bytes_max() as u64;
-        let fits = (self.retries.held_large_bytes(origin) + reserved) as u64 <= bytes_max;
+        let unread_bytes_max = match origin == Origin::Node && self.level.has_held_pop_replies() {
+            true => self.request_limits().reply_bytes / UNREAD_SHARE,
+            false => 0,
+        };
+        let held_bytes = self.retries.held_large_bytes(origin, unread_bytes_max);
+        let fits = (held_bytes + reserved) as u64 <= bytes_max;
         if fits { Ok(()) } else { Err(Refusal::LargeRepliesFull { bytes_max }) }
     }
 

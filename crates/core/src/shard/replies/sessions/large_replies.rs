@@ -7,7 +7,7 @@ use super::{Sessions, WriteStamp};
 use crate::shard::replies::large_reply::LargeReply;
 use crate::shard::replies::session::{RememberedReply, Retention, Slots};
 use crate::shard::replies::stored_reply::StoredReply;
-use crate::types::{IdempotencyKey, Reply, SlotSet};
+use crate::types::{IdempotencyKey, Reply, RequestId, SlotSet};
 
 /// Whether nothing may displace the reply.
 fn is_held(retention: Retention, large: &LargeReply, age_ms: u64) -> bool {
@@ -32,10 +32,19 @@ impl Sessions {
         self.pin_for(idempotency_key, now.age_ms, hold_ms);
     }
 
-    /// Logical bytes of the large replies that nothing may displace.
-    pub fn held_large_bytes(&self, age_ms: u64) -> usize {
+    /// Logical bytes of the large replies that nothing may displace. Leaves out `unread_bytes_max` of those that stay until
+    /// their client has read them.
+    pub fn held_large_bytes(&self, age_ms: u64, unread_bytes_max: usize) -> usize {
         let held = self.large().filter(|(retention, _, large)| is_held(*retention, large, age_ms));
-        held.map(|(.., large)| large.bytes()).sum()
+        let (mut bytes, mut unread_bytes) = (0, 0);
+        for (retention, remembered, large) in held {
+            let session = self.totals.heavy[&retention].session;
+            bytes += large.bytes();
+            if (RequestId { session, sequence: remembered.sequence }).needs_confirmation() {
+                unread_bytes += large.bytes();
+            }
+        }
+        bytes - unread_bytes.min(unread_bytes_max)
     }
 
     /// Whether one of those replies belongs to one of these slots.
