@@ -289,9 +289,7 @@ async fn pipelines_of_pops_that_nobody_reads_hold_up_no_other_pop() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn pops_that_exceed_their_sockets_hold_up_no_other_pop() {
     let _turn = turn().await;
-    // The budget of large replies follows the limit of a request, and that follows the memory.
-    let flags = &["--set", "memory.process_max=8GiB"];
-    let mut cluster = ProcessCluster::start(Shape { flags, ..Shape::new("memory") }).await;
+    let mut cluster = small_nodes().await;
     let (job, mut silent) = (vec![b'j'; 2 * MB], Vec::new());
     for _ in 0..6 {
         ask(&cluster, &[b"RPUSH", b"jobs", &job], b":1\r\n").await;
