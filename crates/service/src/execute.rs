@@ -131,6 +131,32 @@ pub(crate) struct Inner<G> {
     pub(crate) walking: tokio::sync::Mutex<()>,
 }
 
+fn forwarder_of<G: LocalGroup>(
+    node: NodeId,
+    router: &Arc<Router<G>>,
+    table: &watch::Receiver<Arc<RoutingTable>>,
+    busy: &Arc<BusyShards>,
+    options: &Options,
+    metrics: &Metrics,
+) -> Forwarder {
+    let (learner, replicas) = (Arc::clone(router), router.registry().clone());
+    Forwarder::new(Links {
+        node,
+        transport: Arc::clone(&router.transport),
+        table: table.clone(),
+        forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
+        learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
+        confirmation: Box::new(move |group| replicas.get(group)?.confirmation()),
+        breakers: Arc::clone(&router.breakers),
+        busy: Arc::clone(busy),
+        interruptions: Arc::clone(&metrics.interruptions),
+        batches: AtomicU64::new(1),
+        limits: options.forward,
+        raft: options.raft.clone(),
+        waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
+    })
+}
+
 impl<G: LocalGroup> Service<G> {
     /// Needs no runtime until the first operation is executed.
     pub fn new(parts: ServiceParts<G>) -> Self {
@@ -143,22 +169,7 @@ impl<G: LocalGroup> Service<G> {
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let leaders = ShardLeaders::new(node, router.clone(), &transport, Arc::clone(&parts.clock));
-        let (learner, replicas) = (Arc::clone(&router), router.registry().clone());
-        let forwarder = Forwarder::new(Links {
-            node,
-            transport: Arc::clone(&transport),
-            table: table.clone(),
-            forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
-            learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
-            confirmation: Box::new(move |group| replicas.get(group)?.confirmation()),
-            breakers: Arc::clone(&router.breakers),
-            busy: Arc::clone(&busy),
-            interruptions: Arc::clone(&metrics.interruptions),
-            batches: AtomicU64::new(1),
-            limits: options.forward,
-            raft: raft.clone(),
-            waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
-        });
+        let forwarder = forwarder_of(node, &router, &table, &busy, &options, &metrics);
         let inner = Inner {
             waiters: Waiters::new(node, router.clone(), &transport, &users, seed, &metrics),
             replica_counter: ReplicaCounter::new(node, router.clone(), &transport),
