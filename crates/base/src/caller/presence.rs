@@ -1,5 +1,7 @@
 //! Whether the client of a connection still waits for its replies. The service asks, and the front end answers.
 
+use std::io::ErrorKind::{Interrupted, WouldBlock};
+use std::net::TcpStream;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,12 +10,14 @@ use parking_lot::Mutex;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::interruptions::{Interruption, Interruptions};
 
-/// Its locks are parking_lot's: held for a copy.
+/// Its locks are parking_lot's: held for a copy, or for one system call.
 #[derive(Debug)]
 pub struct ClientPresence {
     opened: Instant,
     is_in_doubt: AtomicBool,
     has_left: AtomicBool,
+    /// A second, non-blocking handle on the socket of a Redis client in doubt.
+    socket: Mutex<Option<TcpStream>>,
     /// The front end has had time to look at the socket since this interruption.
     checked: Mutex<Interruption>,
     waited_until: Mutex<Instant>,
@@ -26,6 +30,7 @@ impl Default for ClientPresence {
             opened,
             is_in_doubt: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
+            socket: Mutex::default(),
             checked: Mutex::default(),
             waited_until: Mutex::new(opened),
         }
@@ -37,7 +42,24 @@ impl ClientPresence {
     /// always do, and drop the request.
     #[inline]
     pub fn set_in_doubt(&self, is_in_doubt: bool) {
-        self.is_in_doubt.store(is_in_doubt, Relaxed);
+        if self.is_in_doubt() != is_in_doubt {
+            self.is_in_doubt.store(is_in_doubt, Relaxed);
+            self.release_socket();
+        }
+    }
+
+    /// Lets `has_left_by_now` look at the socket until the doubt ends. `duplicate` is called unless there is a handle.
+    #[cold]
+    pub fn lend_socket(&self, duplicate: impl FnOnce() -> Option<TcpStream>) {
+        let mut socket = self.socket.lock();
+        if socket.is_none() {
+            *socket = duplicate();
+        }
+    }
+
+    /// The handle keeps the connection open.
+    pub fn release_socket(&self) {
+        self.socket.lock().take();
     }
 
     #[inline]
@@ -53,6 +75,24 @@ impl ClientPresence {
     #[inline]
     pub fn has_left(&self) -> bool {
         self.has_left.load(Relaxed)
+    }
+
+    /// Also asks the kernel about a client in doubt. After a stall, any task may run before the connection has seen its close.
+    #[inline]
+    pub fn has_left_by_now(&self) -> bool {
+        if self.is_in_doubt() && self.has_input_ended() {
+            self.mark_left();
+        }
+        self.has_left()
+    }
+
+    #[cold]
+    fn has_input_ended(&self) -> bool {
+        match self.socket.lock().as_ref().map(|socket| socket.peek(&mut [0])) {
+            Some(Ok(bytes)) => bytes == 0,
+            Some(Err(error)) => !matches!(error.kind(), WouldBlock | Interrupted),
+            None => false,
+        }
     }
 
     /// The interruption for which a request that `began` then must check its client. `at` is the present time.
@@ -82,5 +122,32 @@ impl ClientPresence {
 
     pub fn on_waited(&self) {
         *self.waited_until.lock() = now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::net::{Shutdown, TcpListener};
+
+    use super::*;
+
+    #[test]
+    fn a_close_shows_before_the_connection_has_read_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, presence) = (listener.accept().unwrap().0, ClientPresence::default());
+        socket.set_nonblocking(true).unwrap();
+        presence.set_in_doubt(true);
+        presence.lend_socket(|| socket.try_clone().ok());
+        assert!(!presence.has_left_by_now());
+
+        client.shutdown(Shutdown::Write).unwrap();
+        socket.set_nonblocking(false).unwrap();
+        assert!(!presence.has_left() && presence.has_left_by_now());
+
+        presence.set_in_doubt(false);
+        drop(socket);
+        assert_eq!(client.read(&mut [0]).unwrap(), 0, "no handle is left");
     }
 }

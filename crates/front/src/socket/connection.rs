@@ -151,12 +151,17 @@ impl Connection {
         if self.socket.as_ref().is_tls() { TLS_BUFFER_BYTES } else { 0 }
     }
 
-    /// A second handle on the socket, for `poll_room`: the first counts as writable until a write has blocked. `None` if the
-    /// process has no descriptor left.
+    /// A second handle on the socket, for `poll_room`: the first counts as writable until a write has blocked.
     pub(crate) fn watch_room(&self) -> Option<TcpStream> {
-        let descriptor = self.socket.as_ref().tcp()?.as_fd().try_clone_to_owned();
-        let watch = descriptor.and_then(|descriptor| TcpStream::from_std(descriptor.into()));
+        let watch = TcpStream::from_std(self.duplicate()?);
         watch.inspect_err(|error| tracing::debug!(%error, "cannot watch a send buffer")).ok()
+    }
+
+    /// A second handle on the socket, which does not block either. `None` if the process has no descriptor left.
+    pub(crate) fn duplicate(&self) -> Option<std::net::TcpStream> {
+        let descriptor = self.socket.as_ref().tcp()?.as_fd().try_clone_to_owned();
+        let socket = descriptor.map(std::net::TcpStream::from);
+        socket.inspect_err(|error| tracing::debug!(%error, "cannot duplicate a socket")).ok()
     }
 
     /// Ready once the kernel calls the socket writable: on Linux, a third of its send buffer is then free. Times out as a
@@ -353,6 +358,7 @@ impl Drop for Connection {
     fn drop(&mut self) {
         self.open.dec();
         self.activity.unsent_pops.on_closed();
+        self.activity.replies().client.release_socket();
     }
 }
 

@@ -439,7 +439,7 @@ fn take_frame(
             continue;
         }
         if outgoing.is_write()
-            && outgoing.budget.connection().is_some_and(|of| of.client.has_left())
+            && outgoing.budget.connection().is_some_and(|of| of.client.has_left_by_now())
         {
             return_unsent(outgoing);
             continue;

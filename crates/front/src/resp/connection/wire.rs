@@ -249,8 +249,11 @@ impl Wire {
     /// While the service doubts that the client is still there, takes the end of its input for giving up.
     #[inline]
     fn watch_client(&mut self, cx: &mut Context<'_>) {
-        if self.presence.is_in_doubt() && self.poll_input_end(cx).is_ready() {
-            self.presence.mark_left();
+        if self.presence.is_in_doubt() {
+            self.presence.lend_socket(|| self.socket.duplicate());
+            if self.poll_input_end(cx).is_ready() {
+                self.presence.mark_left();
+            }
         }
     }
 

@@ -100,7 +100,8 @@ impl<G: LocalGroup> Dispatcher<G> {
     #[inline]
     pub(super) fn drops_write(&self, retry: &RetryState<'_, G>) -> bool {
         let client = || retry.request.caller.presence();
-        let is_abandoned = retry.is_write() && client().is_some_and(ClientPresence::has_left);
+        let is_abandoned =
+            retry.is_write() && client().is_some_and(ClientPresence::has_left_by_now);
         if is_abandoned {
             self.measures.abandoned_writes.inc();
         }
