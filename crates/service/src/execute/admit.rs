@@ -18,7 +18,11 @@ impl<G: LocalGroup> Inner<G> {
         let bytes = operation.payload_bytes();
         let permit = match *is_redis {
             true => self.admission.admit_unlimited()?,
-            false => self.admission.admit_arrived(operation.weight(), bytes, *arrived)?,
+            false => {
+                // Paced reads bound the delay. Refused callers would retry, and use up both turns.
+                let arrived = if self.turns.paces_reads() { now() } else { *arrived };
+                self.admission.admit_arrived(operation.weight(), bytes, arrived)?
+            }
         };
         Ok((permit, bytes))
     }

@@ -165,6 +165,11 @@ impl ProtocolTurns {
         self.sides[usize::from(request.is_redis)].enter(request)
     }
 
+    #[inline]
+    pub(crate) fn paces_reads(&self) -> bool {
+        self.gate.is_paced()
+    }
+
     pub(crate) fn report(&self) -> u8 {
         self.report.load(Relaxed)
     }
