@@ -305,29 +305,23 @@ async fn pops_that_exceed_their_sockets_hold_up_no_other_pop() {
     SlowCrowd::default().assert_unharmed(&mut cluster).await;
 }
 
-/// The steady worker is the clock: it reads 2 MB in `clients.stall_timeout`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-async fn slow_workers_with_large_jobs_hold_up_no_large_write_and_hung_ones_return_theirs() {
+async fn a_slow_worker_keeps_its_large_job_and_holds_up_no_large_write() {
     let _turn = turn().await;
     let cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
     let (node, mut crowd) = (cluster.members[0].clone(), SlowCrowd::default());
     let value = vec![b'v'; 4 * MB];
     ask(&cluster, &[b"SET", b"value", &value], b"+OK\r\n").await;
-    ask(&cluster, &[b"RPUSH", b"steady", &vec![b'j'; 20 * MB]], b":1\r\n").await;
-    ask(&cluster, &[b"RPUSH", b"hung", &value], b":1\r\n").await;
-    crowd.add_reader(&node.resp, b"LPOP steady\r\n").await;
+    ask(&cluster, &[b"RPUSH", b"jobs", &vec![b'j'; 20 * MB]], b":1\r\n").await;
+    crowd.add_reader(&node.resp, b"LPOP jobs\r\n").await;
     crowd.until_moved(1, 1).await;
-    let others = async {
-        ask(&cluster, &[b"GETDEL", b"value"], &bulk(&value)).await;
-        let hung = raw::send(&node.resp, b"LPOP hung\r\n").await.unwrap();
-        timeout(FORMS, hung.readable()).await.unwrap().unwrap();
-        ask(&cluster, &[b"BLMOVE", b"hung", b"taken", b"LEFT", b"LEFT", b"0"], &bulk(&value)).await;
-    };
+    let other = async { ask(&cluster, &[b"GETDEL", b"value"], &bulk(&value)).await };
     tokio::select! {
-        () = others => {}
-        () = crowd.until_moved(1, MB + MB / 2) => panic!("a client waits for a slow worker"),
+        () = other => {}
+        () = crowd.until_moved(1, 2 * MB) => panic!("a client waits for the slow worker"),
     }
-    crowd.until_moved(1, 3 * MB + MB / 2).await;
-    assert_eq!(metric(&cluster, 0, "raftcache_connections_closed_total").await, 1.0);
+    crowd.until_moved(1, 4 * MB).await;
+    ask(&cluster, &[b"LLEN", b"jobs"], b":0\r\n").await;
+    assert_eq!(metric(&cluster, 0, "raftcache_connections_closed_total").await, 0.0);
 }

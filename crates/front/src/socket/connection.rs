@@ -48,8 +48,6 @@ pub struct Connection {
     /// Bytes written since `activity` last learnt of progress.
     progress_bytes: usize,
     meter: ReadingMeter,
-    /// Set by a Redis connection. The others have `Activity::unsent_pops`.
-    pub(crate) has_unwritten_pops: bool,
     /// No write was tried since the last flush.
     is_flushed: bool,
     /// Until the first byte: a stopping node waits for no first request.
@@ -90,7 +88,6 @@ impl Connection {
             blocked_us,
             progress_bytes: 0,
             meter: ReadingMeter::default(),
-            has_unwritten_pops: false,
             is_flushed: true,
             silent,
             read_bytes_max: usize::MAX,
@@ -209,10 +206,8 @@ impl Connection {
         let check_us = self.activity.verdict(now_us, self.blocked_us)?;
         let Some(patience_us) = self.activity.patience_us() else { return Ok(check_us) };
         let paused_us = self.blocked_us.or_else(|| self.activity.offered_us());
-        // The reply of a pop also takes room in its shard, and this node does not see who waits there.
-        let has_pops = self.has_unwritten_pops || self.activity.unsent_pops.has_any();
         if paused_us.is_some_and(|since_us| now_us >= since_us + patience_us)
-            && (has_pops || self.activity.replies().is_node_short())
+            && self.activity.replies().is_node_short()
             && self.meter.is_behind(now_us, self.unsent_bytes())
         {
             return Err(CloseReason::Stalled);

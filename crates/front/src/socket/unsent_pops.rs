@@ -114,7 +114,7 @@ impl UnsentPops {
     }
 
     #[inline]
-    pub(super) fn has_any(&self) -> bool {
+    fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Acquire)
     }
 

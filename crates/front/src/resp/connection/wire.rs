@@ -439,7 +439,6 @@ impl Wire {
         if !self.unwritten_pops.is_empty() && self.probe.is_none() {
             let buffered_bytes = if self.dirty { self.socket.buffered_bytes_max() } else { 0 };
             self.unwritten_pops.confirm_written(buffered_bytes);
-            self.socket.has_unwritten_pops = !self.unwritten_pops.is_empty();
         }
     }
 
