@@ -316,7 +316,8 @@ impl Migrations {
             if attempts < SETTLE_ATTEMPTS {
                 leaving.resume_writes();
             } else if attempts > 2 * SETTLE_ATTEMPTS {
-                return Err(internal("the slots change although writes are paused".to_owned()));
+                let cause = "the slots change although writes are paused, or keep a large reply";
+                return Err(internal(cause.to_owned()));
             } else if attempts > SETTLE_ATTEMPTS {
                 leaving.pause_writes_and_scripts();
             }
