@@ -14,11 +14,12 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 
+from .bench_load import Load, running
 from .clusters import Primary, Raftcache
 from .machine import describe
 from .raw_client import RawClient, connected, encode, raise_file_limit
@@ -109,15 +110,8 @@ def bulk_load(cluster: Raftcache | Primary, loaders: Loaders, options: argparse.
     return p50_ms, max(waits_ms)
 
 
-@contextmanager
-def grpc_load(cluster: Raftcache, callers: int, seconds: float) -> Iterator[subprocess.Popen[bytes]]:
-    command = [cluster.binary, "bench", "--json", "--threads=1", "--via=pipeline", f"--addr=127.0.0.1:{cluster.ports['grpc'][0]}"]
-    command += [f"--callers={callers}", f"--connections={max(callers // 256, 1)}", f"--warmup={RAMP_S}", f"--duration={seconds * 1000:.0f}ms"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
+def grpc_load(cluster: Raftcache, callers: int, seconds: float) -> AbstractContextManager[subprocess.Popen[bytes]]:
+    return running(cluster, Load("pipeline", callers, max(callers // 256, 1)), 0, RAMP_S, seconds)
 
 
 def grpc_result(process: subprocess.Popen[bytes]) -> str:

@@ -7,15 +7,13 @@ import argparse
 import json
 import re
 import signal
-import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
+from .bench_load import Load, running
 from .clusters import Raftcache
 from .machine import describe
 from .raw_client import raise_file_limit
@@ -23,23 +21,6 @@ from .raw_client import raise_file_limit
 HANG_S = 300
 # For a load to connect and build its queues.
 WARMUP_S = 4
-
-
-class Load(NamedTuple):
-    """Closed loops of `SET`s. A refused caller retries at once."""
-
-    via: str
-    callers: int
-    connections: int
-
-    @classmethod
-    def parse(cls, text: str) -> "Load":
-        via, callers, connections = text.split(":")
-        return cls(via, int(callers), int(connections))
-
-    def __str__(self) -> str:
-        return ":".join(map(str, self))
-
 
 PAIRS = [
     ("resp:1:1", "pipeline:20000:80"),
@@ -52,22 +33,10 @@ PAIRS = [
 ]
 
 
-@contextmanager
-def running(cluster: Raftcache, load: Load, node: int, seconds: int) -> Iterator[subprocess.Popen[bytes]]:
-    port = cluster.ports[load.via if load.via in ("resp", "http") else "grpc"][node]
-    command = [cluster.binary, "bench", "--json", "--threads=1", f"--via={load.via}", f"--addr=127.0.0.1:{port}"]
-    command += [f"--callers={load.callers}", f"--connections={load.connections}", f"--warmup={WARMUP_S}", f"--duration={seconds}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
 def rates(cluster: Raftcache, loads: list[tuple[Load, int]], seconds: int) -> list[float]:
     """Runs each load at its node, all at once."""
     with ExitStack() as stack:
-        processes = [stack.enter_context(running(cluster, load, node, seconds)) for load, node in loads]
+        processes = [stack.enter_context(running(cluster, load, node, WARMUP_S, seconds)) for load, node in loads]
         outputs = [process.communicate(timeout=HANG_S) for process in processes]
     # The nodes still run the commands that they have received.
     gauges = [(node, f"raftcache_requests_{state}") for _, node in loads for state in ("in_flight", "waiting")]
