@@ -85,7 +85,7 @@ section! {
         /// whichever is more.
         #[serde(with = "size")]
         feed_ring_size: usize = limits::FEED_RING_BYTES_DEFAULT, 1 << 10..=1 << 40;
-        /// These limits for [fills](docs/guide/locks.md#fill-a-missing-key-once) apply per shard.
+        /// These limits for [fills](docs/guide/fills.md) apply per shard.
         fills: FillLimits = FillLimits::default();
     }
 }

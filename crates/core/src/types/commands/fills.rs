@@ -1,5 +1,5 @@
 //! Stampede protection: one caller fills a missing key, while the others wait or get the stale value. See
-//! docs/guide/locks.md and docs/adr/0007.
+//! docs/guide/fills.md and docs/adr/0007.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
