@@ -3,9 +3,12 @@
 use protox::prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // A link to the workspace's `proto/`; a package holds a copy.
-    println!("cargo:rerun-if-changed=proto/cache.proto");
-    let files = protox::compile(["cache.proto"], ["proto"])?;
+    // Links to the workspace's `proto/`; a package holds copies.
+    let names = ["cache.proto", "admin.proto"];
+    for name in names {
+        println!("cargo:rerun-if-changed=proto/{name}");
+    }
+    let files = protox::compile(names, ["proto"])?;
     if cfg!(feature = "server") {
         // Imports included: it serves gRPC reflection.
         let out = std::env::var("OUT_DIR")?;

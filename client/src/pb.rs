@@ -1,4 +1,4 @@
-//! What `proto/cache.proto` generates, and the two messages of google.rpc that carry error details.
+//! What `proto/cache.proto` and `proto/admin.proto` generate, and the two messages of google.rpc that carry error details.
 
 #![allow(missing_docs, reason = "generated from the comments of the proto file")]
 

@@ -1,4 +1,4 @@
-//! Renders `docs/reference/grpc.md` from `proto/cache.proto`.
+//! Renders `docs/reference/grpc.md` from `proto/cache.proto`, and `docs/reference/grpc-admin.md` from `proto/admin.proto`.
 
 use crate::generated::assert_current;
 use crate::pages::read;
@@ -7,6 +7,7 @@ const INTRODUCTION: &str = r#"# gRPC
 
 Every node serves gRPC on `listen.grpc` (8080, 8082 and 8084 with `make run`), and takes any request for any key. Generate a client
 from [`cache.proto`](../../proto/cache.proto), or use the [Rust client](rust-client.md).
+The [methods for operators](grpc-admin.md) have a file and a page of their own.
 
 ## Call a method with grpcurl
 
@@ -60,6 +61,17 @@ An error is a gRPC status. Its `grpc-status-details-bin` holds a `google.rpc.Sta
 | `UNKNOWN`, or a status without a detail | may have been applied | only with the same request id |
 "#;
 
+const ADMIN_INTRODUCTION: &str = r"# gRPC for operators
+
+The [command line](cli.md) calls `cache.AdminService`, which every node serves on `listen.grpc`. Metadata and errors are as for
+[applications](grpc.md). For a tool of your own, generate a client from [`admin.proto`](../../proto/admin.proto) and
+[`cache.proto`](../../proto/cache.proto), which it imports. Or use grpcurl:
+
+```sh
+grpcurl -plaintext localhost:8080 cache.AdminService/Status
+```
+";
+
 const COLUMNS: &str = "| method | request | response | description |\n| --- | --- | --- | --- |\n";
 
 /// The services, messages and enums of the top level: the name of each, and its text from its comment on.
@@ -67,7 +79,8 @@ fn definitions(proto: &str) -> Vec<(String, String)> {
     let (_, body) = proto.split_once("\npackage cache;\n").expect("the package");
     let mut found = Vec::new();
     let mut text = String::new();
-    for line in body.split_inclusive('\n') {
+    let is_setting = |line: &str| line.starts_with("import ") || line.starts_with("option ");
+    for line in body.split_inclusive('\n').filter(|line| !is_setting(line)) {
         text.push_str(line);
         if !line.starts_with([' ', '/']) && line.trim_end().ends_with('}') {
             let header = text.lines().find(|line| line.starts_with(char::is_alphabetic));
@@ -105,10 +118,10 @@ fn method_rows(definition: &str) -> String {
     rows
 }
 
-#[test]
-fn grpc_reference_is_current() {
-    let proto = read("proto/cache.proto");
-    let mut page = INTRODUCTION.to_owned();
+/// The page of the file at `path`: its methods, then its messages by name.
+fn render(introduction: &str, path: &str) -> String {
+    let proto = read(path);
+    let mut page = introduction.to_owned();
     let mut messages = Vec::new();
     for (name, text) in definitions(&proto) {
         let rows = method_rows(&text);
@@ -121,6 +134,16 @@ fn grpc_reference_is_current() {
     let methods = proto.lines().filter(|line| line.trim_start().starts_with("rpc ")).count();
     assert_eq!(page.matches("Request`](#").count(), methods, "a row for each method");
     messages.sort();
-    page += &format!("\n## Messages\n{}", messages.concat());
-    assert_current("docs/reference/grpc.md", &page);
+    format!("{page}\n## Messages\n{}", messages.concat())
+}
+
+#[test]
+fn grpc_reference_is_current() {
+    assert_current("docs/reference/grpc.md", &render(INTRODUCTION, "proto/cache.proto"));
+}
+
+#[test]
+fn grpc_admin_reference_is_current() {
+    let page = render(ADMIN_INTRODUCTION, "proto/admin.proto");
+    assert_current("docs/reference/grpc-admin.md", &page);
 }

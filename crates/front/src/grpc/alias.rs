@@ -60,6 +60,8 @@ pub(super) fn descriptors() -> FileDescriptorSet {
     file.dependency = vec![FILE.to_owned()];
     file.message_type.clear();
     file.enum_type.clear();
+    // They name the classes of the other file.
+    file.options = None;
     // Its places are those of the other file.
     file.source_code_info = None;
     file.service.retain(|service| NAME.ends_with(service.name()));

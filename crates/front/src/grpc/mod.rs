@@ -1,4 +1,4 @@
-//! The gRPC front end: the operations of `cache.proto`, unary or pipelined, and the admin service.
+//! The gRPC front end: the operations of `cache.proto`, unary or pipelined, and those of `admin.proto`.
 //!
 //! A call enters through [`service`] or a [`pipeline`]. [`commands`] validates the request and renders the
 //! response; [`error_status`] renders errors.
