@@ -54,11 +54,12 @@ class Node:
         self.data = directory / f"node{number}"
         self.log = directory / f"node{number}.log"
         self.process: subprocess.Popen[bytes] | None = None
+        self.headers = {"Content-Type": "application/json"}
 
-    def request(self, path: str, body: object = None) -> bytes:
+    def request(self, path: str, body: object = None, headers: dict[str, str] | None = None) -> bytes:
         data = None if body is None else json.dumps(body).encode()
         url = f"http://{self.address['http']}{path}"
-        with HTTP.open(urllib.request.Request(url, data, {"Content-Type": "application/json"}), timeout=PATIENCE_S) as reply:
+        with HTTP.open(urllib.request.Request(url, data, self.headers | (headers or {})), timeout=PATIENCE_S) as reply:
             return bytes(reply.read())
 
     def metrics(self, name: str) -> dict[str, float]:
