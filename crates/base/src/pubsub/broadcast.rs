@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::types::limits::PUBLISH_FRAME_BYTES;
 use raftcache_core::types::{NodeId, ShardId};
-use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::heartbeats;
-use super::message_frame::{BatchContent, EncodedBatch, SenderStatus};
+use super::message_frame::{BatchContent, EncodedBatch, encode_report};
 use super::outbox::{LATE, Outbox, OutboxLink};
+use super::receipts::Receipts;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
@@ -29,28 +30,6 @@ pub(super) struct Broadcast {
     published: IntCounter,
 }
 
-/// The answers of the nodes for which a publisher waits.
-#[derive(Debug, Default)]
-pub struct Receipts(Vec<oneshot::Receiver<Vec<u64>>>);
-
-impl Receipts {
-    /// Waits until the reachable nodes have queued the messages for their subscribers.
-    pub async fn wait(self) {
-        self.counts(0).await;
-    }
-
-    /// The receivers of each message of one batch.
-    async fn counts(self, messages: usize) -> Vec<u64> {
-        let mut counts = vec![0_u64; messages];
-        for answer in self.0 {
-            // A peer that is late or has failed adds no receivers.
-            let remote = answer.await.unwrap_or_default();
-            counts.iter_mut().zip(remote).for_each(|(sum, count)| *sum = sum.saturating_add(count));
-        }
-        counts
-    }
-}
-
 /// A commit with messages, whose outcome is not known yet. Dropping it closes the subscribers of all nodes.
 pub struct PendingCommit {
     broadcast: Arc<Broadcast>,
@@ -62,7 +41,8 @@ impl PendingCommit {
     /// It has committed with these messages. They leave after all earlier ones of this node.
     pub fn publish(mut self, messages: &[ChannelMessage]) -> Receipts {
         self.is_known = true;
-        Receipts(batches(messages).flat_map(|batch| self.broadcast.send(batch).0).collect())
+        // A node confirms batches in their order, so the receipts of the last stand for all.
+        batches(messages).fold(Receipts::default(), |_, batch| self.broadcast.send(batch))
     }
 
     /// It has surely not committed.
@@ -194,7 +174,8 @@ impl Broadcast {
         let batch = batch.after(&self.link.inbox.predecessors());
         let (number, at) = self.link.sent.lock().add();
         let push = |outbox: &Arc<Outbox>| outbox.push(number, at, batch.clone());
-        Receipts(outboxes.iter().filter_map(push).collect())
+        let answers = outboxes.iter().filter_map(push).collect();
+        Receipts::new(number, Arc::clone(&outboxes), answers)
     }
 
     /// One for this node, and one for each other node of the routing table.
@@ -217,11 +198,12 @@ impl Broadcast {
         }
     }
 
-    /// A node that the routing table lacks has got no batch.
-    pub(super) fn status_for(&self, peer: NodeId) -> SenderStatus {
+    /// Answers a heartbeat. A node that the routing table lacks has got no batch.
+    pub(super) fn report_to(&self, peer: NodeId) -> Bytes {
         let mut outboxes = self.outboxes.lock();
         self.follow_routing(&mut outboxes);
         let known = outboxes.iter().find(|outbox| outbox.peer == peer).cloned();
-        known.unwrap_or_else(|| Outbox::new(peer, Arc::clone(&self.link))).status()
+        let outbox = known.unwrap_or_else(|| Outbox::new(peer, Arc::clone(&self.link)));
+        encode_report(&outbox.report(), &self.link.inbox.predecessors())
     }
 }

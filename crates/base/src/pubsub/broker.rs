@@ -220,9 +220,7 @@ impl Broker {
                         Census::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
                     Ok(census.answer(&self.subscriptions).await)
                 }
-                FrameKind::Broadcast if payload.is_empty() => {
-                    Ok(self.broadcast.status_for(from).encode().into())
-                }
+                FrameKind::Broadcast if payload.is_empty() => Ok(self.broadcast.report_to(from)),
                 _ => self.broadcast.link.inbox.receive(from, kind, payload).await,
             }
         })

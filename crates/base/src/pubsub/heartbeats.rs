@@ -3,16 +3,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
 use tokio::time::sleep;
 
-use super::message_frame::SenderStatus;
+use super::inbox::PATIENCE;
+use super::message_frame::decode_report;
 use super::outbox::{LATE, OutboxLink, RETRY_PAUSE};
 use crate::runtime::clock::{Instant, now};
 use crate::transport::FrameKind;
 
-pub(super) const INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const INTERVAL: Duration = Duration::from_millis(250);
+/// A node that has told a peer that it is not skipped lets no publisher go on without that peer for so long.
+pub(super) const LEASE: Duration = INTERVAL.saturating_mul(2);
 /// The wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long scripts that publish wait for the earlier commits of a peer.
@@ -38,38 +43,38 @@ pub(super) async fn run(link: &OutboxLink) {
 async fn ask(link: &OutboxLink, peer: NodeId, deadline: Instant) {
     let (group, kind, sent_at) = (GroupId::CONTROLLER, FrameKind::Broadcast, now());
     // A missing answer counts as silence.
-    if let Ok(mut answer) = link.transport.call(peer, group, kind, Bytes::new(), deadline).await {
-        match SenderStatus::decode(&mut answer) {
-            Ok(status) => link.inbox.on_heartbeat(peer, status, sent_at),
+    if let Ok(answer) = link.transport.call(peer, group, kind, Bytes::new(), deadline).await {
+        match decode_report(answer) {
+            Ok((status, known)) => link.inbox.on_heartbeat(peer, status, &known, sent_at),
             Err(error) => tracing::debug!(%peer, %error, "the answer to a heartbeat is malformed"),
         }
     }
 }
 
 /// Learns of the batches that this node has not got, although their publishers have gone on. Its next message may be the
-/// next of such a publisher. A peer that fails delays one message, and then one in `2 * TIMEOUT` while it is connected.
+/// next of such a publisher. Each of these batches has reached a majority, so any majority knows of it.
 pub(super) async fn catch_up(link: &OutboxLink) {
-    let began = now();
-    let Some(fresh) = began.checked_sub(2 * INTERVAL) else { return };
-    let mut doubted = link.inbox.doubted(fresh);
-    doubted.retain(|(peer, unanswered_at)| {
-        unanswered_at
-            .is_none_or(|at| at + 2 * TIMEOUT < began && link.transport.is_connected(*peer))
-    });
-    let ask_patiently = |(peer, _): (NodeId, Option<Instant>)| async move {
-        loop {
-            ask(link, peer, began + LATE).await;
-            if link.inbox.knows_commits(peer, &[], began) {
-                return;
-            }
-            if now() >= began + LATE {
-                return link.inbox.on_unanswered(peer);
-            }
-            // After a stall, the connection is made again.
+    let (inbox, began) = (&link.inbox, now());
+    let Some(fresh) = began.checked_sub(LEASE) else { return };
+    let Some(witnesses) = inbox.witnesses(fresh) else { return };
+    let ask_patiently = |peer: NodeId| async move {
+        ask(link, peer, began + LATE).await;
+        // After a stall, the connection is made again.
+        while !inbox.knows_commits(peer, &[], began) && now() < began + LATE {
             sleep(RETRY_PAUSE).await;
+            ask(link, peer, began + LATE).await;
         }
     };
-    join_all(doubted.into_iter().map(ask_patiently)).await;
+    let mut asks = FuturesUnordered::from_iter(witnesses.into_iter().map(ask_patiently));
+    while !inbox.has_majority_answered(began) {
+        // Afterwards, only the regular heartbeats ask.
+        if asks.next().await.is_none() {
+            if now() >= began + PATIENCE {
+                return inbox.on_cut_off();
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
 }
 
 /// Learns the batches of all commits in these shards that the peers began before `since`. Returns the peers that it has

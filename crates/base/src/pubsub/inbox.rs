@@ -82,8 +82,6 @@ struct SenderState {
     heartbeat: Option<Heartbeat>,
     /// The time spent on heartbeats since the sender was last heard.
     silence: Duration,
-    /// When it last failed to answer a publisher's heartbeat, if it has answered none since.
-    unanswered_at: Option<Instant>,
     is_waiting: bool,
     /// tokio: held while a frame is delivered. A broken connection makes the sender repeat that frame.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -105,11 +103,27 @@ impl SenderState {
         }
     }
 
+    /// The last heartbeat of a peer that counts for a majority.
+    fn member_heartbeat(&self) -> Option<&Heartbeat> {
+        self.heartbeat.as_ref().filter(|_| self.standing == Standing::Heard)
+    }
+
+    fn on_batch_known(&mut self, number: u64) {
+        if number > self.newest.map_or(0, |(number, _)| number) {
+            self.newest = Some((number, now()));
+        }
+    }
+
     fn give_up(&mut self) {
         if self.standing == Standing::Heard {
             self.standing = Standing::GivenUp(now());
         }
     }
+}
+
+/// Takes one vote for each peer. This node agrees.
+fn is_majority(votes: impl Iterator<Item = bool>) -> bool {
+    votes.map(|agrees| if agrees { 1_i64 } else { -1 }).sum::<i64>() >= 0
 }
 
 /// `None` if that is before this machine's clock began.
@@ -159,19 +173,40 @@ impl Inbox {
         })
     }
 
-    /// The peers whose publishers may have gone on without this node, with their `unanswered_at`. A heartbeat from before
-    /// `fresh` does not tell.
-    pub(super) fn doubted(&self, fresh: Instant) -> Vec<(NodeId, Option<Instant>)> {
+    /// The peers to ask if the publishers of any may have gone on without this node. A heartbeat from before `fresh`
+    /// does not tell. Peers that are in doubt are asked only if the others are too few.
+    pub(super) fn witnesses(&self, fresh: Instant) -> Option<Vec<NodeId>> {
         let senders = self.senders.lock();
-        let doubted = senders.iter().filter(|(_, sender)| {
-            let is_doubted = |last: &Heartbeat| last.sent_at < fresh || last.status.is_skipped;
-            sender.standing == Standing::Heard && sender.heartbeat.as_ref().is_some_and(is_doubted)
+        let members = senders.iter().filter_map(|(node, sender)| {
+            let last = sender.member_heartbeat()?;
+            Some((*node, last.sent_at < fresh || last.status.is_skipped))
         });
-        doubted.map(|(node, sender)| (*node, sender.unanswered_at)).collect()
+        members.clone().find(|(_, is_doubted)| *is_doubted)?;
+        let asks_all = !is_majority(members.clone().map(|(_, is_doubted)| !is_doubted));
+        let asked = members.filter(|(_, is_doubted)| asks_all || !is_doubted);
+        Some(asked.map(|(node, _)| node).collect())
     }
 
-    pub(super) fn on_unanswered(&self, peer: NodeId) {
-        self.with_sender(peer, |sender| sender.unanswered_at = Some(now()));
+    pub(super) fn has_majority_answered(&self, since: Instant) -> bool {
+        let senders = self.senders.lock();
+        let heartbeats = senders.values().filter_map(SenderState::member_heartbeat);
+        is_majority(heartbeats.map(|last| last.sent_at >= since))
+    }
+
+    /// Whether these peers and this node are a majority of the nodes that have neither left nor been given up.
+    pub(super) fn is_majority_with(&self, peers: &[NodeId]) -> bool {
+        let senders = self.senders.lock();
+        let members = senders.iter().filter(|(_, sender)| sender.member_heartbeat().is_some());
+        is_majority(members.map(|(node, _)| peers.contains(node)))
+    }
+
+    /// This node publishes although it does not know which messages it lacks.
+    pub(super) fn on_cut_off(&self) {
+        self.close(self.node, Some(now()), "no majority answers");
+    }
+
+    pub(super) fn has_left(&self, peer: NodeId) -> bool {
+        self.with_sender(peer, |sender| sender.standing == Standing::Left)
     }
 
     /// Whether a peer has left, or has been down since this node took part in pub/sub.
@@ -185,14 +220,28 @@ impl Inbox {
         self.changed.notify_waiters();
     }
 
-    pub(super) fn on_heartbeat(&self, peer: NodeId, status: SenderStatus, sent_at: Instant) {
-        if self.on_status(peer, &status) {
-            self.with_sender(peer, |sender| {
-                if sender.heartbeat.as_ref().is_none_or(|last| last.sent_at <= sent_at) {
-                    sender.heartbeat = Some(Heartbeat { sent_at, status });
-                    sender.unanswered_at = None;
-                }
-            });
+    /// `known`: the newest batches of other nodes that the peer knows of.
+    pub(super) fn on_heartbeat(
+        &self,
+        peer: NodeId,
+        status: SenderStatus,
+        known: &[Predecessor],
+        sent_at: Instant,
+    ) {
+        if !self.on_status(peer, &status) {
+            return;
+        }
+        let mut senders = self.senders.lock();
+        for (node, id) in known {
+            if let Some(sender) = senders.get_mut(node)
+                && sender.run == Some(id.run)
+            {
+                sender.on_batch_known(id.number);
+            }
+        }
+        let sender = senders.entry(peer).or_default();
+        if sender.heartbeat.as_ref().is_none_or(|last| last.sent_at <= sent_at) {
+            sender.heartbeat = Some(Heartbeat { sent_at, status });
         }
     }
 
@@ -257,9 +306,7 @@ impl Inbox {
                 sender.standing = Standing::Heard;
             }
         }
-        if status.last > sender.newest.map_or(0, |(number, _)| number) {
-            sender.newest = Some((status.last, now()));
-        }
+        sender.on_batch_known(status.last);
         sender.silence = Duration::ZERO;
         self.changed.notify_waiters();
         true

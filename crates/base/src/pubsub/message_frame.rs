@@ -8,9 +8,10 @@
 //! message      flags u8 | retry id u128, if flagged | channel | payload
 //! publish      run u64 | number u64 | message ...
 //! answer       for each message, its receivers
+//! report       status | count | predecessor ...
 //! ```
 //!
-//! An empty broadcast is a heartbeat, and its answer is a status. Nodes send `publish` below level 6.
+//! An empty broadcast is a heartbeat, and its answer is a report. Nodes send `publish` below level 6.
 
 use bytes::{BufMut as _, Bytes};
 use raftcache_core::redis::pubsub::ChannelMessage;
@@ -117,12 +118,7 @@ impl EncodedBatch {
 
     pub(super) fn after(self, predecessors: &[Predecessor]) -> Self {
         let mut out = Vec::new();
-        put_varint(&mut out, predecessors.len() as u64);
-        for (node, id) in predecessors {
-            put_varint(&mut out, node.0);
-            out.put_u64_le(id.run);
-            put_varint(&mut out, id.number);
-        }
+        put_predecessors(&mut out, predecessors);
         EncodedBatch { predecessors: out.into(), ..self }
     }
 
@@ -132,7 +128,7 @@ impl EncodedBatch {
 }
 
 impl SenderStatus {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut out = self.run.to_le_bytes().to_vec();
         let SenderStatus { uptime_ms, last, done, dropped, dropped_ms_ago, pending_ms, .. } = *self;
         let (skipped, shards) = (u64::from(self.is_skipped), self.pending_shards.len() as u64);
@@ -144,7 +140,7 @@ impl SenderStatus {
         out
     }
 
-    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         Ok(SenderStatus {
             run: get_u64(input, WHAT)?,
             uptime_ms: get_varint(input, WHAT)?,
@@ -183,18 +179,41 @@ pub(super) fn decode_broadcast(mut frame: Bytes) -> Result<BroadcastFrame, wire:
     let (status, first) = (SenderStatus::decode(input)?, get_varint(input, WHAT)?);
     let mut batches = Vec::new();
     while !input.is_empty() {
-        let (age_ms, count) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
-        let predecessors =
-            (0..count).map(|_| decode_predecessor(input)).collect::<Result<_, _>>()?;
+        let (age_ms, predecessors) = (get_varint(input, WHAT)?, get_predecessors(input)?);
         batches.push(FrameBatch { age_ms, predecessors, content: decode_content(input)? });
     }
     first.checked_add(batches.len() as u64).ok_or(wire::Error::Malformed { what: WHAT })?;
     Ok(BroadcastFrame { status, first, batches })
 }
 
-fn decode_predecessor(input: &mut Bytes) -> Result<Predecessor, wire::Error> {
-    let node = NodeId(get_varint(input, WHAT)?);
-    Ok((node, BatchId { run: get_u64(input, WHAT)?, number: get_varint(input, WHAT)? }))
+/// The answer to a heartbeat, with the predecessors of the sender's next batch.
+pub(super) fn encode_report(status: &SenderStatus, predecessors: &[Predecessor]) -> Bytes {
+    let mut out = status.encode();
+    put_predecessors(&mut out, predecessors);
+    out.into()
+}
+
+pub(super) fn decode_report(
+    mut answer: Bytes,
+) -> Result<(SenderStatus, Vec<Predecessor>), wire::Error> {
+    Ok((SenderStatus::decode(&mut answer)?, get_predecessors(&mut answer)?))
+}
+
+fn put_predecessors(out: &mut Vec<u8>, predecessors: &[Predecessor]) {
+    put_varint(out, predecessors.len() as u64);
+    for (node, id) in predecessors {
+        put_varint(out, node.0);
+        out.put_u64_le(id.run);
+        put_varint(out, id.number);
+    }
+}
+
+fn get_predecessors(input: &mut Bytes) -> Result<Vec<Predecessor>, wire::Error> {
+    let get = |input: &mut Bytes| -> Result<Predecessor, wire::Error> {
+        let node = NodeId(get_varint(input, WHAT)?);
+        Ok((node, BatchId { run: get_u64(input, WHAT)?, number: get_varint(input, WHAT)? }))
+    };
+    (0..get_varint(input, WHAT)?).map(|_| get(input)).collect()
 }
 
 fn decode_content(input: &mut Bytes) -> Result<BatchContent, wire::Error> {

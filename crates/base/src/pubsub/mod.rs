@@ -15,12 +15,14 @@ mod message_frame;
 mod outbox;
 mod peer_receivers;
 mod push_queue;
+mod receipts;
 mod subscription_table;
 
-pub use broadcast::{PendingCommit, Receipts, Takeover};
+pub use broadcast::{PendingCommit, Takeover};
 pub use broker::Broker;
 pub use census::{Census, ChannelFilter};
 pub use push_queue::PushQueue;
+pub use receipts::Receipts;
 pub use subscription_table::Subscriber;
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use raftcache_core::types::{GroupId, NodeId, ShardId};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use super::heartbeats::LEASE;
 use super::inbox::{Inbox, PATIENCE};
 use super::message_frame::{
     BatchId, EncodedBatch, SenderStatus, decode_counts, encode_broadcast, encode_publish,
@@ -79,7 +80,7 @@ impl SentBatches {
 
 pub(super) struct Outbox {
     pub(super) peer: NodeId,
-    link: Arc<OutboxLink>,
+    pub(super) link: Arc<OutboxLink>,
     /// parking_lot: never held across an await.
     state: Mutex<OutboxState>,
     /// The outbox has shrunk, or its peer is late.
@@ -98,6 +99,8 @@ struct OutboxState {
     /// A task runs `send_all`. Invariant: set while there are batches.
     is_sending: bool,
     is_late: bool,
+    /// Until then, the peer may take it that it has every batch whose publisher has gone on.
+    lease_end: Option<Instant>,
 }
 
 struct QueuedBatch {
@@ -199,8 +202,24 @@ impl Outbox {
         counts
     }
 
-    pub(super) fn status(&self) -> SenderStatus {
-        self.status_of(&self.state.lock())
+    /// The status for a heartbeat of the peer. It renews the peer's lease, unless the peer is skipped.
+    pub(super) fn report(&self) -> SenderStatus {
+        let mut state = self.state.lock();
+        let status = self.status_of(&state);
+        if !status.is_skipped {
+            state.lease_end = Some(now() + LEASE);
+        }
+        status
+    }
+
+    /// Whether a batch is confirmed or dropped.
+    pub(super) fn is_done(&self, number: u64) -> bool {
+        self.state.lock().done >= number
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        let lease_end = self.state.lock().lease_end;
+        lease_end.is_some_and(|end| now() < end) && !self.link.inbox.has_left(self.peer)
     }
 
     fn status_of(&self, state: &OutboxState) -> SenderStatus {

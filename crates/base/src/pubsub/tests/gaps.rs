@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::pubsub::heartbeats::{COMMITS_WAIT, INTERVAL};
+use crate::pubsub::heartbeats::{COMMITS_WAIT, INTERVAL, LEASE};
 use crate::pubsub::inbox::PREDECESSOR_WAIT;
 use crate::runtime::task;
 
@@ -166,6 +166,58 @@ async fn a_node_that_was_skipped_publishes_after_the_messages_that_it_still_lack
     assert_eq!(listener.take(), Some(vec![1, 2, 3, 4]));
 }
 
+/// One application publishes at node 1, or runs a script there, and then publishes at node 3.
+#[tokio::test(start_paused = true)]
+async fn a_publisher_that_changes_to_a_node_that_was_just_cut_off_keeps_its_order() {
+    let cuts = [vec![(1, 3), (3, 1)], vec![(1, 3), (3, 1), (2, 3), (3, 2)], vec![(1, 3), (1, 2)]];
+    for cut in cuts {
+        let (mesh, listener) = Mesh::start().await;
+        mesh.cuts.lock().extend(&cut);
+        let application = async {
+            mesh.begin_commit(1).await.publish(&[message(1)]).wait().await;
+            mesh.at(3).publish(&[message(2)]).await;
+        };
+        let network = async {
+            sleep(PREDECESSOR_WAIT / 2).await;
+            assert_eq!(listener.take(), Some(Vec::new()), "{cut:?}");
+            mesh.heal().await;
+        };
+        futures_util::future::join(application, network).await;
+        assert_eq!(listener.take(), Some(vec![1, 2]), "{cut:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_majority_closes_its_subscribers_before_it_publishes() {
+    let (mesh, listener) = Mesh::start().await;
+    mesh.cuts.lock().extend([(3, 1), (3, 2)]);
+    sleep(2 * LEASE).await;
+    let peers = async {
+        loop {
+            mesh.at(1).publish(&[message(1)]).await;
+            sleep(INTERVAL).await;
+        }
+    };
+    let (third, own, began) = (mesh.at(3), [message(2)], now());
+    tokio::select! {
+        () = peers => {}
+        _ = third.publish(&own) => {}
+    }
+    assert!(listener.is_closed() && now() < began + 3 * PATIENCE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_node_delays_the_publishers_of_the_others_once() {
+    let (mesh, listener) = Mesh::start().await;
+    mesh.isolate(1);
+    let began = now();
+    for number in 1..=20 {
+        mesh.at(2 + number as u64 % 2).publish(&[message(number)]).await;
+    }
+    assert!(now() < began + LEASE + INTERVAL);
+    assert_eq!(listener.take(), Some(Vec::from_iter(1..=20)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_heartbeat_shows_a_dropped_message_that_no_other_follows() {
     let (mesh, listener) = Mesh::start().await;
@@ -239,8 +291,8 @@ async fn no_message_passes_one_that_never_arrives_and_no_publisher_waits_for_tha
     let began = now();
     mesh.at(2).publish(&[message(2)]).await;
     mesh.at(3).publish(&[message(3)]).await;
-    // Each waits for node 3 to deliver, and the second also asks node 1 what it lacks.
-    assert!(now() < began + 4 * LATE);
+    // The first waits for the lease of node 3, the second also for its delivery, and the third for that alone.
+    assert!(now() < began + 2 * (LEASE + LATE) + INTERVAL);
     assert_eq!(listener.take(), Some(Vec::new()));
     sleep(PREDECESSOR_WAIT).await;
     assert!(listener.is_closed());
