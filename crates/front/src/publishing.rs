@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftcache_base::auth::User;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::now;
-use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
+use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages, has_published_before};
 use raftcache_core::types::{Error, Reason, RequestId, RespValue};
 use raftcache_service::{Execute, Permit};
 use xxhash_rust::xxh3::Xxh3;
@@ -32,8 +32,17 @@ pub(crate) async fn admit<'s>(
     Ok((service.broker().ok_or(Reason::NotReady)?, permit))
 }
 
+/// Call it before the reply of a script goes to its client. If it answers a retry, a failed leader may still have the
+/// script's messages, which the client's next ones must not overtake.
+pub(crate) async fn follow_first_attempt(broker: Option<&Arc<Broker>>, reply: &RespValue) {
+    if let Some(broker) = broker.filter(|_| has_published_before(reply)) {
+        Box::pin(broker.follow_all_commits()).await;
+    }
+}
+
 /// Publishes the messages that the reply of a committed script carries, and returns the reply for the client.
 pub(crate) async fn finish_script(broker: Option<&Arc<Broker>>, reply: RespValue) -> RespValue {
+    follow_first_attempt(broker, &reply).await;
     let mut messages = Vec::new();
     let reply = detach_messages(reply, &mut messages);
     if let Some(broker) = broker.filter(|_| !messages.is_empty()) {

@@ -82,6 +82,15 @@ impl Broker {
         self.broadcast.take_over(shard, since)
     }
 
+    /// Waits until this node's later messages follow those of all commits that its peers have begun, as in `take_over`.
+    pub async fn follow_all_commits(&self) {
+        let link = &self.broadcast.link;
+        if link.is_numbered() {
+            let shards = Vec::from_iter(link.routing.borrow().shards.keys().copied());
+            self.broadcast.follow_earlier_commits(&link.peers(), &shards, now()).await;
+        }
+    }
+
     /// Call it before an entry or a batch whose scripts have published is proposed. Its messages will follow all that
     /// `leaders` have sent so far. `None` while the clients' nodes send such messages, which is below level 6.
     pub async fn begin_commit(

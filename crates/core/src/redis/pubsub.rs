@@ -185,6 +185,9 @@ pub fn take_messages(reply: &mut Reply, messages: &mut Vec<ChannelMessage>) {
     match reply {
         Reply::Resp(packed) if packed.is_push() => {
             let RespValue::Push(mut fields) = packed.unpack() else { return };
+            if fields.len() <= MESSAGE_FIELDS {
+                return;
+            }
             let mut rest = fields.split_off(fields.len() / MESSAGE_FIELDS * MESSAGE_FIELDS);
             read_messages(fields, messages);
             let value = match rest.len() {
@@ -200,11 +203,19 @@ pub fn take_messages(reply: &mut Reply, messages: &mut Vec<ChannelMessage>) {
     }
 }
 
-/// The reply for the log, and so for every retry.
+/// Whether this is the reply to the retry of a script that has published. The node of its first attempt has the messages.
+pub fn has_published_before(reply: &RespValue) -> bool {
+    matches!(reply, RespValue::Push(fields) if fields.len() == 1)
+}
+
+/// The reply for the log, and so for every retry. That of a script with messages stays alone in its push.
 pub(crate) fn without_messages(reply: &Reply) -> Reply {
     match reply {
         Reply::Resp(packed) => {
-            Reply::Resp(PackedResp::new(&detach_messages(packed.unpack(), &mut Vec::new())))
+            let mut messages = Vec::new();
+            let value = detach_messages(packed.unpack(), &mut messages);
+            let value = if messages.is_empty() { value } else { RespValue::Push(vec![value]) };
+            Reply::Resp(PackedResp::new(&value))
         }
         Reply::Transaction(replies) => {
             Reply::Transaction(replies.iter().map(without_messages).collect())

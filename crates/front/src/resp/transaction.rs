@@ -40,7 +40,7 @@ use super::server::enable_tracking;
 use super::session::{MultiState, Session};
 use super::shared::Resp;
 use crate::front_end::FrontEnd;
-use crate::publishing::count_reply;
+use crate::publishing::{count_reply, follow_first_attempt};
 use crate::script_commands;
 
 /// Returns the keys not yet watched, and the operation that reads their versions. They count as failed until `watched`
@@ -239,6 +239,7 @@ impl Exec {
             if let Some(tracking) = session.tracking.as_ref().filter(|_| runs_script(name)) {
                 tracking.on_script_reply(&value, service.auth());
             }
+            follow_first_attempt(service.broker(), &value).await;
             let value = detach_messages(value, &mut messages);
             if let Some(tracking) = session.tracking.as_mut().filter(|_| !has_switched) {
                 tracking.on_reply(name, &value);

@@ -322,6 +322,17 @@ async fn a_new_leader_sends_its_messages_after_those_of_the_old_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_client_of_a_retried_script_publishes_after_a_gap_if_the_old_leader_is_silent() {
+    let (mesh, listener) = Mesh::start().await;
+    mesh.at(2).follow_all_commits().await;
+    assert!(!listener.is_closed());
+    mesh.isolate(1);
+    mesh.at(2).follow_all_commits().await;
+    mesh.at(2).publish(&[message(2)]).await;
+    assert!(listener.is_closed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_takeover_waits_for_no_commit_that_begins_after_it() {
     let (mesh, listener) = Mesh::start().await;
     let earlier = mesh.begin_commit(1).await;

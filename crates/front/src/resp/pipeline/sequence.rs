@@ -27,6 +27,7 @@ use self::backlog::{Backlog, as_script};
 pub(super) use self::backlog::{Item, ItemKind};
 use super::Pipeline;
 use super::reply_sink::ReplySink;
+use crate::publishing::follow_first_attempt;
 use crate::safeguards::FrontSafeguards as _;
 
 type StepResult = Result<ShardAnswer, Error>;
@@ -230,6 +231,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 if let Some(tracking) = &self.session.tracking {
                     tracking.on_script_reply(&reply, self.resp.front.service.auth());
                 }
+                follow_first_attempt(self.resp.front.service.broker(), &reply).await;
                 self.encode_item(detach_messages(reply, messages));
             }
             ItemKind::Exec(exec) => {

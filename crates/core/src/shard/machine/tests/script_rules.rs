@@ -465,6 +465,8 @@ fn only_the_first_reply_of_an_applied_script_carries_its_messages() {
         run.published.attach(index, &mut replies);
         if let Reply::Resp(packed) = &replies[0] {
             let reply = crate::redis::pubsub::detach_messages(packed.unpack(), &mut messages);
+            let is_retry = crate::redis::pubsub::has_published_before(&packed.unpack());
+            assert_eq!(is_retry, messages.is_empty());
             assert_eq!(reply, RespValue::Array(vec![RespValue::Integer(0)]));
         }
         messages.len()
