@@ -196,6 +196,7 @@ operations! {
         GetRange: get_range -> Get,
         Inspect: inspect -> Inspect,
         GetOrFill: get_or_fill -> GetOrFill,
+        ReleaseFill: release_fill -> ReleaseFill,
     }
 }
 

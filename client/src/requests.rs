@@ -148,11 +148,14 @@ pub struct GetOrFillOptions {
     /// How early a fresh value may be refreshed, in multiples of the time it took to compute: 1 suits most uses, 0 is
     /// never, at most 100.
     pub beta: f32,
+    /// How long this caller needs to load the value: other callers get no token for that long. At most an hour. `None`
+    /// means the node's `raft.fills.token_ttl`.
+    pub token_ttl: Option<Duration>,
 }
 
 impl Default for GetOrFillOptions {
     fn default() -> Self {
-        GetOrFillOptions { wait: Duration::ZERO, stale_ok: false, beta: 1.0 }
+        GetOrFillOptions { wait: Duration::ZERO, stale_ok: false, beta: 1.0, token_ttl: None }
     }
 }
 

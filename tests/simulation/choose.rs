@@ -138,6 +138,9 @@ impl Client {
     fn choose_fill(&mut self) -> (String, Intent) {
         if self.fill.is_some() && self.below(4) > 0 {
             let Held { key, token } = self.fill.take().expect("looked at above");
+            if self.below(8) == 0 {
+                return (key, Intent::ReleaseFill { token });
+            }
             let soft_ms = (self.below(2) == 0).then(|| 100 + self.below(1_500));
             return (key, Intent::Fill { value: self.value(), token, soft_ms });
         }
@@ -145,7 +148,12 @@ impl Client {
         let intent = match self.below(8) {
             0 => Intent::Set { value: self.value(), ttl_ms: None, condition: If::Always },
             1 | 2 => Intent::Delete { condition: If::Always },
-            _ => Intent::GetOrFill { wait_ms: self.below(400), stale_ok: self.below(2) == 0 },
+            _ => Intent::GetOrFill {
+                wait_ms: self.below(400),
+                stale_ok: self.below(2) == 0,
+                // So short that most fills come late.
+                token_ms: (self.below(2) == 0).then(|| 1 + self.below(100)),
+            },
         };
         (key, intent)
     }

@@ -35,6 +35,8 @@ struct Stored {
 pub struct Fills {
     tokens: BTreeMap<String, Vec<Token>>,
     stored: BTreeMap<String, Vec<Stored>>,
+    /// The position of the first call that gave each token back.
+    released: BTreeMap<u64, i64>,
 }
 
 impl Fills {
@@ -53,12 +55,16 @@ impl Fills {
         self.stored.entry(key.to_owned()).or_default().push(Stored { token, span });
     }
 
+    pub fn released(&mut self, token: u64, span: Span) {
+        self.released.entry(token).or_insert(span.call);
+    }
+
     pub fn check(&self, history: &History) -> Vec<String> {
         let mut violations = Vec::new();
         for (key, tokens) in &self.tokens {
             let events = history.events(key);
             let stored = self.stored.get(key).map_or(&[][..], Vec::as_slice);
-            violations.extend(one_at_a_time(key, tokens, events));
+            violations.extend(one_at_a_time(key, tokens, events, &self.released));
             violations.extend(stored.iter().filter_map(|fill| fresh(key, fill, tokens, events)));
             for (i, fill) in stored.iter().enumerate() {
                 if let Some(other) = stored[..i].iter().find(|other| other.token == fill.token) {
@@ -88,7 +94,12 @@ fn written(events: &[Event], from: i64, to: i64) -> bool {
 
 /// No second token is given while the first is good. Tokens are the leader's: only where one leader
 /// was known all the time.
-fn one_at_a_time(key: &str, tokens: &[Token], events: &[Event]) -> Option<String> {
+fn one_at_a_time(
+    key: &str,
+    tokens: &[Token],
+    events: &[Event],
+    released: &BTreeMap<u64, i64>,
+) -> Option<String> {
     tokens.iter().enumerate().find_map(|(i, second)| {
         let first = tokens[..i].iter().find(|first| {
             let leader = first.leading.0;
@@ -97,6 +108,7 @@ fn one_at_a_time(key: &str, tokens: &[Token], events: &[Event]) -> Option<String
             one_leader
                 && first.span.returned < second.span.call
                 && second.span.returned_ms < first.span.call_ms + first.token_ms
+                && released.get(&first.token).is_none_or(|call| *call > second.span.returned)
                 && !written(events, first.span.call, second.span.returned)
         })?;
         Some(format!("fill of {key}: two tokens at a time, {first:?} and {second:?}"))

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Expiry, Fill, Get, GetOrFill, Increment, Lock, Query,
-    Renew, Set, ShardOp, TransactionStep, Unlock, Value, ValueKind, Version, Watch, Write,
+    Renew, Set, ShardOp, TokenAction, TransactionStep, Unlock, Value, ValueKind, Version, Watch,
+    Write,
 };
 use raftcache_service::{Multi, Operation};
 
@@ -51,6 +52,10 @@ pub enum Intent {
     GetOrFill {
         wait_ms: u64,
         stale_ok: bool,
+        token_ms: Option<u64>,
+    },
+    ReleaseFill {
+        token: u64,
     },
     Fill {
         value: u64,
@@ -71,7 +76,11 @@ impl Intent {
     /// Whether it may change something.
     pub fn writes(&self) -> bool {
         match self {
-            Intent::Get { .. } | Intent::Sum | Intent::GetLong | Intent::GetOrFill { .. } => false,
+            Intent::Get { .. }
+            | Intent::Sum
+            | Intent::GetLong
+            | Intent::GetOrFill { .. }
+            | Intent::ReleaseFill { .. } => false,
             Intent::Batch(parts) => parts.iter().any(|(_, part)| part.writes()),
             Intent::Script(scripted) => scripted.writes(),
             // A transaction goes through the log, but a look changes nothing.
@@ -145,14 +154,19 @@ pub fn operation(client: u32, key: &str, intent: &Intent) -> Operation {
     match intent {
         Intent::Get { consistency } => read(*consistency),
         Intent::Sum | Intent::GetLong => read(Consistency::Linearizable),
-        Intent::GetOrFill { wait_ms, stale_ok } => {
+        Intent::GetOrFill { wait_ms, stale_ok, token_ms } => {
             Operation::Shard(ShardOp::GetOrFill(GetOrFill {
                 key: bytes(key),
                 wait_ms: *wait_ms,
                 stale_ok: *stale_ok,
                 beta_milli: 0,
+                token: token_ms.map_or(TokenAction::Take, |ttl_ms| TokenAction::TakeFor { ttl_ms }),
             }))
         }
+        Intent::ReleaseFill { token } => Operation::Shard(ShardOp::GetOrFill(GetOrFill {
+            token: TokenAction::Release(*token),
+            ..GetOrFill::new(bytes(key))
+        })),
         Intent::SetPair { value, condition } => {
             let keys = pair_of(key);
             let set =

@@ -84,6 +84,10 @@ impl Client {
     ) {
         match (intent, ended) {
             (Intent::Batch(parts), _) => self.record_batch(parts, span, ended),
+            // It fails as a read does, also if it has reached the leader.
+            (&Intent::ReleaseFill { token }, _) => {
+                self.book.era.lock().fills.released(token, span);
+            }
             (_, Ended::Rejected) => {}
             (Intent::Script(scripted), _) => self.record_script(key, *scripted, span, ended),
             (Intent::Get { .. }, _) => self.record_get(key, intent, span, ended),
@@ -270,6 +274,7 @@ impl Client {
                 self.book.counts.lock().busy += 1;
                 return;
             }
+            FillAnswer::Released => panic!("{intent:?} was answered as a release"),
         };
         self.push(key, shown(seen), span);
     }

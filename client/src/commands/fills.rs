@@ -34,7 +34,7 @@ pub enum FillAnswer {
     Fill {
         /// The fill token.
         token: u64,
-        /// How long the token is valid.
+        /// How long other callers wait. A later fill is still stored if the key has not changed.
         good_for: Duration,
         /// The entry that is still cached, if any.
         found: Option<Found>,
@@ -67,10 +67,10 @@ impl FillAnswer {
 }
 
 fn get_or_fill(key: Bytes, options: GetOrFillOptions) -> pb::GetOrFillRequest {
-    let GetOrFillOptions { wait, stale_ok, beta } = options;
+    let GetOrFillOptions { wait, stale_ok, beta, token_ttl } = options;
     let wait = (!wait.is_zero()).then(|| ttl(wait));
     let key_form = Some(pb::get_or_fill_request::KeyForm::KeyBytes(key));
-    pb::GetOrFillRequest { key_form, wait, stale_ok, beta }
+    pb::GetOrFillRequest { key_form, wait, stale_ok, beta, token_ttl: token_ttl.map(ttl) }
 }
 
 fn fill(key: Bytes, token: u64, value: Value, options: FillOptions) -> pb::FillRequest {
@@ -112,8 +112,8 @@ impl Client {
     /// Sets a key under the token of [`Client::get_or_fill`].
     ///
     /// # Errors
-    /// Fails as [`Client::set`] does, or with `outdated_token` if the key has changed or the token has expired. Call
-    /// [`Client::get_or_fill`] again then.
+    /// Fails as [`Client::set`] does, or with `outdated_token` if the key has changed. Call [`Client::get_or_fill`] again
+    /// then.
     pub async fn fill(
         &self,
         key: impl AsRef<[u8]>,
@@ -125,5 +125,21 @@ impl Client {
         let (slot, message) = (slot_of(&key), fill(key, token, value.into(), options));
         let ask = |request_id| Operation::Fill(pb::FillRequest { request_id, ..message });
         self.write(slot, ask, reply!(Set, "a fill", Written::of)).await
+    }
+
+    /// Gives a fill token back, so that a waiting caller gets the next one at once. An outdated token is no error.
+    ///
+    /// # Errors
+    /// Fails as [`Client::get`] does.
+    pub async fn release_fill(&self, key: impl AsRef<[u8]>, token: u64) -> Result<(), Error> {
+        let key = messages::key(key);
+        let slot = slot_of(&key);
+        let key_form = Some(pb::release_fill_request::KeyForm::KeyBytes(key));
+        let ask = Ask::One(Operation::ReleaseFill(pb::ReleaseFillRequest { key_form, token }));
+        let read = |answer, _: &_| match answer {
+            Answer::One(Reply::ReleaseFill(_)) => Ok(()),
+            _ => other_answer("the release of a fill token"),
+        };
+        self.run(Task { write: false, ..Task::write(ask, slot) }, read).await
     }
 }

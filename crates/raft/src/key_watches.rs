@@ -152,6 +152,11 @@ impl Watcher for ShardWatchers {
         self.1.changed(hash);
     }
 
+    fn dropped(&self, hash: u32) {
+        self.0.dropped(hash);
+        self.1.dropped(hash);
+    }
+
     fn all_changed(&self) {
         self.0.all_changed();
         self.1.all_changed();

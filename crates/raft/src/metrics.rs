@@ -47,6 +47,10 @@ metric_set! {
         pub fill_answers: IntCounterVec =
             r.counters("fill_answers_total", "Replies to reads that may lead to a fill, counted at the leader", &["answer"])
                 .with_zeros(["hit", "stale", "fill", "busy"]);
+        /// [Fills](../guide/fills.md#load-slowly) of unchanged keys that came after their `token_ttl`. Other callers may have
+        /// loaded the same value meanwhile.
+        #[metric(Section::Requests, "operations")]
+        pub late_fills: IntCounter = r.counter("late_fills_total", "Fills after the time of their token, counted at the leader");
         /// Pops that [their node did not confirm](blocking.md#a-node-dies-during-a-pop), counted on the shard's leader:
         /// `delivered`, as a node knew; `put_back`, whose elements may be delivered twice; `key_deleted`; or `failed`, which may
         /// have lost elements.

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use prometheus::{IntCounter, IntCounterVec};
+use prometheus::IntCounter;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
 use raftcache_base::trace::measure_reads;
@@ -85,8 +85,7 @@ struct Inner {
     read_reports: Arc<ReadReports>,
     fill_tokens: Arc<FillTokens>,
     key_watches: Arc<KeyWatches>,
-    /// Counts the answers of `get_or_fill` by kind.
-    fill_answers: IntCounterVec,
+    fill_counters: fills::FillCounters,
     carried_reads: IntCounter,
     lease_reads: immediate_reads::LeaseCounters,
     /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
@@ -178,7 +177,7 @@ impl ShardGroup {
             read_reports,
             fill_tokens,
             key_watches,
-            fill_answers: metrics.of::<RaftMetrics>().fill_answers.clone(),
+            fill_counters: fills::FillCounters::new(metrics.of()),
             carried_reads: metrics.of::<RaftMetrics>().carried_reads.clone(),
             lease_reads: immediate_reads::LeaseCounters::new(metrics.of()),
             ticked: Mutex::default(),

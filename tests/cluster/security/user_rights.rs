@@ -334,6 +334,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         ),
         ("Lock", json!({ "key": "other", "owner": "eA==", "ttl": { "seconds": 9 } })),
         ("GetOrFill", json!({ "key": "theirs" })),
+        ("ReleaseFill", json!({ "key": "theirs", "token": 1 })),
         ("Flush", json!({})),
         ("Backup", json!({})),
         ("HotKeys", json!({})),

@@ -244,10 +244,7 @@ impl Request {
                     }
                 }
             }
-            Operations::GetOrFill(ask) => {
-                out.put_u8(4);
-                ask.encode(&mut out);
-            }
+            Operations::GetOrFill(ask) => ask.encode(&mut out),
         }
         if !self.traces.is_empty() {
             out.put_u8(TRACES);
@@ -289,8 +286,7 @@ impl Request {
                 })?;
                 Operations::Reads { consistency, queries }
             }
-            4 => Operations::GetOrFill(GetOrFill::decode(input)?),
-            tag => return Err(Error::Tag { what: "forward.operations", tag: tag.into() }),
+            tag => Operations::GetOrFill(GetOrFill::decode(tag, input)?),
         };
         let traces = get_traces(input)?;
         let timing = match input.first() {

@@ -12,6 +12,11 @@ pub trait Watcher: Debug + Send + Sync {
     /// A key of this hash was written, or removed, or a delete found it absent.
     fn changed(&self, hash: u32);
 
+    /// A key of this hash has expired or was evicted.
+    fn dropped(&self, hash: u32) {
+        self.changed(hash);
+    }
+
     /// Every key may have changed.
     fn all_changed(&self);
 

@@ -292,6 +292,8 @@ rules! {
     PEER_CLIENTS = SIX, has_peer_clients;
     /// A protocol that overloads the cluster also pauses for the clients of other nodes.
     TURN_REPORTS = SIX, has_turn_reports;
+    /// A caller can choose the time of its fill token, and give the token back.
+    FILL_TOKEN_ACTIONS = SIX;
     /// A script names the client that sent it.
     SCRIPT_SENDERS = SIX, has_script_senders;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.

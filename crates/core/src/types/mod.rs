@@ -33,7 +33,8 @@ pub use commands::{
     GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Keep, Lock, Manifest, Migrate,
     MigrationStep, OperationKind, Overdraft, Part, Query, RaiseVersions, RecordFeed, Renew,
     Replicate, RestorePiece, Scan, Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit,
-    SetRange, ShardRole, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
+    SetRange, ShardRole, Size, TokenAction, Transaction, TransactionStep, Unlock, Value, ValueKind,
+    Watch,
 };
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;

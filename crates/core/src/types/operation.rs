@@ -44,6 +44,7 @@ impl ShardOp {
         match self {
             ShardOp::Write(write) => write.command.kind(),
             ShardOp::Read { query, .. } => query.kind(),
+            ShardOp::GetOrFill(ask) if ask.is_release() => OperationKind::ReleaseFill,
             ShardOp::GetOrFill(_) => OperationKind::GetOrFill,
         }
     }
@@ -113,7 +114,7 @@ impl ShardAnswer {
                 FillAnswer::Hit(found)
                 | FillAnswer::Stale { found, .. }
                 | FillAnswer::Fill { found: Some(found), .. } => found.detach(),
-                FillAnswer::Fill { found: None, .. } | FillAnswer::Busy => {}
+                FillAnswer::Fill { found: None, .. } | FillAnswer::Busy | FillAnswer::Released => {}
             },
         }
     }

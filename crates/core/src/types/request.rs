@@ -5,7 +5,6 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::commands::{ScriptUser, level_of, mark_transaction};
-use super::database::key_level;
 use super::{
     Command, Consistency, Database, Error, KeyScope, Level, OperationKind, Query, Reply,
     ShardAnswer, ShardOp, SlotSet, Transaction, TransactionStep, Watch,
@@ -226,7 +225,7 @@ impl Operation {
             Operation::Shard(ShardOp::Read { query, .. }) => query.level(),
             Operation::Multi(Multi { kind: MultiKind::Sequence { .. }, .. }) => Level::SEQUENCES,
             Operation::Multi(multi) => level_of(multi.watches(), &multi.steps),
-            Operation::Shard(ShardOp::GetOrFill(ask)) => key_level(&ask.key),
+            Operation::Shard(ShardOp::GetOrFill(ask)) => ask.level(),
             Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. } => {
                 scope.database.level()
             }

@@ -24,7 +24,7 @@ pub fn category(path: &str) -> Option<Category> {
             "Get" | "Set" | "Delete" | "Inspect" | "Expire" | "Increment" | "IncrementFloat"
             | "Append" | "GetRange" | "SetRange" | "MultiGet" | "MultiSet" | "Batch" | "Scan"
             | "Size" | "Flush" | "Lock" | "Renew" | "Unlock" | "GetOrFill" | "Fill" | "Call"
-            | "Pipeline" | "Watch" => Category::Data,
+            | "ReleaseFill" | "Pipeline" | "Watch" => Category::Data,
             "Routing" => Category::Connection,
             "Health" => Category::Probe,
             _ => return None,

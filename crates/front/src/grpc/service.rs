@@ -266,6 +266,13 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         self.one(request).await
     }
 
+    async fn release_fill(
+        &self,
+        request: Request<pb::ReleaseFillRequest>,
+    ) -> Result<Response<pb::ReleaseFillResponse>, Status> {
+        self.one(request).await
+    }
+
     async fn scan(
         &self,
         request: Request<pb::ScanRequest>,

@@ -15,62 +15,102 @@ fn limits() -> FillLimits {
     }
 }
 
-fn token(fill_tokens: &FillTokens, key: &Bytes, term: u64, random: u64) -> Option<u64> {
-    match fill_tokens.acquire((1, key), term, || random).expect("there is room") {
+const TTL: Duration = Duration::from_secs(10);
+const VERSION: Version = Version(5);
+/// The state of a token that the table does not know.
+const UNKNOWN: TokenState = TokenState::IssuedAt(VERSION);
+
+fn acquire(fill_tokens: &FillTokens, hash: u32, key: &Bytes) -> Result<Acquired, Error> {
+    fill_tokens.acquire((hash, key), 1, VERSION, TTL)
+}
+
+fn token(fill_tokens: &FillTokens, key: &Bytes, term: u64) -> Option<u64> {
+    match fill_tokens.acquire((1, key), term, VERSION, TTL).expect("there is room") {
         Acquired::Token(token) => Some(token),
         Acquired::Taken(_) => None,
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn one_token_a_key_until_it_changes() {
-    let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
-    assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
-    assert_eq!(token(&fill_tokens, &KEY, 1, 8), None);
-    // Another key of the same hash has its own, and is told of the other's changes.
-    let other = Bytes::from_static(b"other");
-    assert_eq!(token(&fill_tokens, &other, 1, 9), Some(9));
-    assert!(fill_tokens.is_valid((1, b"k"), 1, 7));
-    assert!(!fill_tokens.is_valid((1, b"k"), 1, 9), "the token of another key");
-    fill_tokens.changed(2);
-    assert!(fill_tokens.is_valid((1, b"k"), 1, 7), "a key of another hash");
-    fill_tokens.changed(1);
-    assert!(!fill_tokens.is_valid((1, b"k"), 1, 7) && !fill_tokens.is_valid((1, b"other"), 1, 9));
-    assert_eq!(token(&fill_tokens, &KEY, 1, 10), Some(10));
+fn state(fill_tokens: &FillTokens, term: u64, token: u64) -> TokenState {
+    fill_tokens.state_of((1, &KEY), term, Version(9), token)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_ends_with_its_time_and_its_term() {
+async fn one_token_a_key_until_it_changes() {
     let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
-    assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
+    let first = token(&fill_tokens, &KEY, 1).unwrap();
+    assert_eq!(token(&fill_tokens, &KEY, 1), None);
+    // Another key of the same hash has its own, and is told of the other's changes.
+    let other = Bytes::from_static(b"other");
+    assert!(token(&fill_tokens, &other, 1).is_some_and(|second| second != first));
+    assert_eq!(state(&fill_tokens, 1, first), TokenState::Current);
+    assert_eq!(fill_tokens.state_of((2, b"third"), 1, VERSION, first), TokenState::Invalid);
+    fill_tokens.changed(2);
+    fill_tokens.dropped(1);
+    assert_eq!(state(&fill_tokens, 1, first), TokenState::Current);
+    fill_tokens.changed(1);
+    assert_eq!(state(&fill_tokens, 1, first), UNKNOWN);
+    assert!(token(&fill_tokens, &KEY, 1).is_some() && token(&fill_tokens, &other, 1).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_is_overdue_after_its_time_and_its_term() {
+    let fill_tokens = FillTokens::new(FillLimits::default(), ByteBudget::default());
+    let first = token(&fill_tokens, &KEY, 1).unwrap();
     tokio::time::advance(Duration::from_millis(9_999)).await;
-    assert!(fill_tokens.is_valid((1, b"k"), 1, 7));
+    assert_eq!(state(&fill_tokens, 1, first), TokenState::Current);
     tokio::time::advance(Duration::from_millis(1)).await;
-    assert!(!fill_tokens.is_valid((1, b"k"), 1, 7));
-    assert_eq!(token(&fill_tokens, &KEY, 1, 8), Some(8));
-    assert!(!fill_tokens.is_valid((1, b"k"), 2, 8), "another term knows no token");
-    assert_eq!(token(&fill_tokens, &KEY, 2, 9), Some(9));
-    fill_tokens.all_changed();
-    assert!(!fill_tokens.is_valid((1, b"k"), 2, 9));
+    let second = token(&fill_tokens, &KEY, 1).unwrap();
+    let third = token(&fill_tokens, &KEY, 2).unwrap();
+    let states = [first, second, third].map(|token| state(&fill_tokens, 2, token));
+    assert_eq!(states, [TokenState::Overdue, TokenState::Overdue, TokenState::Current]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_a_flush_and_a_move_revoke_overdue_tokens() {
+    let revocations: [fn(&FillTokens); 3] = [
+        |tokens| tokens.changed(1),
+        |tokens| tokens.all_changed(),
+        |tokens| tokens.left(&SlotSet::from_iter([slot_of(&KEY)])),
+    ];
+    for revoke in revocations {
+        let budget = ByteBudget::default();
+        let fill_tokens = FillTokens::new(limits(), budget.clone());
+        let first = token(&fill_tokens, &KEY, 1).unwrap();
+        tokio::time::advance(TTL).await;
+        assert_eq!(state(&fill_tokens, 1, first), TokenState::Overdue);
+        revoke(&fill_tokens);
+        assert_eq!((state(&fill_tokens, 1, first), budget.used()), (UNKNOWN, 0));
+    }
+}
+
+/// INV-8.
+#[tokio::test(start_paused = true)]
+async fn the_oldest_overdue_tokens_are_forgotten() {
+    let limits = FillLimits { tokens_max: 2 * OVERDUE_SHARE, ..limits() };
+    let fill_tokens = FillTokens::new(limits, ByteBudget::default());
+    let tokens = [1, 2, 3].map(|term| token(&fill_tokens, &KEY, term).unwrap());
+    let states = tokens.map(|token| state(&fill_tokens, 4, token));
+    assert_eq!(states, [UNKNOWN, TokenState::Overdue, TokenState::Overdue]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn waiters_hear_of_a_change_a_term_and_the_end_of_a_token() {
     let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
-    assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
+    assert!(token(&fill_tokens, &KEY, 1).is_some());
     let mut waiter = fill_tokens.wait(1, &KEY).expect("there is room");
     fill_tokens.changed(1);
     waiter.changed().await;
     drop(waiter);
-    assert_eq!(token(&fill_tokens, &KEY, 1, 8), Some(8));
+    assert!(token(&fill_tokens, &KEY, 1).is_some());
     let mut waiter = fill_tokens.wait(1, &KEY).expect("there is room");
-    assert_eq!(token(&fill_tokens, &KEY, 2, 9), Some(9));
+    assert!(token(&fill_tokens, &KEY, 2).is_some());
     waiter.changed().await;
     drop(waiter);
     let mut waiter = fill_tokens.wait(1, &KEY).expect("there is room");
     tokio::time::advance(Duration::from_secs(11)).await;
     // Whoever comes next finds that the token has ended.
-    assert_eq!(token(&fill_tokens, &KEY, 2, 10), Some(10));
+    assert!(token(&fill_tokens, &KEY, 2).is_some());
     waiter.changed().await;
 }
 
@@ -79,14 +119,14 @@ async fn waiters_hear_of_a_change_a_term_and_the_end_of_a_token() {
 async fn tokens_and_waiters_are_bounded_and_given_back() {
     let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     let keys = ["a", "b", "c", "d"].map(Bytes::from);
-    for (key, random) in keys.iter().zip(1..4) {
-        assert_eq!(token(&fill_tokens, key, 1, random), Some(random));
+    for key in &keys[..3] {
+        assert!(token(&fill_tokens, key, 1).is_some());
     }
     let what = |error: Error| match error.reason {
         Reason::ResourceExhausted { what, .. } => what,
         other => panic!("{other}"),
     };
-    let full = fill_tokens.acquire((1, &keys[3]), 1, || 9).expect_err("three are out");
+    let full = acquire(&fill_tokens, 1, &keys[3]).expect_err("three are out");
     assert_eq!(what(full), Resource::FillTokens);
     let first = [fill_tokens.wait(1, &keys[0]), fill_tokens.wait(1, &keys[0])].map(Result::unwrap);
     let full = fill_tokens.wait(1, &keys[0]).expect_err("two wait for the key");
@@ -100,19 +140,19 @@ async fn tokens_and_waiters_are_bounded_and_given_back() {
     fill_tokens.changed(1);
     assert_eq!(fill_tokens.key_count.load(Ordering::SeqCst), 0, "nothing is kept");
     assert!(fill_tokens.state.lock().expirations.is_empty());
-    assert_eq!(token(&fill_tokens, &keys[3], 1, 9), Some(9));
+    assert!(token(&fill_tokens, &keys[3], 1).is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn keys_are_bounded_by_their_bytes() {
     let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     let long = Bytes::from(vec![b'x'; 64]);
-    assert_eq!(token(&fill_tokens, &long, 1, 7), Some(7));
-    let refused = fill_tokens.acquire((2, &KEY), 1, || 8).unwrap_err();
+    assert!(token(&fill_tokens, &long, 1).is_some());
+    let refused = acquire(&fill_tokens, 2, &KEY).unwrap_err();
     let Reason::ResourceExhausted { what, limit } = refused.reason else { panic!("{refused:?}") };
     assert_eq!((what, limit), (Resource::FillKeyBytes, 64));
     fill_tokens.changed(1);
-    assert_eq!(token(&fill_tokens, &KEY, 1, 9), Some(9), "the long key is forgotten");
+    assert!(token(&fill_tokens, &KEY, 1).is_some(), "the long key is forgotten");
 }
 
 /// INV-8.
@@ -120,11 +160,9 @@ async fn keys_are_bounded_by_their_bytes() {
 async fn the_groups_of_a_node_share_the_memory_for_tokens() {
     let budget = ByteBudget::new(1_000 * (KEY_STATE_BYTES + KEY.len()));
     let groups = [(); 2].map(|()| FillTokens::new(FillLimits::default(), budget.clone()));
-    let issued = groups.each_ref().map(|group| {
-        (0..2_000)
-            .take_while(|hash| group.acquire((*hash, &KEY), 1, || (*hash + 1).into()).is_ok())
-            .count()
-    });
+    let issued = groups
+        .each_ref()
+        .map(|group| (0..2_000).take_while(|hash| acquire(group, *hash, &KEY).is_ok()).count());
     assert_eq!(issued, [1_001, TOKENS_ASSURED]);
     groups.iter().for_each(|group| group.all_changed());
     assert_eq!(budget.used(), 0);
@@ -135,9 +173,7 @@ async fn gathered_slots_bring_their_tokens() {
     let issued = [0, 1, 4].map(|shares| {
         let group = FillTokens::new(limits(), ByteBudget::default());
         group.shares.set(shares);
-        (0..100)
-            .take_while(|hash| group.acquire((*hash, &KEY), 1, || (*hash + 1).into()).is_ok())
-            .count()
+        (0..100).take_while(|hash| acquire(&group, *hash, &KEY).is_ok()).count()
     });
     assert_eq!(issued, [3, 3, 12]);
 }

@@ -2,23 +2,39 @@
 
 use std::time::Duration;
 
+use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::trace::{self, Stage};
 use raftcache_core::shard::machine::{Refillable, Refilled};
 use raftcache_core::shard::tiered::StoredValue;
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Refusal, Write};
+use raftcache_core::types::{
+    Command, Error, FillAnswer, GetOrFill, Reason, Refusal, TokenAction, Version, Write,
+};
 use tokio::time::sleep_until;
 
 use super::ShardGroup;
 use super::locked_reads::ReadWait;
-use crate::fill_tokens::{Acquired, FillWaiter};
+use crate::fill_tokens::{Acquired, FillWaiter, TokenState};
+use crate::metrics::RaftMetrics;
 use crate::runtime::draw;
 
 /// An answer leaves this much before its caller stops waiting, or an eighth of its time if that is
 /// less.
 const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(super) struct FillCounters {
+    answers: IntCounterVec,
+    late: IntCounter,
+}
+
+impl FillCounters {
+    pub(super) fn new(metrics: &RaftMetrics) -> Self {
+        FillCounters { answers: metrics.fill_answers.clone(), late: metrics.late_fills.clone() }
+    }
+}
 
 /// The result of one attempt.
 enum FillStep {
@@ -56,7 +72,8 @@ pub(super) fn is_fill(write: &Write) -> bool {
 }
 
 impl ShardGroup {
-    /// Reads a key, or hands out the right to fill it, or waits for the token's holder. Only on the leader.
+    /// Reads a key, or hands out the right to fill it, or waits for the token's holder, or takes a token back. Only on the
+    /// leader.
     ///
     /// # Errors
     /// Fails as a linearizable read does. `WrongKind` for a lock; `ResourceExhausted` if too many callers wait.
@@ -66,6 +83,10 @@ impl ShardGroup {
         deadline: Instant,
     ) -> Result<FillAnswer, Error> {
         self.check_leader()?;
+        if let TokenAction::Release(token) = request.token {
+            self.inner.fill_tokens.release((self.key_hash(&request.key), &request.key), token);
+            return Ok(FillAnswer::Released);
+        }
         self.inner.barrier.pass(deadline).await?;
         let began = now();
         let margin = (deadline.saturating_duration_since(began) / 8).min(ANSWER_MARGIN_MAX);
@@ -116,8 +137,9 @@ impl ShardGroup {
             FillAnswer::Stale { .. } => "stale",
             FillAnswer::Fill { .. } => "fill",
             FillAnswer::Busy => "busy",
+            FillAnswer::Released => unreachable!("a release reads nothing"),
         };
-        self.inner.fill_answers.with_label_values(&[name]).inc();
+        self.inner.fill_counters.answers.with_label_values(&[name]).inc();
         Ok(fill_answer)
     }
 
@@ -162,9 +184,15 @@ impl ShardGroup {
                 return Ok(Ok(FillStep::Answer(FillAnswer::Hit(found.clone()))));
             }
             let hash = machine.hash_of(&request.key);
-            let acquired = inner.fill_tokens.acquire((hash, &request.key), term, draw);
-            let token_ms = inner.replica.settings().fills.token_ttl.as_millis();
-            let token_ms = u64::try_from(token_ms).unwrap_or(u64::MAX);
+            let ttl = match request.token {
+                TokenAction::TakeFor { ttl_ms } => Duration::from_millis(ttl_ms),
+                _ => inner.replica.settings().fills.token_ttl,
+            };
+            // A follower cluster stores keys under the versions of their source, which may be lower.
+            let version =
+                if machine.is_follower() { Version(0) } else { machine.version_for(&request.key) };
+            let acquired = inner.fill_tokens.acquire((hash, &request.key), term, version, ttl);
+            let token_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             // A caller with a value to serve needs no token, so the limit on tokens does not fail it.
             Ok(match (acquired, value, need) {
                 (Ok(Acquired::Token(token)), found, _) => {
@@ -188,18 +216,24 @@ impl ShardGroup {
         })
     }
 
-    /// Sets `since` on the fills whose token is valid: their key is unchanged up to the version applied here. Apply
-    /// detects later changes. A fill without `since` is refused at apply, not here, so that a retry of an applied fill
-    /// gets its remembered reply.
+    /// Sets `since` on the fills: the version up to which their key is known to be unchanged. Apply detects later
+    /// changes. A fill without `since` is refused at apply, not here, so that a retry of an applied fill gets its
+    /// remembered reply.
     pub(super) fn validate_fills(&self, writes: &mut [Write], term: u64) {
         for write in writes {
             let Command::Fill(fill) = &mut write.command else { continue };
             fill.since = self.inner.replica.with_machine(|machine| {
                 let at = (machine.hash_of(&fill.key), &fill.key[..]);
-                self.inner
-                    .fill_tokens
-                    .is_valid(at, term, fill.token)
-                    .then(|| machine.version_for(&fill.key))
+                let unchanged = machine.version_for(&fill.key);
+                match self.inner.fill_tokens.state_of(at, term, machine.version(), fill.token) {
+                    TokenState::Current => Some(unchanged),
+                    TokenState::Overdue => {
+                        self.inner.fill_counters.late.inc();
+                        Some(unchanged)
+                    }
+                    TokenState::IssuedAt(version) => Some(version),
+                    TokenState::Invalid => None,
+                }
             });
         }
     }

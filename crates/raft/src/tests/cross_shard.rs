@@ -177,7 +177,7 @@ async fn every_linearizable_read_of_a_locked_slot_waits_for_finish() {
         shard.leader.read([Query::Size(Size::of(SlotSet::all()))], Consistency::Lease, soon());
     assert!(timeout(LAPSE / 4, size).await.is_err());
     let levels = [Consistency::Linearizable, Consistency::Quorum, Consistency::Lease];
-    let fill = GetOrFill { key: "a".into(), wait_ms: 0, stale_ok: false, beta_milli: 0 };
+    let fill = GetOrFill::new("a".into());
     let (values, filled, ()) = tokio::join!(
         join_all(levels.map(|consistency| shard.value(consistency))),
         shard.leader.get_or_fill(&fill, soon()),

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
+use raftcache_core::shard::removals::BUCKETS;
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Error, Expiry, Fill, FillAnswer, Found, GetOrFill,
-    Reason, Refusal, Reply, RequestId, Value, ValueKind, Write,
+    Reason, Refusal, Reply, RequestId, TokenAction, Value, ValueKind, Write,
 };
 
 use crate::settings::RaftSettings;
@@ -17,7 +18,7 @@ use crate::testing::kit::{Cluster, get, set, soon};
 const KEY: Bytes = Bytes::from_static(b"k");
 
 fn ask(wait_ms: u64, stale_ok: bool) -> GetOrFill {
-    GetOrFill { key: KEY, wait_ms, stale_ok, beta_milli: 0 }
+    GetOrFill { wait_ms, stale_ok, ..GetOrFill::new(KEY) }
 }
 
 async fn lease(group: &ShardGroup, wait_ms: u64) -> Result<FillAnswer, Error> {
@@ -58,6 +59,14 @@ fn data(found: &Found) -> &[u8] {
 }
 
 const OUTDATED: Reply = Reply::Refused(Refusal::OutdatedToken);
+
+async fn is_stored(group: &ShardGroup, token: u64) -> bool {
+    match write(group, Command::Fill(fill(token, "v"))).await {
+        Reply::Set { .. } => true,
+        Reply::Refused(Refusal::OutdatedToken) => false,
+        other => panic!("{other:?}"),
+    }
+}
 
 /// Done-when: 1,000 callers that miss one key, one fill.
 #[tokio::test(start_paused = true)]
@@ -169,11 +178,84 @@ async fn a_wait_ends_with_its_time_and_a_token_with_its_own() {
     let FillAnswer::Fill { token, .. } = fill_answer else { panic!("{fill_answer:?}") };
     let took = now() - began;
     assert!((Duration::from_secs(9)..Duration::from_secs(12)).contains(&took), "{took:?}");
-    assert_eq!(write(&leader, Command::Fill(fill(first, "late"))).await, OUTDATED);
-    assert!(matches!(write(&leader, Command::Fill(fill(token, "v"))).await, Reply::Set { .. }));
+    // The first fill wins. Otherwise a popular key that loads slowly would never be cached.
+    assert!(is_stored(&leader, first).await);
+    assert!(!is_stored(&leader, token).await);
 }
 
-/// A new leader knows no tokens: those who wait are told, and get a new one there.
+/// Deletes another key, so that the replicated record of removals cannot vouch for `KEY`.
+async fn delete_in_same_bucket(group: &ShardGroup) {
+    let hash_of = |key: &[u8]| group.replica().with_machine(|machine| machine.hash_of(key));
+    let bucket_of = |key: &[u8]| hash_of(key) as usize % BUCKETS;
+    let key =
+        (0u32..).map(|n| n.to_string()).find(|key| bucket_of(key.as_bytes()) == bucket_of(&KEY));
+    let key = key.expect("the range is long enough").into();
+    write(group, Command::Delete(Delete { key, condition: Condition::Always })).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_fill_is_stored_unless_its_own_key_has_changed() {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    let disputed = token(&leader).await;
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    token(&leader).await;
+    write(&leader, delete()).await;
+    assert!(!is_stored(&leader, disputed).await);
+    let undisputed = token(&leader).await;
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    delete_in_same_bucket(&leader).await;
+    assert!(is_stored(&leader, undisputed).await);
+    cluster.wait_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_is_stored_although_the_old_value_has_expired_meanwhile() {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    assert!(is_stored(&leader, token(&leader).await).await);
+    tokio::time::sleep(Duration::from_millis(1_200)).await;
+    let refresh = token(&leader).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    delete_in_same_bucket(&leader).await;
+    assert_eq!(lease(&leader, 0).await, Ok(FillAnswer::Busy));
+    assert!(is_stored(&leader, refresh).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_keeps_its_token_for_its_own_time_or_gives_it_back() {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    let with = async |token| leader.get_or_fill(&GetOrFill { token, ..ask(0, true) }, soon()).await;
+    let answer = with(TokenAction::TakeFor { ttl_ms: 60_000 }).await;
+    let Ok(FillAnswer::Fill { token: first, token_ms: 60_000, .. }) = answer else {
+        panic!("{answer:?}")
+    };
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        with(TokenAction::Release(first)).await
+    };
+    let (next, released) = tokio::join!(lease(&leader, 1_000), release);
+    assert_eq!(released, Ok(FillAnswer::Released));
+    assert!(matches!(next, Ok(FillAnswer::Fill { .. })), "{next:?}");
+    // A repeated release leaves the next holder its token.
+    assert_eq!(with(TokenAction::Release(first)).await, Ok(FillAnswer::Released));
+    assert_eq!(lease(&leader, 0).await, Ok(FillAnswer::Busy));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_leader_refuses_a_fill_after_a_delete_of_the_absent_key() {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
+    let (node, leader) = cluster.leader(&[]).await;
+    let old = token(&leader).await;
+    write(&leader, delete()).await;
+    leader.replica().hand_over(soon()).await.expect("there are two others");
+    let (_, next) = cluster.leader(&[node]).await;
+    assert!(!is_stored(&next, old).await);
+}
+
+/// Those who wait are told, and get a new token from the next leader. The old token still fills its key.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_goes_leaves_nobody_waiting() {
     let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
@@ -192,8 +274,8 @@ async fn a_leader_that_goes_leaves_nobody_waiting() {
     }
     let (_, next) = cluster.leader(&[node]).await;
     let new = token(&next).await;
-    assert_eq!(write(&next, Command::Fill(fill(old, "old"))).await, OUTDATED);
-    assert!(matches!(write(&next, Command::Fill(fill(new, "v"))).await, Reply::Set { .. }));
+    assert!(is_stored(&next, old).await);
+    assert!(!is_stored(&next, new).await);
     cluster.wait_equal().await;
 }
 

@@ -28,7 +28,7 @@ fn append(key: &'static str) -> Vec<Write> {
 #[tokio::test(start_paused = true)]
 async fn reads_fills_scripts_apply_and_replay_load_cold_values() {
     let (mut cluster, node, leader) = filled(true).await;
-    let ask = GetOrFill { key: "1".into(), wait_ms: 0, stale_ok: false, beta_milli: 0 };
+    let ask = GetOrFill::new("1".into());
     let answer = leader.get_or_fill(&ask, soon()).await.unwrap();
     assert!(matches!(answer, FillAnswer::Hit(found) if found.value.data == value_of("1")));
     let script = eval("return redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]) .. '!')");

@@ -315,7 +315,7 @@ impl<G: LocalGroup> Inner<G> {
         if matches!(found, ShardAnswer::Read { answer: Answer::Meta(Some(_)), .. }) {
             return Ok(None);
         }
-        let ask = GetOrFill { key: entry.key.clone(), wait_ms: 0, stale_ok: true, beta_milli: 0 };
+        let ask = GetOrFill { stale_ok: true, ..GetOrFill::new(entry.key.clone()) };
         let answer = self
             .execute_unchanged(ShardOp::GetOrFill(ask).into(), *reaches_closed, deadline)
             .await?;
@@ -327,6 +327,7 @@ impl<G: LocalGroup> Inner<G> {
             FillAnswer::Fill { .. } | FillAnswer::Hit(_) | FillAnswer::Stale { .. } => Ok(None),
             // The client that fills the key may fail, so the key does not count as present yet.
             FillAnswer::Busy => Err(Error::exhausted(Resource::KeyFills, 1)),
+            FillAnswer::Released => Err(ShardAnswer::mismatch()),
         }
     }
 

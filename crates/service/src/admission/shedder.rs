@@ -133,6 +133,7 @@ impl Shedder {
         let is_holder = match operation {
             Operation::KillScripts => return Ok(()),
             Operation::Shard(ShardOp::Write(write)) => is_by_holder(&write.command),
+            Operation::Shard(ShardOp::GetOrFill(ask)) => ask.is_release(),
             _ => false,
         };
         // The other items of a sequence may not run, so `charge_later_items` counts them.

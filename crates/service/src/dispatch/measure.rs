@@ -191,6 +191,7 @@ impl Measures {
                 self.hits.inc();
             }
             FillAnswer::Fill { found: None, .. } | FillAnswer::Busy => self.misses.inc(),
+            FillAnswer::Released => {}
         }
     }
 

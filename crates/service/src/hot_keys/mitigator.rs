@@ -52,6 +52,7 @@ impl Mitigator {
             ShardOp::Write(write) if is_by_holder(&write.command) => Ok(()),
             ShardOp::Write(write) => self.admit_keys(hot, write.command.keys().zip(repeat(true))),
             ShardOp::Read { query, .. } => self.admit_keys(hot, query.keys().zip(repeat(false))),
+            ShardOp::GetOrFill(ask) if ask.is_release() => Ok(()),
             ShardOp::GetOrFill(ask) => self.admit_keys(hot, once((&ask.key, false))),
         }
     }

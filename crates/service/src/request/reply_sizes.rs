@@ -217,7 +217,7 @@ pub(crate) fn fill_answer(budget: &ReplyBudget, fill_answer: &FillAnswer) -> Res
     let bytes = fill_answer.payload_bytes();
     match fill_answer {
         FillAnswer::Hit(_) | FillAnswer::Stale { .. } => budget.reserve(bytes),
-        FillAnswer::Fill { .. } | FillAnswer::Busy => {
+        FillAnswer::Fill { .. } | FillAnswer::Busy | FillAnswer::Released => {
             budget.force_reserve(bytes);
             Ok(())
         }

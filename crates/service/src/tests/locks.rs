@@ -30,7 +30,7 @@ fn request(operation: Operation, ms: u64) -> Request {
 }
 
 fn ask(wait_ms: u64) -> GetOrFill {
-    GetOrFill { key: Bytes::from_static(b"k"), wait_ms, stale_ok: false, beta_milli: 1_000 }
+    GetOrFill { wait_ms, beta_milli: 1_000, ..GetOrFill::new(Bytes::from_static(b"k")) }
 }
 
 fn lock(owner: &str, ttl_ms: u64) -> Lock {

@@ -134,6 +134,10 @@ fn operations() -> Vec<PipelineOperation> {
         PipelineOperation::Unlock(unlock),
         PipelineOperation::GetOrFill(lease),
         PipelineOperation::Fill(fill),
+        PipelineOperation::ReleaseFill(keyed!(
+            ReleaseFillRequest,
+            release_fill_request { token: 7 }
+        )),
     ];
     sets().into_iter().chain(others).collect()
 }

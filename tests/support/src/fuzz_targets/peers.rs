@@ -60,7 +60,8 @@ pub fn forward_frames() -> Target {
     };
     let reads = |consistency| forward::Operations::Reads { consistency, queries: queries() };
     let key = Bytes::from_static(b"key");
-    let lease = GetOrFill { key, wait_ms: 300, stale_ok: true, beta_milli: 1_000 };
+    let lease =
+        GetOrFill { wait_ms: 300, stale_ok: true, beta_milli: 1_000, ..GetOrFill::new(key) };
     let read = vec![Answer::Value(None), Answer::Size(7), Answer::Meta(None)];
     let fill_answer = [
         FillAnswer::Hit(found()),

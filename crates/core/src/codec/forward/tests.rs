@@ -9,7 +9,7 @@ use crate::types::wire::hex;
 use crate::types::{
     Command, Condition, Database, Delete, Expiry, FillAnswer, Found, Get, GetOrFill, GetRange,
     GroupId, Inspect, NodeId, Reason, Refusal, RequestId, Resource, SLOTS, Scan, Set, ShardId,
-    Size, Slot, SlotSet, Value, ValueKind, Version,
+    Size, Slot, SlotSet, TokenAction, Value, ValueKind, Version,
 };
 
 fn set(session: u128) -> Write {
@@ -238,7 +238,7 @@ fn golden_bytes_of_failures() {
 #[test]
 fn golden_bytes_of_leases() {
     let key = Bytes::from_static(b"k");
-    let ask = GetOrFill { key, wait_ms: 300, stale_ok: true, beta_milli: 1_000 };
+    let ask = GetOrFill { wait_ms: 300, stale_ok: true, beta_milli: 1_000, ..GetOrFill::new(key) };
     let request = Request {
         epoch: RoutingEpoch(1),
         batch: 2,
@@ -321,10 +321,16 @@ fn operations() -> impl Strategy<Value = Operations> {
         1 => (0..SLOTS).prop_map(|slot| Query::Size(Size::of_slot(Slot(slot)))),
     ];
     let queries = proptest::collection::vec(query, 1..20);
-    let lease =
-        (key(), any::<(u64, bool, u32)>()).prop_map(|(key, (wait_ms, stale_ok, beta_milli))| {
-            Operations::GetOrFill(GetOrFill { key, wait_ms, stale_ok, beta_milli })
-        });
+    let token = prop_oneof![
+        Just(TokenAction::Take),
+        any::<u64>().prop_map(|ttl_ms| TokenAction::TakeFor { ttl_ms }),
+        any::<u64>().prop_map(TokenAction::Release),
+    ];
+    let lease = (key(), token, any::<(u64, bool, u32)>()).prop_map(
+        |(key, token, (wait_ms, stale_ok, beta_milli))| {
+            Operations::GetOrFill(GetOrFill { key, wait_ms, stale_ok, beta_milli, token })
+        },
+    );
     prop_oneof![
         lease,
         proptest::collection::vec(write, 1..20).prop_map(Operations::Writes),

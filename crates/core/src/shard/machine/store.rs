@@ -159,7 +159,12 @@ impl Machine {
         if cause.is_none() || !is_disabled(Safeguard::MarkRemovals) {
             self.changes.note(hash, self.feed.applied);
         }
-        self.changed(hash);
+        match &self.watcher {
+            Some(watcher) if cause == Some(Cause::EXPIRED) || cause == Some(Cause::EVICTED) => {
+                watcher.dropped(hash);
+            }
+            _ => self.changed(hash),
+        }
         // A caller that read the key before this entry was written must not fill it.
         self.removals.note(hash, version);
         if self.level.has_removed_keys() {

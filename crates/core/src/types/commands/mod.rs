@@ -34,7 +34,7 @@ pub use calls::{Call, CallEffect, CallOrigin};
 pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
 pub use fields::{Condition, Expiry, Value, ValueKind};
-pub use fills::{Fill, FillAnswer, GetOrFill};
+pub use fills::{Fill, FillAnswer, GetOrFill, TokenAction};
 pub use group::{Flush, FlushTarget, Overdraft, RaiseVersions, SetEviction, SetLevel, SetLimit};
 pub use internal::batch_record::{
     AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,

@@ -45,6 +45,7 @@ kinds! {
     Unlock = "unlock",
     GetOrFill = "get_or_fill",
     Fill = "fill",
+    ReleaseFill = "release_fill",
     Tick = "tick",
     SetLimit = "set_limit",
     Migrate = "migrate",

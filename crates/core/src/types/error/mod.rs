@@ -392,7 +392,7 @@ reasons! {
         redis: Exact("WRONGTYPE Operation against a key holding the wrong kind of value"),
     }
 
-    /// The key changed after the fill token was issued, or the token expired. Call `GetOrFill` again.
+    /// The key changed after the fill token was issued, or [may have](docs/guide/fills.md#handle-a-refused-fill). Call `GetOrFill` again.
     #[error("token: is outdated")]
     OutdatedToken => {
         tag: 24, name: "outdated_token", outcome: Rejected, retryable: false,

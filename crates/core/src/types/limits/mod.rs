@@ -170,6 +170,8 @@ pub const LOCKS_MAX: u32 = 16 * 1024;
 pub const LOCKS_BYTES_SHARE: u64 = 4;
 /// Longest wait for another caller's fill, milliseconds.
 pub const FILL_WAIT_MS_MAX: u64 = 60_000;
+/// Longest time that a caller may ask for its fill token, milliseconds.
+pub const FILL_TOKEN_MS_MAX: u64 = 3_600 * 1_000;
 /// Largest `GetOrFill::beta_milli`.
 pub const FILL_BETA_MILLI_MAX: u32 = 100_000;
 

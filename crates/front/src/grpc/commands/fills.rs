@@ -4,6 +4,7 @@ use raftcache_client::pb;
 use raftcache_core::types::limits::{FILL_BETA_MILLI_MAX, FILL_WAIT_MS_MAX};
 use raftcache_core::types::{
     Command, Error, Expiry, Fill, FillAnswer, GetOrFill, OperationKind, ShardAnswer, ShardOp,
+    TokenAction,
 };
 
 use super::{CheckedOne, KeyRequest};
@@ -33,7 +34,12 @@ impl KeyRequest for pb::GetOrFillRequest {
         }
         // In its range, as was checked.
         let beta_milli = (self.beta * 1_000.0).round() as u32;
-        let ask = GetOrFill { key, wait_ms, stale_ok: self.stale_ok, beta_milli };
+        let token = match self.token_ttl.map(|ttl| duration("token_ttl", ttl)).transpose()? {
+            Some(ttl) => TokenAction::TakeFor { ttl_ms: validate::millis_up(ttl) },
+            None => TokenAction::Take,
+        };
+        let ask = GetOrFill { key, wait_ms, stale_ok: self.stale_ok, beta_milli, token };
+        ask.check(&limits.commands)?;
         Ok((ShardOp::GetOrFill(ask), None))
     }
 
@@ -60,6 +66,7 @@ impl KeyRequest for pb::GetOrFillRequest {
                 ..of(State::Fill)
             },
             FillAnswer::Busy => of(State::Busy),
+            FillAnswer::Released => return Err(ShardAnswer::mismatch()),
         })
     }
 }
@@ -101,5 +108,28 @@ impl KeyRequest for pb::FillRequest {
 
     fn response(answer: ShardAnswer) -> Result<pb::SetResponse, Error> {
         pb::SetRequest::response(answer)
+    }
+}
+
+impl KeyRequest for pb::ReleaseFillRequest {
+    type Response = pb::ReleaseFillResponse;
+
+    fn kind(&self) -> OperationKind {
+        OperationKind::ReleaseFill
+    }
+
+    fn check(self, limits: &FrontLimits) -> CheckedOne {
+        let key = key_of!(limits, release_fill_request, self.key_form);
+        let token = TokenAction::Release(token(self.token)?);
+        Ok((ShardOp::GetOrFill(GetOrFill { token, ..GetOrFill::new(key) }), None))
+    }
+
+    fn response(answer: ShardAnswer) -> Result<pb::ReleaseFillResponse, Error> {
+        match answer {
+            ShardAnswer::Fill(answer) if *answer == FillAnswer::Released => {
+                Ok(pb::ReleaseFillResponse {})
+            }
+            _ => Err(ShardAnswer::mismatch()),
+        }
     }
 }

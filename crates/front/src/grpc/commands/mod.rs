@@ -77,6 +77,7 @@ pub fn read(
         Unlock(UnlockRequest) => Unlock,
         GetOrFill(GetOrFillRequest) => GetOrFill,
         Fill(FillRequest) => Set,
+        ReleaseFill(ReleaseFillRequest) => ReleaseFill,
     }
 }
 

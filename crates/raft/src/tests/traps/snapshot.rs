@@ -313,7 +313,7 @@ async fn half_a_snapshot_of_a_deposed_leader_is_not_kept() {
 async fn second_miss_after_a_late_snapshot() -> FillAnswer {
     let (cluster, old, new, frames) = late_snapshot().await;
     let group = &cluster.groups[&new];
-    let miss = GetOrFill { key: "missing".into(), wait_ms: 0, stale_ok: false, beta_milli: 0 };
+    let miss = GetOrFill::new("missing".into());
     let first = group.get_or_fill(&miss, soon()).await.unwrap();
     assert!(matches!(first, FillAnswer::Fill { .. }), "{first:?}");
     for frame in frames {
