@@ -81,15 +81,24 @@ impl Ask {
         id.as_mut()
     }
 
-    /// Whether the request blocks at the node until another caller fills the key.
+    /// Whether the request blocks at the node until another caller fills the key, or releases the lock.
     pub fn waits(&self) -> bool {
-        matches!(self, Ask::One(Operation::GetOrFill(ask)) if ask.wait.is_some())
+        match self {
+            Ask::One(Operation::GetOrFill(ask)) => ask.wait.is_some(),
+            Ask::One(Operation::Lock(ask)) => ask.wait.is_some(),
+            _ => false,
+        }
     }
 
     /// Sets the remaining wait of a blocking request. Other requests ignore it.
     pub fn wait(&mut self, left: Duration) {
-        if let Ask::One(Operation::GetOrFill(ask)) = self {
-            ask.wait = (!left.is_zero()).then(|| ttl(left));
+        match self {
+            Ask::One(Operation::GetOrFill(ask)) => ask.wait = (!left.is_zero()).then(|| ttl(left)),
+            // Without a wait, a retry could get the remembered reply of one failed attempt.
+            Ask::One(Operation::Lock(pb::LockRequest { wait: Some(wait), .. })) => {
+                *wait = ttl(left.max(Duration::from_millis(1)));
+            }
+            _ => {}
         }
     }
 }

@@ -204,7 +204,8 @@ impl Connection {
     ) -> Result<Answered, Failure> {
         // Servers limit the calls on one connection. One more would queue unseen, and the node would seem silent.
         let _place = if ask.waits() {
-            let full = |_| Failure::too_many("as many wait for fills as may on one connection");
+            let full =
+                |_| Failure::too_many("as many wait for fills and locks as may on one connection");
             Some(self.waiting.try_acquire().map_err(full)?)
         } else {
             None

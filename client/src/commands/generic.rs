@@ -108,7 +108,7 @@ pub(crate) fn ignores_request_id(args: &[Bytes]) -> bool {
         || (is(0, "function") && changes_libraries)
 }
 
-/// Whether the node may hold this command until a key has an element.
+/// Whether the node may hold this command until a key has an element, or a lock is free.
 #[doc(hidden)]
 pub fn may_block(args: &[Bytes]) -> bool {
     const POPS: [&str; 8] =
@@ -116,6 +116,7 @@ pub fn may_block(args: &[Bytes]) -> bool {
     let is = |arg: &Bytes, word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
     let Some((name, rest)) = args.split_first() else { return false };
     POPS.iter().any(|pop| is(name, pop))
+        || (is(name, "lock.acquire") && rest.get(3).is_some_and(|arg| is(arg, "wait")))
         || ((is(name, "xread") || is(name, "xreadgroup"))
             && rest.iter().any(|arg| is(arg, "block")))
 }

@@ -5,16 +5,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_common::slot::slot_of;
 
-use super::reply;
+use super::{other_answer, reply};
 use crate::answers::duration;
+use crate::ask::{Answer, Ask};
 use crate::batch::Batch;
-use crate::calls::Client;
+use crate::calls::{Client, Task};
 use crate::error::{Error, Failure};
 use crate::lane::ttl;
 use crate::messages::{self, message};
 use crate::pb;
 use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
+use crate::pb::pipeline_response::Result as Reply;
+use crate::shared::clock::now;
+
+/// The longest wait that a node accepts in one call.
+const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// The pause after a call that has ended before its wait.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// The result of acquiring or renewing a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +41,7 @@ pub enum Locked {
         /// The lock's remaining time to live; `None` after a renewal.
         left: Option<Duration>,
     },
-    /// Nobody holds the lock: the renewal came too late.
+    /// Nobody holds the lock: the renewal came too late, or the lock is just passing to a waiter.
     Free,
 }
 
@@ -89,9 +97,9 @@ fn unlock(key: Bytes, owner: &[u8], token: u64) -> pb::UnlockRequest {
 
 impl Client {
     /// Acquires a lock for the given time, or extends it if `owner` holds it. `owner` is 1 to 64 bytes, unique to the
-    /// caller for its lifetime. A lock held by another owner is not an error, and there is no queue. The protected
-    /// resource should check the fencing token: a holder that pauses past the expiry does not know that it lost the
-    /// lock.
+    /// caller for its lifetime. A lock held by another owner is not an error; [`Client::lock_waiting`] waits for it.
+    /// The protected resource should check the fencing token: a holder that pauses past the expiry does not know that it
+    /// lost the lock.
     ///
     /// # Errors
     /// Fails as [`Client::set`] does, or with `wrong_kind` if the key holds a value.
@@ -105,6 +113,50 @@ impl Client {
         let (slot, message) = (slot_of(&key), lock(key, owner.as_ref(), time));
         let ask = |request_id| Operation::Lock(pb::LockRequest { request_id, ..message });
         self.write(slot, ask, reply!(Lock, "a lock", Locked::of)).await
+    }
+
+    /// Acquires a lock as [`Client::lock`] does, and waits up to `wait` while another owner holds it. Waiters get the lock in
+    /// their order of arrival, and `time` begins then. The wait is added to the client's deadline. Dropping the future ends it.
+    ///
+    /// # Errors
+    /// Fails as [`Client::lock`] does, or with `level_too_low` during an upgrade from 0.1.5.
+    pub async fn lock_waiting(
+        &self,
+        key: impl AsRef<[u8]>,
+        owner: impl AsRef<[u8]>,
+        time: Duration,
+        wait: Duration,
+    ) -> Result<Locked, Error> {
+        if wait.is_zero() {
+            return self.lock(key, owner, time).await;
+        }
+        let (key, began) = (messages::key(key), now());
+        let (slot, message) = (slot_of(&key), lock(key, owner.as_ref(), time));
+        let left = || wait.saturating_sub(now() - began);
+        loop {
+            let (ticket, wait) = (self.ticket()?, left().min(WAIT_MAX));
+            let (request_id, message) = (Some(ticket.id()), message.clone());
+            let ask =
+                Operation::Lock(pb::LockRequest { request_id, wait: Some(ttl(wait)), ..message });
+            let task = Task { wait, ..Task::write(Ask::One(ask), slot) };
+            let read = |answer, _: &_| match answer {
+                Answer::One(Reply::Lock(reply)) => Locked::of(reply),
+                _ => other_answer("a lock"),
+            };
+            // `run` keeps an eighth of the time for the reply.
+            let client = self.within(self.deadline.saturating_add(wait + wait / 7));
+            let result = client.run(task, read).await;
+            let goes_on = match &result {
+                // A node of 0.1.5 does not wait, and another may end its wait a little early.
+                Ok(locked) => locked.token().is_none(),
+                // A long wait has outlasted its request id. A new one is safe, because the owner would only extend its lock.
+                Err(error) => error.reason == "session_expired",
+            };
+            if !goes_on || left() <= POLL_PAUSE {
+                return result;
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
     }
 
     /// Renews a lock, so that it expires after the given time from now.

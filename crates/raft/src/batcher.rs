@@ -11,6 +11,7 @@ mod answers;
 mod callers;
 mod decide;
 pub(crate) mod donors;
+mod handover;
 mod holds;
 mod inbox;
 pub(crate) mod limit;
@@ -53,6 +54,7 @@ use raftcache_core::types::{
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::callers::{Callers, UnitReplies, UnitSender};
+use self::handover::Handover;
 use self::inbox::{Delivery, MESSAGES_MAX};
 use self::limit::{Decision, LimitGate, QuotaLink};
 pub(crate) use self::long_units::EntryForm;
@@ -102,6 +104,7 @@ pub struct BatchQueue {
     inbox: mpsc::Sender<Box<Delivery>>,
     riders: mpsc::Sender<Box<QueuedUnit>>,
     pub(crate) link: Arc<BatchLink>,
+    pub(crate) handover: Arc<Handover>,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
     /// Operations admitted while there is a standing queue; `usize::MAX` otherwise.
@@ -261,6 +264,7 @@ pub struct Batcher {
     inbox: mpsc::Receiver<Box<Delivery>>,
     riders: Riders,
     turns: Turns,
+    handover: Arc<Handover>,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
     capacity: Arc<AtomicUsize>,
@@ -312,6 +316,7 @@ impl Batcher {
             tx,
             inbox: inbox_tx,
             link: Arc::default(),
+            handover: Arc::default(),
             riders: riders_tx,
             queued: Arc::default(),
             queued_bytes: Arc::default(),
@@ -337,6 +342,7 @@ impl Batcher {
             rx,
             inbox,
             turns: Turns::new(Arc::clone(&queue.link)),
+            handover: Arc::clone(&queue.handover),
             riders,
             queued: Arc::clone(&queue.queued),
             queued_bytes: Arc::clone(&queue.queued_bytes),

@@ -1,10 +1,13 @@
 //! Reports changes of the keys that blocked clients wait for. A caller that watches a key before it reads the key misses
-//! no change: apply reports under the machine's write lock. The leader also reports pushes as it queues them.
+//! no change: apply reports under the machine's write lock. The leader also reports pushes as it queues them, and
+//! shows its lock commands to the waiters' queues (`locks.rs`).
+
+mod locks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,14 +19,16 @@ use raftcache_core::types::waiting::Awaited;
 use raftcache_core::types::{SlotSet, Write};
 use tokio::sync::Notify;
 
+pub use self::locks::LockQueues;
 use crate::fill_tokens::FillTokens;
 
 /// Collects the [`KeyReports`] for a node's waiters.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ChangedKeys {
     // parking_lot: taken during apply, and no other lock is taken under it.
     reports: Mutex<KeyReports>,
     pub added: Notify,
+    lock_queues: Weak<dyn LockQueues>,
 }
 
 /// The events on watched keys since the last `ChangedKeys::take`.
@@ -36,6 +41,10 @@ pub struct KeyReports {
 }
 
 impl ChangedKeys {
+    pub fn new(lock_queues: Weak<dyn LockQueues>) -> Self {
+        ChangedKeys { reports: Mutex::default(), added: Notify::new(), lock_queues }
+    }
+
     pub fn add(&self, key: &Bytes) {
         if self.reports.lock().changed.insert(key.clone()) {
             self.added.notify_one();
@@ -99,15 +108,23 @@ impl KeyWatches {
         let adding = writes.iter().filter(|write| !is_pop(&write.command));
         for call in adding.flat_map(|write| write.command.calls()) {
             let Some((awaited, elements)) = pushed_elements(call) else { continue };
-            // Before the table is locked: it may take the machine's lock.
-            let hash = hash_of(&call.keys[0]);
-            let table = self.table.lock();
-            let mut watches = table.watches.range((hash, 0)..=(hash, u64::MAX));
             // A key has a second watch during a check, and the push must count once.
-            if let Some((_, (key, changed))) = watches.find(|(_, (key, _))| *key == call.keys[0]) {
-                changed.add_queued(key, awaited, elements);
+            if let Some((key, changed)) = self.first_watch(&call.keys[0], hash_of) {
+                changed.add_queued(&key, awaited, elements);
             }
         }
+    }
+
+    fn first_watch(
+        &self,
+        key: &Bytes,
+        hash_of: &dyn Fn(&Bytes) -> u32,
+    ) -> Option<(Bytes, Arc<ChangedKeys>)> {
+        // Before the table is locked: it may take the machine's lock.
+        let hash = hash_of(key);
+        let table = self.table.lock();
+        let mut watches = table.watches.range((hash, 0)..=(hash, u64::MAX)).map(|(_, watch)| watch);
+        watches.find(|(watched, _)| watched == key).cloned()
     }
 
     fn report(&self, first_hash: u32, last_hash: u32) {

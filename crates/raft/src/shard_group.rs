@@ -6,6 +6,7 @@ mod fills;
 mod holder_counts;
 mod immediate_reads;
 mod leaving;
+mod lock_waits;
 mod locked_reads;
 mod participant;
 mod read_ticks;
@@ -258,6 +259,7 @@ impl ShardGroup {
         }
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure(&writes)?;
+        self.order_locks(&mut writes);
         self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
         if writes.iter().any(early_aborts::is_watched) {

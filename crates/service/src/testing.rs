@@ -20,6 +20,7 @@ use raftcache_core::feed::{FeedReply, FeedRequest, Point, TreeReply, TreeRequest
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
 use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::Level;
+use raftcache_core::types::waiting::LockState;
 use raftcache_core::types::{
     Answer, Batch, ClockUpdate, Command, Consistency, Error, FeedMode, FillAnswer, Freshness, Get,
     GetOrFill, GroupId, NodeId, Query, Reason, RecordFeed, Refusal, Reply, RoutingEpoch, SlotSet,
@@ -192,10 +193,15 @@ impl MachineGroupState {
 }
 
 impl LocalGroup for MachineGroup {
-    async fn write(&self, writes: Vec<Write>, _: Instant) -> Result<Vec<Reply>, Error> {
+    async fn write(&self, mut writes: Vec<Write>, _: Instant) -> Result<Vec<Reply>, Error> {
         if self.yields {
             tokio::task::yield_now().await;
         }
+        self.key_watches.order_locks(
+            &mut writes,
+            |key| self.state.lock().machine.hash_of(key),
+            |key| self.state.lock().machine.lock_state(key, 0).ok(),
+        );
         let mut state = self.state.lock();
         self.key_watches.on_queued(&writes, |key| state.machine.hash_of(key));
         if let Some(reason) = state.failures.pop() {
@@ -259,6 +265,11 @@ impl LocalGroup for MachineGroup {
 
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         Ok(self.key_watches.watch(self.state.lock().machine.hash_of(key), key, changed))
+    }
+
+    async fn lock_state(&self, key: &Bytes, _: Instant) -> Result<LockState, Error> {
+        let state = self.state.lock();
+        state.machine.lock_state(key, if state.wall_clock { SystemClock.wall_ms() } else { 0 })
     }
 
     fn leader(&self) -> Option<NodeId> {

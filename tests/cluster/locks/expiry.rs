@@ -21,7 +21,7 @@ fn lock(key: &str, owner: &str) -> pb::LockRequest {
         key_form: Some(pb::lock_request::KeyForm::Key(key.to_owned())),
         owner: owner.as_bytes().to_vec().into(),
         ttl: Some(TTL),
-        request_id: None,
+        ..Default::default()
     }
 }
 

@@ -24,7 +24,7 @@ fn lock(owner: &str) -> pb::LockRequest {
         key_form: Some(pb::lock_request::KeyForm::Key(LOCK.to_owned())),
         owner: owner.as_bytes().to_vec().into(),
         ttl: Some(pb::Ttl { seconds: (TTL_MS / 1_000) as i64, nanos }),
-        request_id: None,
+        ..Default::default()
     }
 }
 

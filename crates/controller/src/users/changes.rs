@@ -7,6 +7,7 @@ use std::time::Duration;
 use raftcache_base::auth::UserChange;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::acl::level_of_rules;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
 use raftcache_core::cluster::stored_users::StoredUsers;
 use raftcache_core::cluster::table::RoutingTable;
@@ -75,6 +76,9 @@ impl Controller {
             None => 0,
         };
         next.check().map_err(|problem| Reason::InvalidArgument { field: "user", problem })?;
+        next.records
+            .values()
+            .try_for_each(|user| table.level.allows(level_of_rules(&user.rules)))?;
         Ok(((next != *newest).then_some(next), count))
     }
 

@@ -4,7 +4,9 @@
 //! command that it refuses, and ignores that rule. So newer names are stored behind `sync|`.
 
 use crate::redis::command_table;
+use crate::redis::locks;
 use crate::redis::modules::module_of;
+use crate::types::Level;
 
 const STORED_PREFIX: &str = "sync|";
 
@@ -79,6 +81,16 @@ pub(super) fn is_acl_name(name: &str) -> bool {
     command_table::is_known(name) || is_listed(name, REFUSED_AT_LEVEL_2)
 }
 
+/// The lowest level whose builds all know the commands in a user's stored rules. A build disables a user otherwise.
+pub fn level_of_rules(rules: &str) -> Level {
+    let is_lock_command = |rule: &str| {
+        let name = rule.trim_matches(['(', ')']).strip_prefix(['+', '-']);
+        let row = name.and_then(|name| command_table::find(name.split('|').next()?.as_bytes()));
+        row.is_some_and(|row| row.group == locks::GROUP)
+    };
+    if rules.split(' ').any(is_lock_command) { Level::LOCK_WAITS } else { Level::ONE }
+}
+
 /// The text that precedes a name in a stored rule.
 pub(super) fn stored_prefix(name: &str) -> &'static str {
     if is_newer(name) { STORED_PREFIX } else { "" }
@@ -99,7 +111,16 @@ mod tests {
         let plain = rows.filter(|row| {
             stored_prefix(row.name).is_empty() && !is_listed(row.name, REFUSED_AT_LEVEL_2)
         });
+        let plain = plain.filter(|row| level_of_rules(&format!("+{}", row.name)) == Level::ONE);
         // The rows of level 2, and the subcommands that it knew without serving them.
-        assert_eq!(plain.count(), 290, "a name that level 2 does not know belongs in NEWER_NAMES");
+        assert_eq!(plain.count(), 290, "a new name needs its level in `level_of_rules`");
+    }
+
+    #[test]
+    fn a_rule_that_names_a_lock_command_needs_its_level() {
+        for rules in ["on ~* -@all +lock.acquire", "on (~a -lock.renew)", "(+lock.release|k ~*)"] {
+            assert_eq!(level_of_rules(rules), Level::LOCK_WAITS, "{rules}");
+        }
+        assert_eq!(level_of_rules("on ~lock.acquire +@all -set"), Level::ONE);
     }
 }

@@ -9,6 +9,7 @@ mod rights;
 mod selector;
 mod typed_operations;
 
+pub use command_names::level_of_rules;
 pub use denial::{Access, CopyRight, Denial};
 pub use order_right::OrderRight;
 pub use rights::{Rights, join_selectors};

@@ -199,6 +199,11 @@ impl Selector {
         last.is_some_and(|(allows, _)| !allows)
     }
 
+    /// Whether a rule denies this command by its name.
+    pub(super) fn denies_by_name(&self, name: &str) -> bool {
+        self.commands.iter().any(|rule| matches!(rule, (false, Commands::Named(it)) if it == name))
+    }
+
     /// Only a rule with its exact name grants the right.
     pub(super) fn names(&self, right: CopyRight) -> bool {
         let last = self.commands.iter().rfind(|rule| match rule {

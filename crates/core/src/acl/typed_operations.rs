@@ -55,9 +55,10 @@ impl Rights {
     fn check_command(&self, command: &Command) -> Result<(), Denial> {
         let (name, access) = match command {
             Command::Set(_) | Command::Fill(_) => ("set", Access::WRITE),
-            Command::GetSet(_) | Command::Lock(_) | Command::Renew(_) | Command::Unlock(_) => {
-                ("set", Access::BOTH)
-            }
+            Command::GetSet(_) => ("set", Access::BOTH),
+            Command::Lock(lock) => return self.check_lock("lock.acquire", &lock.key),
+            Command::Renew(renew) => return self.check_lock("lock.renew", &renew.key),
+            Command::Unlock(unlock) => return self.check_lock("lock.release", &unlock.key),
             Command::Delete(_) => ("del", Access::WRITE),
             Command::GetDelete(_) => ("getdel", Access::BOTH),
             Command::Expire(_) => ("expire", Access::WRITE),
@@ -94,6 +95,16 @@ impl Rights {
             | Command::Tick => return Err(Denial::Command(command.name())),
         };
         command.keys().try_for_each(|key| self.check_stored(name, key, access))
+    }
+
+    /// The right to `SET` covers locks too, unless a rule denies the lock command by its name.
+    fn check_lock(&self, name: &'static str, stored: &[u8]) -> Result<(), Denial> {
+        match self.check_stored(name, stored, Access::BOTH) {
+            Err(_) if !self.selectors().any(|it| it.denies_by_name(name)) => {
+                self.check_stored("set", stored, Access::BOTH)
+            }
+            checked => checked,
+        }
     }
 
     fn check_query(&self, query: &Query) -> Result<(), Denial> {

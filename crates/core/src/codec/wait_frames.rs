@@ -7,7 +7,9 @@ use crate::types::Error;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, put_bounded, put_key,
 };
-use crate::types::limits::{CALL_KEYS_MAX, SHORT_KEY_BYTES_MAX, WAIT_RENEWALS_MAX, WAITERS_MAX};
+use crate::types::limits::{
+    CALL_KEYS_MAX, LOCK_OWNER_BYTES_MAX, SHORT_KEY_BYTES_MAX, WAIT_RENEWALS_MAX, WAITERS_MAX,
+};
 use crate::types::waiting::{
     Awaited, CheckBarrier, CheckMode, GroupReader, KeyReadiness, RenewalVerdict, Succession,
     WaitCheck, WaitNotice, WaitRenewal, WantedKey,
@@ -39,6 +41,9 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
         put_bounded(&mut out, group, SHORT_KEY_BYTES_MAX);
         put_bounded(&mut out, consumer, SHORT_KEY_BYTES_MAX);
     }
+    if let Some(owner) = &check.lock_owner {
+        put_bounded(&mut out, owner, LOCK_OWNER_BYTES_MAX);
+    }
     put_varint(&mut out, check.keys.len() as u64);
     for WantedKey { key, wanted } in &check.keys {
         put_key(&mut out, key);
@@ -57,19 +62,21 @@ pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
     }
     let awaited = get_tagged(
         &mut input,
-        [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::ConsumerGroup],
+        [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::ConsumerGroup, Awaited::Lock],
     )?;
     let mut name = || get_bounded(&mut input, WHAT, SHORT_KEY_BYTES_MAX);
     let reader = match awaited {
         Awaited::ConsumerGroup => {
             Some(GroupReader { group: name()?, consumer: name()?, min_idle_ms })
         }
-        Awaited::List | Awaited::SortedSet | Awaited::Stream => None,
+        Awaited::List | Awaited::SortedSet | Awaited::Stream | Awaited::Lock => None,
     };
+    let owner = || get_bounded(&mut input, WHAT, LOCK_OWNER_BYTES_MAX);
+    let lock_owner = (awaited == Awaited::Lock).then(owner).transpose()?;
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
         Ok(WantedKey { key: get_key(input)?, wanted: get_u128(input)? })
     })?;
-    Ok(WaitCheck { waiter, age_us, awaited, reader, keys, mode })
+    Ok(WaitCheck { waiter, age_us, awaited, reader, lock_owner, keys, mode })
 }
 
 fn get_mode(input: &mut Bytes) -> Result<CheckMode, wire::Error> {
@@ -226,6 +233,7 @@ mod tests {
             age_us: 9,
             awaited: Awaited::Stream,
             reader: None,
+            lock_owner: None,
             keys,
             mode: CheckMode::default(),
         };
@@ -248,6 +256,9 @@ mod tests {
             &[7, 9, 3, 1, b'g', 0, 1, 1, b'k', 3, 4],
             decode_check,
         );
+        let lock_owner = Some("o".into());
+        let check = WaitCheck { awaited: Awaited::Lock, reader: None, lock_owner, ..check };
+        pinned((&check, encode_check(&check)), &[7, 9, 4, 1, b'o', 1, 1, b'k', 3, 4], decode_check);
         let answer = Ok(vec![KeyReadiness { is_unseen: true, ..key(None) }]);
         pinned((&answer, encode_answer(&answer)), &[0, 1, 2, 0], decode_answer);
         let notices =
@@ -269,6 +280,7 @@ mod tests {
                 age_us: 9,
                 awaited: Awaited::List,
                 reader: None,
+                lock_owner: None,
                 keys,
                 mode,
             };

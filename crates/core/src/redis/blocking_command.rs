@@ -8,18 +8,18 @@ use bytes::Bytes;
 
 use super::arguments::{multi_pop, timeout_seconds};
 use super::call::call_errors::is_wrong_type_or_no_group;
-use super::command_table;
 use super::parse::is;
 use super::plan::{Context, Plan};
 use super::row::Row;
 use super::streams::arguments;
 use super::streams::group_read::{idle_call, readiness_call};
+use super::{command_table, locks};
 use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
 use crate::types::waiting::{Awaited, GroupReader};
 use crate::types::{
-    Answer, Call, Command, Consistency, Database, Error, Query, Reason, RespValue, ShardAnswer,
-    TransactionStep,
+    Answer, Call, Command, Consistency, Database, Error, Inspect, Lock, Query, Reason, RespValue,
+    ShardAnswer, TransactionStep,
 };
 
 /// The `COUNT` of a blocking `XREADGROUP` that has none. A whole backlog could exceed the limits on every attempt.
@@ -40,24 +40,64 @@ pub struct BlockingCommand {
     pub wanted: Vec<Option<u128>>,
     /// See `WaitCheck::reader`.
     pub reader: Option<GroupReader>,
-    /// The non-blocking form. Its first `wanted.len()` keys are awaited; a further one is a destination.
-    call: Arc<Call>,
-    /// The argument of `call` that counts the keys.
+    form: NonBlockingForm,
+    /// The argument of the call that counts the keys.
     count_at: Option<usize>,
 }
 
+#[derive(Clone, Debug)]
+enum NonBlockingForm {
+    /// Its first `wanted.len()` keys are awaited; a further one is a destination.
+    Call(Arc<Call>),
+    Lock(Lock),
+}
+
 impl BlockingCommand {
-    /// `None` if the command never waits: it has no `BLOCK`, or its row will refuse its arguments.
+    /// `None` if the command never waits: it has no `BLOCK` or `WAIT`, or its row will refuse its arguments.
     pub fn parse(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Option<Self> {
-        let form = row.as_call()?.blocking.filter(|_| may_wait(row, args))?;
-        form(call_of(row.plan(args, context).ok()?)?)
+        if !may_wait(row, args) {
+            return None;
+        }
+        if row.group == locks::GROUP {
+            return locks::blocking_acquire(args, context);
+        }
+        row.as_call()?.blocking?(call_of(row.plan(args, context).ok()?)?)
+    }
+
+    /// Waits for a lock.
+    pub fn of_lock(lock: Lock, wait_ms: u64) -> Self {
+        BlockingCommand {
+            awaited: Awaited::Lock,
+            timeout_ms: Some(wait_ms),
+            wanted: vec![Some(1)],
+            reader: None,
+            form: NonBlockingForm::Lock(lock),
+            count_at: None,
+        }
+    }
+
+    /// The lock that the command waits for, if any.
+    pub fn lock(&self) -> Option<&Lock> {
+        match &self.form {
+            NonBlockingForm::Lock(lock) => Some(lock),
+            NonBlockingForm::Call(_) => None,
+        }
+    }
+
+    /// Only for a command on collections.
+    fn call(&self) -> &Call {
+        match &self.form {
+            NonBlockingForm::Call(call) => call,
+            NonBlockingForm::Lock(_) => unreachable!("a lock is neither popped nor read"),
+        }
     }
 
     /// Waits for one element in any key. The last argument is the timeout.
     pub(super) fn of_pop(call: Arc<Call>, awaited: Awaited) -> Option<Self> {
         let timeout_ms = timeout_seconds(call.args.last()?).ok()?;
         let wanted = vec![Some(1); call.keys.len()];
-        Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, call, count_at: None })
+        let form = NonBlockingForm::Call(call);
+        Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, form, count_at: None })
     }
 
     /// Waits for one element in the first key; the second is a destination. The last argument is the timeout.
@@ -72,7 +112,8 @@ impl BlockingCommand {
         let [timeout, _, rest @ ..] = &call.args[..] else { return None };
         let timeout_ms = timeout_seconds(timeout).ok()?;
         let wanted = vec![Some(multi_pop(rest, ends).ok()?.1 as u128); call.keys.len()];
-        Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, call, count_at: Some(1) })
+        let form = NonBlockingForm::Call(call);
+        Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, form, count_at: Some(1) })
     }
 
     /// Waits for entries after the ids that end the arguments.
@@ -88,7 +129,7 @@ impl BlockingCommand {
             timeout_ms,
             wanted,
             reader: None,
-            call,
+            form: NonBlockingForm::Call(call),
             count_at: None,
         })
     }
@@ -103,7 +144,8 @@ impl BlockingCommand {
         let count = if count == usize::MAX { GROUP_COUNT_DEFAULT } else { count };
         let (awaited, wanted) =
             (Awaited::ConsumerGroup, vec![Some(count as u128); call.keys.len()]);
-        BlockingCommand { awaited, timeout_ms, wanted, reader: Some(reader), call, count_at: None }
+        let form = NonBlockingForm::Call(call);
+        BlockingCommand { awaited, timeout_ms, wanted, reader: Some(reader), form, count_at: None }
     }
 
     /// Whether it is an `XREADGROUP` with `CLAIM`.
@@ -126,28 +168,35 @@ impl BlockingCommand {
     }
 
     fn group_read(&self, keys: &[usize], id: &Bytes) -> Command {
-        let mut args = self.call.args[..id_positions(&self.call).start - 1].to_vec();
+        let mut args = self.call().args[..id_positions(self.call()).start - 1].to_vec();
         // The last `COUNT` decides.
         let count = Bytes::from(self.wanted[0].unwrap_or(0).to_string());
         args.extend([Bytes::from("count"), count, Bytes::from("streams")]);
         args.extend(keys.iter().map(|_| id.clone()));
-        let keys = keys.iter().map(|at| self.call.keys[*at].clone()).collect();
-        Command::Call(Arc::new(Call { keys, args, ..*self.call }))
+        let keys = keys.iter().map(|at| self.call().keys[*at].clone()).collect();
+        Command::Call(Arc::new(Call { keys, args, ..*self.call() }))
     }
 
     /// The stored keys that the command waits for, in its order of preference.
     pub fn awaited_keys(&self) -> &[Bytes] {
-        &self.call.keys[..self.wanted.len()]
+        &self.all_keys()[..self.wanted.len()]
     }
 
     /// The awaited keys, and the destination of a move.
     pub fn all_keys(&self) -> &[Bytes] {
-        &self.call.keys
+        match &self.form {
+            NonBlockingForm::Call(call) => &call.keys,
+            NonBlockingForm::Lock(lock) => std::slice::from_ref(&lock.key),
+        }
     }
 
     /// Bytes of its keys and arguments.
     pub fn size_bytes(&self) -> usize {
-        self.call.keys.iter().chain(&self.call.args).map(|arg| size_of::<Bytes>() + arg.len()).sum()
+        let args = match &self.form {
+            NonBlockingForm::Call(call) => &call.args[..],
+            NonBlockingForm::Lock(lock) => std::slice::from_ref(&lock.owner),
+        };
+        self.all_keys().iter().chain(args).map(|arg| size_of::<Bytes>() + arg.len()).sum()
     }
 
     /// The pop from the awaited keys with these indices.
@@ -155,8 +204,8 @@ impl BlockingCommand {
         if self.reader.is_some() {
             return self.group_read(keys, &">".into());
         }
-        let mut call = Call::clone(&self.call);
-        call.keys.splice(..self.wanted.len(), keys.iter().map(|at| self.call.keys[*at].clone()));
+        let mut call = Call::clone(self.call());
+        call.keys.splice(..self.wanted.len(), keys.iter().map(|at| self.call().keys[*at].clone()));
         if let Some(at) = self.count_at {
             call.args[at] = keys.len().to_string().into();
         }
@@ -166,21 +215,26 @@ impl BlockingCommand {
     /// The `XREAD` of one stream; `None` while its `$` is not resolved.
     pub fn stream_read(&self, at: usize) -> Option<Query> {
         let after = self.wanted[at]?;
-        let mut args = self.call.args[..id_positions(&self.call).start].to_vec();
-        let id = &self.call.args[args.len() + at];
+        let mut args = self.call().args[..id_positions(self.call()).start].to_vec();
+        let id = &self.call().args[args.len() + at];
         args.push(if is(id, "$") {
             StreamId::from_number(after).to_string().into()
         } else {
             id.clone()
         });
-        let keys = vec![self.call.keys[at].clone()];
-        Some(Query::Call(Arc::new(Call { keys, args, ..*self.call })))
+        let keys = vec![self.call().keys[at].clone()];
+        Some(Query::Call(Arc::new(Call { keys, args, ..*self.call() })))
     }
 }
 
-/// A quick test, without parsing: the commands of streams wait only with `BLOCK`.
+/// A quick test, without parsing: the commands of streams wait only with `BLOCK`, and a lock only with `WAIT`.
 pub fn may_wait(row: &Row, args: &[Bytes]) -> bool {
-    row.blocks && (row.group != "stream" || args.iter().any(|arg| is(arg, "block")))
+    row.blocks
+        && match row.group {
+            "stream" => args.iter().any(|arg| is(arg, "block")),
+            locks::GROUP => args.get(locks::WAIT_AT).is_some(),
+            _ => true,
+        }
 }
 
 /// Where the ids stand among the arguments of an `XREAD`.
@@ -210,6 +264,7 @@ pub fn readiness_query(awaited: Awaited, stored_key: &Bytes, group: &Bytes) -> Q
         Awaited::List => &LIST,
         Awaited::SortedSet => &SORTED_SET,
         Awaited::Stream => &STREAM,
+        Awaited::Lock => return Query::Inspect(Inspect { key: stored_key.clone() }),
         Awaited::ConsumerGroup => {
             return Query::Call(Arc::new(readiness_call(stored_key, std::slice::from_ref(group))));
         }
@@ -259,6 +314,8 @@ pub fn idle_query(stored_key: &Bytes, reader: &GroupReader) -> Option<Query> {
 pub fn available(answer: &Answer) -> Result<Option<u128>, Error> {
     let reply = match answer {
         Answer::Resp(packed, _) => packed.unpack(),
+        // A lock is available while its key is absent.
+        Answer::Meta(found) => return Ok(Some(found.is_none().into())),
         Answer::NotOwner(epoch) => return Err(Reason::NotOwner { epoch: *epoch }.into()),
         _ => return Err(ShardAnswer::mismatch()),
     };
@@ -301,6 +358,7 @@ mod tests {
             ("BLMOVE a b left RIGHT 0", Awaited::List, None, &[Some(1)]),
             ("BLMPOP 0 2 a b LEFT COUNT 3", Awaited::List, None, &[Some(3), Some(3)]),
             ("BZPOPMIN a 0", Awaited::SortedSet, None, &[Some(1)]),
+            ("LOCK.ACQUIRE a me 9 wait 7", Awaited::Lock, Some(7), &[Some(1)]),
             ("BZPOPMAX a 0", Awaited::SortedSet, None, &[Some(1)]),
             (
                 "XREADGROUP GROUP g c BLOCK 0 COUNT 2 STREAMS a >",
@@ -336,6 +394,9 @@ mod tests {
     fn a_malformed_command_does_not_wait() {
         for line in [
             "LPOP a",
+            "LOCK.ACQUIRE a me 9",
+            "LOCK.ACQUIRE a me 9 WAIT 0",
+            "LOCK.ACQUIRE a me 0 WAIT 7",
             "BLPOP a -1",
             "BLMOVE a b up left 0",
             "BLMPOP 0 1 a LEFT COUNT 0",

@@ -15,8 +15,8 @@ use super::scripts::functions;
 use super::streams::{acks, claims, group_read, groups, info, producers, releases};
 use super::strings::{bits, bounded_counter, counters, lcs};
 use super::{
-    bloom, geo, hashes, hyperloglog, json, keys, lists, modules, pubsub, scripts, server, sets,
-    sorted_sets, streams, strings, unsupported,
+    bloom, geo, hashes, hyperloglog, json, keys, lists, locks, modules, pubsub, scripts, server,
+    sets, sorted_sets, streams, strings, unsupported,
 };
 use crate::types::{Call, RespValue};
 
@@ -36,6 +36,7 @@ const FAMILIES: &[&[Row]] = &[
     keys::ROWS,
     lcs::ROWS,
     lists::ROWS,
+    locks::ROWS,
     pubsub::ROWS,
     scan::ROWS,
     scripts::ROWS,
@@ -256,7 +257,7 @@ mod tests {
             let name = row.name;
             assert_eq!(
                 row.blocks,
-                row.as_call().is_some_and(|call| call.blocking.is_some()),
+                row.as_call().map_or(name == "lock.acquire", |call| call.blocking.is_some()),
                 "{name}"
             );
             let Some(call) = row.as_call() else { continue };

@@ -20,6 +20,7 @@ mod json;
 mod key_positions;
 pub(crate) mod keys;
 mod lists;
+pub mod locks;
 pub mod modules;
 pub mod parse;
 mod picks;

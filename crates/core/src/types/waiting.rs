@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use super::ids::Version;
+
 /// The type of value that a blocking command waits for. Tags go over the wire, append only.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
@@ -11,6 +13,8 @@ pub enum Awaited {
     Stream = 2,
     /// The entries of a stream that one consumer group has not delivered.
     ConsumerGroup = 3,
+    /// A free lock counts as one element. Needs `Level::LOCK_WAITS`.
+    Lock = 4,
 }
 
 impl Awaited {
@@ -27,6 +31,19 @@ pub struct GroupReader {
     pub consumer: Bytes,
     /// With `CLAIM`, the consumer also waits for pending entries that are idle so long.
     pub min_idle_ms: Option<u64>,
+}
+
+/// The key of a lock, as its leader sees it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LockState {
+    Free,
+    Held {
+        owner: Bytes,
+        token: Version,
+        ttl_ms: u64,
+    },
+    /// The key holds a value.
+    OtherKind,
 }
 
 /// One key of a waiter.
@@ -48,6 +65,8 @@ pub struct WaitCheck {
     pub awaited: Awaited,
     /// Invariant: set exactly for `Awaited::ConsumerGroup`.
     pub reader: Option<GroupReader>,
+    /// The owner for which the waiter wants a lock. Invariant: set exactly for `Awaited::Lock`.
+    pub lock_owner: Option<Bytes>,
     /// Invariant: 1 to `CALL_KEYS_MAX`.
     pub keys: Vec<WantedKey>,
     pub mode: CheckMode,

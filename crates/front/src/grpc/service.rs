@@ -1,5 +1,7 @@
 //! The gRPC front end: `cache.CacheService`.
 
+mod lock_wait;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -235,7 +237,10 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         &self,
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
-        self.one(request).await
+        if request.get_ref().wait.unwrap_or_default() == pb::Ttl::default() {
+            return self.one(request).await;
+        }
+        self.lock_waiting(request).await
     }
 
     async fn renew(

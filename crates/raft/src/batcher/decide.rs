@@ -68,8 +68,9 @@ impl Batcher {
                 self.backlog.push_back(next);
             }
             if self.backlog.len() == before {
-                return;
+                break;
             }
         }
+        self.await_handover().await;
     }
 }

@@ -209,6 +209,7 @@ async fn a_dead_waiter_makes_no_nil_and_no_hang() {
         age_us: 1,
         awaited: Awaited::List,
         reader: None,
+        lock_owner: None,
         keys,
         mode: CheckMode::default(),
     };
@@ -318,6 +319,7 @@ fn the_longest_check_travels_alone() {
             age_us: 0,
             awaited: Awaited::List,
             reader: None,
+            lock_owner: None,
             keys,
             mode: CheckMode::default(),
         }) as usize
@@ -383,7 +385,15 @@ async fn the_leader_pops_nothing_for_a_dead_waiter() {
     let pair = pair();
     let keys = vec![WantedKey { key: "a".into(), wanted: 1 }];
     let mode = CheckMode { wakes_early: true, ..CheckMode::default() };
-    let dead = WaitCheck { waiter: 0, age_us: 1, awaited: Awaited::List, reader: None, keys, mode };
+    let dead = WaitCheck {
+        waiter: 0,
+        age_us: 1,
+        awaited: Awaited::List,
+        reader: None,
+        lock_owner: None,
+        keys,
+        mode,
+    };
     pair.nodes[0].waiters().unwrap().check(ShardId(1), dead, 0, now() + TICK).await.unwrap();
     let living = block(&pair, 1, "BLPOP a 0").await;
     pair.groups[1].write(writes("RPUSH a x"), now() + TICK).await.unwrap();

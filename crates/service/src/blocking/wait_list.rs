@@ -7,6 +7,8 @@
 //! A waiter on several lists or sorted sets pops from only one. So it *claims* the key of its turn, and its other queues
 //! pass over it. Pushes to four keys then wake four waiters at once, instead of one after the other.
 
+mod locks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -50,6 +52,8 @@ impl QueueName {
 pub(super) struct WaitList<W> {
     queues: BTreeMap<QueueName, KeyQueue<W>>,
     waiters: BTreeMap<WaiterId, ListedWaiter>,
+    /// When to look at each awaited lock again. Invariant: the `expiry_us` of all queues, with their keys.
+    lock_expiries: BTreeSet<(i64, Bytes)>,
     /// Invariant: the sum over all places.
     reserved: ReservedBytes,
 }
@@ -60,6 +64,8 @@ struct KeyQueue<W> {
     _watch: W,
     /// Oldest first. Invariant: not empty.
     places: BTreeMap<(i64, WaiterId), QueuePlace>,
+    /// The awaited lock expires at this time or later.
+    expiry_us: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -70,6 +76,7 @@ struct QueuePlace {
     wakes_early: bool,
     /// Invariant: set exactly while the waiter claims another key.
     is_passed_over: bool,
+    lock_owner: Option<Bytes>,
 }
 
 #[derive(Debug)]
@@ -133,6 +140,7 @@ impl<W> WaitList<W> {
         WaitList {
             queues: BTreeMap::new(),
             waiters: BTreeMap::new(),
+            lock_expiries: BTreeSet::new(),
             reserved: budget.reservation(),
         }
     }
@@ -172,15 +180,17 @@ impl<W> WaitList<W> {
                 is_woken: false,
                 wakes_early: check.mode.wakes_early,
                 is_passed_over: waiter.claims_other_than(key),
+                lock_owner: check.lock_owner.as_deref().map(Bytes::copy_from_slice),
             };
             if let Some(queue) = self.queues.get_mut(&name) {
                 // The newest watch is kept: the key may have moved to another replica of this node.
-                *queue =
-                    KeyQueue { group, _watch: watch, places: std::mem::take(&mut queue.places) };
+                let (places, expiry_us) = (std::mem::take(&mut queue.places), queue.expiry_us);
+                *queue = KeyQueue { group, _watch: watch, places, expiry_us };
                 queue.places.insert(rank, place);
             } else {
                 let places = BTreeMap::from([(rank, place)]);
-                self.queues.insert(name.clone(), KeyQueue { group, _watch: watch, places });
+                let queue = KeyQueue { group, _watch: watch, places, expiry_us: None };
+                self.queues.insert(name.clone(), queue);
             }
             waiter.queues.insert(name, Some(group));
         }
@@ -356,6 +366,9 @@ impl<W> WaitList<W> {
             let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
             queue.places.remove(&(waiter.since_us, id));
             if queue.places.is_empty() {
+                if let Some(expiry_us) = queue.expiry_us {
+                    self.lock_expiries.remove(&(expiry_us, name.key.clone()));
+                }
                 self.queues.remove(&name);
             } else if name.awaited != Awaited::Stream {
                 keys.push(name.key);
@@ -401,7 +414,15 @@ mod tests {
         let keys = vec![WantedKey { key: KEY.clone(), wanted }];
         list.enter(
             (NODE, GroupId(1)),
-            &WaitCheck { waiter, age_us, awaited, reader: None, keys, mode: Default::default() },
+            &WaitCheck {
+                waiter,
+                age_us,
+                awaited,
+                reader: None,
+                lock_owner: None,
+                keys,
+                mode: Default::default(),
+            },
             vec![()],
             now_us,
         )
@@ -445,7 +466,15 @@ mod tests {
         let check = |list: &mut WaitList<()>, waiter| {
             let keys = [&a, &b].map(|name| WantedKey { key: name.key.clone(), wanted: 1 }).into();
             let (awaited, mode) = (Awaited::List, Default::default());
-            let check = WaitCheck { waiter, age_us: 0, awaited, reader: None, keys, mode };
+            let check = WaitCheck {
+                waiter,
+                age_us: 0,
+                awaited,
+                reader: None,
+                lock_owner: None,
+                keys,
+                mode,
+            };
             list.enter((NODE, GroupId(1)), &check, vec![(), ()], 0).unwrap();
         };
         check(list, 1);

@@ -1,5 +1,7 @@
 //! One blocking command, from its first check to its reply.
 
+mod lock_attempts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,6 +25,7 @@ use raftcache_core::types::{
 };
 use tokio::time::sleep_until;
 
+use self::lock_attempts::LockAttempts;
 use super::step_results::{is_refused, is_too_large, reply_of};
 use super::wait_list::PLACE_TTL_US;
 use super::waiters::renewals::{ShardPlaces, WantedPlaces};
@@ -51,7 +54,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WaitOptions {
     pub deadline: Option<Instant>,
-    /// An id has one reply. So a command under it pops at most once, with one operation on all its keys.
+    /// An id has one reply. So a command under it pops at most once, with one operation on all its keys. A wait for a lock
+    /// derives further ids.
     pub request_id: Option<CallerRequestId>,
 }
 
@@ -80,7 +84,8 @@ pub struct Waiter {
     last_check: Instant,
     /// `None` for at once.
     next_check: Option<Instant>,
-    /// INV-1: a linearizable read has found nothing in any key. Only then is nil a true reply.
+    /// INV-1: a linearizable read has found nothing in any key. Only then is nil a true reply. For a lock, any check
+    /// without a turn sets it.
     was_empty: bool,
     is_blocked: bool,
     /// A check of all keys has found nothing for this waiter: they were empty, or other waiters came first.
@@ -93,6 +98,7 @@ pub struct Waiter {
     /// Only before the first step.
     may_inherit: bool,
     may_vacate: bool,
+    lock_attempts: LockAttempts,
 }
 
 /// A pop without a check can meet errors that do not concern a blocked client: a key has got another type, or the shard
@@ -146,6 +152,7 @@ impl Waiter {
         let shares_places = pooled_end.is_some()
             && options.request_id.is_none()
             && command.reader.is_none()
+            && command.lock().is_none()
             && command.wanted.iter().all(Option::is_some)
             && command.size_bytes() <= VACATING_BYTES_MAX;
         Ok(Waiter {
@@ -168,6 +175,7 @@ impl Waiter {
             seen_mark: SeenMark::Undecided,
             may_inherit: shares_places,
             may_vacate: shares_places,
+            lock_attempts: LockAttempts::default(),
         })
     }
 
@@ -184,7 +192,7 @@ impl Waiter {
         }
         let sent = self.options.request_id.map(|id| id.sent);
         // A retry fetches its first reply.
-        if matches!(sent, Some(Sent::Before { .. })) {
+        if matches!(sent, Some(Sent::Before { .. })) && !self.lock_attempts.has_failed() {
             return Ok(self.run_all());
         }
         if std::mem::take(&mut self.may_inherit)
@@ -199,7 +207,8 @@ impl Waiter {
                 return Err(Error::from(Reason::Stopping).retry_after(RETRY_AFTER));
             }
             // INV-6: if this is a retry, the keys may be empty because of the first attempt.
-            () = self.timed_out() => match sent {
+            () = self.wait_ended() => match sent {
+                _ if self.command.lock().is_some() => return Ok(self.last_lock_attempt()),
                 Some(Sent::Unspecified) => None,
                 _ => {
                     if self.may_vacate && now() >= self.until {
@@ -222,8 +231,16 @@ impl Waiter {
         Ok(self.run_all())
     }
 
-    /// Returns once nil is the reply: at the timeout, or when the awaited elements have expired.
+    /// Returns once nil is the reply: at the timeout, or when the awaited elements have expired. Never for a lock, whose
+    /// last reply comes from the log.
     pub async fn timed_out(&self) {
+        match self.command.lock() {
+            Some(_) => std::future::pending().await,
+            None => self.wait_ended().await,
+        }
+    }
+
+    async fn wait_ended(&self) {
         if (self.was_empty || self.is_blocked) && now() < self.until {
             self.wakeup.missed.run_until_cancelled(sleep_until(self.until)).await;
         }
@@ -250,6 +267,9 @@ impl Waiter {
     /// # Errors
     /// The operation's error, with its outcome.
     pub fn finish(&mut self, result: Result<Response, Error>) -> Result<Option<RespValue>, Error> {
+        if self.command.lock().is_some() {
+            return self.finish_acquire(result);
+        }
         let is_mark = self.seen_mark == SeenMark::Writing;
         let is_last = self.options.request_id.is_some() && !is_mark;
         let result = result.and_then(reply_of);
@@ -273,15 +293,19 @@ impl Waiter {
                 Ok(is_last.then_some(RespValue::NullArray))
             }
             Ok(reply) => Ok(Some(reply)),
-            Err(error)
-                if !is_last && self.rejected_pops < REJECTED_POPS_MAX && self.may_pass(&error) =>
-            {
-                self.rejected_pops += 1;
-                self.next_check = Some(now() + RETRY_AFTER);
-                Ok(None)
-            }
-            Err(error) => Err(error),
+            Err(error) if is_last => Err(error),
+            Err(error) => self.wait_on_after(error).map(|()| None),
         }
+    }
+
+    /// Plans the next check after a step has failed, or returns the error that ends the wait.
+    fn wait_on_after(&mut self, error: Error) -> Result<(), Error> {
+        if self.rejected_pops >= REJECTED_POPS_MAX || !self.may_pass(&error) {
+            return Err(error);
+        }
+        self.rejected_pops += 1;
+        self.next_check = Some(now() + RETRY_AFTER);
+        Ok(())
     }
 
     /// Whether a pop surely had no effect (INV-5), and failed for a change of leader or shard.
@@ -413,9 +437,10 @@ impl Waiter {
         };
         WaitCheck {
             waiter: self.number,
-            age_us: micros(now() - self.began),
+            age_us: micros(self.age()),
             awaited: self.command.awaited,
             reader: self.command.reader.clone(),
+            lock_owner: self.command.lock().map(|lock| lock.owner.clone()),
             keys: indices.iter().map(key).collect(),
             mode,
         }
@@ -442,10 +467,10 @@ impl Waiter {
         let usable: Vec<_> =
             known.filter(|(_, key)| reports_errors || key.available.is_some()).collect();
         let ready: Vec<_> = usable.iter().filter(|(at, key)| self.is_ready(*at, key)).collect();
-        let at = now();
+        let (at, is_lock) = (now(), self.command.lock().is_some());
         if let Some((first, key)) = ready.first() {
             // At its timeout, a waiter that may not reply nil no longer waits for older ones.
-            let is_due = !self.was_empty && at >= self.until;
+            let is_due = !self.was_empty && at >= self.until && !is_lock;
             let turn = ready.iter().find(|(_, key)| key.has_turn).map(|(at, _)| *at);
             if is_due || key.available.is_none() || turn.is_some() {
                 // As in Redis, a queued client leaves the elements of a preferred key to the clients that they woke.
@@ -453,7 +478,7 @@ impl Waiter {
                 return Ok(self.run_ready(own.unwrap_or(*first), &usable));
             }
         }
-        self.was_empty |= ready.is_empty() && error.is_none() && !is_stale;
+        self.was_empty |= (ready.is_empty() || is_lock) && error.is_none() && !is_stale;
         self.is_queued |= error.is_none();
         let unseen =
             Vec::from_iter(usable.iter().filter(|(_, key)| key.is_unseen).map(|(at, _)| *at));
@@ -499,7 +524,8 @@ impl Waiter {
             return Err(error);
         }
         let since = *self.failing_since.get_or_insert(at);
-        if at >= since + OUTAGE_MAX || (at >= self.last_check && !self.was_empty) {
+        let is_final = matches!(error.reason, Reason::LevelTooLow { .. });
+        if is_final || at >= since + OUTAGE_MAX || (at >= self.last_check && !self.was_empty) {
             return Err(match error.outcome() {
                 Outcome::Rejected => error,
                 Outcome::Unknown => Reason::ReadFailed { detail: error.to_string() }.into(),
@@ -532,6 +558,9 @@ impl Waiter {
     }
 
     fn run(&self, keys: &[usize]) -> WaitStep {
+        if let Some(lock) = self.command.lock() {
+            return self.lock_attempt(lock);
+        }
         let operation = if self.command.awaited == Awaited::Stream {
             let reads = keys.iter().filter_map(|at| self.command.stream_read(*at));
             let steps = reads.map(TransactionStep::Read).collect();
@@ -550,6 +579,7 @@ impl Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         self.waiters.remove(self.number);
+        self.measure_lock_wait();
         if self.is_blocked {
             self.waiters.blocked.dec();
         }

@@ -1,11 +1,12 @@
 //! A node's waiters, its wait list, and the task that carries notices between them and other nodes. The task runs only
 //! while there are waiters.
 
+mod locks;
 pub(super) mod renewals;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
-use prometheus::{IntCounter, IntGauge};
+use prometheus::{HistogramVec, IntCounter, IntGauge};
 use raftcache_base::auth::KnownUsers;
 use raftcache_base::byte_budget::ReservedBytes;
 use raftcache_base::metrics::Metrics;
@@ -24,7 +25,9 @@ use raftcache_core::codec::wait_frames::{self, CheckAnswer};
 use raftcache_core::redis::blocking_command::{idle_query, readiness_query, seen_query};
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::waiting::{Awaited, CheckBarrier, KeyReadiness, WaitCheck, WaitNotice};
-use raftcache_core::types::{Consistency, Error, GroupId, NodeId, Reason, Resource, ShardId};
+use raftcache_core::types::{
+    Consistency, Error, GroupId, Level, NodeId, Reason, Resource, ShardId,
+};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -65,6 +68,7 @@ pub struct Waiters {
     started: Instant,
     pub(super) blocked: IntGauge,
     pub(super) refused: IntCounter,
+    pub(super) lock_waits: HistogramVec,
 }
 
 struct WaitersState {
@@ -140,12 +144,12 @@ impl Waiters {
         seed: u128,
         metrics: &Metrics,
     ) -> Arc<Self> {
-        Arc::new(Waiters {
+        Arc::new_cyclic(|waiters: &Weak<Self>| Waiters {
             node,
             shards,
             transport: Arc::clone(transport),
             users: Arc::clone(users),
-            changed: Arc::default(),
+            changed: Arc::new(ChangedKeys::new(Weak::<Self>::clone(waiters))),
             state: Mutex::new(WaitersState {
                 last_number: (seed ^ seed >> 64) as u64 >> 1,
                 own: BTreeMap::new(),
@@ -163,6 +167,7 @@ impl Waiters {
             started: now(),
             blocked: metrics.of::<ServiceMetrics>().blocked_clients.clone(),
             refused: metrics.refused.with_label_values(&["blocked_clients"]),
+            lock_waits: metrics.of::<ServiceMetrics>().lock_waits.clone(),
         })
     }
 
@@ -229,10 +234,14 @@ impl Waiters {
         deadline: Instant,
     ) -> Result<(NodeId, Vec<KeyReadiness>), Error> {
         let group = GroupId::of_shard(shard);
-        if !self.shards.routing_table().reaches_floor() {
+        let table = self.shards.routing_table();
+        if !table.reaches_floor() {
             return Err(Reason::NotReady.into());
         }
-        self.shards.routing_table().check_open(shard)?;
+        if check.awaited == Awaited::Lock {
+            table.level.allows(Level::LOCK_WAITS)?;
+        }
+        table.check_open(shard)?;
         let mut node =
             self.shards.seek_leader(shard, failures).ok_or(Reason::NoLeader { group })?;
         for _ in 0..2 {
@@ -363,6 +372,9 @@ impl Waiters {
             self.start_task(state);
             state.list.enter((from, group), &check, watches, self.now_us())?;
         }
+        if let (Some(owner), [name]) = (&check.lock_owner, &names[..]) {
+            return self.check_lock((from, check.waiter), (name, group), owner, deadline).await;
+        }
         let read = |consistency| self.shards.read_available(group, &queries, consistency, deadline);
         // INV-9: without a later barrier, the first read must wait for a batch that has locked a key.
         let first = match check.mode.barrier {
@@ -448,6 +460,7 @@ impl Waiters {
         let (mut renewals, mut renewed) = (FuturesUnordered::new(), now());
         let mut expiry = renewed + EXPIRY_INTERVAL;
         loop {
+            self.report_expired_locks();
             let reports = self.changed.take();
             // First, or a push that is already applied would wake a second waiter.
             for ((key, awaited), elements) in reports.queued {
@@ -491,6 +504,7 @@ impl Waiters {
                         return;
                     }
                 }
+                () = self.lock_expiry() => {}
                 () = self.changed.added.notified() => {}
                 () = self.has_notices.notified() => {}
             }
@@ -535,6 +549,10 @@ impl Waiters {
     async fn wake(&self, key: &Bytes) {
         let queues = self.state.lock().list.queues_of(key);
         for (name, group) in queues {
+            if name.awaited == Awaited::Lock {
+                self.wake_for_lock(&name, group).await;
+                continue;
+            }
             let query = [readiness_query(name.awaited, key, &name.consumer_group)];
             let deadline = now() + FRAME_TIMEOUT;
             let read =

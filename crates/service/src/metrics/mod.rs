@@ -6,7 +6,7 @@ pub mod feed_metrics;
 pub mod follow_metrics;
 pub mod hot_key_metrics;
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge};
+use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge};
 use raftcache_base::metric_set;
 use raftcache_base::metrics::{MetricSet, Metrics, Registrar, Section, WithZeros as _};
 pub use raftcache_raft::metrics::RaftMetrics;
@@ -44,9 +44,13 @@ metric_set! {
         #[metric(Section::Requests, "operations")]
         pub client_operations: IntCounterVec =
             r.counters("client_operations_total", "Operations received by this node, each one of a batch counted", &["operation"]);
-        /// Clients that wait in a [blocking command](blocking.md), over all protocols.
+        /// Clients that wait in a [blocking command](blocking.md) or for a lock, over all protocols.
         #[metric(Section::Requests, "clients")]
         pub blocked_clients: IntGauge = r.gauge("blocked_clients", "Clients that wait in a blocking command");
+        /// How long calls with a wait have [waited for a lock](../guide/locks.md#wait-for-a-lock). `result` is `acquired`,
+        /// `timed_out`, or `abandoned` after an error or if the client left.
+        #[metric(Section::Requests, "seconds")]
+        pub lock_waits: HistogramVec = r.latencies("lock_wait_seconds", "Waits for locks in seconds", &["result"]);
         /// Pops whose [client left](blocking.md#a-client-leaves-during-a-pop) or got `UNKNOWN`: `nothing_taken`,
         /// `put_back`, `key_deleted`, or `failed`, which may have lost elements.
         #[metric(Section::Requests, "requests")]

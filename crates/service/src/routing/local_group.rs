@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::types::script::BusyFunction;
+use raftcache_core::types::waiting::LockState;
 use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Freshness, GetOrFill, NodeId, Query, Reason, Reply,
     Write,
@@ -89,6 +90,16 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         let _ = (key, changed);
         Err(Reason::NotReady.into())
+    }
+
+    /// See `ShardGroup::lock_state`.
+    fn lock_state(
+        &self,
+        key: &Bytes,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<LockState, Error>> + Send {
+        let _ = (key, deadline);
+        std::future::ready(Err(Reason::NotReady.into()))
     }
 
     /// Until the guard is dropped, the default deadlines of the group's callers are extended.
@@ -176,6 +187,10 @@ impl LocalGroup for ShardGroup {
 
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         Ok(ShardGroup::watch_key(self, key, changed))
+    }
+
+    async fn lock_state(&self, key: &Bytes, deadline: Instant) -> Result<LockState, Error> {
+        ShardGroup::lock_state(self, key, deadline).await
     }
 
     fn into_feed_replica(self) -> Option<Box<dyn FeedReplica>> {

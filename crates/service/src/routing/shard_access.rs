@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::redis::blocking_command::available;
+use raftcache_core::types::waiting::LockState;
 use raftcache_core::types::{Answer, Consistency, Error, GroupId, NodeId, Query, Reason, ShardId};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use raftcache_raft::shard_group::ShardGroup;
@@ -36,6 +37,14 @@ pub(crate) trait ShardAccess: Send + Sync {
     fn feed_replica(&self, group: GroupId) -> Option<Box<dyn FeedReplica>>;
 
     fn shard_group(&self, group: GroupId) -> Option<ShardGroup>;
+
+    /// Reads a lock at the local replica, if that leads.
+    fn lock_state<'a>(
+        &'a self,
+        group: GroupId,
+        key: &'a Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<LockState, Error>>;
 
     /// Runs readiness queries at the local replica.
     fn read_available<'a>(
@@ -89,6 +98,19 @@ impl<G: LocalGroup> ShardAccess for Router<G> {
 
     fn shard_group(&self, group: GroupId) -> Option<ShardGroup> {
         self.registry().get(group)?.into_shard_group()
+    }
+
+    fn lock_state<'a>(
+        &'a self,
+        group: GroupId,
+        key: &'a Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<LockState, Error>> {
+        Box::pin(async move {
+            let local =
+                self.registry().get(group).ok_or(Reason::NotLeader { group, leader: None })?;
+            local.lock_state(key, deadline).await
+        })
     }
 
     fn read_available<'a>(

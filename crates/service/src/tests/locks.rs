@@ -35,7 +35,7 @@ fn ask(wait_ms: u64) -> GetOrFill {
 
 fn lock(owner: &str, ttl_ms: u64) -> Lock {
     let owner = Bytes::from(owner.to_owned());
-    Lock { key: Bytes::from_static(b"k"), owner, ttl_ms, locks_max: u32::MAX }
+    Lock { key: Bytes::from_static(b"k"), owner, ttl_ms, locks_max: 9 }
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ pub(super) const VALUE_TYPES: &[(&str, &str)] = &[
     ("unix-milliseconds unix-seconds", "unix-time"),
     ("error-rate height increment latitude longitude operand radius score timeout weight width", "double"),
     ("amount bit bits capacity client-id count cursor database end expansion index iterator length milliseconds min-idle-ms number numfields \
-        numkeys numids numlocal numreplicas offset protocol rank seconds slot start", "integer"),
+        numkeys numids numlocal numreplicas offset protocol rank seconds slot start token ttl-ms wait-ms", "integer"),
 ];
 
 /// Commands, and the syntax that they share.
@@ -71,6 +71,10 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("pfadd", "key [element...]"),
     ("pfcount", "key..."),
     ("pfmerge", "destination [source...]"),
+    // Locks
+    ("lock.acquire", "key owner ttl-ms [WAIT wait-ms]"),
+    ("lock.release", "key owner token"),
+    ("lock.renew", "key owner token ttl-ms"),
     // Hashes
     ("hgetall hkeys hlen hvals", "key"),
     ("hexists hget hstrlen", "key field"),

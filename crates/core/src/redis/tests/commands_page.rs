@@ -38,6 +38,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("stream", "Streams"),
     ("json", "JSON"),
     ("bloom", "Bloom filters"),
+    ("lock", "Locks"),
     ("generic", "Keys and expiry"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),

@@ -19,8 +19,23 @@ pub struct Lock {
     /// The lock expires this many milliseconds after the entry's log time.
     pub ttl_ms: u64,
     /// Locks that the group may hold, this one included. Part of the log, so that replicas whose
-    /// nodes are configured differently decide alike.
+    /// nodes are configured differently decide alike. [`Lock::give_way`] replaces it.
     pub locks_max: u32,
+}
+
+/// In place of `Lock::locks_max`, and above the range of its setting.
+const GIVES_WAY: u32 = u32::MAX;
+
+impl Lock {
+    /// Makes the command leave a free lock to its waiters, and reply `NotHeld`. It still extends the owner's own lock.
+    pub fn give_way(&mut self) {
+        self.locks_max = GIVES_WAY;
+    }
+
+    /// See [`Lock::give_way`].
+    pub fn gives_way(&self) -> bool {
+        self.locks_max == GIVES_WAY
+    }
 }
 
 /// Extend a lock.
@@ -89,7 +104,9 @@ impl CommandBody for Lock {
     }
 
     fn stamp(&mut self, limits: &Limits, _cache: &CacheSettings) {
-        self.locks_max = limits.locks_max;
+        if !self.gives_way() {
+            self.locks_max = limits.locks_max;
+        }
     }
 
     fn encode(&self, out: &mut BytesMut) {

@@ -164,6 +164,8 @@ pub const SCRIPT_BUSY_MS: u64 = 50;
 pub const LOCK_OWNER_BYTES_MAX: usize = 64;
 /// Longest time to live of a lock, per acquisition or renewal, milliseconds.
 pub const LOCK_TTL_MS_MAX: u64 = 24 * 3_600 * 1_000;
+/// Longest wait for a lock, milliseconds.
+pub const LOCK_WAIT_MS_MAX: u64 = LOCK_TTL_MS_MAX;
 /// Locks that a shard holds: they are never evicted.
 pub const LOCKS_MAX: u32 = 16 * 1024;
 /// Share of a shard's limit that its locks may take: one in this many bytes.

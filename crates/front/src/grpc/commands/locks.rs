@@ -2,15 +2,37 @@
 
 use bytes::Bytes;
 use raftcache_client::pb;
-use raftcache_core::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX, LOCKS_MAX};
+use raftcache_core::types::limits::{
+    LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX, LOCK_WAIT_MS_MAX, LOCKS_MAX,
+};
 use raftcache_core::types::{
-    Command, Error, Lock, OperationKind, Renew, Reply, ShardAnswer, Unlock, Version,
+    CallerRequestId, Command, Error, Lock, OperationKind, Renew, Reply, ShardAnswer, Unlock,
+    Version,
 };
 
 use super::{CheckedOne, KeyRequest};
 use crate::FrontLimits;
 use crate::grpc::fields::{duration, key_of, request_id, token, ttl_of_ms, version};
 use crate::validate::{self, invalid};
+
+/// Returns the command, the milliseconds that it may wait, and its request id.
+pub(in crate::grpc) fn check_lock(
+    message: pb::LockRequest,
+    limits: &FrontLimits,
+) -> Result<(Lock, u64, Option<CallerRequestId>), Error> {
+    let key = key_of!(limits, lock_request, message.key_form);
+    let (owner, ttl_ms) = (owner(message.owner)?, lock_ttl_ms(message.ttl)?);
+    let wait_ms = validate::millis_up(duration("wait", message.wait.unwrap_or_default())?);
+    if wait_ms > LOCK_WAIT_MS_MAX {
+        return Err(invalid(
+            "wait",
+            format!("is {wait_ms} ms; at most {LOCK_WAIT_MS_MAX} are allowed"),
+        ));
+    }
+    // The service knows how many there may be.
+    let lock = Lock { key, owner, ttl_ms, locks_max: LOCKS_MAX };
+    Ok((lock, wait_ms, request_id(message.request_id)?))
+}
 
 impl KeyRequest for pb::LockRequest {
     type Response = pb::LockResponse;
@@ -20,11 +42,10 @@ impl KeyRequest for pb::LockRequest {
     }
 
     fn check(self, limits: &FrontLimits) -> CheckedOne {
-        let key = key_of!(limits, lock_request, self.key_form);
-        let (owner, ttl_ms) = (owner(self.owner)?, lock_ttl_ms(self.ttl)?);
-        // The service knows how many there may be.
-        let lock = Command::Lock(Lock { key, owner, ttl_ms, locks_max: LOCKS_MAX });
-        Ok((lock.into(), request_id(self.request_id)?))
+        match check_lock(self, limits)? {
+            (lock, 0, request_id) => Ok((Command::Lock(lock).into(), request_id)),
+            _ => Err(invalid("wait", "is not allowed in Batch or Pipeline; call Lock")),
+        }
     }
 
     fn response(answer: ShardAnswer) -> Result<pb::LockResponse, Error> {

@@ -5,7 +5,7 @@ mod expiry;
 mod fills;
 pub mod generic_call;
 mod keys;
-mod locks;
+pub(super) mod locks;
 pub mod scan;
 mod strings;
 pub mod transaction;

@@ -130,10 +130,10 @@ pub(super) fn is_blocking(request: &Parsed) -> bool {
     matches!(request, Parsed::Arguments(args) if may_block(args))
 }
 
-/// The first letter spares most commands the look-up.
+/// A look at the name spares most commands the look-up.
 fn may_block(args: &[Bytes]) -> bool {
     let name = &args[0][..];
-    matches!(name, [b'b' | b'B' | b'x' | b'X', ..])
+    matches!(name, [b'b' | b'B' | b'x' | b'X', ..] | [b'l' | b'L', _, _, _, b'.', ..])
         && command_table::find(name).is_some_and(|row| may_wait(row, args))
 }
 
@@ -145,7 +145,7 @@ mod tests {
     fn every_blocking_command_is_recognised() {
         for row in command_table::commands() {
             assert_eq!(
-                may_block(&[row.name, "BLOCK"].map(Bytes::from)),
+                may_block(&[row.name, "BLOCK", "owner", "9", "WAIT"].map(Bytes::from)),
                 row.blocks,
                 "{}",
                 row.name
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn the_rust_client_knows_every_blocking_command() {
         for row in command_table::commands() {
-            let args = [row.name, "BLOCK"].map(Bytes::from);
+            let args = [row.name, "BLOCK", "owner", "9", "WAIT"].map(Bytes::from);
             assert_eq!(raftcache_client::may_block(&args), row.blocks, "{}", row.name);
         }
     }

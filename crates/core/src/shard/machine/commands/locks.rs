@@ -4,16 +4,42 @@
 //! log time, so no other clock decides. It is never evicted: a lock that a full cache forgets would have two
 //! holders. So the number and the bytes of locks are bounded, and past the bound a new one is refused.
 
+use bytes::Bytes;
+
 use crate::shard::keyspace::{EntryId, EntryParts, Shape};
 use crate::shard::machine::Machine;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOCKS_BYTES_SHARE;
-use crate::types::{Deadline, Lock, Refusal, Renew, Reply, Unlock, ValueKind, Version};
+use crate::types::slot::slot_of;
+use crate::types::waiting::LockState;
+use crate::types::{
+    Deadline, Error, Lock, Reason, Refusal, Renew, Reply, Unlock, ValueKind, Version,
+};
 
 /// Expired entries reaped before a lock is refused: bounded, so the next attempt may find more.
 const LOCKS_REAPED: usize = 1024;
 
 impl Machine {
+    /// What a `Lock` would find at the leader's clock, which may be ahead of log time.
+    ///
+    /// # Errors
+    /// `NotOwner` if the key's slot is not served here.
+    pub fn lock_state(&self, key: &[u8], leader_now_ms: u64) -> Result<LockState, Error> {
+        if !self.serves_slot(slot_of(key)) {
+            return Err(Reason::NotOwner { epoch: self.ownership.epoch() }.into());
+        }
+        let now_ms = leader_now_ms.max(self.log_time_ms);
+        Ok(match self.live_entry(key).filter(|entry| entry.is_alive(now_ms)) {
+            None => LockState::Free,
+            Some(entry) if entry.is_lock() => LockState::Held {
+                owner: Bytes::copy_from_slice(&entry.value_bytes()),
+                token: Version(entry.version),
+                ttl_ms: entry.deadline_ms - now_ms,
+            },
+            Some(_) => LockState::OtherKind,
+        })
+    }
+
     pub(super) fn lock(&mut self, lock: &Lock, version: u64) -> Reply {
         if let Some(refusal) = self.check_key(&lock.key) {
             return Reply::Refused(refusal);
@@ -34,7 +60,7 @@ impl Machine {
 
     fn create_lock(&mut self, lock: &Lock, version: u64) -> Reply {
         let deadline_ms = self.log_time_ms.saturating_add(lock.ttl_ms);
-        if deadline_ms <= self.log_time_ms {
+        if deadline_ms <= self.log_time_ms || lock.gives_way() {
             return Reply::NotHeld { current: None };
         }
         let entry = self.keyspace.make(EntryParts {

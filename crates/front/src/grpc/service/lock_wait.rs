@@ -1,0 +1,80 @@
+//! A `Lock` call with a `wait`. Only its attempts count as requests, so a waiter takes no capacity from renewals.
+
+use bytes::Bytes;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
+use raftcache_core::acl::Rights;
+use raftcache_core::redis::blocking_command::BlockingCommand;
+use raftcache_core::types::{Command, Error, OperationKind, ShardAnswer};
+use raftcache_service::blocking::{WaitOptions, WaitStep};
+use raftcache_service::{Operation, admit_waiter};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use super::{CacheGrpc, CallInfo, call_info};
+use crate::front_end::Checked;
+use crate::grpc::commands::KeyRequest as _;
+use crate::grpc::commands::locks::check_lock;
+
+impl CacheGrpc {
+    /// A caller that leaves drops this future, and with it the wait.
+    pub(super) async fn lock_waiting(
+        &self,
+        request: Request<pb::LockRequest>,
+    ) -> Result<Response<pb::LockResponse>, Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let answer = self.wait_for_lock(message, &call_info(&extensions), &metadata).await;
+        let response = answer.and_then(pb::LockRequest::response);
+        Ok(self.answer(response.map_err(|error| self.refuse(&error))?))
+    }
+
+    async fn wait_for_lock(
+        &self,
+        message: pb::LockRequest,
+        info: &CallInfo,
+        metadata: &MetadataMap,
+    ) -> Result<ShardAnswer, Error> {
+        let (mut lock, wait_ms, request_id) = match check_lock(message, &self.front.limits) {
+            Ok(checked) => checked,
+            // It is counted as a request.
+            Err(error) => return self.attempt_lock(Err(error), info, metadata).await?.into_shard(),
+        };
+        // A wait must not hold on to a read buffer.
+        lock.key = Bytes::copy_from_slice(&lock.key);
+        lock.owner = Bytes::copy_from_slice(&lock.owner);
+        let operation = Operation::from(Command::Lock(lock.clone()));
+        // `clients.deadline_max` bounds each attempt, and not the wait.
+        let deadline = info.timeout.map(|timeout| info.arrived + timeout);
+        let (command, service) = (BlockingCommand::of_lock(lock, wait_ms), &*self.front.service);
+        let sender = self.context(info, metadata).unchecked_sender().unwrap_or_default();
+        let check = |rights: &Rights| rights.check_operation(&operation);
+        sender.authorize(service.auth(), check).await?;
+        let mut waiter = admit_waiter(service, command, WaitOptions { deadline, request_id })?;
+        loop {
+            let WaitStep::Run(attempt, request_id) = waiter.next().await? else {
+                // The users may have changed.
+                sender.authorize(service.auth(), check).await?;
+                continue;
+            };
+            let result = self.attempt_lock(Ok((*attempt, request_id)), info, metadata).await;
+            if let Some(answer) = waiter.finish_lock(result)? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Runs one attempt, as a request that arrives now with the rest of the call's time.
+    async fn attempt_lock(
+        &self,
+        checked: Result<Checked, Error>,
+        info: &CallInfo,
+        metadata: &MetadataMap,
+    ) -> Result<raftcache_service::Response, Error> {
+        let arrived = now();
+        let timeout = info.timeout.map(|timeout| timeout.saturating_sub(arrived - info.arrived));
+        let info = CallInfo { arrived, timeout, ..info.clone() };
+        let (call, budget) = (self.context(&info, metadata), ReplyBudget::default());
+        Box::pin(self.front.run(OperationKind::Lock, checked, call, &budget)).await
+    }
+}
