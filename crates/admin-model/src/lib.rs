@@ -20,6 +20,7 @@ mod gathered_slots;
 mod grpc_metadata;
 mod hot_key_list;
 mod import_needs;
+mod lock_pages;
 mod node_status;
 mod planned_limits;
 mod read_settings;
@@ -56,6 +57,7 @@ pub use grpc_metadata::{
 };
 pub use hot_key_list::{HotKeyOrder, HotKeyRow, HotKeysPage};
 pub use import_needs::ImportNeeds;
+pub use lock_pages::{BREAK_GRACE_MS_DEFAULT, LOCK_ROWS_MAX, LockBreakPage, LockRow, LocksPage};
 pub use node_status::{
     FatalEntry, LoadProgress, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
 };

@@ -180,6 +180,18 @@ impl Rights {
     /// # Errors
     /// The missing right.
     pub fn check_order(&self, right: OrderRight) -> Result<(), Denial> {
+        self.check_order_on(right, None)
+    }
+
+    /// `check_order` for a call on one key. The same selector must allow the call and the key.
+    ///
+    /// # Errors
+    /// The missing right.
+    pub fn check_order_on(
+        &self,
+        right: OrderRight,
+        key: Option<(&[u8], Access)>,
+    ) -> Result<(), Denial> {
         let mut denial = Denial::Admin;
         for selector in self.selectors().filter(|selector| selector.has_orders()) {
             let denied_twin = right.twins().find(|(name, row)| selector.denies(name, *row));
@@ -187,7 +199,12 @@ impl Rights {
             denial = match (denied_twin, lacking) {
                 (Some((name, _)), _) => Denial::Command(name),
                 (None, Some(access)) => Denial::AllKeys(access),
-                (None, None) => return Ok(()),
+                (None, None) => match key {
+                    Some((key, access)) if !selector.has_key(key, access) => {
+                        Denial::Key(printable(key))
+                    }
+                    _ => return Ok(()),
+                },
             };
         }
         Err(denial)

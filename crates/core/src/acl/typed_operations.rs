@@ -118,6 +118,7 @@ impl Rights {
             | Query::Call(_)
             | Query::LastChange(_)
             | Query::IdleTime(_)
+            | Query::ListLocks(_)
             | Query::MarkUsed(_) => Err(Denial::Command(query.name())),
         }
     }

@@ -419,6 +419,7 @@ pub fn answer_bytes(answer: &Answer) -> usize {
         Answer::Keys(keys) => keys.keys.len(),
         Answer::Value(_)
         | Answer::Meta(_)
+        | Answer::Locks(_)
         | Answer::Size(_)
         | Answer::WrongKind
         | Answer::Deferred

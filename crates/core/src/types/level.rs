@@ -296,6 +296,8 @@ rules! {
     TURN_REPORTS = SIX, has_turn_reports;
     /// A caller can choose the time of its fill token, and give the token back.
     FILL_TOKEN_ACTIONS = SIX;
+    /// A leader lists its locks with their owners, so that an operator can see and break them.
+    LOCK_LISTS = SIX;
     /// A script names the client that sent it.
     SCRIPT_SENDERS = SIX, has_script_senders;
     /// A command such as `MSET` that exceeds the limits of a transaction is refused, instead of running in parts.

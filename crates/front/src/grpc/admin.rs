@@ -3,6 +3,7 @@
 mod backup_calls;
 mod call_outcomes;
 mod conversions;
+mod lock_calls;
 mod restore_calls;
 
 use std::fmt::Debug;
@@ -10,9 +11,9 @@ use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
 use raftcache_admin_model::{
-    Ack, Change, EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder,
-    LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder,
-    ReplicasPage, SHARD_MEMORY_METADATA, ShardOrder, SlotsOrder, SlotsPage, StatusPage,
+    Ack, EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder, LogLevelOrder,
+    PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, SHARD_MEMORY_METADATA,
+    ShardOrder, SlotsOrder, SlotsPage, StatusPage,
 };
 use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::Instant;
@@ -26,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
-use self::conversions::{alarm, start_order};
+use self::conversions::{alarm, node_order, start_order};
 use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import};
@@ -160,22 +161,8 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::NodeChangeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
-        use pb::node_change_request::Change as Wire;
         let (call, message) = self.split(request);
-        let change = match message.change() {
-            Wire::Drain => Change::Drain,
-            Wire::Join => Change::Join,
-            Wire::Maintenance => Change::Maintenance,
-            Wire::Remove => Change::Remove,
-            Wire::Replace => Change::Replace,
-            Wire::Unspecified => {
-                let error = invalid("change", "is missing, or not known to this node");
-                return Err(self.refused(&error));
-            }
-        };
-        let (node, dry_run) = (message.node_id, message.dry_run);
-        let accept_data_loss = message.accept_data_loss;
-        let order = NodeOrder { node, change, accept_data_loss, dry_run };
+        let order = node_order(&message).map_err(|error| self.refused(&error))?;
         let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::NodeChangeResponse { json }))
     }
@@ -322,6 +309,20 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         };
         let json = self.perform(&call, order).await?;
         Ok(self.answer(pb::HotKeyConfigSetResponse { json }))
+    }
+
+    async fn lock_list(
+        &self,
+        request: Request<pb::LockListRequest>,
+    ) -> Result<Response<pb::LockListResponse>, Status> {
+        self.list_locks(request).await
+    }
+
+    async fn lock_break(
+        &self,
+        request: Request<pb::LockBreakRequest>,
+    ) -> Result<Response<pb::LockBreakResponse>, Status> {
+        self.break_lock(request).await
     }
 
     async fn controller_recover(

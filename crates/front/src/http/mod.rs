@@ -108,6 +108,8 @@ fn admin_routes() -> Router<Arc<Http>> {
         .route("/admin/hot-key-config", get(admin::hot_keys::config))
         .route("/admin/hot-key-config", post(order::<HotKeyOrder>))
         .route("/admin/circuit-breakers", get(admin::breakers::list))
+        .route("/admin/locks", get(admin::locks::list))
+        .route("/admin/locks/break", post(admin::locks::break_lock))
         .route("/admin/leaders", post(order::<LeaderOrder>))
         .route("/admin/rebalance", post(order::<RebalanceOrder>))
         .route("/admin/replicas", get(admin::orders::replicas))

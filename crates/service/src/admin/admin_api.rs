@@ -14,6 +14,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::{HeldLock, ListLocks};
 use raftcache_core::types::{Error, NodeId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
@@ -137,6 +138,18 @@ pub trait Admin: Execute {
 
     /// Stops or promotes a follower. Returns once every shard has logged that.
     async fn change_follow(&self, order: FollowOrder, deadline: Instant) -> Result<(), Error>;
+
+    /// One page of the held locks of all shards.
+    async fn list_locks(&self, list: &ListLocks, deadline: Instant)
+    -> Result<Vec<HeldLock>, Error>;
+
+    /// Takes a lock from its holder, and keeps all others from it for `grace_ms`. False if that holder has lost it already.
+    async fn break_lock(
+        &self,
+        lock: HeldLock,
+        grace_ms: u64,
+        deadline: Instant,
+    ) -> Result<bool, Error>;
 
     /// The cluster's hot keys, as this node last merged them.
     fn hot_view(&self) -> Arc<HotView>;

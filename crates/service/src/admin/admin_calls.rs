@@ -15,6 +15,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
+use raftcache_core::types::commands::{HeldLock, ListLocks};
 use raftcache_core::types::{Error, Level, NodeId, Reason, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
@@ -180,6 +181,24 @@ impl<G: LocalGroup> Admin for Service<G> {
     async fn change_follow(&self, order: FollowOrder, deadline: Instant) -> Result<(), Error> {
         self.inner.wait_until_serving(deadline).await?;
         self.inner.control.change_follow(order, deadline).await
+    }
+
+    async fn list_locks(
+        &self,
+        list: &ListLocks,
+        deadline: Instant,
+    ) -> Result<Vec<HeldLock>, Error> {
+        self.inner.wait_until_serving(deadline).await?;
+        self.inner.list_locks(list, deadline).await
+    }
+
+    async fn break_lock(
+        &self,
+        lock: HeldLock,
+        grace_ms: u64,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        self.inner.break_lock(lock, grace_ms, deadline).await
     }
 
     fn hot_view(&self) -> Arc<HotView> {

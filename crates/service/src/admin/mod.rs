@@ -7,7 +7,8 @@
 //! (`import`), as `raftcache import` does with its keys (`import_keys`). `shard_recovery` imports the keys of a replica
 //! that was set aside. If a shard cannot apply a log entry, its replicas are given up first (`fatal_entries`).
 //!
-//! `top` gathers what takes the time and the memory, and `memory_census` walks the keys for it.
+//! `top` gathers what takes the time and the memory, and `memory_census` walks the keys for it. `locks` lists and
+//! breaks locks.
 
 pub(crate) mod admin_api;
 mod admin_calls;
@@ -15,6 +16,7 @@ mod backups;
 mod fatal_entries;
 pub(crate) mod import;
 pub(crate) mod import_keys;
+mod locks;
 pub(crate) mod memory_census;
 pub(crate) mod node_statuses;
 pub(crate) mod shard_recovery;

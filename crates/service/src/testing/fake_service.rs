@@ -20,6 +20,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
+use raftcache_core::types::commands::{HeldLock, ListLocks};
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
 use raftcache_core::types::{
@@ -364,6 +365,14 @@ impl<T: FakeService> Admin for T {
     }
 
     async fn change_follow(&self, _: FollowOrder, _: Instant) -> Result<(), Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn list_locks(&self, _: &ListLocks, _: Instant) -> Result<Vec<HeldLock>, Error> {
+        Ok(Vec::new())
+    }
+
+    async fn break_lock(&self, _: HeldLock, _: u64, _: Instant) -> Result<bool, Error> {
         Err(Reason::NotReady.into())
     }
 

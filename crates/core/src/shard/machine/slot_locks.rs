@@ -77,6 +77,7 @@ impl Machine {
             _ if self.prepared().is_none() || is_disabled(Safeguard::LockedReadsWait) => false,
             Query::Scan(scan) => self.locks_any(&scan.slots),
             Query::Size(size) => self.locks_any(&size.slots),
+            Query::ListLocks(list) => self.locks_any(&list.slots),
             Query::LastChange(keys) => keys.slots().any(|slot| self.is_locked(slot)),
             _ => query.keys().any(|key| self.is_locked(slot_of(key))),
         }

@@ -87,6 +87,7 @@ impl<'a> ValuePins<'a> {
                 | Query::LastChange(_)
                 | Query::Length(_)
                 | Query::IdleTime(_)
+                | Query::ListLocks(_)
                 | Query::MarkUsed(_),
             ) => {}
         }

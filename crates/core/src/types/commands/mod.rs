@@ -43,6 +43,7 @@ pub use internal::confirm_pops::ConfirmPops;
 pub use internal::feed_lease::{FeedMode, RecordFeed};
 pub use internal::following::{FollowedSource, Replicate, ShardRole};
 pub use internal::last_change::LastChange;
+pub use internal::list_locks::{HeldLock, ListLocks};
 pub use internal::mark_used::MarkUsed;
 pub use internal::migration::{Manifest, Migrate, MigrationStep, Part};
 pub use internal::put_back::{PopSource, PopStep, PutBack};
@@ -334,6 +335,8 @@ commands! {
         IdleTime(Inspect) = 11, Outcome;
         /// Tells the leader which keys a follower has served.
         MarkUsed(MarkUsed) = 12, Outcome;
+        /// A page of the held locks, with their owners.
+        ListLocks(Box<ListLocks>) = 13, Outcome;
     }
 }
 
@@ -548,6 +551,7 @@ impl Query {
         match self {
             Query::Call(call) => level_with_keys(call.level, &call.keys),
             Query::LastChange(_) => Level::THREE,
+            Query::ListLocks(_) => Level::LOCK_LISTS,
             Query::Length(_) | Query::IdleTime(_) | Query::MarkUsed(_) => Level::IDLE_TIMES,
             Query::Get(Get { key })
             | Query::Inspect(Inspect { key })

@@ -69,6 +69,7 @@ kinds! {
     TransferValue = "transfer_value",
     IdleTime = "idle_time",
     MarkUsed = "mark_used",
+    ListLocks = "list_locks",
     ConfirmPops = "confirm_pops",
 }
 
@@ -86,9 +87,9 @@ impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, ConfirmPops, CrossShard, LastChange, MarkUsed, Migrate, PutBack, PutValue,
-            RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit,
-            SetRole, SwapDatabases, Tick, TransferValue,
+            Acknowledge, ConfirmPops, CrossShard, LastChange, ListLocks, MarkUsed, Migrate,
+            PutBack, PutValue, RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction,
+            SetLevel, SetLimit, SetRole, SwapDatabases, Tick, TransferValue,
         };
         !matches!(
             self,
@@ -102,6 +103,7 @@ impl OperationKind {
                 | PutBack
                 | ConfirmPops
                 | LastChange
+                | ListLocks
                 | MarkUsed
                 | PutValue
                 | SwapDatabases

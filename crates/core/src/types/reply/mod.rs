@@ -16,8 +16,8 @@ use self::packed_resp::PackedResp;
 use self::postponed::Postponed;
 use super::LimitSetting;
 use super::batch_commit::{CommitVote, ShardMask};
-use super::commands::StopCause;
 use super::commands::fields::{Value, ValueKind};
+use super::commands::{HeldLock, StopCause};
 use super::deadline::Deadline;
 use super::error::resource::Resource;
 use super::error::{Error, Reason};
@@ -359,6 +359,8 @@ pub enum Answer {
     Meta(Option<Meta>),
     /// The keys that a `Scan` found.
     Keys(Keys),
+    /// The page for `ListLocks`.
+    Locks(Vec<HeldLock>),
     /// The number of keys for `Size`, the log index for `LastChange`, or the seconds for `IdleTime`.
     Size(u64),
     /// The key of a `Get` or a `GetRange` is a lock or a collection.
@@ -379,6 +381,10 @@ impl Answer {
         match self {
             Answer::Value(Some(found)) => found.value.data.len(),
             Answer::Keys(keys) => keys.payload_bytes(),
+            Answer::Locks(locks) => {
+                let bytes = |lock: &HeldLock| lock.key.len() + lock.owner.len();
+                locks.iter().map(bytes).sum::<usize>() + locks.len() * HeldLock::OVERHEAD_BYTES
+            }
             Answer::Resp(packed, _) => packed.heap_bytes(),
             Answer::Value(None)
             | Answer::Meta(_)
@@ -400,6 +406,12 @@ impl Answer {
                     *key = all.split_to(key.len());
                 }
             }
+            Answer::Locks(locks) => {
+                for lock in locks {
+                    lock.key = Bytes::copy_from_slice(&lock.key);
+                    lock.owner = Bytes::copy_from_slice(&lock.owner);
+                }
+            }
             Answer::Value(None)
             | Answer::Meta(_)
             | Answer::Size(_)
@@ -417,6 +429,7 @@ impl Answer {
             Answer::Value(found) => found,
             Answer::Meta(_)
             | Answer::Keys(_)
+            | Answer::Locks(_)
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
@@ -433,6 +446,7 @@ impl Answer {
             Answer::Meta(meta) => Some(meta.is_some()),
             Answer::Resp(_, is_hit) => Some(*is_hit),
             Answer::Keys(_)
+            | Answer::Locks(_)
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred

@@ -5,8 +5,8 @@ use crate::types::level::Level;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::batch_commit::{CommitVote, ShardMask};
-use crate::types::commands::StopCause;
 use crate::types::commands::fields::{get_count, get_option, put_option};
+use crate::types::commands::{HeldLock, StopCause};
 use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
 use crate::types::{
@@ -369,6 +369,10 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
             out.put_u8(4);
             wire::put_varint(out, *keys);
         }
+        Answer::Locks(locks) => {
+            out.put_u8(13);
+            HeldLock::encode_all(locks, out);
+        }
         Answer::Deferred => out.put_u8(9),
         Answer::Cold => out.put_u8(12),
         Answer::WrongKind => out.put_u8(5),
@@ -393,6 +397,7 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
         5 => Answer::WrongKind,
         9 => Answer::Deferred,
         12 => Answer::Cold,
+        13 => Answer::Locks(HeldLock::decode_all(input)?),
         6 => Answer::NotOwner(RoutingEpoch(wire::get_varint(input, WHAT)?)),
         tag @ (7 | 10) => Answer::Resp(PackedResp::decode(input)?, tag == 7),
         8 => {

@@ -1,7 +1,10 @@
 //! Converts between the messages of `cache.AdminService` and the types of the node.
 
+use raftcache_admin_model::{Change, NodeOrder};
 use raftcache_client::pb;
 use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::types::Error;
+use raftcache_core::types::validate::invalid;
 use raftcache_service::follow::SourceAccess;
 
 use crate::admin::follow_page::FollowStartOrder;
@@ -36,4 +39,20 @@ pub(super) fn alarm(alarm: &Alarm) -> pb::Alarm {
         count: alarm.count,
         text: alarm.to_string(),
     }
+}
+
+pub(super) fn node_order(message: &pb::NodeChangeRequest) -> Result<NodeOrder, Error> {
+    use pb::node_change_request::Change as Wire;
+    let change = match message.change() {
+        Wire::Drain => Change::Drain,
+        Wire::Join => Change::Join,
+        Wire::Maintenance => Change::Maintenance,
+        Wire::Remove => Change::Remove,
+        Wire::Replace => Change::Replace,
+        Wire::Unspecified => {
+            return Err(invalid("change", "is missing, or not known to this node"));
+        }
+    };
+    let (node, dry_run) = (message.node_id, message.dry_run);
+    Ok(NodeOrder { node, change, accept_data_loss: message.accept_data_loss, dry_run })
 }

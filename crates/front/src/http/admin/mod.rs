@@ -9,6 +9,7 @@ pub(super) mod cluster_status;
 pub(super) mod diagnosis;
 pub(super) mod follow;
 pub(super) mod hot_keys;
+pub(super) mod locks;
 pub(super) mod nodes;
 pub(super) mod orders;
 pub(super) mod placement;

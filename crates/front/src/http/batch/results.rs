@@ -75,6 +75,7 @@ fn done(verb: Verb, answer: &ShardAnswer) -> Result<Success<'_>, Problem> {
             },
             Answer::Value(None) | Answer::Meta(None) => return Err(Problem::absent()),
             Answer::Keys(_)
+            | Answer::Locks(_)
             | Answer::Resp(..)
             | Answer::Size(_)
             | Answer::WrongKind

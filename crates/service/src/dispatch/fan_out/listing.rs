@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::follow_config::FollowPhase;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::commands::StopCause;
+use raftcache_core::types::commands::{HeldLock, ListLocks, StopCause};
 use raftcache_core::types::validate::invalid;
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, KeyScope, LimitSetting, Query, Reason, Reply, RespValue,
@@ -122,7 +122,6 @@ impl<G: LocalGroup> Dispatcher<G> {
             && !is_disabled(Safeguard::ListingsAtOnce)
     }
 
-    /// Each slot is counted once, by the shard that owns it then.
     async fn count_keys(
         &self,
         scope: &KeyScope,
@@ -130,31 +129,64 @@ impl<G: LocalGroup> Dispatcher<G> {
         caller: &Caller,
     ) -> Result<KeyCount, Error> {
         let database = scope.database;
-        let mut left = scope.slots.clone().unwrap_or_else(SlotSet::all);
+        let slots = scope.slots.clone().unwrap_or_else(SlotSet::all);
+        let query_of = |slots| Query::Size(Size { database, slots });
         let mut count = KeyCount { keys: 0, states: Vec::new() };
+        for (shard, answer) in self.read_slots(slots, query_of, consistency, caller).await? {
+            let ShardAnswer::Read { answer: Answer::Size(keys), freshness } = answer else {
+                return Err(ShardAnswer::mismatch());
+            };
+            count.keys += keys;
+            count.states.push((shard, ReadBaseline::of(&freshness)));
+        }
+        Ok(count)
+    }
+
+    /// The page of all shards. Each is read linearizably, but not at the same instant.
+    pub(crate) async fn list_locks(
+        &self,
+        list: &ListLocks,
+        caller: &Caller,
+    ) -> Result<Vec<HeldLock>, Error> {
+        let query_of = |slots| Query::ListLocks(Box::new(ListLocks { slots, ..list.clone() }));
+        let (slots, mut page) = (list.slots.clone(), Vec::new());
+        for (_, answer) in self.read_slots(slots, query_of, Consistency::Quorum, caller).await? {
+            let ShardAnswer::Read { answer: Answer::Locks(locks), .. } = answer else {
+                return Err(ShardAnswer::mismatch());
+            };
+            page.extend(locks);
+        }
+        list.keep_page(&mut page, |lock| &lock.key);
+        Ok(page)
+    }
+
+    /// Reads each of the slots once, at the shard that owns it then.
+    async fn read_slots(
+        &self,
+        mut left: SlotSet,
+        query_of: impl Fn(SlotSet) -> Query,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Result<Vec<(ShardId, ShardAnswer)>, Error> {
+        let mut answers = Vec::new();
         while !left.is_empty() {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
             let parts = by_owner(&self.owned_slots.of(&table), &left);
-            let sizes = parts.iter().map(|(shard, slots)| {
-                let query = Query::Size(Size { database, slots: slots.clone() });
+            let reads = parts.iter().map(|(shard, slots)| {
+                let query = query_of(slots.clone());
                 self.ask_shard(*shard, ShardOp::Read { query, consistency }, caller.clone())
             });
-            for (answer, (shard, slots)) in join_all(sizes).await.into_iter().zip(&parts) {
-                if has_moved(&answer) {
-                    continue;
+            for (answer, (shard, slots)) in join_all(reads).await.into_iter().zip(&parts) {
+                if !has_moved(&answer) {
+                    answers.push((*shard, answer?));
+                    left.remove_all(slots);
                 }
-                let ShardAnswer::Read { answer: Answer::Size(keys), freshness } = answer? else {
-                    return Err(ShardAnswer::mismatch());
-                };
-                count.keys += keys;
-                count.states.push((*shard, ReadBaseline::of(&freshness)));
-                left.remove_all(slots);
             }
             if !left.is_empty() {
                 self.wait_for_migration(seen, caller.deadline).await?;
             }
         }
-        Ok(count)
+        Ok(answers)
     }
 
     /// Scans to the end. `None` as soon as the pages cannot show the one state that they need.

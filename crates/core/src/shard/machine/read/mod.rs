@@ -153,7 +153,7 @@ impl Machine {
                     touches[touched] = (hash, key);
                     touched += 1;
                 }
-                if matches!(query, Query::Scan(_) | Query::Size(_)) {
+                if matches!(query, Query::Scan(_) | Query::Size(_) | Query::ListLocks(_)) {
                     self.note_ran(answers.len()..answers.len() + 1);
                 }
                 answers.push(answer);
@@ -220,6 +220,7 @@ impl Machine {
             Query::MarkUsed(report) => Ok(self.mark_reported(report)),
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
             Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
+            Query::ListLocks(list) => self.list_locks(list, leader_now_ms).map(Answer::Locks),
             Query::Call(call) => self.read_call(call, leader_now_ms),
             Query::LastChange(keys) => Ok(Answer::Size(self.last_change(keys))),
         }
@@ -371,6 +372,7 @@ impl Machine {
                 owned.contains_all(&scan.slots) && !self.has_incomplete(&scan.slots)
             }
             Query::Size(size) => owned.contains_all(&size.slots),
+            Query::ListLocks(list) => owned.contains_all(&list.slots),
             Query::Call(call) => call.keys.iter().all(|key| self.serves_slot(slot_of(key))),
             of_one_key => of_one_key.key().is_none_or(|key| self.serves_slot(slot_of(key))),
         }

@@ -5,9 +5,11 @@ use bytes::Bytes;
 use crate::shard::keyspace::{EntryRef, slot_of_position, slot_position, slot_position_last};
 use crate::shard::machine::{Due, Machine};
 use crate::text::glob;
+use crate::types::commands::{HeldLock, ListLocks};
 use crate::types::database::client_key;
 use crate::types::limits::SCAN_BYTES_MAX;
-use crate::types::{Database, KeyType, Keys, Scan, Size};
+use crate::types::slot::slot_of;
+use crate::types::{Database, KeyType, Keys, Scan, Size, Version};
 
 /// Steps of pattern matching in one call, not counting the key that exceeds the limit.
 const MATCH_STEPS_MAX: usize = 1 << 20;
@@ -57,6 +59,31 @@ impl Machine {
             }
         }
         Ok(found)
+    }
+
+    /// Linear in the shard's locks, whatever the number of other keys: locks have their own index of deadlines.
+    pub(in crate::shard::machine) fn list_locks(
+        &self,
+        list: &ListLocks,
+        leader_now_ms: u64,
+    ) -> Result<Vec<HeldLock>, Due> {
+        let mut held = Vec::new();
+        for entry in self.deadlines.locks().map(|id| self.keyspace.get(id)) {
+            if list.matches(entry.key())
+                && list.slots.contains(slot_of(entry.key()))
+                && self.alive(&entry, leader_now_ms)?
+            {
+                held.push(entry);
+            }
+        }
+        list.keep_page(&mut held, |entry| entry.key());
+        let copy = |entry: &EntryRef<'_>| HeldLock {
+            key: Bytes::copy_from_slice(entry.key()),
+            owner: Bytes::copy_from_slice(&entry.stored_bytes()),
+            token: Version(entry.version),
+            ttl_ms: self.ttl_ms(entry, leader_now_ms).unwrap_or_default(),
+        };
+        Ok(held.iter().map(copy).collect())
     }
 
     /// Counts the live keys of these slots, exactly by log time. A deadline that the leader's clock has passed asks

@@ -16,6 +16,7 @@ pub(super) mod confirm_pops;
 pub(super) mod feed_lease;
 pub(super) mod following;
 pub(super) mod last_change;
+pub(super) mod list_locks;
 pub(super) mod mark_used;
 pub(super) mod migration;
 pub(super) mod put_back;

@@ -211,6 +211,7 @@ impl Model {
                 collection: None,
             })),
             Query::Call(_) => unreachable!("the oracle of calls is Redis"),
+            Query::ListLocks(_) => unreachable!("no transaction lists locks"),
             Query::LastChange(_) => unreachable!("the model has no log indexes"),
             Query::Scan(_) | Query::Size(_) => {
                 let alive = self.entries.values().filter(|e| e.deadline_ms > self.log_time_ms);
