@@ -11,7 +11,9 @@ use raftcache_cli::admin::{
 use raftcache_cli::connection::target;
 use raftcache_cli::data::{call, keys, scan, watch};
 use raftcache_cli::diagnostics::{breakers, check, hot_keys, log_level, slowlog, status, top};
-use raftcache_cli::{backup, bench, cert, exit, kubernetes, redis_export, redis_import, users};
+use raftcache_cli::{
+    backup, bench, cert, exit, kubernetes, lock, redis_export, redis_import, users,
+};
 
 use crate::{config, dev, doctor, help, init, local_files, manual, serve, store};
 
@@ -151,6 +153,9 @@ enum Command {
     ///
     /// A flag after the command is refused. To send it as an argument, write `raftcache call -- SET k --json`.
     Call(call::Args),
+    /// List or break locks, or run a command while holding one.
+    #[command(subcommand)]
+    Lock(lock::Command),
     /// Check a configuration file.
     #[command(subcommand)]
     Config(config::Command),
@@ -241,6 +246,7 @@ impl Command {
             Command::Scan(args) => scan::run(args),
             Command::Watch(args) => watch::run(args),
             Command::Call(args) => call::run(args),
+            Command::Lock(command) => lock::run(command),
             Command::Config(command) => Ok(config::run(command)),
             Command::Store(args) => store::run(args),
             Command::Bench(args) => bench::run(args),

@@ -5,7 +5,7 @@ use clap::Command;
 /// The heading of each task, and its commands.
 pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["init", "dev", "serve", "config", "kubernetes"]),
-    ("Read and write keys", &["get", "set", "del", "incr", "scan", "watch", "call"]),
+    ("Read and write keys", &["get", "set", "del", "incr", "scan", "watch", "call", "lock"]),
     (
         "Monitor a cluster",
         &["status", "health", "alarm", "top", "slowlog", "hot-keys", "circuit-breakers"],

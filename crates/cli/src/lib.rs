@@ -17,6 +17,7 @@ pub mod format3;
 mod interrupt;
 mod key_report;
 pub mod kubernetes;
+pub mod lock;
 mod new_password;
 mod poll;
 pub mod progress;
