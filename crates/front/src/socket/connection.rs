@@ -22,6 +22,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::activity::{Activity, CloseReason};
+use super::http2_input::Http2Input;
 use super::limiter::ConnectionPermit;
 use super::reading_meter::{PAUSE_US, ReadingMeter};
 use super::tracking::ConnectionHandle;
@@ -57,6 +58,8 @@ pub struct Connection {
     /// Set for gRPC and HTTP.
     pub(super) gate: Option<Arc<ReadGate>>,
     gate_ticket: Option<usize>,
+    /// Set for gRPC.
+    pub(super) http2: Option<Box<Http2Input>>,
     open: IntGauge,
     /// Until the connection is counted: a server may read again after the end.
     closed: Option<IntCounterVec>,
@@ -93,6 +96,7 @@ impl Connection {
             read_bytes_max: usize::MAX,
             gate: None,
             gate_ticket: None,
+            http2: None,
             open,
             closed: Some(closed),
             _permit: permit,
@@ -376,6 +380,9 @@ impl AsyncRead for Connection {
             // End of file. The listener has counted it.
             return Poll::Ready(Ok(()));
         }
+        if let Some(http2) = &mut this.http2 {
+            ready!(http2.poll_resets_paid(cx));
+        }
         let before = buf.filled().len();
         let paced = this.gate.as_ref().filter(|gate| gate.is_paced()).cloned();
         if let Some(gate) = &paced {
@@ -398,6 +405,9 @@ impl AsyncRead for Connection {
                     buf.set_filled(before);
                     return Poll::Ready(Err(refuse_tls(socket)));
                 }
+            }
+            if let Some(http2) = &mut this.http2 {
+                http2.on_read(&mut buf.filled_mut()[before..]);
             }
             let (now_us, stall_us) = this.activity.has_read(buf.filled().len() - before);
             // It may be a request, whose answer must be taken.

@@ -201,7 +201,8 @@ impl Listener {
     /// The connections as tonic takes them.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
         stream::unfold(self, |mut listener| async move {
-            let (connection, _) = listener.next_gated().await;
+            let (mut connection, _) = listener.next_gated().await;
+            connection.http2 = Some(Box::default());
             Some((Ok(connection), listener))
         })
     }

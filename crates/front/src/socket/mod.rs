@@ -1,9 +1,11 @@
 //! Client connections of every protocol: connection limits, time-outs and the accounting of unsent replies.
 
 pub mod activity;
+mod authority_mask;
 mod client_handshake;
 pub mod client_identity;
 pub(crate) mod connection;
+mod http2_input;
 #[cfg(feature = "testing")]
 pub(crate) mod in_memory;
 mod limiter;

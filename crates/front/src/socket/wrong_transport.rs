@@ -10,17 +10,15 @@ use raftcache_base::tls::{ClientProtocol, close_gracefully};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::http2_input::{END_STREAM_AND_HEADERS, HEAD_BYTES, HEADERS, PREFACE, SETTINGS, frame};
+
 const NEEDS_TLS: &str = "this port requires TLS: connect with --tls, rediss:// or https://";
 /// The most that is read in search of a gRPC client's first request.
 const READ_BYTES_MAX: u64 = 16 * 1024;
 
-// RFC 9113, sections 3.4, 6 and 7.
-const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const HEADERS: u8 = 1;
-const SETTINGS: u8 = 4;
+// RFC 9113, section 6.
 const GOAWAY: u8 = 7;
 const ACK: u8 = 1;
-const END_STREAM_AND_HEADERS: u8 = 5;
 
 /// Answers the first request with an error, and closes. The caller bounds the time.
 pub(super) async fn refuse_plaintext(
@@ -49,7 +47,7 @@ pub(super) async fn refuse_plaintext(
 async fn first_stream(socket: &mut TcpStream) -> io::Result<u32> {
     let mut input = socket.take(READ_BYTES_MAX);
     loop {
-        let mut head = [0; 9];
+        let mut head = [0; HEAD_BYTES];
         input.read_exact(&mut head).await?;
         let [high, middle, low, kind, _flags, stream @ ..] = head;
         if kind == HEADERS {
@@ -80,15 +78,6 @@ fn grpc_error(stream: u32) -> Vec<u8> {
     }
     let goaway = [&stream.to_be_bytes(), &[0; 4], NEEDS_TLS.as_bytes()].concat();
     [frame(HEADERS, END_STREAM_AND_HEADERS, stream, &block), frame(GOAWAY, 0, 0, &goaway)].concat()
-}
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut frame = Vec::new();
-    frame.put_uint(payload.len() as u64, 3);
-    frame.put_slice(&[kind, flags]);
-    frame.put_u32(stream);
-    frame.put_slice(payload);
-    frame
 }
 
 /// Answers a TLS hello at a plaintext port, and returns the error that ends the connection. TLS has no alert for

@@ -1,0 +1,235 @@
+//! Follows the frames that a gRPC client sends, for two things that h2 cannot be told: to accept any `:authority`, and to
+//! slow a burst of resets down instead of ending the connection.
+
+use std::ops::Range;
+use std::task::{Context, Poll, ready};
+
+use bytes::BufMut as _;
+use tokio::task::coop;
+
+use super::authority_mask::AuthorityMask;
+
+// RFC 9113, sections 3.4, 4.1 and 6.
+pub(super) const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const HEAD_BYTES: usize = 9;
+pub(super) const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+pub(super) const SETTINGS: u8 = 4;
+const CONTINUATION: u8 = 9;
+pub(super) const END_STREAM_AND_HEADERS: u8 = 5;
+const PADDED: u8 = 0x08;
+const PRIORITY: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
+
+/// Encodes a frame.
+pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::new();
+    frame.put_uint(payload.len() as u64, 3);
+    frame.put_slice(&[kind, flags]);
+    frame.put_u32(stream);
+    frame.put_slice(payload);
+    frame
+}
+
+/// The input of one connection.
+#[derive(Default)]
+pub(super) struct Http2Input {
+    part: InputPart,
+    /// The bytes of `part` that have passed.
+    at: usize,
+    head: [u8; HEAD_BYTES],
+    mask: AuthorityMask,
+    /// Resets that the connection's task has not paid for yet.
+    resets: usize,
+}
+
+#[derive(Default)]
+enum InputPart {
+    #[default]
+    Preface,
+    Head,
+    Payload {
+        length: usize,
+        /// Where it holds a part of a header block.
+        block: Range<usize>,
+        /// Its first byte is the length of the padding at its end.
+        is_padded: bool,
+    },
+    /// The client does not speak HTTP/2.
+    Other,
+}
+
+impl Http2Input {
+    /// Takes the bytes of one read, and masks the authorities in them.
+    pub(super) fn on_read(&mut self, mut input: &mut [u8]) {
+        while !input.is_empty() {
+            let length = match self.part {
+                InputPart::Preface => PREFACE.len(),
+                InputPart::Head => HEAD_BYTES,
+                InputPart::Payload { length, .. } => length,
+                InputPart::Other => return,
+            };
+            let (at, end) = (self.at, length.min(self.at + input.len()));
+            let (bytes, rest) = input.split_at_mut(end - at);
+            match &mut self.part {
+                InputPart::Preface if PREFACE[at..end] == *bytes => {}
+                InputPart::Preface | InputPart::Other => self.part = InputPart::Other,
+                InputPart::Head => self.head[at..end].copy_from_slice(bytes),
+                InputPart::Payload { block, is_padded, .. } => {
+                    if let (true, 0, Some(&padding)) = (*is_padded, at, bytes.first()) {
+                        block.end = length.saturating_sub(padding.into());
+                    }
+                    let (from, to) = (block.start.max(at), block.end.min(end));
+                    if from < to {
+                        self.mask.apply(&mut bytes[from - at..to - at]);
+                    }
+                }
+            }
+            (input, self.at) = (rest, end);
+            if end == length {
+                (self.part, self.at) = (self.next_part(), 0);
+            }
+        }
+    }
+
+    fn next_part(&mut self) -> InputPart {
+        match self.part {
+            InputPart::Preface | InputPart::Payload { .. } => return InputPart::Head,
+            InputPart::Other => return InputPart::Other,
+            InputPart::Head => {}
+        }
+        let [high, middle, low, kind, flags, ..] = self.head;
+        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        let has = |flag: u8| kind == HEADERS && flags & flag != 0;
+        let start = usize::from(has(PADDED)) + usize::from(has(PRIORITY)) * PRIORITY_BYTES;
+        let block = if matches!(kind, HEADERS | CONTINUATION) { start..length } else { 0..0 };
+        self.resets += usize::from(kind == RST_STREAM);
+        InputPart::Payload { length, block, is_padded: has(PADDED) }
+    }
+
+    /// Ready once the connection may read on.
+    ///
+    /// h2 reads all that has arrived before it hands out a stream, and a reset stream no longer counts towards the limit
+    /// of streams (CVE-2023-44487, "rapid reset"). Calls that timed out during a pause of the node look the same, in any
+    /// number. So each reset costs one unit of tokio's budget for the task. Without budget, hyper hands out the streams
+    /// that wait and the task yields, while further input stays in the socket.
+    pub(super) fn poll_resets_paid(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.resets > 0 {
+            ready!(coop::poll_proceed(cx)).made_progress();
+            self.resets -= 1;
+        }
+        Poll::Ready(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::metrics::FrontMetrics;
+    use crate::testing::fake::{FrontEnds, eventually};
+
+    const DATA: u8 = 0;
+    const END_STREAM: u8 = 1;
+    const END_HEADERS: u8 = 4;
+    const GOAWAY: u8 = 7;
+    const CANCEL: [u8; 4] = [0, 0, 0, 8];
+
+    /// Frames that hold `name` as an authority, and others that only look so.
+    fn frames(name: &[u8; 3]) -> Vec<u8> {
+        let (field, decoy) = ([b"\x41\x03", &name[..]].concat(), b"\x41\x03a,b");
+        [
+            PREFACE.to_vec(),
+            frame(SETTINGS, 0, 0, &[]),
+            frame(HEADERS, END_HEADERS, 1, &field),
+            frame(DATA, PADDED, 1, &[&[0], &decoy[..]].concat()),
+            frame(RST_STREAM, 0, 1, &CANCEL),
+            frame(HEADERS, PADDED | PRIORITY, 3, &[&[5], &decoy[..], &field[..3], decoy].concat()),
+            frame(CONTINUATION, 0, 3, &[]),
+            frame(CONTINUATION, PADDED | END_HEADERS, 3, &field[3..]),
+            frame(HEADERS, PADDED, 5, &[]),
+            frame(HEADERS, PADDED, 5, &[&[200], &decoy[..]].concat()),
+            frame(RST_STREAM, 0, 3, &CANCEL),
+        ]
+        .concat()
+    }
+
+    #[test]
+    fn header_blocks_and_resets_are_found_in_reads_of_any_size() {
+        for size in 1..=frames(b"a,b").len() {
+            let (mut input, mut bytes) = (Http2Input::default(), frames(b"a,b"));
+            bytes.chunks_mut(size).for_each(|read| input.on_read(read));
+            assert_eq!((bytes, input.resets), (frames(b"~~~"), 2), "reads of {size} bytes");
+        }
+    }
+
+    #[test]
+    fn another_protocol_passes_unchanged() {
+        for wrong in 0..PREFACE.len() {
+            let mut sent = frames(b"a,b");
+            sent[wrong] = b'?';
+            let mut read = sent.clone();
+            Http2Input::default().on_read(&mut read);
+            assert_eq!(read, sent);
+        }
+    }
+
+    /// A `Get` of a key of four bytes. `authority` is the encoded field.
+    fn get(stream: u32, authority: &[u8], key: &[u8; 4]) -> Vec<u8> {
+        let path = b"\x83\x86\x04\x17/cache.CacheService/Get";
+        let fields = [path, authority, b"\x0f\x10\x10application/grpc"].concat();
+        let message = [b"\0\0\0\0\x06\x0a\x04", &key[..]].concat();
+        [frame(HEADERS, END_HEADERS, stream, &fields), frame(DATA, END_STREAM, stream, &message)]
+            .concat()
+    }
+
+    /// Sends the calls, and returns the connection once `replies` messages have come back.
+    async fn exchange(fronts: &FrontEnds, calls: Vec<u8>, mut replies: usize) -> TcpStream {
+        let mut socket = TcpStream::connect(fronts.grpc_addr).await.unwrap();
+        let sent = [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[]), calls].concat();
+        socket.write_all(&sent).await.unwrap();
+        let mut input = BufReader::new(socket);
+        while replies > 0 {
+            let mut head = [0; HEAD_BYTES];
+            input.read_exact(&mut head).await.unwrap();
+            let mut payload = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+            input.read_exact(&mut payload).await.unwrap();
+            assert!(
+                ![RST_STREAM, GOAWAY].contains(&head[3]),
+                "{head:?} {}",
+                payload.escape_ascii()
+            );
+            replies -= usize::from(head[3] == DATA);
+        }
+        input.into_inner()
+    }
+
+    #[tokio::test]
+    async fn h2_accepts_masked_authorities_of_each_length_and_their_indexes() {
+        let (fronts, mut fields) = (FrontEnds::open().await, Vec::new());
+        for first in (1..0x7f).chain(0x81..0xff) {
+            fields.push([vec![0x41, first], vec![b'%'; usize::from(first & 0x7f)]].concat());
+            // The newest entry of the dynamic table.
+            fields.push(vec![0x80 | 62]);
+        }
+        let streams = fields.iter().zip((1..).step_by(2));
+        let calls = streams.flat_map(|(field, stream)| get(stream, field, b"none"));
+        drop(exchange(&fronts, calls.collect(), fields.len()).await);
+        fronts.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_resets_leaves_the_connection_open_and_no_call_running() {
+        const LAST: u32 = 40_001;
+        let (fronts, authority) = (FrontEnds::open().await, b"\x01\x04node");
+        let reset = |id| [get(id, authority, b"gate"), frame(RST_STREAM, 0, id, &CANCEL)].concat();
+        let calls = (1..LAST).step_by(2).flat_map(reset).chain(get(LAST, authority, b"none"));
+        let socket = exchange(&fronts, calls.collect(), 1).await;
+        let running = fronts.metrics.of::<FrontMetrics>().in_flight.clone();
+        eventually("no call runs", || running.get() == 0).await;
+        drop(socket);
+        fronts.close().await;
+    }
+}
