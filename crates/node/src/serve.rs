@@ -131,7 +131,8 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
         tasks.push(spawn("CPU guard", guard));
     }
     let front = front_limits(config);
-    let grpc = serve_grpc(grpc, service.clone(), front, &metrics, fronts_cancel.clone());
+    let http_url = http.url(&config.advertised().http);
+    let grpc = serve_grpc(grpc, &http_url, service.clone(), front, &metrics, fronts_cancel.clone());
     let http =
         serve_http(&config.http, http, service.clone(), front, &metrics, fronts_cancel.clone());
     let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());

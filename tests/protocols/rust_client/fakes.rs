@@ -170,7 +170,8 @@ impl Nodes {
             let cancel = CancellationToken::new();
             let (mut limits, metrics) = (FrontLimits::default(), Metrics::new());
             limits.clients.message_max = 4 << 20;
-            let mode = serve_grpc(listener.into(), node.clone(), limits, &metrics, cancel.clone());
+            let mode =
+                serve_grpc(listener.into(), "", node.clone(), limits, &metrics, cancel.clone());
             nodes.nodes.push(node);
             nodes.stop.push((cancel, Some(mode)));
         }

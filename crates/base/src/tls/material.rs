@@ -232,7 +232,8 @@ impl Material {
         let first = chain.into_iter().min_by_key(|info| info.not_after_s).map(|it| ("cert", it));
         Ok(Material {
             resp: server(settings.resp, &[])?,
-            grpc: server(settings.grpc, &["h2"])?,
+            // A client of HTTP/1 is told where the HTTP port is.
+            grpc: server(settings.grpc, &["h2", "http/1.1", "http/1.0"])?,
             http: server(settings.http, &["http/1.1", "http/1.0"])?,
             peer: peer.transpose()?,
             expiring: first.into_iter().chain(ca).collect(),

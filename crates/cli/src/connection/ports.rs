@@ -97,8 +97,8 @@ fn wrong_port(
 /// The kind of port at an address; `None` if the server is not a raftcache node.
 async fn port_at(addr: &str, security: &Security) -> io::Result<Option<PortKind>> {
     match &first_bytes(addr, security, HTTP_REQUEST).await?[..] {
-        // Both the gRPC and the HTTP port answer so if they require TLS.
-        b"HTTP/1.1 400" => return Ok(None),
+        // The gRPC port answers so, and the HTTP port if it requires TLS.
+        b"HTTP/1.1 400" => {}
         answer if answer.starts_with(b"HTTP") => return Ok(Some(PortKind::Http)),
         [b'-' | b'+', ..] => return Ok(Some(PortKind::Resp)),
         answer if *answer == MAGIC => return Ok(Some(PortKind::Peer)),

@@ -19,6 +19,7 @@ use super::admin::AdminGrpc;
 use super::alias::{self, Alias};
 use super::health::HealthGrpc;
 use super::large_messages::LargeMessages;
+use super::plain_http::OnlyGrpc;
 use super::rpc_access::Guarded;
 use super::service::{CacheGrpc, head};
 use super::stream_buffers::LongStreams;
@@ -45,8 +46,10 @@ const RESET_STREAMS_MAX: usize = 2048;
 /// Serves `cache.CacheService` (also as `pb.CacheService`), `cache.AdminService`, health and reflection (v1 and
 /// v1alpha) on `listener` until `cancel` is cancelled; then pipelines stop reading, after `shutdown.quiet` no
 /// connection is accepted, and the task ends when the requests in flight are answered or the grace has passed.
+/// A client of plain HTTP is told to use `http_url`.
 pub fn serve_grpc(
     listener: ClientPort,
+    http_url: &str,
     service: Arc<dyn Admin>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
@@ -57,10 +60,11 @@ pub fn serve_grpc(
     let listener =
         Listener::new(listener, "grpc", greeting, limits.clients, metrics, quiet.clone());
     let front = Arc::new(FrontEnd::new("grpc", service.clone(), limits, metrics));
+    let http_url = Arc::from(http_url);
     spawn("grpc front end", async move {
         tokio::select! {
             biased;
-            result = serve_router(&front, service, listener, &cancel, quiet) => Ok(result?),
+            result = serve_router(&front, service, listener, http_url, &cancel, quiet) => Ok(result?),
             () = grace(&cancel, limits, "grpc") => Ok(()),
         }
     })
@@ -70,6 +74,7 @@ async fn serve_router(
     front: &Arc<FrontEnd>,
     admin: Arc<dyn Admin>,
     listener: Listener,
+    http_url: Arc<str>,
     cancel: &CancellationToken,
     quiet: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
@@ -95,6 +100,7 @@ async fn serve_router(
         reflection().build_v1alpha().expect("the descriptors were built with this program");
     let service = Arc::clone(&front.service);
     Server::builder()
+        .accept_http1(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(limits.clients.streams_per_connection_max)
@@ -103,6 +109,10 @@ async fn serve_router(
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .http2_max_header_list_size(Some(HEADERS_BYTES_MAX))
         .layer(TrackingLayer)
+        .layer(tower_layer::layer_fn(move |inner| OnlyGrpc {
+            http_url: Arc::clone(&http_url),
+            inner,
+        }))
         .layer(tower_layer::layer_fn(move |inner: Routes| Guarded {
             service: Arc::clone(&service),
             inner,

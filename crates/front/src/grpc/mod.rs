@@ -14,6 +14,7 @@ mod import;
 mod import_keys;
 mod large_messages;
 pub mod pipeline;
+mod plain_http;
 mod receipts;
 pub mod routing;
 pub mod rpc_access;

@@ -66,6 +66,12 @@ impl ClientPort {
         let handshake = ClientHandshake::new(Arc::clone(certificates), protocol, metrics);
         Ok(ClientPort { socket, tls: Some((handshake, HandshakeThread::start(HANDSHAKE_NICE)?)) })
     }
+
+    /// The URL of an HTTP port that clients reach at `address`.
+    pub fn url(&self, address: &str) -> String {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{address}")
+    }
 }
 
 impl From<TcpListener> for ClientPort {

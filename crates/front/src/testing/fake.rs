@@ -308,9 +308,9 @@ impl FrontEnds {
         let http = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (grpc_addr, http_addr) = (grpc.local_addr().unwrap(), http.local_addr().unwrap());
         let service = || Arc::clone(&fake);
-        let options = HttpOptions::default();
+        let (options, http_url) = (HttpOptions::default(), format!("http://{http_addr}"));
         FrontEnds {
-            grpc: serve_grpc(grpc.into(), service(), limits, &metrics, cancel.clone()),
+            grpc: serve_grpc(grpc.into(), &http_url, service(), limits, &metrics, cancel.clone()),
             http: serve_http(&options, http.into(), service(), limits, &metrics, cancel.clone()),
             fake,
             metrics,
