@@ -125,6 +125,7 @@ impl WatchParameters {
         let mut options =
             WatchOptions::new(filter.clone(), after.map_or(WatchStart::Now, WatchStart::Cursor));
         options.list = self.list;
+        options.ends_on_outage = true;
         options.progress_interval = self.progress_interval.unwrap_or(options.progress_interval);
         options
     }

@@ -167,7 +167,9 @@ impl<G: LocalGroup> Service<G> {
             Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
         let (wire, users, busy) = (Arc::clone(&transport), parts.control.users(), Arc::default());
         let router = Router::new(node, registry, wire, table.clone(), epoch_seen, options.reads);
-        let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
+        let status = Arc::clone(&parts.status);
+        let feed =
+            FeedHub::new(node, router.clone(), &transport, status, &table, options.feed, &metrics);
         let leaders = ShardLeaders::new(node, router.clone(), &transport, Arc::clone(&parts.clock));
         let forwarder = forwarder_of(node, &router, &table, &busy, &options, &metrics);
         let inner = Inner {

@@ -17,7 +17,6 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId, Origin, Query, Reason, Sent,
@@ -47,13 +46,9 @@ use crate::retries::room_wait::SpaceShortage;
 use crate::routing::busy_shards::BusyShards;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, Router, Target};
-use crate::routing::status::StatusSource;
+use crate::routing::status::{StatusSource, out_of_reach_error};
 use crate::safeguards::ServiceSafeguards as _;
 use crate::service_options::Options;
-
-/// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
-/// notice.
-pub(crate) const NOT_CONNECTED_MS: u64 = 500;
 
 /// Sends requests to their shards, on this node or another, and retries them.
 pub(crate) struct Dispatcher<G> {
@@ -442,8 +437,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         }
         let group = GroupId::of_shard(at.shard);
         if at.local.is_none() && self.status.out_of_reach().contains(&group) {
-            let silent_ms = NOT_CONNECTED_MS;
-            return Error::from(Reason::NoQuorum { group, silent_ms }).retry_after(RETRY_AFTER);
+            return out_of_reach_error(group);
         }
         match self.status.storage_problem().filter(|_| at.local.is_none()) {
             Some(detail) => Reason::StorageFailed { detail },

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::{Error, GroupId, Level, Reason};
 
 use super::Inner;
 use crate::admission::Permit;
-use crate::dispatch::dispatcher::NOT_CONNECTED_MS;
 use crate::request::Operation;
 use crate::routing::local_group::LocalGroup;
+use crate::routing::status::out_of_reach_error;
 
 /// How often a request at a starting node checks what has no change notification.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,8 +83,7 @@ impl<G: LocalGroup> Inner<G> {
             let mut out_of_reach = self.dispatcher.status.out_of_reach();
             out_of_reach.remove(&group);
             if shards > 0 && out_of_reach.len() >= shards {
-                let error = Error::from(Reason::NoQuorum { group, silent_ms: NOT_CONNECTED_MS });
-                return Err(error.retry_after(RETRY_AFTER));
+                return Err(out_of_reach_error(group));
             }
             if now() >= deadline {
                 return Err(if shards == 0 {

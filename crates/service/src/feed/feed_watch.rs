@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
@@ -113,12 +113,13 @@ impl FeedWatch {
             }
         };
         let resumes_listing = options.list && matches!(options.start, WatchStart::Cursor(_));
+        let outage = options.ends_on_outage.then(OnceLock::new);
         hub.metrics.watchers.inc();
         FeedWatch {
             hub: Arc::clone(hub),
             reader,
             reader_options,
-            interest: Arc::new(WatchInterest { filter, slots, wake: Notify::new() }),
+            interest: Arc::new(WatchInterest { filter, slots, wake: Notify::new(), outage }),
             tables: hub.table.clone(),
             table,
             shards: BTreeMap::new(),
@@ -150,6 +151,7 @@ impl FeedWatch {
     ///
     /// # Errors
     /// `Stopping` once the node stops. A last `Progress` precedes it, unless the watch is catching up.
+    /// With `ends_on_outage`, also `NoQuorum` or `NoLeader`.
     pub async fn next(&mut self) -> Result<WatchUpdate, Error> {
         loop {
             if let Some(update) = self.step().await? {
@@ -204,6 +206,9 @@ impl FeedWatch {
         }
         if self.is_last_round {
             return Err(Reason::Stopping.into());
+        }
+        if let Some(error) = self.interest.outage.as_ref().and_then(OnceLock::get) {
+            return Err(error.clone());
         }
         if take(&mut self.has_advanced) {
             self.begin_round();

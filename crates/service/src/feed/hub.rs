@@ -25,6 +25,7 @@ use super::watch_options::FeedLimits;
 use crate::metrics::ServiceMetrics;
 use crate::metrics::feed_metrics::FeedMetrics;
 use crate::routing::shard_access::ShardAccess;
+use crate::routing::status::StatusSource;
 
 /// A task that ends when this handle is dropped, or the hub stops.
 pub(super) type FeedTask = AbortOnDropHandle<Option<Option<()>>>;
@@ -58,12 +59,13 @@ impl FeedHub {
         node: NodeId,
         shards: Arc<dyn ShardAccess>,
         transport: &SharedTransport,
+        status: Arc<dyn StatusSource>,
         table: &watch::Receiver<Arc<RoutingTable>>,
         limits: FeedLimits,
         metrics: &Metrics,
     ) -> Arc<Self> {
         Arc::new(FeedHub {
-            feeds: Arc::new(ShardFeeds { node, shards, transport: Arc::clone(transport) }),
+            feeds: Arc::new(ShardFeeds { node, shards, transport: Arc::clone(transport), status }),
             table: table.clone(),
             budget: metrics.budgets.named("watches", limits.buffers_size_max),
             metrics: metrics.of::<ServiceMetrics>().feed.clone(),

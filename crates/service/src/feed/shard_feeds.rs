@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::routing::feed_replica::FeedReplica;
 use crate::routing::shard_access::ShardAccess;
+use crate::routing::status::StatusSource;
 
 /// The deadline of one call to one replica.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +29,7 @@ pub(super) struct ShardFeeds {
     pub(super) node: NodeId,
     pub(super) shards: Arc<dyn ShardAccess>,
     pub(super) transport: SharedTransport,
+    pub(super) status: Arc<dyn StatusSource>,
 }
 
 impl ShardFeeds {

@@ -1,8 +1,9 @@
 //! The task that reads one shard's new records for all watches of this node.
 //!
 //! It reads the local replica while that keeps up, and otherwise long-polls the leader. Its confirmations at the leader
-//! date the watches' progress, and keep the shard recording.
+//! date the watches' progress, and keep the shard recording. When they cease, it reports an outage to the watches.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_client::shared::backoff::Backoff;
 use raftcache_core::codec::feed_frames::FeedReadMode;
 use raftcache_core::feed::{Detail, FeedRead, FeedReply, FeedRequest, Filter, Point, ReadFrom};
-use raftcache_core::types::{Error, Generation, Reason, ShardId, SlotSet};
+use raftcache_core::types::{Error, Generation, GroupId, Reason, ShardId, SlotSet};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -23,6 +24,12 @@ pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(5), CONFIRM_INTERVAL);
 /// Pauses between the reads of a busy shard. They grow while no record is watched.
 const READ_PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(10));
+/// How often a tail that awaits a confirmation checks for an outage. It counts checks, because a pause of this node is none.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// So many checks in a row without a quorum are an outage. Fewer happen after a pause, or in a slow election.
+const NO_QUORUM_CHECKS: u32 = 3;
+/// So many checks are an outage in any case: far more than an election takes.
+const NO_LEADER_CHECKS: u32 = 20;
 const READ_BYTES_MAX: u32 = 256 << 10;
 /// Reads of single watches that are in flight to one shard.
 const CATCH_UP_READS_MAX: usize = 16;
@@ -62,8 +69,26 @@ impl ShardTail {
         futures_util::future::join(confirmations, self.follow()).await;
     }
 
-    /// Asks for the leader's position until it answers.
+    /// Waits for a confirmation. It reports an outage again and again, for the watches that begin meanwhile.
     async fn confirm(&self) -> ConfirmedPoint {
+        let (mut asked, group) = (pin!(self.ask_leader()), GroupId::of_shard(self.shard));
+        let (mut checks, mut without_quorum) = (0, 0);
+        loop {
+            if let Ok(confirmed) = timeout(OUTAGE_CHECK_INTERVAL, &mut asked).await {
+                return confirmed;
+            }
+            let lost = self.feeds.shards.lost_quorum(group, &*self.feeds.status);
+            checks += 1;
+            without_quorum = if lost.is_some() { without_quorum + 1 } else { 0 };
+            if without_quorum >= NO_QUORUM_CHECKS || checks >= NO_LEADER_CHECKS {
+                let error = lost.unwrap_or_else(|| Reason::NoLeader { group }.into());
+                self.state.lock().report_outage(&error);
+            }
+        }
+    }
+
+    /// Asks for the leader's position until it answers.
+    async fn ask_leader(&self) -> ConfirmedPoint {
         let mut retries = RETRY_PAUSES;
         loop {
             let as_of = now();

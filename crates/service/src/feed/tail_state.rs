@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use raftcache_base::byte_budget::ReservedBytes;
@@ -13,8 +13,8 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::feed::{
     Content, Detail, Effect, FeedHead, FeedRead, FeedRecord, Filter, Point, RecordBody,
 };
-use raftcache_core::types::SlotSet;
 use raftcache_core::types::database::client_key;
+use raftcache_core::types::{Error, SlotSet};
 use tokio::sync::Notify;
 
 use super::filter_index::FilterIndex;
@@ -27,6 +27,8 @@ pub(super) struct WatchInterest {
     pub(super) filter: Filter,
     pub(super) slots: SlotSet,
     pub(super) wake: Notify,
+    /// The error that ends the watch. `None` for a watch that outlasts outages.
+    pub(super) outage: Option<OnceLock<Error>>,
 }
 
 /// Every write that the shard acknowledged before `as_of` precedes `point`.
@@ -118,6 +120,16 @@ impl TailState {
         match self.next {
             Some(next) => self.advance(next),
             None => self.skip_to(confirmed.point),
+        }
+    }
+
+    /// Ends the watches that do not outlast an outage.
+    pub(super) fn report_outage(&self, error: &Error) {
+        for WatchQueue { interest, .. } in self.queues.values() {
+            if let Some(outage) = &interest.outage {
+                outage.get_or_init(|| error.clone());
+                interest.wake.notify_one();
+            }
         }
     }
 

@@ -35,6 +35,8 @@ pub struct WatchOptions {
     pub list: bool,
     /// Stops reading slots whose keys the cluster may have lost.
     pub halt_on_loss: bool,
+    /// Ends the watch when a watched shard is out of service, so that its client can move to another node.
+    pub ends_on_outage: bool,
     /// Without values, takes any atomic group that the ring holds. For a reader whose updates enter no message.
     pub takes_large_groups: bool,
     /// Kept between 250 ms and one hour.
@@ -57,6 +59,7 @@ impl WatchOptions {
             start,
             list: false,
             halt_on_loss: false,
+            ends_on_outage: false,
             takes_large_groups: false,
             progress_interval,
         }

@@ -15,6 +15,7 @@ use raftcache_raft::shard_group::ShardGroup;
 use crate::routing::feed_replica::FeedReplica;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Route, Router, Target};
+use crate::routing::status::{StatusSource, out_of_reach_error};
 
 pub(crate) trait ShardAccess: Send + Sync {
     fn routing_table(&self) -> Arc<RoutingTable>;
@@ -24,6 +25,9 @@ pub(crate) trait ShardAccess: Send + Sync {
 
     /// Learns from a check at `node`.
     fn learn(&self, group: GroupId, node: NodeId, error: Option<&Error>);
+
+    /// The error for a group that has no quorum, as this node sees it.
+    fn lost_quorum(&self, group: GroupId, status: &dyn StatusSource) -> Option<Error>;
 
     /// Watches a key at the local replica, if that believes in `leader`.
     fn watch(
@@ -75,6 +79,13 @@ impl<G: LocalGroup> ShardAccess for Router<G> {
             None => self.learn_leader(group, node),
             Some(Reason::NotOwner { epoch }) => self.learn_epoch(*epoch),
             Some(_) => self.forget_leader(group, node),
+        }
+    }
+
+    fn lost_quorum(&self, group: GroupId, status: &dyn StatusSource) -> Option<Error> {
+        match self.registry().get(group) {
+            Some(local) => local.lost_quorum(),
+            None => status.out_of_reach().contains(&group).then(|| out_of_reach_error(group)),
         }
     }
 

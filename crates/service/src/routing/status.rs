@@ -8,7 +8,8 @@ use raftcache_admin_model::{
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, Level, NodeId};
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::{Error, GroupId, Level, NodeId, Reason};
 
 use crate::routing::registry::Registry;
 
@@ -80,6 +81,12 @@ pub trait StatusSource: Send + Sync + 'static {
     fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {
         std::future::ready(Vec::new()).boxed()
     }
+}
+
+/// The error for a group in `StatusSource::out_of_reach`.
+pub(crate) fn out_of_reach_error(group: GroupId) -> Error {
+    // Connections take at least this long to notice.
+    Error::from(Reason::NoQuorum { group, silent_ms: 500 }).retry_after(RETRY_AFTER)
 }
 
 /// Why a node does not serve requests for every shard, or does not vote where it should; empty if it does both.

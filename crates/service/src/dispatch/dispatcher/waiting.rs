@@ -20,6 +20,7 @@ use crate::retries::attempts::{RetryDecision, lacks_space};
 use crate::retries::room_wait::{RoomWait, SpaceShortage};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::router::{Located, Route, RoutingVersion};
+use crate::routing::shard_access::ShardAccess as _;
 use crate::safeguards::ServiceSafeguards as _;
 
 /// How often an attempt that has outlasted its deadline checks that the deadline may still grow.
@@ -184,11 +185,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     pub(crate) fn has_quorum(&self, shard: ShardId) -> bool {
-        let group = GroupId::of_shard(shard);
-        match self.router.registry().get(group) {
-            Some(local) => local.lost_quorum().is_none(),
-            None => !self.status.out_of_reach().contains(&group),
-        }
+        self.router.lost_quorum(GroupId::of_shard(shard), &*self.status).is_none()
     }
 
     /// All shards count, because a dead one can keep the slots of others locked.

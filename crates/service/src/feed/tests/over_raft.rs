@@ -93,6 +93,53 @@ async fn a_shard_without_a_quorum_shows_no_progress() {
     assert_eq!(drain(&mut watch).await, ["set k"]);
 }
 
+fn ending_on_outage(start: WatchStart) -> WatchOptions {
+    WatchOptions { ends_on_outage: true, ..WatchOptions::new(Filter::default(), start) }
+}
+
+/// The reason that ends the watch, and the whole seconds until then.
+async fn end_of(watch: &mut FeedWatch) -> (&'static str, u64) {
+    let began = now();
+    loop {
+        let update = timeout_at(began + Duration::from_secs(60), watch.next()).await;
+        if let Err(error) = update.expect("the watch ends") {
+            assert!(error.retryable(), "{error}");
+            return (error.reason.name(), (now() - began).as_secs());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_ends_the_watches_of_clients_and_a_failover_does_not() {
+    let (cluster, services) = start().await;
+    let mut watches = Vec::new();
+    for service in services.values() {
+        let watch = service.watch(ending_on_outage(WatchStart::Now), now(), soon());
+        watches.push(watch.await.unwrap());
+    }
+    let (old, _) = cluster.leader(&[]).await;
+    cluster.isolate(old);
+    put(&cluster.leader(&[old]).await.1, "k", "1").await.unwrap();
+    for watch in &mut watches {
+        assert_eq!(drain(watch).await, ["set k"]);
+    }
+
+    cluster.network.partition(&[&[NodeId(1)], &[NodeId(2)], &[NodeId(3)]]);
+    let ends = futures_util::future::join_all(watches.iter_mut().map(end_of)).await;
+    assert!(ends[..3].iter().all(|end| matches!(end, ("no_quorum", ..4))), "{ends:?}");
+    // This node has no replica, and still reaches all of them.
+    assert_eq!(ends[3], ("no_leader", 10));
+    let (service, deadline) = (&services[&NodeId(1)], now() + Duration::from_secs(60));
+    let refused = service.watch(ending_on_outage(WatchStart::Now), now(), deadline).await;
+    assert_eq!(refused.err().unwrap().reason.name(), "no_quorum");
+    assert!(deadline - now() > Duration::from_secs(58));
+
+    cluster.network.heal();
+    put(&cluster.leader(&[]).await.1, "l", "1").await.unwrap();
+    let resumed = ending_on_outage(WatchStart::Cursor(watches[0].cursor()));
+    assert_eq!(drain(&mut service.watch(resumed, now(), soon()).await.unwrap()).await, ["set l"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn followers_serve_records_that_the_leader_lacks() {
     let (cluster, services) = start().await;
