@@ -1,5 +1,6 @@
 //! The wrapper around every call, for all protocols: deadline, metrics, tracing and panic recovery.
 
+use std::ops::Deref;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,7 +22,8 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Error, Keys, LimitSetting, OperationKind, Reason, ShardAnswer,
+    Answer, CallerRequestId, Error, Keys, LimitSetting, OperationKind, Reason, Resource,
+    ShardAnswer,
 };
 use raftcache_service::{Demand, Execute, Operation, Request, Response, ShardSpan, Shedder};
 use tracing::{Instrument as _, Span};
@@ -32,7 +34,7 @@ use crate::metrics::FrontMetrics;
 use crate::request_subject::RequestSubject;
 use crate::retry_hint::{RetryHint, keeps_short_hint};
 use crate::script_sender::name_script_sender;
-use crate::socket::activity::Activity;
+use crate::socket::activity::{Activity, LongCallPermit};
 use crate::{FrontLimits, heavy_polls};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
@@ -64,6 +66,7 @@ pub struct FrontEnd {
     all_seconds: HistogramVec,
     in_flight: IntGauge,
     refused_on_connection: IntCounter,
+    refused_long_calls: IntCounter,
 }
 
 /// Who sent a request, when, and with which deadline.
@@ -249,6 +252,7 @@ impl FrontEnd {
             all_seconds,
             in_flight,
             refused_on_connection,
+            refused_long_calls: metrics.refused.with_label_values(&[Resource::LongCalls.label()]),
         }
     }
 
@@ -280,6 +284,16 @@ impl FrontEnd {
             continues: false,
             span: ShardSpan::default(),
         }
+    }
+
+    /// Admits a call that may keep its stream for long, if its connection is known.
+    pub(crate) fn admit_long_call<A: Deref<Target = Activity>>(
+        &self,
+        activity: Option<A>,
+    ) -> Result<Option<LongCallPermit<A>>, Error> {
+        let calls_max = self.limits.clients.streams_per_connection_max as usize;
+        let permit = activity.map(|activity| LongCallPermit::take(activity, calls_max));
+        permit.transpose().inspect_err(|_| self.refused_long_calls.inc())
     }
 
     /// The node's settings, lowered to the limits of the cluster.

@@ -148,6 +148,7 @@ async fn block(
     budget: &ReplyBudget,
     unsent: &mut Option<Delivery>,
 ) -> Result<RespValue, Error> {
+    let _long_call = front.admit_long_call(call.activity)?;
     let options = WaitOptions { deadline: Some(call.deadline), request_id: request.request_id };
     let mut waiter = admit_waiter(&*front.service, command, options)?;
     let sender = call.unchecked_sender().unwrap_or_default();

@@ -103,7 +103,8 @@ async fn serve_router(
         .accept_http1(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(limits.clients.streams_per_connection_max)
+        // At this limit a library queues its calls. So long calls get only half.
+        .max_concurrent_streams(2 * limits.clients.streams_per_connection_max)
         .http2_keepalive_interval(Some(limits.clients.keepalive_interval))
         .http2_keepalive_timeout(Some(limits.clients.keepalive_timeout))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))

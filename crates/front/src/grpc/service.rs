@@ -5,11 +5,12 @@ mod lock_wait;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::limits::FILL_WAIT_MS_MAX;
 use raftcache_core::types::{Error, OperationKind, Reason};
 use raftcache_service::{self as service, NodeStatus};
 use tokio_util::sync::CancellationToken;
@@ -20,11 +21,17 @@ use super::commands::transaction::CheckedMany;
 use super::commands::{KeyRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
-use super::{error_status, routing, stream_buffers, watch_rpc};
+use super::{error_status, fields, routing, stream_buffers, watch_rpc};
 use crate::access::{Sender, authorization};
 use crate::front_end::{Checked, FrontEnd, RequestContext};
+use crate::socket::activity::{Activity, LongCallPermit};
 use crate::socket::tracking::{ConnectionHandle, ResponsePops};
 use crate::{FrontLimits, validate, watch_session};
+
+/// The longest `wait` of a `GetOrFill` on a connection that takes no more long calls.
+const CROWDED_FILL_WAIT: Duration = Duration::from_millis(250);
+
+type LongCall = Option<LongCallPermit<Arc<Activity>>>;
 
 /// A call's arrival time (before its message was read), time-out and connection.
 #[derive(Clone, Debug)]
@@ -88,6 +95,11 @@ impl CacheGrpc {
 
     fn refuse(&self, error: &Error) -> Status {
         error_status::status(error, &self.front.table())
+    }
+
+    fn admit_long_call(&self, extensions: &Extensions) -> Result<LongCall, Status> {
+        let activity = call_info(extensions).handle.map(|handle| handle.0);
+        self.front.admit_long_call(activity).map_err(|error| self.refuse(&error))
     }
 
     /// Checks, runs and translates an operation of one key.
@@ -240,6 +252,7 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         if request.get_ref().wait.unwrap_or_default() == pb::Ttl::default() {
             return self.one(request).await;
         }
+        let _long_call = self.admit_long_call(request.extensions())?;
         self.lock_waiting(request).await
     }
 
@@ -259,8 +272,18 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
 
     async fn get_or_fill(
         &self,
-        request: Request<pb::GetOrFillRequest>,
+        mut request: Request<pb::GetOrFillRequest>,
     ) -> Result<Response<pb::GetOrFillResponse>, Status> {
+        // The check refuses a `wait` that is no duration, or too long.
+        let may_wait = CROWDED_FILL_WAIT..=Duration::from_millis(FILL_WAIT_MS_MAX);
+        let wait = request.get_ref().wait.and_then(|wait| fields::duration("wait", wait).ok());
+        let is_long = wait.is_some_and(|wait| may_wait.contains(&wait));
+        let long_call = is_long.then(|| self.admit_long_call(request.extensions()));
+        if let Some(Err(_)) = long_call {
+            // Most of these calls are hits, which must not fail. The others get `BUSY`, and ask again.
+            request.get_mut().wait =
+                Some(fields::ttl_of_ms(validate::millis_up(CROWDED_FILL_WAIT)));
+        }
         self.one(request).await
     }
 
@@ -390,6 +413,7 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         request: Request<pb::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (metadata, extensions, message) = request.into_parts();
+        let long_call = self.admit_long_call(&extensions)?;
         let (info, front) = (call_info(&extensions), Arc::clone(&self.front));
         let refuse = move |error: Error| error_status::status(&error, &front.table());
         let parameters = watch_rpc::parameters(message).map_err(&refuse)?;
@@ -397,7 +421,7 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         let activity = info.handle.clone().map(|handle| handle.0);
         let messages = watch_session::open(&self.front, parameters, call, activity).await;
         let responses = messages.map_err(&refuse)?.map_ok(watch_rpc::response).map_err(refuse);
-        Ok(self.answer(stream_buffers::respond(&extensions, Box::pin(responses))))
+        Ok(self.answer(stream_buffers::respond(&extensions, holding(long_call, responses))))
     }
 
     type PipelineStream = PipelineStream;
@@ -407,6 +431,7 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         request: Request<Streaming<pb::PipelineRequest>>,
     ) -> Result<Response<PipelineStream>, Status> {
         let (metadata, extensions, input) = request.into_parts();
+        let long_call = self.admit_long_call(&extensions)?;
         let CallInfo { timeout, handle, .. } = call_info(&extensions);
         let trace = traceparent(&metadata).map(str::to_owned);
         let front = Arc::clone(&self.front);
@@ -417,8 +442,18 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         let input =
             stream_buffers::requests(&extensions, input, front.limits.clients.small_message_max());
         let responses = pipeline::run(front, input, caller, cancel);
-        Ok(self.answer(stream_buffers::respond(&extensions, responses)))
+        Ok(self.answer(stream_buffers::respond(&extensions, holding(long_call, responses))))
     }
+}
+
+/// Keeps `long_call` until `messages` is dropped.
+fn holding<T: 'static>(
+    long_call: LongCall,
+    messages: impl Stream<Item = T> + Send + 'static,
+) -> BoxStream<'static, T> {
+    Box::pin(messages.inspect(move |_| {
+        let _held = &long_call;
+    }))
 }
 
 fn health(node: NodeStatus, table: &RoutingTable) -> pb::HealthResponse {

@@ -5,6 +5,7 @@
 //! an unfinished request, and unread replies. The first two spare Redis clients by default; their idle connections
 //! are closed only to admit new ones ([`super::limiter`]).
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
@@ -112,6 +113,8 @@ pub struct Activity {
     replies: Arc<ConnectionReplyBudget>,
     /// Operations in flight; more than requests where streams carry many.
     operations: AtomicUsize,
+    /// See [`LongCallPermit`].
+    long_calls: AtomicUsize,
     /// Answers, or pieces of them, that wait to be taken.
     offered: AtomicUsize,
     /// Last time one was offered to a client that had taken all, or taken.
@@ -148,6 +151,7 @@ impl Activity {
             replies,
             used_us: AtomicU64::new(0),
             operations: AtomicUsize::new(0),
+            long_calls: AtomicUsize::new(0),
             offered: AtomicUsize::new(0),
             taken_us: AtomicU64::new(0),
             reclaimed: AtomicBool::new(false),
@@ -377,6 +381,29 @@ pub struct OperationPermit<'a> {
 impl Drop for OperationPermit<'_> {
     fn drop(&mut self) {
         self.activity.operations.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counts a call that may keep its stream for long, until dropped: a watch, a pipeline or a call that waits.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct LongCallPermit<A: Deref<Target = Activity>>(A);
+
+impl<A: Deref<Target = Activity>> LongCallPermit<A> {
+    /// One of the connection's `calls_max` permits, or `ResourceExhausted` at once.
+    pub(crate) fn take(activity: A, calls_max: usize) -> Result<Self, Error> {
+        let before = activity.long_calls.fetch_add(1, Ordering::Relaxed);
+        let held = LongCallPermit(activity);
+        if before >= calls_max {
+            return Err(Error::exhausted(Resource::LongCalls, calls_max));
+        }
+        Ok(held)
+    }
+}
+
+impl<A: Deref<Target = Activity>> Drop for LongCallPermit<A> {
+    fn drop(&mut self) {
+        self.0.long_calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

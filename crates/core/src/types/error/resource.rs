@@ -64,6 +64,7 @@ resources! {
     RequestBytes = "bytes in flight", "request_bytes", AfterPause;
     AdmissionDelay = "milliseconds of waiting at the front end", "admission_delay", AfterPause;
     ConnectionRequests = "requests in flight on the connection", "connection_requests", Return;
+    LongCalls = "watches, pipelines and waiting calls on the connection (clients.streams_per_connection_max)", "connection_streams", Return;
     ConnectionReplyBytes = "bytes of replies not taken on the connection", "connection_reply_bytes", WithReplyBudget;
     ReplyBytes = "bytes of replies not taken", "reply_bytes", WithReplyBudget;
     AddressRate = "the address's rate", "address_rate", Return;

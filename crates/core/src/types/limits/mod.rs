@@ -293,7 +293,7 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// Reply bytes that a connection may always hold, whatever the others hold: small replies go through while other
 /// clients do not read theirs.
 pub const REPLIES_FREE_BYTES: usize = 64 * 1024;
-/// HTTP/2 streams open on one client connection.
+/// Watches, pipelines and waiting calls on one gRPC connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 /// Forwarded callers that wait for fills. Each occupies a frame of the peer connection, and Raft's frames must not wait
 /// behind them.
