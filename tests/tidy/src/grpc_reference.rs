@@ -25,6 +25,42 @@ grpcurl -plaintext -d '{"key": "a"}' localhost:8082 cache.CacheService/Get
 - With [TLS and users](../operate/security.md), replace `-plaintext` by `-cacert ca.crt`, and add `-H "authorization: Basic ..."`.
 - The nodes also serve `grpc.health.v1`, and `cache.CacheService` under the name `pb.CacheService`.
 
+## Generate stubs
+
+Applications need only `cache.proto`, which imports nothing. The packages have it in `share/raftcache/proto`.
+
+| language | where the generated code is |
+| --- | --- |
+| Python | the modules `cache_pb2` and `cache_pb2_grpc` |
+| Go | the package `raftcache/cachepb`, below the directory of `--go_out` |
+| Java | the package `io.raftcache` |
+| C# | the namespace `Raftcache` |
+
+For Java and Kotlin, generate from a copy in which `key_bytes` is named `key_raw`, and so on. Otherwise protoc writes `getKeyBytes()`
+for both `key` and `key_bytes`, which does not compile. Field names are not sent, so the copy is the same interface.
+
+<!-- not run: tests/grpc runs it for java -->
+```sh
+mkdir -p src/main/proto src/main/java
+sed 's/_bytes = /_raw = /' proto/cache.proto > src/main/proto/cache.proto
+protoc -I src/main/proto --java_out=src/main/java cache.proto
+```
+
+## Share a channel
+
+One channel serves a whole process. Its target may name several nodes, as `ipv4:10.0.0.1:8080,10.0.0.2:8080` does in Python.
+Nodes ignore the `:authority`. With TLS, the library compares it with the certificate, so set `grpc.default_authority` to a name of all nodes.
+
+- **Long calls.** A connection takes 1,024 watches, pipelines, blocking commands and `Lock` calls with a `wait`
+  (`clients.streams_per_connection_max`). The next one gets `RESOURCE_EXHAUSTED` at once. `GetOrFill` counts too, but beyond the limit
+  it waits only 250 ms. As many streams again are left for other calls, such as the renewal of a lock.
+- **Time-outs.** Any number of calls may time out or be cancelled. The connection and its other calls go on.
+- **Keepalive.** A client may send pings at any rate.
+- **Health.** `grpc.health.v1` turns `NOT_SERVING` when a shard has no quorum, as the node sees it. The
+  [watches of that shard end](../guide/watch.md#resume-a-watch) with `UNAVAILABLE`. A failover does neither.
+
+A request that is not gRPC, as from curl, gets the status 400 and the address of the node's [HTTP API](http.md).
+
 ## Metadata
 
 | key | in | meaning |
