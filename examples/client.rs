@@ -82,7 +82,9 @@ async fn locks(client: &Client) -> Result<(), Error> {
     write.set("{job}data", "mine");
     match client.atomic(&write, &[Watch::new("{job}lock", token)]).await? {
         Transacted::Done(_) => println!("written under token {token}"),
-        Transacted::Aborted { .. } => println!("the lock was lost meanwhile; nothing was written"),
+        Transacted::Aborted { .. } | Transacted::ConditionFailed { .. } => {
+            println!("the lock was lost meanwhile; nothing was written")
+        }
     }
     let freed = client.unlock("{job}lock", &owner, token).await?;
     println!("unlocked: {}", freed.unlocked);

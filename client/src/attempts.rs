@@ -79,6 +79,7 @@ impl Attempts {
             reason: failure.reason,
             message: failure.message,
             field: failure.field,
+            operation: failure.operation,
             retry_after: failure.retry_after,
             attempts: self.made + 1,
         }
@@ -87,6 +88,10 @@ impl Attempts {
     /// Records a failed attempt and decides what follows; `random` is in 0 to 1.
     pub fn failed(&mut self, failure: Failure, random: f64) -> Next {
         self.made += 1;
+        if failure.operation.is_some() {
+            // The shard remembers an undone batch under its request id, so no lost attempt can apply it.
+            self.unknown = None;
+        }
         if self.write && self.unknown.is_none() && failure.outcome == Outcome::Unknown {
             self.unknown = Some(failure.clone());
         }
@@ -148,6 +153,7 @@ impl Attempts {
             reason: reason.reason.clone(),
             message,
             field: at_fault.unwrap_or(reason).field.clone(),
+            operation: reason.operation,
             retry_after: self.last.as_ref().and_then(|last| last.retry_after),
             attempts: self.made,
         }
@@ -168,6 +174,7 @@ mod tests {
             reason: reason.to_owned(),
             message: reason.to_owned(),
             field: String::new(),
+            operation: None,
             retry_after: None,
             retryable,
             leader: None,

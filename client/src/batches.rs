@@ -211,11 +211,11 @@ impl Client {
         known.end(ended.err().as_ref())
     }
 
-    /// Runs a batch as one transaction, or not at all if a watch fails. The keys may belong to any shards. It is
-    /// faster if they share one `{hash tag}`. Reads without watches usually need no log entry.
+    /// Applies all of a batch, or nothing if a watch, a condition or an operation fails. The keys may belong to any shards.
+    /// It is faster if they share one `{hash tag}`. Reads without watches usually need no log entry.
     ///
     /// # Errors
-    /// Fails as [`Client::set`] does.
+    /// Fails as [`Client::set`] does, or with the error of the operation that [`Error::operation`] names.
     pub async fn atomic(&self, batch: &Batch, watches: &[Watch]) -> Result<Transacted, Error> {
         let steps: Vec<&Step> = batch.steps.iter().collect();
         let watched = watches.first().map(|watch| slot_of(&watch.key));
@@ -233,10 +233,13 @@ impl Client {
         };
         let mut known = Known::new(steps);
         let read = |answer, before: &Attempts| match answer {
-            Answer::Batch(reply) if reply.aborted => Ok(Some(Transacted::Aborted {
-                watch: reply.aborted_watch as usize,
-                version: reply.current_version,
-            })),
+            Answer::Batch(reply) if reply.aborted => {
+                let version = reply.current_version;
+                Ok(Some(match reply.aborted_operation {
+                    Some(at) => Transacted::ConditionFailed { operation: at as usize, version },
+                    None => Transacted::Aborted { watch: reply.aborted_watch as usize, version },
+                }))
+            }
             Answer::Batch(reply) => known.take_all(reply.results, before).map(|()| None),
             _ => other_answer("a transaction"),
         };

@@ -56,13 +56,20 @@ impl Done {
 /// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Transacted {
-    /// The transaction ran. An operation that failed changed nothing; the others still took effect.
+    /// The transaction ran. A result is an error only in a cluster at level 5, where an operation fails alone.
     Done(Vec<Result<Done, super::Error>>),
     /// A watch did not hold, and nothing was done.
     Aborted {
         /// Index of the failed watch, from 0.
         watch: usize,
         /// The watched key's current version; 0 if it is absent.
+        version: u64,
+    },
+    /// The condition of an operation did not hold, or its lock is not the caller's. Nothing was done.
+    ConditionFailed {
+        /// Index of the operation, from 0.
+        operation: usize,
+        /// The version of its key; 0 if it is absent.
         version: u64,
     },
 }

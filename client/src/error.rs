@@ -22,6 +22,8 @@ pub struct Error {
     pub message: String,
     /// Field of the request that is at fault, if one is. For a script that a limit has stopped, the limit's setting.
     pub field: String,
+    /// Index of the operation that has undone an atomic batch, from 0.
+    pub operation: Option<usize>,
     /// How long to wait before a retry, if a node gave a hint.
     pub retry_after: Option<Duration>,
     /// Attempts that were made.
@@ -43,6 +45,7 @@ impl Error {
             reason: reason.to_owned(),
             message: message.into(),
             field: String::new(),
+            operation: None,
             retry_after: None,
             attempts: 0,
         }
@@ -60,6 +63,8 @@ pub struct Failure {
     pub message: String,
     /// The request's field that is at fault, if one is. For a script that a limit has stopped, the limit's setting.
     pub field: String,
+    /// Index of the operation that has undone an atomic batch, from 0.
+    pub operation: Option<usize>,
     /// How long to wait before a retry, if the node gave a hint.
     pub retry_after: Option<Duration>,
     /// Whether the request can succeed unchanged later, or at another node.
@@ -91,6 +96,7 @@ impl Failure {
             reason: reason.to_owned(),
             message: message.into(),
             field: String::new(),
+            operation: None,
             retry_after: None,
             retryable: true,
             leader: None,
@@ -166,6 +172,7 @@ impl Failure {
             reason: detail.reason,
             message,
             field: detail.field,
+            operation: detail.operation.map(|at| at as usize),
             retry_after: detail.retry_after.map(duration).map(|pause| pause.min(RETRY_AFTER_MAX)),
             retryable: detail.retryable,
             leader: detail.leader.map(|hint| (hint.node_id, hint.grpc_address)),

@@ -119,7 +119,9 @@ impl Grpc {
     pub(super) async fn atomic(&mut self, commands: &[Command]) -> Answered<Vec<Reply>> {
         match self.0.atomic(&batch(commands), &[]).await? {
             Transacted::Done(steps) => steps.into_iter().map(reply).collect(),
-            Transacted::Aborted { .. } => Err(Failure::rejected("aborted")),
+            Transacted::Aborted { .. } | Transacted::ConditionFailed { .. } => {
+                Err(Failure::rejected("aborted"))
+            }
         }
     }
 
@@ -138,7 +140,7 @@ impl Grpc {
                 steps.into_iter().map(reply).collect::<Answered<Vec<Reply>>>()?;
                 Ok(true)
             }
-            Transacted::Aborted { .. } => Ok(false),
+            Transacted::Aborted { .. } | Transacted::ConditionFailed { .. } => Ok(false),
         }
     }
 

@@ -100,18 +100,19 @@ async fn many(client: &mut Client) {
         part(Part::Increment(message!(IncrementRequest, increment_request, "{b}s", delta: 1))),
         part(Part::Get(get("{b}s"))),
     ];
-    for atomic in [false, true] {
-        let batch =
-            pb::BatchRequest { operations: parts.clone(), atomic, ..pb::BatchRequest::default() };
-        let reply = client.batch(batch).await.unwrap().into_inner();
-        let results: Vec<Done> = reply.results.into_iter().filter_map(|r| r.result).collect();
-        assert!(matches!(&results[0], Done::Set(set) if set.applied), "{results:?}");
-        assert!(matches!(&results[1], Done::Increment(_)), "{results:?}");
-        let Done::Failure(failure) = &results[2] else { panic!("{results:?}") };
-        assert_eq!(failure.detail.as_ref().unwrap().reason, "not_integer");
-        let Done::Get(got) = &results[3] else { panic!("{results:?}") };
-        assert_eq!(read(got.clone()).as_deref(), Some("text"));
-    }
+    let batch = pb::BatchRequest { operations: parts.clone(), ..pb::BatchRequest::default() };
+    let undone =
+        client.batch(pb::BatchRequest { atomic: true, ..batch.clone() }).await.unwrap_err();
+    assert_eq!(undone.metadata().get("raftcache-reason").unwrap(), "not_integer");
+    assert_eq!(undone.metadata().get("raftcache-operation").unwrap(), "2");
+    let reply = client.batch(batch).await.unwrap().into_inner();
+    let results: Vec<Done> = reply.results.into_iter().filter_map(|r| r.result).collect();
+    assert!(matches!(&results[0], Done::Set(set) if set.applied), "{results:?}");
+    assert!(matches!(&results[1], Done::Increment(sum) if sum.value == 1), "{results:?}");
+    let Done::Failure(failure) = &results[2] else { panic!("{results:?}") };
+    assert_eq!(failure.detail.as_ref().unwrap().reason, "not_integer");
+    let Done::Get(got) = &results[3] else { panic!("{results:?}") };
+    assert_eq!(read(got.clone()).as_deref(), Some("text"));
     let watch = message!(Watch, watch, "{b}s", version: 1);
     let watched = pb::BatchRequest {
         operations: parts.clone(),

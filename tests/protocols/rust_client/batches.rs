@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_client::{
-    Batch, CallMode, Client, Consistency, Done, Ends, ExpireOptions, GetOptions, Options, Outcome,
-    Transacted, Value, Watch,
+    Batch, CallMode, Client, Consistency, Done, Ends, ExpireOptions, GetOptions, Only, Options,
+    Outcome, SetOptions, Transacted, Value, Watch,
 };
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{GroupId, Reason, ShardId};
@@ -179,11 +179,24 @@ async fn a_transaction_is_done_or_not() {
 
     let leader = usize::from(slot_of(b"{t}").0 % 2) + 1;
     nodes.script(leader, vec![Act::DoAndLose, Act::DoAndLose]);
+    let error = client.atomic(&batch, &[Watch::new("{t}a", version)]).await.unwrap_err();
+    let told = (error.outcome, error.reason.as_str(), error.operation);
+    assert_eq!(told, (Outcome::Rejected, "not_integer", Some(2)));
+    assert_eq!(client.get("{t}b").await.unwrap(), None);
+
+    let if_absent = SetOptions { only: Only::IfAbsent, ..SetOptions::default() };
+    let mut batch = Batch::new();
+    batch.set("{t}b", "x").set_with("{t}a", "2", if_absent);
+    let unmet = client.atomic(&batch, &[]).await.unwrap();
+    assert_eq!(unmet, Transacted::ConditionFailed { operation: 1, version });
+
+    let mut batch = Batch::new();
+    batch.increment("{t}a", 1).set("{t}b", "x");
+    nodes.script(leader, vec![Act::DoAndLose, Act::DoAndLose]);
     let done = client.atomic(&batch, &[Watch::new("{t}a", version)]).await.unwrap();
     let Transacted::Done(done) = done else { panic!("{done:?}") };
     assert!(matches!(&done[0], Ok(Done::Increment(counted)) if counted.value == 2));
     assert!(matches!(&done[1], Ok(Done::Set(written)) if written.applied));
-    assert!(matches!(&done[2], Err(error) if error.reason == "not_integer"));
 
     let wanted = |value: &'static str| [Watch::present("{t}a"), Watch::value("{t}b", value)];
     let mut write = Batch::new();
@@ -216,10 +229,8 @@ async fn a_transaction_is_done_or_not() {
     assert_eq!(client.atomic(&Batch::new(), &[]).await, Ok(Transacted::Done(Vec::new())));
 }
 
-/// What a shard refuses within a transaction it refuses again under the same request id, and the rest was
-/// done: to ask again would hide that (INV-5).
 #[tokio::test]
-async fn what_a_transaction_refuses_for_want_of_room_is_told_at_once() {
+async fn a_transaction_that_lacks_room_for_its_locks_has_no_effect() {
     let nodes = two_shards().await;
     let client = nodes.client().await;
     let name = |i: usize| format!("{{t}}{i:0>4000}");
@@ -233,18 +244,15 @@ async fn what_a_transaction_refuses_for_want_of_room_is_told_at_once() {
             assert!(matches!(done, Ok(Done::Lock(_))), "{done:?}");
         }
     }
-    let before = client.stats().retries;
     let mut batch = Batch::new();
     batch.set("{t}data", "v");
     for i in 1_020..1_040 {
         batch.lock(name(i), "me", MINUTE);
     }
-    let Ok(Transacted::Done(done)) = client.atomic(&batch, &[]).await else { panic!("it is done") };
-    assert!(matches!(&done[0], Ok(Done::Set(written)) if written.applied));
-    let error = done.last().unwrap().as_ref().unwrap_err();
+    let once = Client::connect(Options { attempts_max: 1, ..nodes.options() }).await.unwrap();
+    let error = once.atomic(&batch, &[]).await.unwrap_err();
     assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "resource_exhausted"));
-    assert_eq!(client.stats().retries, before);
-    assert_eq!(client.get("{t}data").await.unwrap().unwrap().value, Value::from("v"));
+    assert_eq!(client.get("{t}data").await.unwrap(), None);
 }
 
 #[tokio::test]

@@ -276,6 +276,8 @@ rules! {
     WAITING_BY_DEFAULT = SIX, has_waiting_by_default;
     /// A node tells its peers of each delivered pop, and renews the pops whose replies wait for the socket.
     POP_NOTICES = SIX, has_pop_notices;
+    /// A failed operation undoes an atomic batch of gRPC or HTTP.
+    UNDONE_BATCHES = SIX, has_undone_batches;
     /// A client can wait for a lock, and a `Lock` can give way to waiters. Rules of users can name the `LOCK.` commands.
     LOCK_WAITS = SIX;
 }

@@ -61,5 +61,6 @@ pub use reply::flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
 pub use reply::packed_resp::PackedResp;
 pub use reply::postponed::Postponed;
 pub use reply::resp_value::{ProtocolForms, RespValue};
+pub use reply::undo::UndoCause;
 pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
 pub use slot_set::SlotSet;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::commands::{ScriptUser, level_of, mark_transaction};
+use super::commands::{ScriptUser, TransactionMode, level_of, mark_transaction};
 use super::{
     Command, Consistency, Database, Error, KeyScope, Level, OperationKind, Query, Reply,
     ShardAnswer, ShardOp, SlotSet, Transaction, TransactionStep, Watch,
@@ -71,6 +71,8 @@ pub enum MultiKind {
     Transaction {
         /// Keys that must be unchanged.
         watches: Vec<Watch>,
+        /// Invariant: it `is_atomic`.
+        mode: TransactionMode,
     },
     /// Atomic items that run in order: see `Transaction::item_lengths`. The results are those of a prefix of the steps, and
     /// then a `PrefixEnd`.
@@ -78,6 +80,13 @@ pub enum MultiKind {
         /// Invariant: not empty.
         item_lengths: Vec<usize>,
     },
+}
+
+impl MultiKind {
+    /// The kind of an atomic batch.
+    pub fn all_or_nothing(watches: Vec<Watch>) -> Self {
+        MultiKind::Transaction { watches, mode: TransactionMode::AllOrNothing }
+    }
 }
 
 impl Default for MultiKind {
@@ -88,7 +97,20 @@ impl Default for MultiKind {
 
 impl Multi {
     pub fn transaction(watches: Vec<Watch>, steps: Vec<TransactionStep>) -> Self {
-        Multi { steps, kind: MultiKind::Transaction { watches }, ..Multi::default() }
+        let kind = MultiKind::Transaction { watches, mode: TransactionMode::Atomic };
+        Multi { steps, kind, ..Multi::default() }
+    }
+
+    /// Whether a step that fails undoes the others.
+    pub fn is_all_or_nothing(&self) -> bool {
+        matches!(self.kind, MultiKind::Transaction { mode: TransactionMode::AllOrNothing, .. })
+    }
+
+    /// Lets each step of a transaction fail alone.
+    pub fn forgo_undo(&mut self) {
+        if let MultiKind::Transaction { mode, .. } = &mut self.kind {
+            *mode = TransactionMode::Atomic;
+        }
     }
 
     pub fn sequence(steps: Vec<TransactionStep>, item_lengths: Vec<usize>) -> Self {
@@ -104,7 +126,7 @@ impl Multi {
     #[inline]
     pub fn watches(&self) -> &[Watch] {
         match &self.kind {
-            MultiKind::Transaction { watches } => watches,
+            MultiKind::Transaction { watches, .. } => watches,
             MultiKind::Pipeline { .. } | MultiKind::Sequence { .. } => &[],
         }
     }
@@ -113,7 +135,9 @@ impl Multi {
     pub fn into_transaction(self) -> Transaction {
         match self.kind {
             MultiKind::Pipeline { .. } => Transaction::new(Vec::new(), self.steps),
-            MultiKind::Transaction { watches } => Transaction::new(watches, self.steps),
+            MultiKind::Transaction { watches, mode } => {
+                Transaction { mode, ..Transaction::new(watches, self.steps) }
+            }
             MultiKind::Sequence { item_lengths } => {
                 Transaction { item_lengths, ..Transaction::new(Vec::new(), self.steps) }
             }
@@ -238,8 +262,9 @@ impl Operation {
     /// Marks the strings that a client's transaction keeps.
     #[inline]
     pub fn mark_kept(&mut self) {
-        if let Operation::Multi(Multi { steps, kind: MultiKind::Transaction { watches }, .. }) =
-            self
+        if let Operation::Multi(Multi {
+            steps, kind: MultiKind::Transaction { watches, .. }, ..
+        }) = self
         {
             mark_transaction(steps, !watches.is_empty());
         }
@@ -304,8 +329,8 @@ impl Operation {
 /// The result of an [`Operation`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// The result of a single-shard operation, a flush (`Reply::Done`), or an atomic request whose watched keys
-    /// changed (`Reply::Aborted`).
+    /// The result of a single-shard operation, a flush (`Reply::Done`), or an atomic request that had no effect
+    /// (`Reply::Aborted`, `Reply::Undone`).
     Shard(ShardAnswer),
     /// One result for each step, in order.
     Multi(Vec<Result<ShardAnswer, Error>>),

@@ -38,6 +38,7 @@ pub fn detail(error: &Error, table: &RoutingTable) -> pb::ErrorDetail {
         leader,
         field: field.to_owned(),
         retryable: error.retryable(),
+        operation: None,
     }
 }
 
@@ -48,12 +49,26 @@ fn hint(node: NodeId, table: &RoutingTable) -> pb::LeaderHint {
 
 /// The status a caller gets: code, message, details and metadata.
 pub fn status(error: &Error, table: &RoutingTable) -> Status {
+    status_with(error, error.to_string(), &detail(error, table), table)
+}
+
+/// The status of an atomic batch that its operation `at` has undone.
+pub fn status_of_operation(at: u32, error: &Error, table: &RoutingTable) -> Status {
+    let detail = pb::ErrorDetail { operation: Some(at), ..detail(error, table) };
+    let mut status = status_with(error, format!("operation {at}: {error}"), &detail, table);
+    status.metadata_mut().insert("raftcache-operation", MetadataValue::from(at));
+    status
+}
+
+fn status_with(
+    error: &Error,
+    message: String,
+    detail: &pb::ErrorDetail,
+    table: &RoutingTable,
+) -> Status {
     let code = code(&error.reason);
-    let message = error.to_string();
-    let any = pb::Any {
-        type_url: pb::ERROR_DETAIL_URL.to_owned(),
-        value: detail(error, table).encode_to_vec().into(),
-    };
+    let any =
+        pb::Any { type_url: pb::ERROR_DETAIL_URL.to_owned(), value: detail.encode_to_vec().into() };
     let details = pb::RpcStatus { code: code.into(), message: message.clone(), details: vec![any] };
     Status::with_details_and_metadata(
         code,

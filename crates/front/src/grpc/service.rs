@@ -131,8 +131,7 @@ impl CacheGrpc {
         // The check fills in the renderers, so the results are rendered after the call.
         let response = self.unary(kind, request, check, Ok).await?;
         let (metadata, response, extensions) = response.into_parts();
-        let batch = transaction::batch_response(response, &renderers, &self.front.table());
-        let batch = batch.map_err(|error| self.refuse(&error))?;
+        let batch = transaction::batch_response(response, &renderers, &self.front.table())?;
         Ok(Response::from_parts(metadata, batch, extensions))
     }
 

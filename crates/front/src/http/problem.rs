@@ -39,7 +39,7 @@ pub enum ProblemKind {
     MethodNotAllowed,
     /// The key is absent.
     NotFound,
-    /// `If-Match`, `If-None-Match`, or a watch of a batch does not hold.
+    /// `If-Match`, `If-None-Match`, or a condition of a batch does not hold.
     PreconditionFailed,
     /// The body did not come in time.
     BodyTooSlow,
@@ -116,6 +116,7 @@ impl ProblemKind {
             outcome: Outcome::Rejected.name(),
             retryable: self == ProblemKind::BodyTooSlow,
             field: None,
+            operation: None,
             retry_after_ms: None,
             leader: None,
             current_version: None,
@@ -153,6 +154,9 @@ pub struct Problem {
     /// Which part of the request is wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field: Option<&'static str>,
+    /// Index of the operation that has undone an atomic batch, from 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<u32>,
     /// When it makes sense to try again, milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
@@ -186,6 +190,7 @@ impl Problem {
             outcome: error.outcome().name(),
             retryable: error.retryable(),
             field,
+            operation: None,
             retry_after_ms: error.retry_after.map(validate::millis_up),
             leader,
             current_version: None,

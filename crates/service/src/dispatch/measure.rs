@@ -169,6 +169,7 @@ impl Measures {
                 | Reply::ExpiresWithValue(_)
                 | Reply::Expires { .. }
                 | Reply::Aborted { .. }
+                | Reply::Undone { .. }
                 | Reply::Locked { .. }
                 | Reply::LockHeld { .. }
                 | Reply::NotHeld { .. }

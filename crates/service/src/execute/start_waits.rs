@@ -29,6 +29,14 @@ impl<G: LocalGroup> Inner<G> {
                 operation.unmark();
             }
         }
+        if let Operation::Multi(multi) = operation
+            && multi.is_all_or_nothing()
+        {
+            self.wait_for_level(Level::UNDONE_BATCHES, deadline).await?;
+            if !router.table().level.has_undone_batches() {
+                multi.forgo_undo();
+            }
+        }
         let needed = operation.level();
         self.wait_for_level(needed, deadline).await?;
         router.table().level.allows(needed)

@@ -251,6 +251,7 @@ mod tests {
             reason: "lost".to_owned(),
             message: message.to_owned(),
             field: field.to_owned(),
+            operation: None,
             retry_after: None,
             attempts: 2,
         };

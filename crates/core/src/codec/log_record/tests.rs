@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::types::commands::TransactionMode;
 use crate::types::limits::*;
 use crate::types::wire::hex;
 use crate::types::{
@@ -143,8 +144,12 @@ fn any_transaction() -> impl Strategy<Value = Command> {
         any_keyed().prop_map(TransactionStep::Write),
         query.prop_map(TransactionStep::Read)
     ];
-    (proptest::collection::vec(watch, 0..4), proptest::collection::vec(step, 0..6))
-        .prop_map(|(watches, steps)| Command::Transaction(Transaction::new(watches, steps)))
+    let mode = prop_oneof![Just(TransactionMode::Atomic), Just(TransactionMode::AllOrNothing)];
+    (proptest::collection::vec(watch, 0..4), proptest::collection::vec(step, 0..6), mode).prop_map(
+        |(watches, steps, mode)| {
+            Command::Transaction(Transaction { mode, ..Transaction::new(watches, steps) })
+        },
+    )
 }
 
 fn any_write() -> impl Strategy<Value = Write> {

@@ -5,13 +5,15 @@
 use super::read::byte_range;
 use super::{Due, Machine};
 use crate::types::limits::FLAT_VALUE_BYTES_MAX;
-use crate::types::{Query, Refusal, Reply, TransactionStep};
+use crate::types::{Query, Refusal, Reply, TransactionStep, UndoCause};
 
 /// What happens to a transaction when a step meets a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum AtLimit {
     /// It has no effect.
     Refuse,
+    /// It has no effect, and no step runs behind one that has an `UndoCause`.
+    Undo,
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
     Pause,
     /// So many first steps refuse the whole transaction; a later one fails alone. For a transaction without calls: all
@@ -34,7 +36,7 @@ impl AtLimit {
     pub(super) fn stops_at(self, at: usize, step: &TransactionStep, refusal: &Refusal) -> bool {
         let is_shared_limit = refusal.is_over_budget();
         match self {
-            AtLimit::Refuse => is_shared_limit || step.call().is_some(),
+            AtLimit::Refuse | AtLimit::Undo => is_shared_limit || step.call().is_some(),
             AtLimit::Pause => is_shared_limit,
             AtLimit::RefuseFirst(count) => is_shared_limit && at < count,
         }
@@ -56,7 +58,11 @@ pub(super) fn run_steps(
             }
             Err(refusal) => refusal,
             Ok(reply) => {
+                let is_last = at_limit == AtLimit::Undo && UndoCause::of(step, &reply).is_some();
                 replies.push(reply);
+                if is_last {
+                    break;
+                }
                 continue;
             }
         };

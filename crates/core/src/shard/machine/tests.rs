@@ -27,6 +27,7 @@ pub(crate) mod snapshots;
 mod spilled_values;
 mod step_limits;
 mod transfers;
+mod undone_batches;
 
 use std::collections::BTreeSet;
 

@@ -370,7 +370,9 @@ impl Command {
                 copy.condition.level().max(key_level(&copy.key)).max(key_level(&copy.to))
             }
             Command::Transaction(transaction) if transaction.is_sequence() => Level::SEQUENCES,
-            Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
+            Command::Transaction(transaction) => {
+                level_of(&transaction.watches, &transaction.steps).max(transaction.mode.level())
+            }
             Command::Call(call) => level_with_keys(call.level, &call.keys),
             Command::Script(script) if script.is_command() || script.is_function => {
                 level_with_keys(Level::THREE, &script.keys)

@@ -22,14 +22,14 @@ pub(super) const TAG: u8 = 13;
 
 /// Operations that are applied in order and without interleaving, if every watch holds. All keys belong to one shard. A
 /// step that is refused, or whose condition fails, changes nothing and reports that in its own reply. The other steps
-/// still take effect, as with `EXEC` in Redis. Conditions on the whole transaction go in `watches`.
+/// still take effect, as with `EXEC` in Redis, except in `TransactionMode::AllOrNothing`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transaction {
     /// Checked at apply, before the first step.
     pub watches: Vec<Watch>,
     /// Invariant: at most `RequestLimits::steps`, and each has a key (`TransactionStep::key`).
     pub steps: Vec<TransactionStep>,
-    /// Invariant: only an `Atomic` one has watches.
+    /// Invariant: only one whose mode `is_atomic` has watches.
     pub mode: TransactionMode,
     /// For a sequence, the number of steps of each item; otherwise empty. Level 4.
     /// Invariant: none is 0, and they cover `steps`. A sequence is `Atomic`, and has no watches.
@@ -46,6 +46,21 @@ pub enum TransactionMode {
     Pipeline,
     /// Independent commands under a caller's request id, which cannot be split. A reply that is too large fails alone too.
     Batch,
+    /// As `Atomic`, but a step that fails undoes the others: see `Reply::undone`. It has no calls or scripts. Level 6.
+    AllOrNothing,
+}
+
+impl TransactionMode {
+    /// Whether the client has asked for one transaction.
+    #[inline]
+    pub fn is_atomic(self) -> bool {
+        matches!(self, TransactionMode::Atomic | TransactionMode::AllOrNothing)
+    }
+
+    /// The lowest level at which a client's request has this mode.
+    pub fn level(self) -> Level {
+        if self == TransactionMode::AllOrNothing { Level::UNDONE_BATCHES } else { Level::ONE }
+    }
 }
 
 /// These modes are encoded in place of the number of watches.
@@ -53,6 +68,8 @@ const PIPELINE_MARK: usize = STEPS_CEILING + 1;
 const BATCH_MARK: usize = STEPS_CEILING + 2;
 /// The lengths of the items follow the steps.
 const SEQUENCE_MARK: usize = STEPS_CEILING + 3;
+/// The number of watches follows.
+const ALL_OR_NOTHING_MARK: usize = STEPS_CEILING + 4;
 
 /// Precedes the condition of a watch that `is_observed`.
 const OBSERVED_TAG: u8 = 4;
@@ -338,15 +355,19 @@ impl CommandBody for Transaction {
         let Transaction { watches, steps, mode, item_lengths } = self;
         let bounded = watches.len().max(steps.len()) <= STEPS_CEILING;
         assert!(bounded, "operations of a transaction are bounded");
-        assert!(*mode == TransactionMode::Atomic || watches.is_empty(), "watches are atomic");
+        assert!(mode.is_atomic() || watches.is_empty(), "watches are atomic");
         assert!(item_lengths.is_empty() || watches.is_empty(), "a sequence has no watches");
         let head = match mode {
             _ if self.is_sequence() => SEQUENCE_MARK,
             TransactionMode::Atomic => watches.len(),
             TransactionMode::Pipeline => PIPELINE_MARK,
             TransactionMode::Batch => BATCH_MARK,
+            TransactionMode::AllOrNothing => ALL_OR_NOTHING_MARK,
         };
         put_varint(out, head as u64);
+        if head == ALL_OR_NOTHING_MARK {
+            put_varint(out, watches.len() as u64);
+        }
         watches.iter().for_each(|watch| watch.encode(out));
         put_varint(out, steps.len() as u64);
         steps.iter().for_each(|step| step.encode(out));
@@ -354,11 +375,14 @@ impl CommandBody for Transaction {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let head = get_count(input, "watches", SEQUENCE_MARK)?;
+        let head = get_count(input, "watches", ALL_OR_NOTHING_MARK)?;
         let (mode, watches) = match head {
             SEQUENCE_MARK => (TransactionMode::Atomic, 0),
             PIPELINE_MARK => (TransactionMode::Pipeline, 0),
             BATCH_MARK => (TransactionMode::Batch, 0),
+            ALL_OR_NOTHING_MARK => {
+                (TransactionMode::AllOrNothing, get_count(input, "watches", STEPS_CEILING)?)
+            }
             watches => (TransactionMode::Atomic, watches),
         };
         let mut transaction = Transaction { mode, ..Transaction::default() };

@@ -9,11 +9,13 @@ pub mod packed_resp;
 pub mod postponed;
 pub mod reply_record;
 pub mod resp_value;
+pub mod undo;
 
 use bytes::Bytes;
 
 use self::packed_resp::PackedResp;
 use self::postponed::Postponed;
+use self::undo::UndoCause;
 use super::LimitSetting;
 use super::batch_commit::{CommitVote, ShardMask};
 use super::commands::fields::{Value, ValueKind};
@@ -105,6 +107,12 @@ pub enum Reply {
         /// Version the key has, `None` if it is absent.
         current: Option<Version>,
     },
+    /// A step of a `TransactionMode::AllOrNothing` failed; nothing changed. Level 6.
+    Undone {
+        /// Index of the first step that failed.
+        step: u32,
+        cause: UndoCause,
+    },
     /// What a read inside a transaction found.
     Read(Box<Answer>),
     /// The caller holds the lock.
@@ -165,6 +173,7 @@ impl Reply {
             | Reply::Integer { .. }
             | Reply::Length { .. }
             | Reply::Aborted { .. }
+            | Reply::Undone { .. }
             | Reply::Locked { .. }
             | Reply::LockHeld { .. }
             | Reply::NotHeld { .. } => 0,

@@ -11,7 +11,7 @@ use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
 use crate::types::{
     Answer, Deadline, Found, Keys, Meta, PackedResp, Postponed, Refusal, Reply, RequestLimits,
-    RoutingEpoch, SLOTS, Slot, Value, ValueKind, Version,
+    RoutingEpoch, SLOTS, Slot, UndoCause, Value, ValueKind, Version,
 };
 
 const WHAT: &str = "reply";
@@ -65,6 +65,14 @@ pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
         Reply::Aborted { watch, current } => {
             wire::put_varint(out, u64::from(*watch));
             put_option(out, current.map(|version| version.0));
+        }
+        Reply::Undone { step, cause } => {
+            wire::put_varint(out, u64::from(*step));
+            let of_step = match cause {
+                UndoCause::Refused(refusal) => Reply::Refused((**refusal).clone()),
+                UndoCause::Condition { current } => Reply::ConditionFailed { current: *current },
+            };
+            put_reply(out, &of_step);
         }
         Reply::Read(answer) => put_answer(out, answer),
         Reply::LockHeld { token, ttl_ms } => {
@@ -130,6 +138,7 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::NeedsLong) => 43,
         Reply::Refused(Refusal::SlotLocked) => 51,
         Reply::Refused(Refusal::ValuesTooLarge { .. }) => 56,
+        Reply::Undone { .. } => 60,
         Reply::Vote(_) => 52,
         Reply::Spanning { .. } => 53,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
@@ -262,8 +271,19 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         34 => Reply::Set { version: version(input)?, created: true },
         36 => Reply::Resp(PackedResp::decode(input)?),
         52 => Reply::Vote(Box::new(CommitVote::decode(input)?)),
+        60 => get_undone(input)?,
         tag => Reply::Refused(get_refusal(tag, input)?),
     })
+}
+
+fn get_undone(input: &mut Bytes) -> Result<Reply, Error> {
+    let step = wire::get_narrow(input, WHAT)?;
+    let cause = match wire::get_u8(input, WHAT)? {
+        4 => UndoCause::Condition { current: None },
+        5 => UndoCause::Condition { current: Some(Version(wire::get_varint(input, WHAT)?)) },
+        tag => UndoCause::Refused(Box::new(get_refusal(tag, input)?)),
+    };
+    Ok(Reply::Undone { step, cause })
 }
 
 fn get_refusal(tag: u8, input: &mut Bytes) -> Result<Refusal, Error> {

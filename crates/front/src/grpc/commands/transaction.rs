@@ -3,9 +3,11 @@
 use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, Version, Watch,
+    Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, UndoCause,
+    Version, Watch,
 };
 use raftcache_service::{Multi, MultiKind, Operation, Response};
+use tonic::Status;
 
 use super::{
     KeyRequest as _, PipelineOperation, PipelineResult, Renderer, of_batch, read, to_batch,
@@ -43,7 +45,7 @@ fn step(
 
 fn kind_of(is_atomic: bool, watches: Vec<Watch>) -> Result<MultiKind, Error> {
     match is_atomic {
-        true => Ok(MultiKind::Transaction { watches }),
+        true => Ok(MultiKind::all_or_nothing(watches)),
         false if watches.is_empty() => Ok(MultiKind::default()),
         false => Err(invalid("watches", "are only allowed in an atomic request")),
     }
@@ -108,12 +110,12 @@ pub fn multi_get(limits: &FrontLimits, request: pb::MultiGetRequest) -> Result<C
     Ok(((Operation::Multi(multi), None), renderers))
 }
 
-/// Answer to several operations. A failed one is a result as well.
+/// Answer to several operations. A failed one is a result as well, unless it has undone the others.
 pub fn batch_response(
     response: Response,
     renderers: &[Renderer],
     table: &RoutingTable,
-) -> Result<pb::BatchResponse, Error> {
+) -> Result<pb::BatchResponse, Status> {
     match response {
         Response::Multi(results) if results.len() == renderers.len() => {
             let results = results.into_iter().zip(renderers).map(|(result, render)| {
@@ -134,9 +136,20 @@ pub fn batch_response(
                 aborted: true,
                 aborted_watch: watch,
                 current_version: current.map_or(0, |version| version.0),
-                results: Vec::new(),
+                ..pb::BatchResponse::default()
             })
         }
-        _ => Err(ShardAnswer::mismatch()),
+        Response::Shard(ShardAnswer::Written(Reply::Undone { step, cause })) => match cause {
+            UndoCause::Condition { current } => Ok(pb::BatchResponse {
+                aborted: true,
+                aborted_operation: Some(step),
+                current_version: current.map_or(0, |version| version.0),
+                ..pb::BatchResponse::default()
+            }),
+            UndoCause::Refused(refusal) => {
+                Err(error_status::status_of_operation(step, &(*refusal).into(), table))
+            }
+        },
+        _ => Err(error_status::status(&ShardAnswer::mismatch(), table)),
     }
 }

@@ -11,9 +11,9 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
-    Consistency, Error, OperationKind, Reply, RequestLimits, ShardAnswer, Watch,
+    Consistency, Error, OperationKind, Reply, RequestLimits, ShardAnswer, UndoCause, Watch,
 };
-use raftcache_service::{self as service, Multi, Operation};
+use raftcache_service::{self as service, Multi, MultiKind, Operation};
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -57,6 +57,14 @@ pub(super) async fn batch(State(http): Shared, request: Request) -> Result<Respo
         }
         service::Response::Shard(ShardAnswer::Written(Reply::Aborted { watch, current })) => {
             Err(Problem::condition(&format!("watches[{watch}]"), current))
+        }
+        service::Response::Shard(ShardAnswer::Written(Reply::Undone { step, cause })) => {
+            let problem = match cause {
+                UndoCause::Condition { current } => Problem::condition("the condition", current),
+                UndoCause::Refused(refusal) => http.problem(&(*refusal).into()),
+            };
+            let detail = format!("operations[{step}]: {}", problem.detail);
+            Err(Problem { detail, operation: Some(step), ..problem })
         }
         _ => Err(http.problem(&ShardAnswer::mismatch())),
     }
@@ -146,7 +154,7 @@ fn operation(
         return Err(invalid("consistency", "is always linearizable for an atomic batch"));
     }
     let multi = match body.atomic {
-        true => Multi::transaction(watches, steps),
+        true => Multi { steps, kind: MultiKind::all_or_nothing(watches), consistency },
         false => Multi { steps, consistency, ..Multi::default() },
     };
     with_id(head, Operation::Multi(multi))

@@ -111,7 +111,10 @@ fn written(operation: &Operation) -> Option<(u8, Command)> {
         Operation::Shard(ShardOp::Write(write)) => Some((0, write.command.clone())),
         Operation::Multi(multi) => {
             let kind = if multi.is_pipeline() { 1 } else { 2 };
-            Some((kind, Command::Transaction(multi.clone().into_transaction())))
+            // A retry must get the same id at a node of 0.1.5.
+            let mut multi = multi.clone();
+            multi.forgo_undo();
+            Some((kind, Command::Transaction(multi.into_transaction())))
         }
         Operation::Flush { .. } => Some((0, Command::Flush(Flush::all()))),
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))

@@ -44,7 +44,9 @@ impl<G: LocalGroup> Dispatcher<G> {
             ShardAnswer::Written(Reply::Transaction(replies)) if sent.is_answered_by(&replies) => {
                 Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
             }
-            aborted @ ShardAnswer::Written(Reply::Aborted { .. }) => Ok(Response::Shard(aborted)),
+            ShardAnswer::Written(reply @ (Reply::Aborted { .. } | Reply::Undone { .. })) => {
+                Ok(reply.into())
+            }
             other => Err(id_reuse_error(&other)),
         }
     }

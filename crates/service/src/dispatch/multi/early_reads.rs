@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::commands::TransactionMode;
 use raftcache_core::types::limits::REPLIES_FREE_BYTES;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -38,7 +39,20 @@ impl EarlyReads {
         let steps = multi.steps.iter().enumerate().filter(|(at, _)| !self.results.contains_key(at));
         let own = if is_disabled(Safeguard::EarlyReadsWatched) { &[] } else { &self.watches[..] };
         let watches = [multi.watches(), own].concat();
-        Transaction::new(watches, steps.map(|(_, step)| step.clone()).collect())
+        let mode = if let MultiKind::Transaction { mode, .. } = multi.kind {
+            mode
+        } else {
+            TransactionMode::Atomic
+        };
+        Transaction {
+            mode,
+            ..Transaction::new(watches, steps.map(|(_, step)| step.clone()).collect())
+        }
+    }
+
+    /// The place in the request of this remaining step.
+    fn place_of(&self, step: u32) -> u32 {
+        self.results.keys().fold(step, |place, early| place + u32::from(*early <= place as usize))
     }
 
     /// The results of all steps, given those of the remaining ones.
@@ -121,7 +135,12 @@ impl<G: LocalGroup> Dispatcher<G> {
                     early.discard(caller);
                     self.measures.retried.inc();
                 }
-                aborted => {
+                mut aborted => {
+                    if let Response::Shard(ShardAnswer::Written(Reply::Undone { step, .. })) =
+                        &mut aborted
+                    {
+                        *step = early.place_of(*step);
+                    }
                     early.discard(caller);
                     return Ok(Some(aborted));
                 }

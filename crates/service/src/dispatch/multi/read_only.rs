@@ -10,8 +10,8 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::call::call_errors::is_over_limit;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{
-    Answer, Condition, Error, Inspect, Query, Reason, Reply, ShardAnswer, ShardId, TransactionStep,
-    Watch,
+    Answer, Condition, Error, Inspect, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
+    TransactionStep, UndoCause, Watch,
 };
 
 use super::queries_of;
@@ -77,6 +77,12 @@ impl<G: LocalGroup> Dispatcher<G> {
             }
             let Some(error) = results.iter().find_map(lack_of_room).cloned() else {
                 results.drain(..multi.watches().len());
+                if multi.is_all_or_nothing()
+                    && let Some(undone) = wrong_kind(&results)
+                {
+                    discard(&mut results, caller);
+                    return Ok(Some(undone.into()));
+                }
                 if matches!(multi.kind, MultiKind::Sequence { .. }) {
                     // `PrefixEnd::Continue`, after all items.
                     results.push(Ok(ShardAnswer::Written(Reply::Done)));
@@ -154,6 +160,14 @@ fn failed_watch(watches: &[Watch], results: &[StepResult]) -> Option<FailedWatch
             _ => Some(FailedWatch::Aborted(Reply::Aborted { watch: at, current })),
         }
     })
+}
+
+/// The reply for the first read of a key that holds another kind of value.
+fn wrong_kind(results: &[StepResult]) -> Option<Reply> {
+    let is_wrong =
+        |result: &StepResult| matches!(result, Err(error) if error.reason == Reason::WrongKind);
+    let (step, _) = (0..).zip(results).find(|(_, result)| is_wrong(result))?;
+    Some(Reply::Undone { step, cause: UndoCause::Refused(Box::new(Refusal::WrongKind)) })
 }
 
 /// The error of a step, if it fails the whole transaction.

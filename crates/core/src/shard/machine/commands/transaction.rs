@@ -1,18 +1,20 @@
 //! `Transaction`: several operations on one shard, applied atomically.
 
+use crate::shard::keyspace::NEVER;
 use crate::shard::machine::budgets::trial::Fit;
 use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::TransactionMode;
 use crate::types::{
-    CallOrigin, Command, Condition, Refusal, Reply, Transaction, TransactionStep, Version,
+    CallOrigin, Command, Condition, Delete, Expire, Get, Query, Refusal, Reply, Set, Transaction,
+    TransactionStep, Version,
 };
 
 impl Machine {
     /// Step `i` gets version `version + i`. Refused as a whole, before anything is changed, if a slot is not owned
     /// here, a value is too large to be set, the steps would block the shard for too long, or one meets a limit
-    /// (`AtLimit`). Aborted if a watched key has changed.
+    /// (`AtLimit`). Aborted if a watched key has changed. Undone by a trial, so no step of it changes this machine.
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
         match transaction.keys().find_map(|key| self.not_owned(key)) {
             Some(refusal) => Reply::Refused(refusal),
@@ -31,26 +33,13 @@ impl Machine {
             return reply;
         }
         let steps = &transaction.steps[..];
-        let mut calls = steps.iter().filter_map(TransactionStep::call).peekable();
-        let has_calls = calls.peek().is_some();
-        let at_limit = match has_calls {
-            true if self.budget.is_entry_full() => return Reply::Refused(Refusal::EntryFull),
-            true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
-            true => AtLimit::Refuse,
-            false if self.budget.is_memory_full() && steps.iter().any(TransactionStep::is_edit) => {
-                return Reply::Refused(Refusal::EntryFull);
-            }
-            false if !self.level.has_large_requests() => AtLimit::RefuseFirst(0),
-            false if self.may_go_long() => AtLimit::RefuseFirst(steps.len()),
-            false if transaction.mode == TransactionMode::Batch => AtLimit::RefuseFirst(0),
-            false => {
-                let last_write = steps.iter().rposition(|step| step.write().is_some());
-                AtLimit::RefuseFirst(last_write.map_or(0, |at| at + 1))
-            }
+        let has_calls = steps.iter().any(|step| step.call().is_some());
+        let Some(at_limit) = self.at_limit_of(transaction, has_calls) else {
+            return Reply::Refused(Refusal::EntryFull);
         };
         let is_atomic = at_limit != AtLimit::Pause;
         let checks_edits = is_atomic
-            && transaction.mode == TransactionMode::Atomic
+            && transaction.mode.is_atomic()
             && self.level.has_atomic_size_refusals()
             && steps.iter().any(TransactionStep::is_edit);
         let run =
@@ -59,15 +48,29 @@ impl Machine {
             _ if fit == Fit::Uncertain || (checks_edits && steps.len() > 1) => true,
             AtLimit::Refuse => steps.len() > 1 && !self.calls_surely_fit(steps),
             AtLimit::RefuseFirst(count) => !self.steps_surely_fit(&steps[..count]),
+            AtLimit::Undo => self.may_fail_after_write(steps) || !self.steps_surely_fit(steps),
             AtLimit::Pause => false,
+        };
+        let undone = |replies: &[Reply]| match at_limit {
+            AtLimit::Undo => Reply::undone(steps, replies),
+            _ => None,
         };
         let mut trial_work = 0;
         if needs_trial {
+            let mut failed = None;
             let attempt = |copy: &mut Machine| match is_atomic {
-                true => copy.charge_trial(steps).err().or_else(|| run(copy).stopped),
+                true => copy.charge_trial(steps).err().or_else(|| {
+                    let ran = run(copy);
+                    failed = undone(&ran.replies);
+                    ran.stopped
+                }),
                 false => run(copy).stopped.and(None),
             };
-            match self.trial(transaction.keys(), fit, attempt) {
+            let tried = self.trial(transaction.keys(), fit, attempt);
+            if let Some(reply) = failed {
+                return reply;
+            }
+            match tried {
                 Ok(work) => trial_work = work,
                 Err(refusal) => return Reply::Refused(self.or_needs_long(refusal)),
             }
@@ -78,7 +81,9 @@ impl Machine {
         // Only now, so that a pipeline pauses where its trial did.
         self.budget.entry_work += trial_work;
         match stopped {
-            None => {}
+            None if needs_trial => {}
+            // No write has run before a step that failed.
+            None => return undone(&replies).unwrap_or(Reply::Transaction(replies)),
             Some(_) if !is_atomic => {
                 replies.resize(steps.len(), Reply::Refused(Refusal::EntryFull))
             }
@@ -90,6 +95,56 @@ impl Machine {
         Reply::Transaction(replies)
     }
 
+    /// `None` if the log entry has no room for the transaction.
+    #[inline]
+    fn at_limit_of(&self, transaction: &Transaction, has_calls: bool) -> Option<AtLimit> {
+        let steps = &transaction.steps[..];
+        let mut calls = steps.iter().filter_map(TransactionStep::call);
+        Some(match has_calls {
+            true if self.budget.is_entry_full() => return None,
+            true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
+            true => AtLimit::Refuse,
+            false if self.budget.is_memory_full() && steps.iter().any(TransactionStep::is_edit) => {
+                return None;
+            }
+            false if transaction.mode == TransactionMode::AllOrNothing => AtLimit::Undo,
+            false if !self.level.has_large_requests() => AtLimit::RefuseFirst(0),
+            false if self.may_go_long() => AtLimit::RefuseFirst(steps.len()),
+            false if transaction.mode == TransactionMode::Batch => AtLimit::RefuseFirst(0),
+            false => {
+                let last_write = steps.iter().rposition(|step| step.write().is_some());
+                AtLimit::RefuseFirst(last_write.map_or(0, |at| at + 1))
+            }
+        })
+    }
+
+    /// Whether a step behind the first write may have an `UndoCause`.
+    fn may_fail_after_write(&self, steps: &[TransactionStep]) -> bool {
+        let mut later = steps.iter().skip_while(|step| step.write().is_none());
+        let first = later.next().and_then(TransactionStep::write);
+        // After any other write, its key holds a string or nothing.
+        let changes_kind =
+            matches!(first, Some(Command::Lock(_) | Command::Copy(_) | Command::Rename(_)));
+        let has_locks = self.keyspace.locks().0 > 0;
+        let is_lock = |key: &[u8]| has_locks && self.live_entry(key).is_some_and(|it| it.is_lock());
+        later.any(|step| match step {
+            _ if changes_kind => true,
+            TransactionStep::Read(Query::Inspect(_)) => false,
+            TransactionStep::Read(Query::Get(Get { key })) => {
+                self.live_entry(key).is_some_and(|entry| !entry.is_string())
+            }
+            TransactionStep::Write(
+                Command::Set(Set { key, expiry, condition: Condition::Always, .. })
+                | Command::Expire(Expire { key, expiry, .. }),
+            ) => is_lock(key) || self.deadline(*expiry, NEVER).is_err(),
+            TransactionStep::Write(Command::Delete(Delete {
+                key,
+                condition: Condition::Always,
+            })) => is_lock(key),
+            _ => true,
+        })
+    }
+
     /// Runs the steps. From level 4 on, an atomic transaction always evicts afterwards, so that the `DEL` of an old key pays
     /// for the `SET` of a new one. It spares the key that it has stored last, as that command would alone.
     #[inline]
@@ -99,9 +154,7 @@ impl Machine {
         evicts_after: bool,
         run: impl FnOnce(&mut Machine) -> StepsRun,
     ) -> StepsRun {
-        if !self.level.has_eviction_after_transactions()
-            || transaction.mode != TransactionMode::Atomic
-        {
+        if !self.level.has_eviction_after_transactions() || !transaction.mode.is_atomic() {
             return if evicts_after { self.evicting_after(run) } else { run(self) };
         }
         let stored = self.spared_key(transaction.steps.iter().filter_map(TransactionStep::write));
@@ -209,7 +262,7 @@ mod tests {
         FLAT_VALUE_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
     };
     use crate::types::slot::slot_of;
-    use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Level, Query};
+    use crate::types::{Answer, CopyKey, Expiry, Increment, Level};
 
     fn read(key: &'static str) -> TransactionStep {
         TransactionStep::Read(Query::Get(Get { key: key.into() }))

@@ -214,7 +214,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         let command = &self.request.write.command;
         self.links.current.script = granted_settings(command, interpreter);
         self.links.current.checks_edits = self.links.current.script.is_some()
-            || matches!(command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
+            || matches!(command, Command::Transaction(all) if all.mode.is_atomic());
         let (rules, remembered) = self.open()?;
         if let Some(reply) = remembered {
             return self.repeat(reply);
@@ -225,6 +225,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             (None, true) => self.run_scripts(rules, interpreter),
             (None, false) => self
                 .run_within_limits(rules)
+                .map(|reply| self.undo_if_failed(reply))
                 .and_then(|reply| self.admit(Some(&reply)).map(|()| reply)),
         };
         let refusal = match result {
@@ -243,6 +244,19 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
             _ => Reply::Refused(refusal),
         };
         self.admit(Some(&reply)).map(|()| reply)
+    }
+
+    /// Rolls back a transaction that is all or nothing, if one of its steps has failed.
+    fn undo_if_failed(&mut self, reply: Reply) -> Reply {
+        if let Command::Transaction(transaction) = &self.request.write.command
+            && transaction.mode == TransactionMode::AllOrNothing
+            && let Reply::Transaction(replies) = &reply
+            && let Some(undone) = Reply::undone(&transaction.steps, replies)
+        {
+            self.links.end_request(false);
+            return undone;
+        }
+        reply
     }
 
     /// Uses the anchor, and looks the request id up. A pop is put back key by key, so each of its shards is an anchor.

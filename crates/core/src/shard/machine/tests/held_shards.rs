@@ -10,6 +10,7 @@ mod overdue;
 mod record_maps;
 mod swaps;
 mod transferred;
+mod undone;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -69,6 +69,9 @@ pub(crate) fn replies() -> Vec<Reply> {
         Reply::Refused(Refusal::NoWallTime),
         Reply::Expires { version, deadline: Deadline::NEVER },
         Reply::Set { version, created: true },
+        Reply::Undone { step: 2, cause: UndoCause::Refused(Box::new(Refusal::NotInteger)) },
+        Reply::Undone { step: 2, cause: UndoCause::Condition { current: Some(version) } },
+        Reply::Undone { step: 0, cause: UndoCause::Condition { current: None } },
     ]
 }
 
@@ -124,6 +127,9 @@ fn golden_bytes() {
         "21",
         "130100",
         "2201",
+        "3c020a",
+        "3c020501",
+        "3c0004",
     ];
     let replies = replies();
     assert_eq!(replies.len(), golden.len());
