@@ -7,7 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{
-    CallerRequestId, Condition, Outcome, Reply, RequestId, RespValue, Sent, ShardAnswer, Watch,
+    CallerRequestId, Condition, Outcome, Refusal, Reply, RequestId, RespValue, Sent, ShardAnswer,
+    UndoCause, Watch,
 };
 use raftcache_jepsen::check::cycles::{self, Part, Transaction};
 use raftcache_jepsen::check::{Finding, Search, Verdict, judge};
@@ -15,7 +16,7 @@ use raftcache_jepsen::history::{self, Timed};
 use raftcache_jepsen::workloads::bank::{self, ACCOUNTS, Step};
 use raftcache_jepsen::workloads::pop_then_read::{JobStep, check_jobs};
 use raftcache_jepsen::workloads::{Keys, Values};
-use raftcache_service::{Operation, Response};
+use raftcache_service::{Multi, MultiKind, Operation, Response};
 use tokio::time::sleep;
 
 use super::requests::{command, pipeline, script, steps, transaction, values};
@@ -78,6 +79,20 @@ async fn perform(client: &mut Client, operation: Operation, may_retry: bool) -> 
         }
     }
     Some(Performed { span, response: None })
+}
+
+/// An atomic batch whose debit fails. Any part of it that stays shows in the reads of the bank.
+async fn failed_transfer(client: &mut Client, bank: &str) -> Option<()> {
+    let credited = client.below(ACCOUNTS as u64);
+    let debited = format!("{bank}:text{}", client.below(4));
+    let steps = steps(&format!("incrby {bank}:{credited} 1; set {debited} x; decrby {debited} 1"));
+    let batch = Multi { steps, kind: MultiKind::all_or_nothing(Vec::new()), ..Multi::default() };
+    let response = perform(client, Operation::Multi(batch), true).await?.response?;
+    let cause = UndoCause::Refused(Box::new(Refusal::NotInteger));
+    if response != (Reply::Undone { step: 2, cause }).into() {
+        client.book.violated(format!("INV-9: a batch that must fail got {response:?}"));
+    }
+    Some(())
 }
 
 /// Whether a transaction ran as a read. A read inside a log entry shows no index.
@@ -183,6 +198,7 @@ impl Workloads {
                 let bank = in_era(client, &self.bank_names.next());
                 match choice {
                     5 | 6 => self.read_bank(client, &bank, form).await.map(drop),
+                    7 if form == Form::Transaction => failed_transfer(client, &bank).await,
                     _ => self.transfer(client, &bank, form).await,
                 }
             }
