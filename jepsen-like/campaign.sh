@@ -50,6 +50,7 @@ entry foreign "$short" --nemesis all --redis-py --grpcio
 entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
 entry workers "$short" --nemesis shards,partition --workload workers --processes 18
 entry consumers "$short" --nemesis shards,kill,partition,pause --workload consumers --processes 18
+entry locks "$short" --nemesis shards,kill,partition,pause,clock --workload lock --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry subscribers "$short" --nemesis kill,restart,pause,partition --workload subscribers --processes 18
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross

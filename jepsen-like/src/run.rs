@@ -199,8 +199,8 @@ async fn work(
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
     let together = plan.hot_keys.is_some();
     let Plan { staleness, tier: large_values, .. } = *plan;
-    let ordered_pipelines = !plan.nemeses.contains(&Nemesis::Upgrade);
-    let pace = Pace { ends, pause, together, staleness, ordered_pipelines, large_values };
+    let is_at_level_6 = !plan.nemeses.contains(&Nemesis::Upgrade);
+    let pace = Pace { ends, pause, together, staleness, is_at_level_6, large_values };
     let healed = watch::Sender::new(false);
     let mut working = Vec::new();
     let mut process = 0;
@@ -267,7 +267,7 @@ async fn work_near_limit(
         pause: Duration::ZERO,
         together: false,
         staleness: plan.staleness,
-        ordered_pipelines: true,
+        is_at_level_6: true,
         large_values: false,
     };
     // Their numbers follow those of the processes of `work`.
@@ -314,7 +314,7 @@ async fn work_with_follower(
         pause: recopying::PAUSE,
         together: false,
         staleness: plan.staleness,
-        ordered_pipelines: true,
+        is_at_level_6: true,
         large_values: false,
     };
     // Their numbers follow those of the processes of `work`.

@@ -295,6 +295,18 @@ impl Http {
         strings(answer.member("reply")?)
     }
 
+    /// The first page of the locks with this prefix.
+    pub async fn locks(&mut self, prefix: &str) -> Answered<Value> {
+        let path = format!("/admin/locks?prefix={}", escaped(prefix));
+        Ok(self.read(Asked::new(Method::GET, path)).await?.good()?.body)
+    }
+
+    /// Sends an operator's order once, because no node remembers its answer.
+    pub async fn submit(&mut self, path: &str, order: Value) -> Answered<Value> {
+        let asked = Asked::new(Method::POST, path.to_owned()).body(order);
+        Ok(self.once(&asked, now() + self.deadline).await?.good()?.body)
+    }
+
     /// Value and version.
     async fn entry(&mut self, key: &str) -> Answered<Option<(String, u64)>> {
         let answer = self.read(Asked::of_key(Method::GET, key)).await?;

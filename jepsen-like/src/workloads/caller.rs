@@ -117,8 +117,8 @@ pub struct Pace {
     pub together: bool,
     /// How old a bounded read may be; at least what the nodes have for `READONLY`.
     pub staleness: Duration,
-    /// The cluster is at level 6 from the start, so every pipeline keeps its order.
-    pub ordered_pipelines: bool,
+    /// The cluster is at level 6 from the start, so every pipeline keeps its order, and locks have waiters and breaks.
+    pub is_at_level_6: bool,
     /// Whether values are large enough to be compressed and spilled.
     pub large_values: bool,
 }
@@ -236,9 +236,9 @@ impl Caller {
         matches!(self.wire, Wire::Resp(_)) && self.chance(percent)
     }
 
-    /// See `Pace::ordered_pipelines`.
-    pub fn has_ordered_pipelines(&self) -> bool {
-        self.pace.ordered_pipelines
+    /// See `Pace::is_at_level_6`.
+    pub fn is_at_level_6(&self) -> bool {
+        self.pace.is_at_level_6
     }
 
     /// Runs a script that replies with `N` integers, in a random mode.

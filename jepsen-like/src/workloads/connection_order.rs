@@ -44,7 +44,7 @@ enum LogType {
 impl LogType {
     fn of(group: &str, caller: &Caller) -> Self {
         let is_odd = group.ends_with(['1', '3', '5', '7', '9']);
-        if is_odd && caller.has_ordered_pipelines() { LogType::String } else { LogType::List }
+        if is_odd && caller.is_at_level_6() { LogType::String } else { LogType::List }
     }
 
     /// The command that adds an id to a list of an item, and what that adds to its length.
