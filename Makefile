@@ -377,7 +377,7 @@ SCRIPT_BENCHES := bench-beyond-memory bench-collection-costs bench-compression-c
   bench-hot-key-detection bench-hot-key-strategies bench-kill-leader bench-large-requests bench-miss-ratios bench-scripts \
   bench-security bench-watch-cost
 IMAGE_BENCHES := bench-greedy-requests bench-memory-limit
-COMPARE_BENCHES := bench-large-values bench-overload bench-protocols-beside
+COMPARE_BENCHES := bench-large-values bench-locks bench-overload bench-protocols-beside
 SHAPE_BENCHES := bench-gathering bench-more-nodes
 .PHONY: $(SCRIPT_BENCHES) $(IMAGE_BENCHES) $(COMPARE_BENCHES) $(SHAPE_BENCHES) bench-moves
 
@@ -404,6 +404,7 @@ $(IMAGE_BENCHES): bench-%: image
 	@exec python3 -B benches/$(subst -,_,$*).py --image "$(IMAGE)" $(BENCH_FLAGS)
 
 bench-large-values: ## Measure RENAME, COPY and RESTORE of a large sorted set
+bench-locks: ## Count the handovers of one contended lock, beside etcd
 bench-overload: ## Measure 1,000 bulk loaders, and each protocol while the other overloads its node
 bench-protocols-beside: ## Measure the share of each protocol on small nodes, at the same node and at another
 $(COMPARE_BENCHES): bench-%:

@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let files = protox::compile(["etcd.proto"], ["proto"])?;
+    let files = protox::compile(["etcd.proto", "etcd_lock.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .build_server(false)
         .bytes(".")

@@ -41,9 +41,9 @@ pub struct Args {
         "duration", "no_fill", "pids", "plot",
     ])]
     trace: Option<PathBuf>,
-    /// Operations: set, get, or mixed (nine gets per set)
+    /// Operations: set, get, mixed (nine gets per set), or lock (wait for a lock and release it; contended with --keys 1)
     #[arg(long, value_name = "KIND", default_value = "set",
-          value_parser = ["set", "get", "mixed"])]
+          value_parser = ["set", "get", "mixed", "lock"])]
     op: String,
     /// Share of gets, 0 to 1; the rest are sets
     #[arg(long, value_name = "SHARE", conflicts_with = "op")]
@@ -158,10 +158,11 @@ fn options(args: Args) -> anyhow::Result<Options> {
     Ok(Options {
         targets,
         reads: args.reads.unwrap_or(match args.op.as_str() {
-            "set" => 0.0,
+            "set" | "lock" => 0.0,
             "get" => 1.0,
             _ => 0.9,
         }),
+        locks: args.op == "lock",
         callers: args.callers,
         connections,
         keys: args.keys,

@@ -18,7 +18,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 pub enum Outcome {
     /// It was answered; a read found its key.
     Done,
-    /// A read found nothing.
+    /// A read found nothing, or a lock did not change hands.
     Missed,
     /// Why it failed.
     Failed(String),

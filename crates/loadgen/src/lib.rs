@@ -28,6 +28,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 pub use options::{Options, Sizes, System, Target, Via};
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
+use raftcache_client::shared::channel::Channel;
 use raftcache_client::shared::clock::{Instant, now};
 use raftcache_client::shared::task;
 use raftcache_client::{CallMode, Client};
@@ -35,7 +36,7 @@ pub use report::{Report, Run};
 use tokio::task::JoinHandle;
 
 use self::drive::{Lane, Single};
-use self::lanes::{etcd, grpc, http, resp, resp_cluster, smart};
+use self::lanes::{etcd, grpc, http, locks, resp, resp_cluster, smart};
 use self::report::Sample;
 use self::shared::{Shared, Tally};
 use self::timer::Timer;
@@ -150,15 +151,7 @@ async fn load(
             for i in 0..streams.min(64) {
                 channels.push(grpc::connect(addr(i), security).await?);
             }
-            crew.begin();
-            for caller in 0..options.callers {
-                let channel = channels[caller % channels.len()].clone();
-                if target.system == System::Etcd {
-                    crew.add(Single::new(etcd::Etcd::new(channel)), 1);
-                } else {
-                    crew.add(Single::new(grpc::Unary(CacheServiceClient::new(channel))), 1);
-                }
-            }
+            crew.add_unary(target.system, &channels).await?;
         }
         (_, Via::Smart | Via::SmartUnary) => {
             let client =
@@ -242,6 +235,24 @@ impl<'a> Crew<'a> {
         for (number, lane) in lanes.into_iter().enumerate() {
             self.add(lane, slots(number));
         }
+    }
+
+    /// Begins with callers that make unary calls, spread over the channels.
+    async fn add_unary(&mut self, system: System, channels: &[Channel]) -> anyhow::Result<()> {
+        if self.options.locks {
+            let contenders = locks::contenders(system, channels, self.options).await?;
+            self.add_all(contenders.into_iter().map(Single::new).collect(), |_| 1);
+            return Ok(());
+        }
+        self.begin();
+        for channel in channels.iter().cycle().take(self.options.callers).cloned() {
+            if system == System::Etcd {
+                self.add(Single::new(etcd::Etcd::new(channel)), 1);
+            } else {
+                self.add(Single::new(grpc::Unary(CacheServiceClient::new(channel))), 1);
+            }
+        }
+        Ok(())
     }
 
     fn add(&mut self, lane: impl Lane + 'static, slots: usize) {

@@ -150,6 +150,8 @@ pub struct Options {
     pub targets: Vec<Target>,
     /// Share of reads, 0 to 1.
     pub reads: f64,
+    /// Each operation waits for a lock and releases it, instead of reading or writing.
+    pub locks: bool,
     /// Operations in flight at most, over all connections.
     pub callers: usize,
     /// Connections, over all addresses. HTTP takes one a caller.
@@ -186,6 +188,7 @@ impl Options {
             };
             let (system, via) = (target.system.name(), target.via.name());
             ensure!(fits, "--via: {system} is not spoken to through {via}");
+            ensure!(!self.locks || target.via == Via::Unary, "--op lock: only with --via unary");
             let has_user = target.security.credentials().is_some();
             ensure!(
                 !has_user || target.system != System::Etcd,
@@ -206,9 +209,10 @@ impl Options {
         Ok(())
     }
 
-    /// `set`, `get`, or `mixed`.
+    /// `set`, `get`, `mixed`, or `lock`.
     pub fn kind(&self) -> &'static str {
         match self.reads {
+            _ if self.locks => "lock",
             reads if reads <= 0.0 => "set",
             reads if reads >= 1.0 => "get",
             _ => "mixed",
@@ -246,6 +250,7 @@ mod tests {
         let good = Options {
             targets: vec!["redis=a:1".parse().unwrap()],
             reads: 0.5,
+            locks: false,
             callers: 1,
             connections: 1,
             keys: 1,
@@ -266,6 +271,7 @@ mod tests {
         named(Options { reads: 1.5, ..good.clone() }, "--reads");
         named(Options { reads: f64::NAN, ..good.clone() }, "--reads");
         named(Options { rate: Some(0.0), ..good.clone() }, "--rate");
+        named(Options { locks: true, ..good.clone() }, "--op");
         named(Options { callers: 0, ..good.clone() }, "--callers");
         named(Options { keys: 0, ..good.clone() }, "--keys");
         let targets = vec![good.targets[0].clone(); 2];

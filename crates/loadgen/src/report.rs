@@ -137,10 +137,13 @@ impl Report {
             let each =
                 self.runs.iter().map(|run| format!("{} {:.1} %", run.target.name(), missed(run)));
             let each = each.collect::<Vec<_>>().join(", ");
-            warnings.push(format!(
-                "reads found nothing, which costs less than a value: {each} of all operations; give the \
-                 cache more room, or use fewer keys"
-            ));
+            warnings.push(match self.options.locks {
+                true => format!("the lock stayed with its last holder: {each} of all operations"),
+                false => format!(
+                    "reads found nothing, which costs less than a value: {each} of all operations; give \
+                     the cache more room, or use fewer keys"
+                ),
+            });
         }
         warnings
     }

@@ -17,6 +17,7 @@ pub fn options() -> Options {
     Options {
         targets: Vec::new(),
         reads: 0.5,
+        locks: false,
         callers: 4,
         connections: 1,
         keys: 100,

@@ -5,6 +5,7 @@ use raftcache_client::shared::channel::Channel;
 
 use self::pb::cluster_client::ClusterClient;
 use self::pb::kv_client::KvClient;
+use self::pb::lease_client::LeaseClient;
 use self::pb::maintenance_client::MaintenanceClient;
 use crate::drive::{Call, Outcome};
 use crate::workload::Op;
@@ -36,6 +37,13 @@ impl Call for Etcd {
             }
         })
     }
+}
+
+/// Returns the id of a new lease.
+pub async fn grant_lease(channel: Channel, ttl_seconds: i64) -> anyhow::Result<i64> {
+    let granted =
+        LeaseClient::new(channel).lease_grant(pb::LeaseGrantRequest { ttl_seconds }).await;
+    Ok(granted.context("etcd grants no lease")?.into_inner().id)
 }
 
 /// Its version, and the number of its voting members.

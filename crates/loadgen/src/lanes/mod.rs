@@ -3,6 +3,7 @@
 pub mod etcd;
 pub mod grpc;
 pub mod http;
+pub mod locks;
 pub mod resp;
 pub mod resp_cluster;
 pub mod resp_connection;
