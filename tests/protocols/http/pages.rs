@@ -33,6 +33,7 @@ pub async fn all(node: &OneNode) {
         "/admin/slowlog",
         "/admin/top/time",
         "/admin/top/memory",
+        "/admin/locks",
         "/admin/events",
         "/admin/history",
         "/keys",

@@ -28,6 +28,8 @@ impl OrderRight {
     pub const OPERATE: Self = Self::like(&[ALL_ADMIN]);
     /// For a call that may give up keys.
     pub const RECOVER: Self = Self::like(&[ALL_ADMIN, "flushall"]);
+    pub const LIST_LOCKS: Self = Self::like(&[ALL_ADMIN, "scan"]);
+    pub const BREAK_LOCK: Self = Self::like(&[ALL_ADMIN, "del"]);
     pub const CONFIGURE: Self = Self::like(&["config|set"]);
     pub const RESTORE: Self = Self::like(&["restore", "set"]).on_all_keys(Access::WRITE);
 

@@ -23,9 +23,6 @@ use crate::admin::hot_keys_page::escaped;
 use crate::admin::order_event::OrderSummary;
 use crate::validate::{self, invalid};
 
-pub(crate) const LIST_RIGHT: OrderRight = OrderRight::like(&["scan"]);
-pub(crate) const BREAK_RIGHT: OrderRight = OrderRight::like(&["del"]);
-
 const ROWS_DEFAULT: usize = 100;
 /// A page ends after so many bytes of keys and owners. Escaped twice for gRPC, they stay below its default of 4 MiB.
 const PAGE_BYTES_MAX: usize = 256 * 1024;
@@ -92,7 +89,9 @@ impl LockFilter {
         admin: &dyn Admin,
         deadline: Instant,
     ) -> Result<LocksPage, Error> {
-        let user = sender.authorize(admin.auth(), |rights| rights.check_order(LIST_RIGHT)).await?;
+        let user = sender
+            .authorize(admin.auth(), |rights| rights.check_order(OrderRight::LIST_LOCKS))
+            .await?;
         let may = |right, lock: &HeldLock, access| {
             user.as_ref().is_none_or(|user| check(user.rights(), right, &lock.key, access).is_ok())
         };
@@ -110,13 +109,14 @@ impl LockFilter {
         let (mut page, mut bytes) = (LocksPage::default(), 0);
         loop {
             let mut locks = admin.list_locks(&list, deadline).await?;
-            for lock in locks.iter().filter(|lock| may(LIST_RIGHT, lock, Access::READ)) {
+            for lock in locks.iter().filter(|lock| may(OrderRight::LIST_LOCKS, lock, Access::READ))
+            {
                 if page.locks.len() == count || bytes >= PAGE_BYTES_MAX {
                     page.cursor = page.locks.last().map(cursor_after);
                     return Ok(page);
                 }
                 bytes += lock.key.len() + lock.owner.len();
-                page.locks.push(row(lock, may(BREAK_RIGHT, lock, Access::BOTH)));
+                page.locks.push(row(lock, may(OrderRight::BREAK_LOCK, lock, Access::BOTH)));
             }
             if !list.is_full(&locks) {
                 return Ok(page);
@@ -146,7 +146,8 @@ impl LockBreak {
         // Without the key, which not every reader of the events may see.
         let summary = format!("break a lock of database {database}{under}");
         let line = format!("{summary}: {}", escaped(&key));
-        let may_break = |rights: &Rights| check(rights, BREAK_RIGHT, &stored, Access::BOTH);
+        let may_break =
+            |rights: &Rights| check(rights, OrderRight::BREAK_LOCK, &stored, Access::BOTH);
         let (origin, _) = sender.audit_if(admin.auth(), may_break, line).await?;
         let event = origin.begin(OrderSummary::new(summary));
         // A key is the first of those that it is a prefix of.

@@ -14,7 +14,6 @@ use tower_service::Service;
 
 use super::{alias, error_status};
 use crate::access::{Category, Sender, authorization};
-use crate::admin::locks;
 use crate::socket::tracking::ConnectionHandle;
 
 /// The category of a path such as `/cache.CacheService/Get`.
@@ -43,8 +42,8 @@ pub fn category(path: &str) -> Option<Category> {
                 Category::Copy(CopyRight::Backup)
             }
             "Replicate" => Category::Copy(CopyRight::Follow),
-            "LockList" => Category::Admin(locks::LIST_RIGHT),
-            "LockBreak" => Category::Admin(locks::BREAK_RIGHT),
+            "LockList" => Category::Admin(OrderRight::LIST_LOCKS),
+            "LockBreak" => Category::Admin(OrderRight::BREAK_LOCK),
             "HotKeys" => Category::OBSERVE,
             "ImportKeys" | "RestoreSettings" | "RestoreReserve" | "Restore" | "RestorePieces"
             | "RestoreCheck" | "VersionsRaise" => Category::RESTORE,

@@ -6,7 +6,6 @@ use axum::http::request::Parts;
 use raftcache_core::acl::OrderRight;
 
 use crate::access::{Category, Sender, authorization};
-use crate::admin::locks;
 use crate::socket::tracking::ConnectionHandle;
 
 pub fn category(method: &Method, path: &str) -> Option<Category> {
@@ -53,8 +52,8 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         "/admin/slowlog" => Category::Admin(OrderRight::like(&["slowlog|reset"])),
         "/admin/circuit-breakers" | "/admin/hot-keys" | "/admin/top/time" => Category::OBSERVE,
         "/admin/top/memory" => Category::reading_all(&["scan", "memory|usage"]),
-        "/admin/locks" => Category::Admin(locks::LIST_RIGHT),
-        "/admin/locks/break" => Category::Admin(locks::BREAK_RIGHT),
+        "/admin/locks" => Category::Admin(OrderRight::LIST_LOCKS),
+        "/admin/locks/break" => Category::Admin(OrderRight::BREAK_LOCK),
         "/admin/follow/start" => Category::FOLLOW,
         _ => return None,
     })
