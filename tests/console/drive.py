@@ -19,7 +19,7 @@ from benches.local_cluster import PATIENCE_S, Node, unused_ports
 from tests.libraries.cluster import Cluster
 
 MARKUP = "<img src=x onerror=console.error(1)>"
-PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Top", "Slow log", "Hot keys", "Browse", "Keys")
+PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Top", "Slow log", "Hot keys", "Locks", "Browse", "Keys")
 ORDER_TO_NODE_3 = "Transfer the leadership of shard 0 to node 3. Accepteddefault127.0.0.1, via node 3"
 DESKTOP = {"width": 1280, "height": 720}
 # The browser resolves no name, so it reaches only the nodes.
@@ -213,6 +213,38 @@ def names_in_a_scan_stay_text_and_lead_to_their_keys(ui):
     ui.open("Browse")
     ui.scan("absent*", 15)
     ui.shows("No key matches")
+
+
+def locks_stay_text_and_a_break_spares_the_next_holder(ui):
+    def call(*args):
+        encoded = [base64.b64encode(arg if isinstance(arg, bytes) else str(arg).encode()).decode() for arg in args]
+        return json.loads(ui.cluster.entry.request("/call", {"args_base64": encoded, "database": 14}))["reply"]["integer"]
+
+    odd = b"\xff\n" + MARKUP.encode()
+    shown = r"\xff\n" + MARKUP
+    tokens = {key: call("LOCK.ACQUIRE", key, MARKUP, 600_000) for key in [odd, *(f"job:{at:03}" for at in range(100))]}
+    ui.open("Locks")
+    ui.shows("100 locks")
+    ui.button("Next").click()
+    expect(ui.main.locator("code")).to_have_text([shown, MARKUP])
+    ui.plan(f"Break {shown}", f"{MARKUP} loses {shown}")
+    expect(ui.page.locator("main img, dialog img")).to_have_count(0)
+    ui.screenshot("locks")
+    ui.confirm()
+    assert int(call("LOCK.RENEW", odd, MARKUP, tokens[odd], 1000)) == 0
+    ui.page.fill("[name=prefix]", "job:007")
+    ui.page.press("[name=prefix]", "Enter")
+    ui.shows("1 lock")
+    ui.plan("Break job:007", str(tokens["job:007"]))
+    call("LOCK.RELEASE", "job:007", MARKUP, tokens["job:007"])
+    token = call("LOCK.ACQUIRE", "job:007", "next", 600_000)
+    ui.dialog.locator(".primary:enabled").press("Enter")
+    expect(ui.dialog).to_contain_text("This token no longer holds the lock. Nothing was changed.")
+    ui.page.keyboard.press("Escape")
+    assert int(call("LOCK.RELEASE", "job:007", "next", token)) == 1
+    ui.call("FLUSHDB", database=14)
+    ui.shows("No lock is held")
+
 
 
 def a_scan_is_a_sample_until_it_is_complete(ui):
@@ -459,6 +491,7 @@ STEPS = (
     collections_show_their_first_elements_as_text,
     documents_and_filters_are_shown,
     names_in_a_scan_stay_text_and_lead_to_their_keys,
+    locks_stay_text_and_a_break_spares_the_next_holder,
     a_scan_is_a_sample_until_it_is_complete,
     top_names_a_script_its_client_and_a_large_key_as_text,
     rates_include_other_nodes_and_keep_the_focus,

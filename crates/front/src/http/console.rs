@@ -26,8 +26,8 @@ const FILES: &[(&str, &str, &str)] = files! {
         "history.js" "key_bytes.js" "key_tally.js" "order_dialog.js" "orders.js" "poll.js" "ring.js"
         "shell.js" "store.js" "widgets.js";
     "text/javascript; charset=utf-8" in "console/pages/":
-        "alarms.js" "events.js" "hot_keys.js" "key_browser.js" "keys.js" "metrics.js" "moves.js"
-        "nodes.js" "overview.js" "shards.js" "sign_in.js" "slow_log.js" "top.js";
+        "alarms.js" "events.js" "hot_keys.js" "key_browser.js" "keys.js" "locks.js" "metrics.js"
+        "moves.js" "nodes.js" "overview.js" "shards.js" "sign_in.js" "slow_log.js" "top.js";
 };
 
 /// `/` and `/console/`. Like all addresses of the console, the target is relative, so a proxy may add a prefix.

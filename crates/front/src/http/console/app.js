@@ -7,6 +7,7 @@ import { ofNodeAlarms } from "./findings.js";
 import { hotKeysPage, loadHotKeys } from "./hot_keys.js";
 import { browsePage } from "./key_browser.js";
 import { keysPage } from "./keys.js";
+import { loadLocks, locksPage } from "./locks.js";
 import { metricsPage } from "./metrics.js";
 import { movesPage } from "./moves.js";
 import { nodesPage } from "./nodes.js";
@@ -32,6 +33,7 @@ const PAGES = [
   { id: "top", title: "Top", view: topPage, load: loadTop },
   { id: "slowlog", title: "Slow log", view: slowLogPage, load: loadSlowLog },
   { id: "hotkeys", title: "Hot keys", view: hotKeysPage, load: loadHotKeys },
+  { id: "locks", title: "Locks", view: locksPage, load: loadLocks },
   { id: "browse", title: "Browse", view: browsePage },
   { id: "keys", title: "Keys", view: keysPage },
 ];

@@ -15,6 +15,7 @@ import { banner, field } from "./widgets.js";
  * @property {string} path
  * @property {object} body
  * @property {number[]} [nodes] The choices for `body.node`.
+ * @property {(answer: any) => string} [refusal] Why an answered order has changed nothing; empty if it has taken effect.
  * @property {(plan: any) => import("./dom.js").View} [showPlan] Absent if the order has no dry run.
  */
 
@@ -49,7 +50,9 @@ const send = async (attempt) => {
   attempt.phase = "sending";
   redraw();
   try {
-    await request(attempt.order.path, attempt.order.body);
+    const answer = await request(attempt.order.path, attempt.order.body);
+    const detail = attempt.order.refusal && attempt.order.refusal(answer);
+    if (detail) throw new ApiError({ detail, outcome: "rejected" });
     if (current === attempt) element().close();
     update({ notice: `Accepted at ${clock(Date.now())}: ${attempt.order.title.toLowerCase()}.`, paused: false });
   } catch (error) {

@@ -25,6 +25,7 @@ const ICONS = {
   top: "M4 5h16M4 12h10M4 19h5",
   hotkeys: "M12 3c1 5 6 7 6 12a6 6 0 0 1-12 0c0-2 1-4 2-5l2 2c1-3 2-5 2-9z",
   events: "M4 6h.1M4 12h.1M4 18h.1M9 6h11M9 12h11M9 18h7",
+  locks: "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3",
   browse: "M3 5h7l2 3h9v11H3z",
   keys: "M10 4a6 6 0 1 0 0 12a6 6 0 1 0 0-12M14.5 14.5L20 20",
 };

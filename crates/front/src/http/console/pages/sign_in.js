@@ -6,6 +6,7 @@ import { forgetEvents } from "./events.js";
 import { forgetHotKeys } from "./hot_keys.js";
 import { forgetScan } from "./key_browser.js";
 import { forgetKey } from "./keys.js";
+import { forgetLocks } from "./locks.js";
 import { refresh } from "./poll.js";
 import { forgetSlowLog } from "./slow_log.js";
 import { store, update } from "./store.js";
@@ -21,6 +22,7 @@ const signIn = async (fields) => {
   forgetEvents();
   forgetHotKeys();
   forgetKey();
+  forgetLocks();
   forgetScan();
   forgetSlowLog();
   forgetTop();
