@@ -5,4 +5,6 @@ mod commands;
 mod expiry;
 mod fences;
 mod fills;
+mod operators;
+mod run_command;
 mod store;

@@ -3,6 +3,7 @@
 mod console_routes;
 mod copy_presets;
 mod denied_twins;
+mod lock_rights;
 mod secure_clients;
 mod strangers;
 mod tls_peers;

@@ -136,6 +136,9 @@ fn manage_users(cluster: &Secured) {
         as root user add reader --preset read-only < password => 0
         as root user add watcher --preset monitor < password => 0
         as root user add robot --preset read-write --rules '-del ~app:*' --cert-only => 0
+        as root user add cron --rules '+set ~nightly' < password => 0
+        RAFTCACHE_USER=cron $BINARY lock run nightly --cacert ca.crt --password-file password --timeout-ms 50s -- sh -c 'sleep 0.3; exit 9' => 9
+        RAFTCACHE_USER=cron $BINARY lock run other --cacert ca.crt --password-file password --timeout-ms 50s -- true => 2 'other' key
         as root user list | grep robot => 0 certificate
         as root user add app --preset admin --generate => 1 user app exists
         as root user add x --preset admin => 2 must be one line
