@@ -96,7 +96,7 @@ impl Ticket<'_> {
     /// The id for the wire, marked as a first attempt.
     pub fn id(&self) -> pb::RequestId {
         let sent = Some(pb::request_id::Sent::First(true));
-        pb::RequestId { session: self.name.clone(), sequence: self.sequence, sent }
+        pb::RequestId { session: self.name.clone(), sequence: self.sequence, sent, windowed: true }
     }
 }
 

@@ -271,7 +271,7 @@ async fn write(state: Arc<State>, at: usize) {
         }
         counter.issued.store(next, Ordering::Release);
         let request_id =
-            Some(pb::RequestId { session: session.clone(), sequence: next, sent: None });
+            Some(pb::RequestId { session: session.clone(), sequence: next, ..Default::default() });
         let message = pb::SetRequest { request_id, ..set(&counter.key, next.to_string()) };
         loop {
             let started = now();

@@ -109,7 +109,8 @@ async fn a_retried_call_publishes_once(cluster: &ProcessCluster) {
     let mut subscriber = subscriber(cluster, 1, "call");
     let script = ["EVAL", "redis.call('publish', 'call', 'script')", "1", "k"];
     for (sequence, args) in [(1, &["PUBLISH", "call", "plain"][..]), (2, &script)] {
-        let request_id = Some(pb::RequestId { session: vec![7; 16].into(), sequence, sent: None });
+        let request_id =
+            Some(pb::RequestId { session: vec![7; 16].into(), sequence, ..Default::default() });
         let args = args.iter().map(|arg| (*arg).to_owned()).collect();
         let request = pb::CallRequest { args, request_id, ..Default::default() };
         for node in [0, 2] {

@@ -10,7 +10,7 @@ use raftcache_base::runtime::random::Random;
 use raftcache_core::types::limits::SESSION_REPLIES_MAX;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::{
-    CallerRequestId, Consistency, Error, Outcome, Reason, RequestId, Sent,
+    CallerRequestId, Consistency, Error, Fingerprint, Outcome, Reason, RequestId, Sent,
 };
 use raftcache_service::{Operation, Request, Response};
 use tokio_util::sync::CancellationToken;
@@ -185,6 +185,11 @@ impl Client {
         }
     }
 
+    /// Every other client has ids that are remembered one by one. The seeds of the mutants rely on sessions.
+    fn fingerprint(&self) -> Option<Fingerprint> {
+        (self.id % 2 == 1 && self.cluster.plan.bug == Bug::None).then_some(Fingerprint::MIN)
+    }
+
     async fn tries(&mut self, key: &str, intent: &Intent) -> Ended {
         let write = intent.writes();
         let reused = self.cluster.plan.bug == Bug::ReusedRequestId;
@@ -200,7 +205,8 @@ impl Client {
                 0 => Sent::First,
                 _ => Sent::First.again_after(now() - sent_at),
             };
-            let named = request_id.map(|id| CallerRequestId { id, sent });
+            let named =
+                request_id.map(|id| CallerRequestId { id, sent, fingerprint: self.fingerprint() });
             match self.try_once(key, intent, named).await {
                 Tried::Answered(node, mut response) => {
                     if unknown {
@@ -311,7 +317,7 @@ impl Client {
         let Some(first) = self.answered.remove(at) else { return true };
         self.book.counts.lock().late_retries += 1;
         let sent = Sent::First.again_after(now() - first.sent_at);
-        let named = CallerRequestId { id: first.request_id, sent };
+        let named = CallerRequestId { id: first.request_id, sent, fingerprint: self.fingerprint() };
         let tried = self.try_once(&first.key, &first.intent, Some(named)).await;
         let Tried::Answered(node, response) = tried else { return false };
         self.book.note(format_args!("client {} again {} {response:?}", self.id, first.key));
@@ -331,7 +337,11 @@ impl Client {
         let key = "count-0";
         let (mut answered, sent_at) = (None, now());
         for sequence in 0..SESSION_REPLIES_MAX as u64 + 16 {
-            let named = CallerRequestId { id: RequestId { sequence, ..first }, sent: Sent::First };
+            let named = CallerRequestId {
+                id: RequestId { sequence, ..first },
+                sent: Sent::First,
+                fingerprint: self.fingerprint(),
+            };
             let span = self.book.begin();
             let tried = self.try_once(key, &Intent::Add, Some(named)).await;
             let span = self.book.end(span);

@@ -9,7 +9,9 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::probe::{self, Probe};
-use raftcache_core::types::{CallerRequestId, Error, Outcome, Reason, RequestId, RespValue, Sent};
+use raftcache_core::types::{
+    CallerRequestId, Error, Fingerprint, Outcome, Reason, RequestId, RespValue, Sent,
+};
 use raftcache_jepsen::check::Finding;
 use raftcache_jepsen::check::fifo::{self, QueueStep};
 use raftcache_jepsen::history::Timed;
@@ -106,7 +108,8 @@ impl Worker {
         let (has_id, began, mut span) = (self.client.below(2) == 0, now(), book.begin());
         let (mut sent, mut is_unknown, mut elements) = (Sent::First, false, None);
         for _ in 0..if has_id { ATTEMPTS_MAX } else { 1 } {
-            let request_id = has_id.then_some(CallerRequestId { id, sent });
+            let fingerprint = Fingerprint::new((id.sequence % 2) as u32);
+            let request_id = has_id.then_some(CallerRequestId { id, sent, fingerprint });
             match attempt(&mut self.client, (&key(queue), line), via, request_id).await {
                 Ok(reply) => {
                     (span, elements) = (book.end(span), Some(numbers(reply)));

@@ -12,7 +12,8 @@ use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::limits::{POP_REPLY_HOLD_MS, SESSION_IDLE_MS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallerRequestId, Command, Condition, Delete, Error, GroupId, Reason, RequestId, Sent, ShardId,
+    CallerRequestId, Command, Condition, Delete, Error, Fingerprint, GroupId, Reason, RequestId,
+    Sent, ShardId,
 };
 use raftcache_service::{Request, Response};
 use tokio::sync::oneshot;
@@ -136,7 +137,11 @@ async fn write(
 ) -> Result<Response, Error> {
     let request = Request {
         operation: command.into(),
-        request_id: Some(CallerRequestId { id: RequestId { session, sequence: 0 }, sent }),
+        request_id: Some(CallerRequestId {
+            id: RequestId { session, sequence: 0 },
+            sent,
+            fingerprint: Fingerprint::new((session % 2) as u32),
+        }),
         arrived: now(),
         deadline: now() + Duration::from_secs(10),
         extension_s: 0,

@@ -20,6 +20,7 @@ pub mod generic_call;
 pub mod grpc;
 mod heavy_polls;
 pub mod http;
+mod idempotency;
 pub mod metrics;
 mod publishing;
 mod request_subject;

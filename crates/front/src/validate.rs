@@ -32,6 +32,22 @@ pub fn value(limits: &FrontLimits, data: Bytes) -> Result<Bytes, Error> {
     validate::value(&limits.commands, data)
 }
 
+/// A number of seconds, `1.5`.
+///
+/// # Errors
+/// If it is no decimal number, negative, or larger than any time.
+pub fn seconds(field: &'static str, text: &str) -> Result<Duration, Error> {
+    let bad = |problem: &str| invalid(field, problem);
+    // What Rust reads as a number beyond JSON's: "inf", "NaN", "+1".
+    let plain = text.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '.');
+    let seconds = plain.then(|| text.parse::<f64>().ok()).flatten();
+    let seconds = seconds.ok_or_else(|| bad("is not a number of seconds"))?;
+    if seconds < 0.0 {
+        return Err(bad("is negative"));
+    }
+    Duration::try_from_secs_f64(seconds).map_err(|_| bad("is too large"))
+}
+
 /// A length of time that is not negative, from whole seconds and the nanoseconds beside them.
 pub fn duration(field: &'static str, seconds: i64, nanos: i32) -> Result<Duration, Error> {
     if seconds < 0 || nanos < 0 {

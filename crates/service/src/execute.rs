@@ -537,7 +537,7 @@ impl<G: LocalGroup> Inner<G> {
         request.operation.mark_kept();
         // Before it is forwarded: an older build could not decode it.
         if level < Level::MAX {
-            Box::pin(self.check_level(&mut request.operation, request.deadline)).await?;
+            Box::pin(self.check_level(&mut request)).await?;
         }
         if self.admission.is_memory_exceeded() && request.operation.may_increase_size() {
             Box::pin(self.admit_growth(&mut request)).await?;

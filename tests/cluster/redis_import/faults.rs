@@ -198,7 +198,11 @@ async fn a_retry_at_another_node_does_not_undo_a_later_write() {
     let request = pb::ImportKeysRequest {
         entries: (0..20).map(entry).collect(),
         replace_strings: true,
-        request_id: Some(pb::RequestId { session: vec![7; 16].into(), sequence: 1, sent: None }),
+        request_id: Some(pb::RequestId {
+            session: vec![7; 16].into(),
+            sequence: 1,
+            ..Default::default()
+        }),
         now_unix_ms: 0,
     };
     for (member, expected) in cluster.members.iter().zip(["old", "new", "new"]) {

@@ -445,7 +445,7 @@ async fn a_change_reaches_open_connections_transactions_and_streams() {
 
 async fn a_receipt_frees_only_the_reply_of_its_user(node: &Member) {
     let request = |user: &str, line: &str| {
-        let id = pb::RequestId { session: vec![9; 16].into(), sequence: 1, sent: None };
+        let id = pb::RequestId { session: vec![9; 16].into(), sequence: 1, ..Default::default() };
         let args = line.split_whitespace().map(str::to_owned).collect();
         let message = pb::CallRequest { args, request_id: Some(id), ..Default::default() };
         let mut request = tonic::Request::new(message);

@@ -156,7 +156,7 @@ async fn grpc(node: &OneNode, request: pb::CallRequest) -> Result<Kind, pb::Erro
 async fn grpc_takes_text_and_bytes(node: &OneNode) {
     let binary = Bytes::from_static(b"\xff\0");
     let args_bytes = vec![Bytes::from("APPEND"), Bytes::from("g"), binary.clone()];
-    let id = pb::RequestId { session: vec![7; 16].into(), sequence: 1, sent: None };
+    let id = pb::RequestId { session: vec![7; 16].into(), sequence: 1, ..Default::default() };
     let append = pb::CallRequest { args_bytes, request_id: Some(id), ..Default::default() };
     for _ in 0..2 {
         assert_eq!(grpc(node, append.clone()).await, Ok(Kind::Integer(2)));
@@ -175,7 +175,7 @@ async fn acknowledged_pops_never_fill_the_shard(node: &OneNode) {
     let element = "e".repeat(100_000);
     for sequence in 0..60 {
         assert_eq!(grpc(node, request(&["RPUSH", "jobs", &element])).await, Ok(Kind::Integer(1)));
-        let id = pb::RequestId { session: vec![8; 16].into(), sequence, sent: None };
+        let id = pb::RequestId { session: vec![8; 16].into(), sequence, ..Default::default() };
         let request_id = (sequence % 2 == 0).then_some(id);
         let pop = pb::CallRequest { request_id: request_id.clone(), ..request(&["LPOP", "jobs"]) };
         let (metadata, pb::CallResponse { reply }, _) =
@@ -188,7 +188,7 @@ async fn acknowledged_pops_never_fill_the_shard(node: &OneNode) {
             node.grpc.clone().call(acknowledge).await.unwrap();
         }
     }
-    let id = pb::RequestId { session: vec![8; 16].into(), sequence: 0, sent: None };
+    let id = pb::RequestId { session: vec![8; 16].into(), sequence: 0, ..Default::default() };
     for (id, receipt) in [(None, "1"), (Some(id.clone()), "text"), (Some(id), "65535")] {
         let status = node.grpc.clone().call(with_receipt(id, receipt)).await.unwrap_err();
         assert_eq!(detail_of(&status).unwrap().field, "raftcache-receipt");

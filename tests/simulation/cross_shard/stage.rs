@@ -14,7 +14,9 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{CallerRequestId, Error, GroupId, NodeId, RequestId, Sent, ShardId};
+use raftcache_core::types::{
+    CallerRequestId, Error, Fingerprint, GroupId, NodeId, RequestId, Sent, ShardId,
+};
 use raftcache_raft::cross_shard::Message;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::{Operation, Request, Response};
@@ -136,7 +138,11 @@ impl Stage {
     /// The one request id of a scenario.
     pub fn id(&self, is_retry: bool) -> Option<CallerRequestId> {
         let sent = if is_retry { Sent::First.again_after(now() - self.began) } else { Sent::First };
-        Some(CallerRequestId { id: RequestId { session: 9, sequence: 1 }, sent })
+        Some(CallerRequestId {
+            id: RequestId { session: 9, sequence: 1 },
+            sent,
+            fingerprint: Some(Fingerprint::MIN),
+        })
     }
 
     /// Asks the node of shard `through`. Returns the numbers of the response.

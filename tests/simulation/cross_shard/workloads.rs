@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{
-    CallerRequestId, Condition, Outcome, Refusal, Reply, RequestId, RespValue, Sent, ShardAnswer,
-    UndoCause, Watch,
+    CallerRequestId, Condition, Fingerprint, Outcome, Refusal, Reply, RequestId, RespValue, Sent,
+    ShardAnswer, UndoCause, Watch,
 };
 use raftcache_jepsen::check::cycles::{self, Part, Transaction};
 use raftcache_jepsen::check::{Finding, Search, Verdict, judge};
@@ -47,10 +47,11 @@ async fn perform(client: &mut Client, operation: Operation, may_retry: bool) -> 
     client.writes += 1;
     let id = RequestId { session: 0xc505_0000 + u128::from(client.id), sequence: client.writes };
     let (span, began, has_id) = (client.book.begin(), now(), may_retry && client.below(4) > 0);
+    let fingerprint = Fingerprint::new((id.sequence % 2) as u32);
     let again = || Sent::First.again_after(now() - began);
     for attempt in 0..if has_id { ATTEMPTS_MAX } else { 1 } {
         let sent = if attempt == 0 { Sent::First } else { again() };
-        let request_id = has_id.then_some(CallerRequestId { id, sent });
+        let request_id = has_id.then_some(CallerRequestId { id, sent, fingerprint });
         match Box::pin(client.execute(operation.clone(), request_id)).await {
             Tried::Answered(_, Response::Shard(ShardAnswer::Written(Reply::Aborted { .. }))) => {
                 return None;
@@ -64,7 +65,7 @@ async fn perform(client: &mut Client, operation: Operation, may_retry: bool) -> 
             Tried::Answered(_, response) => {
                 let span = client.book.end(span);
                 if has_id && client.below(8) == 0 {
-                    let request_id = Some(CallerRequestId { id, sent: again() });
+                    let request_id = Some(CallerRequestId { id, sent: again(), fingerprint });
                     let repeated = Box::pin(client.execute(operation, request_id)).await;
                     if matches!(&repeated, Tried::Answered(_, second) if *second != response) {
                         client.book.violated(format!("INV-6: a retry did not get {response:?}"));

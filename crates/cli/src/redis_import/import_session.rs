@@ -111,6 +111,7 @@ impl ImportSession {
                 session: self.name.clone(),
                 sequence: self.sequence,
                 sent: Some(sent),
+                windowed: true,
             });
             let mut request = Request::new(message.clone());
             request.set_timeout(self.timeout);

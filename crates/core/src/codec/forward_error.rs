@@ -27,6 +27,7 @@ const FIELDS: &[&str] = &[
     "version",
     "session",
     "sequence",
+    "request_id",
     "deadline",
     "consistency",
     "staleness",

@@ -4,8 +4,8 @@
 //! batch   = format u8 | stamp varint | clock | touches (count varint, u32 each) | writes
 //! clock   = flags u8 (1: the wall is unknown, 2: an offset, 4: counted) | [offset i64] | [counted varint]
 //! writes  = count varint | write*
-//! write   = flags u8 (1: has a request id; with it 2: of a caller, 4: of a part, 8: sent before)
-//!           | [session u128 | sequence varint | [part varint] | [age varint]] | command
+//! write   = flags u8 (1: has a request id; with it 2: of a caller, 4: of a part, 8: sent before, 16: a fingerprint)
+//!           | [session u128 | sequence varint | [part varint] | [age varint] | [fingerprint u32]] | command
 //! command = tag u8 | fields (`types::commands`)
 //! ```
 //!
@@ -15,12 +15,13 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::types::commands::fields::get_count;
+use crate::types::idempotency::get_fingerprint;
 use crate::types::limits::{BATCH_WRITES_MAX, TOUCHES_PENDING_MAX};
 use crate::types::wire::{
     Error, check_format, finish, get_u8, get_u32, get_u64, get_varint, put_varint,
 };
 use crate::types::{
-    Batch, ClockUpdate, Command, IdempotencyKey, Origin, RequestId, Write, positions,
+    Batch, ClockUpdate, Command, Fingerprint, IdempotencyKey, Origin, RequestId, Write, positions,
 };
 
 /// First byte of an encoded batch.
@@ -37,14 +38,19 @@ const FLAG_REQUEST_ID: u8 = 1;
 const FLAG_CALLER: u8 = 2;
 const FLAG_PART: u8 = 4;
 const FLAG_SENT_BEFORE: u8 = 8;
-const FLAGS: u8 = FLAG_REQUEST_ID | FLAG_CALLER | FLAG_PART | FLAG_SENT_BEFORE;
+/// From level 6 on, and only with `FLAG_CALLER`.
+const FLAG_FINGERPRINT: u8 = 16;
+const FLAGS: u8 = FLAG_REQUEST_ID | FLAG_CALLER | FLAG_PART | FLAG_SENT_BEFORE | FLAG_FINGERPRINT;
 
 /// Most bytes of a write besides its command: flags, request id, part and age.
 const WRITE_OVERHEAD_BYTES: usize = 1 + 16 + 10 + 3 + 10;
 
 /// Upper bound of the encoded size of a write, to bound batches by bytes.
 pub fn write_bytes(write: &Write) -> usize {
-    WRITE_OVERHEAD_BYTES + write.command.encoded_bytes()
+    let fingerprint = write.request_id.and_then(|id| id.fingerprint);
+    WRITE_OVERHEAD_BYTES
+        + fingerprint.map_or(0, |_| size_of::<Fingerprint>())
+        + write.command.encoded_bytes()
 }
 
 fn writes_bytes(writes: &[Write]) -> usize {
@@ -202,6 +208,9 @@ fn put_idempotency_key(out: &mut BytesMut, idempotency_key: &IdempotencyKey) {
     if idempotency_key.age_ms_max.is_some() {
         flags |= FLAG_SENT_BEFORE;
     }
+    if idempotency_key.fingerprint.is_some() {
+        flags |= FLAG_FINGERPRINT;
+    }
     out.put_u8(flags);
     out.put_u128_le(idempotency_key.id.session);
     put_varint(out, idempotency_key.id.sequence);
@@ -210,6 +219,9 @@ fn put_idempotency_key(out: &mut BytesMut, idempotency_key: &IdempotencyKey) {
     }
     if let Some(age_ms) = idempotency_key.age_ms_max {
         put_varint(out, age_ms);
+    }
+    if let Some(fingerprint) = idempotency_key.fingerprint {
+        out.put_u32_le(fingerprint.get());
     }
 }
 
@@ -243,7 +255,12 @@ fn get_idempotency_key(flags: u8, input: &mut Bytes) -> Result<IdempotencyKey, E
         _ => Some(get_varint(input, "age")?),
     };
     let origin = if flags & FLAG_CALLER == 0 { Origin::Node } else { Origin::Caller };
-    Ok(IdempotencyKey { id, part, origin, age_ms_max })
+    let fingerprint = match (flags & FLAG_FINGERPRINT, origin) {
+        (0, _) => None,
+        (_, Origin::Caller) => Some(get_fingerprint(input)?),
+        (_, Origin::Node) => return Err(Error::Tag { what: "write flags", tag: flags.into() }),
+    };
+    Ok(IdempotencyKey { id, part, origin, age_ms_max, fingerprint })
 }
 
 #[cfg(test)]

@@ -210,7 +210,7 @@ impl Machine {
     /// An empty machine at log time 0.
     pub fn new(config: MachineConfig) -> Self {
         let keyspace = Keyspace::new(config.hash_seed);
-        let retries = RetryMemory::new(config.hash_seed);
+        let retries = RetryMemory::new(config.hash_seed).at_level(config.level);
         Machine {
             level: config.level,
             bytes_max: config.bytes_max,
@@ -302,7 +302,7 @@ impl Machine {
             first_bytes_max,
             log_time_ms,
             wall_offset_ms,
-            retries,
+            retries: retries.at_level(config.level),
             removals,
             copy,
             ownership,
@@ -446,6 +446,7 @@ impl Machine {
                 reached(Probe::ReplyForgotten);
                 return Reply::Refused(Refusal::SessionExpired);
             }
+            RetryStatus::Refused(refusal) => return Reply::Refused(refusal),
             RetryStatus::New => {}
         }
         if let Some(refusal) = self.check_budget(&write.command) {
@@ -492,6 +493,7 @@ impl Machine {
         pops: bool,
         version: u64,
     ) {
+        self.retries.remember_id(id, &slots, None);
         if self.is_long() && self.is_large_reply(id.origin, reply)
             || pops && self.would_hold_up_pops(id, reply)
         {

@@ -1,9 +1,13 @@
 //! Idempotency keys: how a shard recognises the retry of a write (INV-6).
 
+use std::num::NonZeroU32;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::ids::RequestId;
 use super::limits::{DEADLINE_MS_MAX, SESSION_IDLE_MS_MAX};
+use super::wire;
 
 /// How many times faster a group's age may advance than the caller's clock.
 const AGE_RATE_MAX: u64 = 2;
@@ -14,16 +18,26 @@ const AGE_ON_THE_WAY_MS_MAX: u64 = AGE_RATE_MAX * DEADLINE_MS_MAX;
 // A retry within the deadline never reaches back further than replies are remembered.
 const _: () = assert!(2 * AGE_ON_THE_WAY_MS_MAX < SESSION_IDLE_MS_MAX);
 
+/// A hash of the operation that an id names. A shard remembers an id with a fingerprint by itself, and refuses it for
+/// another operation (`shard::replies::caller_ids`). An id without one relies on the window of its session.
+pub type Fingerprint = NonZeroU32;
+
+pub(crate) fn get_fingerprint(input: &mut Bytes) -> Result<Fingerprint, wire::Error> {
+    let what = "fingerprint";
+    Fingerprint::new(wire::get_u32(input, what)?).ok_or(wire::Error::Malformed { what })
+}
+
 /// A request id from a caller, and whether the operation is a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CallerRequestId {
     pub id: RequestId,
     pub sent: Sent,
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl From<RequestId> for CallerRequestId {
     fn from(id: RequestId) -> Self {
-        CallerRequestId { id, sent: Sent::Unspecified }
+        CallerRequestId { id, sent: Sent::Unspecified, fingerprint: None }
     }
 }
 
@@ -85,12 +99,14 @@ pub struct IdempotencyKey {
     /// Upper bound of how far the group's age has advanced since the first attempt, milliseconds; `None` for the first
     /// attempt.
     pub age_ms_max: Option<u64>,
+    /// Invariant: only for `Origin::Caller`. Level 6.
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl From<RequestId> for IdempotencyKey {
     /// The first attempt of a node's whole request.
     fn from(id: RequestId) -> Self {
-        IdempotencyKey { id, part: 0, origin: Origin::Node, age_ms_max: None }
+        IdempotencyKey { id, part: 0, origin: Origin::Node, age_ms_max: None, fingerprint: None }
     }
 }
 

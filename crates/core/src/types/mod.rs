@@ -42,7 +42,7 @@ pub use error::error_text::{ErrorKind, ErrorText};
 pub use error::resource::{Resource, RetryRule};
 pub use error::{Error, Outcome, Reason};
 pub use eviction_policy::EvictionPolicy;
-pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
+pub use idempotency::{CallerRequestId, Fingerprint, IdempotencyKey, Origin, Sent};
 pub use ids::{
     Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,
     ShardId, Slot, Version,

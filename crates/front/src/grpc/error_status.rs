@@ -10,18 +10,23 @@ use tonic::{Code, Status};
 use super::fields;
 use crate::validate::millis_up;
 
+/// The retry policies of gRPC libraries wait for so many milliseconds, and stop at a negative number (gRFC A6).
+pub(super) const PUSHBACK: &str = "grpc-retry-pushback-ms";
+
 /// The gRPC code of a reason.
 pub fn code(reason: &Reason) -> Code {
     Code::from_i32(reason.info().grpc as i32)
 }
 
+fn wire_outcome(outcome: Outcome) -> pb::error_detail::Outcome {
+    match outcome {
+        Outcome::Rejected => pb::error_detail::Outcome::Rejected,
+        Outcome::Unknown => pb::error_detail::Outcome::Unknown,
+    }
+}
+
 /// What a program needs to know of an error.
 pub fn detail(error: &Error, table: &RoutingTable) -> pb::ErrorDetail {
-    use pb::error_detail::Outcome as Wire;
-    let outcome = match error.outcome() {
-        Outcome::Rejected => Wire::Rejected,
-        Outcome::Unknown => Wire::Unknown,
-    };
     let (field, leader) = match &error.reason {
         Reason::InvalidArgument { field, .. } => (*field, None),
         Reason::TooLarge { .. } => ("value", None),
@@ -32,7 +37,7 @@ pub fn detail(error: &Error, table: &RoutingTable) -> pb::ErrorDetail {
         _ => ("", None),
     };
     pb::ErrorDetail {
-        outcome: outcome.into(),
+        outcome: wire_outcome(error.outcome()).into(),
         reason: error.reason.name().to_owned(),
         retry_after: error.retry_after.map(|after| fields::ttl_of_ms(millis_up(after))),
         leader,
@@ -49,19 +54,26 @@ fn hint(node: NodeId, table: &RoutingTable) -> pb::LeaderHint {
 
 /// The status a caller gets: code, message, details and metadata.
 pub fn status(error: &Error, table: &RoutingTable) -> Status {
-    status_with(error, error.to_string(), &detail(error, table), table)
+    status_with_outcome(error, error.outcome(), table)
+}
+
+/// The status of a call whose `outcome` also covers earlier attempts.
+pub(super) fn status_with_outcome(error: &Error, outcome: Outcome, table: &RoutingTable) -> Status {
+    let detail = pb::ErrorDetail { outcome: wire_outcome(outcome).into(), ..detail(error, table) };
+    status_with((error, outcome), error.to_string(), &detail, table)
 }
 
 /// The status of an atomic batch that its operation `at` has undone.
 pub fn status_of_operation(at: u32, error: &Error, table: &RoutingTable) -> Status {
     let detail = pb::ErrorDetail { operation: Some(at), ..detail(error, table) };
-    let mut status = status_with(error, format!("operation {at}: {error}"), &detail, table);
+    let mut status =
+        status_with((error, error.outcome()), format!("operation {at}: {error}"), &detail, table);
     status.metadata_mut().insert("raftcache-operation", MetadataValue::from(at));
     status
 }
 
 fn status_with(
-    error: &Error,
+    (error, outcome): (&Error, Outcome),
     message: String,
     detail: &pb::ErrorDetail,
     table: &RoutingTable,
@@ -74,7 +86,7 @@ fn status_with(
         code,
         message,
         details.encode_to_vec().into(),
-        metadata(error, table.epoch),
+        metadata(error, outcome, table.epoch),
     )
 }
 
@@ -83,16 +95,15 @@ pub fn put_epoch(map: &mut MetadataMap, epoch: RoutingEpoch) {
     map.insert("raftcache-epoch", MetadataValue::from(epoch.0));
 }
 
-fn metadata(error: &Error, epoch: RoutingEpoch) -> MetadataMap {
+fn metadata(error: &Error, outcome: Outcome, epoch: RoutingEpoch) -> MetadataMap {
     let mut map = MetadataMap::new();
     put_epoch(&mut map, epoch);
-    map.insert("raftcache-outcome", MetadataValue::from_static(error.outcome().name()));
+    map.insert("raftcache-outcome", MetadataValue::from_static(outcome.name()));
     map.insert("raftcache-reason", MetadataValue::from_static(error.reason.name()));
     if let Some(after) = error.retry_after {
         map.insert("retry-after-ms", MetadataValue::from(millis_up(after)));
         if matches!(error.reason, Reason::ResourceExhausted { .. }) {
-            // The retry policies of gRPC libraries read this one (gRFC A6).
-            map.insert("grpc-retry-pushback-ms", MetadataValue::from(millis_up(after)));
+            map.insert(PUSHBACK, MetadataValue::from(millis_up(after)));
         }
     }
     map

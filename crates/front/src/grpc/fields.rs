@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use raftcache_client::pb;
 use raftcache_core::types::{
-    CallerRequestId, Condition, Consistency, Error, Found, Freshness, Sent, Value, ValueKind,
-    Version,
+    CallerRequestId, Condition, Consistency, Error, Found, Freshness, RequestLimits, Sent, Value,
+    ValueKind, Version,
 };
 
+use crate::idempotency::ANY_OPERATION;
 use crate::validate::{self, invalid};
 
 /// The key of a message, checked.
@@ -50,6 +52,17 @@ pub fn duration(field: &'static str, ttl: pb::Ttl) -> Result<Duration, Error> {
     validate::duration(field, ttl.seconds, ttl.nanos)
 }
 
+/// The value of a condition. The service checks it against the settings; a longer one could not even be encoded.
+fn compared(value: Bytes) -> Result<Bytes, Error> {
+    let (bytes, bytes_max) = (value.len(), RequestLimits::CEILING.value_bytes);
+    match bytes <= bytes_max {
+        true => Ok(value),
+        false => {
+            Err(invalid("condition", format!("has {bytes} bytes; at most {bytes_max} are allowed")))
+        }
+    }
+}
+
 pub(super) fn condition(condition: Option<pb::Condition>) -> Result<Condition, Error> {
     use pb::condition::Kind;
     let Some(condition) = condition else { return Ok(Condition::Always) };
@@ -62,10 +75,10 @@ pub(super) fn condition(condition: Option<pb::Condition>) -> Result<Condition, E
             Err(invalid("condition.if_version", "is 0; versions start at 1"))
         }
         Some(Kind::IfVersion(version)) => Ok(Condition::IfVersion(Version(version))),
-        Some(Kind::IfValue(text)) => Ok(Condition::IfValue(text.into())),
-        Some(Kind::IfValueBytes(bytes)) => Ok(Condition::IfValue(bytes)),
-        Some(Kind::IfNotValue(text)) => Ok(Condition::IfNotValue(text.into())),
-        Some(Kind::IfNotValueBytes(bytes)) => Ok(Condition::IfNotValue(bytes)),
+        Some(Kind::IfValue(text)) => compared(text.into()).map(Condition::IfValue),
+        Some(Kind::IfValueBytes(bytes)) => compared(bytes).map(Condition::IfValue),
+        Some(Kind::IfNotValue(text)) => compared(text.into()).map(Condition::IfNotValue),
+        Some(Kind::IfNotValueBytes(bytes)) => compared(bytes).map(Condition::IfNotValue),
         None => Err(invalid(
             "condition",
             "is empty or of an unknown kind; one of if_absent, if_present, if_version, if_value, \
@@ -106,7 +119,9 @@ pub(super) fn request_id(id: Option<pb::RequestId>) -> Result<Option<CallerReque
         Some(Wire::SentBeforeMs(ms)) => Sent::Before { ms },
     };
     let id = validate::request_id(&message.session, message.sequence)?;
-    Ok(Some(CallerRequestId { id, sent }))
+    // `idempotency::identify` replaces it, once the operation is known.
+    let fingerprint = (!message.windowed).then_some(ANY_OPERATION);
+    Ok(Some(CallerRequestId { id, sent, fingerprint }))
 }
 
 pub(super) fn token(token: u64) -> Result<u64, Error> {

@@ -13,6 +13,7 @@ pub mod health;
 mod import;
 mod import_keys;
 mod large_messages;
+mod library_retries;
 pub mod pipeline;
 mod plain_http;
 mod receipts;

@@ -23,6 +23,7 @@ use super::stream_window::{StreamWindow, is_overload};
 use super::{error_status, fields};
 use crate::access::Sender;
 use crate::front_end::FrontEnd;
+use crate::idempotency::with_fingerprint;
 use crate::socket::activity::Activity;
 use crate::validate;
 
@@ -282,7 +283,7 @@ async fn answer(
         validate::invalid("operation", "is missing, or of a kind that this node does not know")
     })?;
     let (kind, checked, render) = read(&front.limits, operation);
-    let checked = checked.map(|(operation, request_id)| (operation.into(), request_id));
+    let checked = checked.map(|(operation, id)| with_fingerprint((operation.into(), id)));
     let response = front.run(kind, checked, call, budget).await?;
     render(response.into_shard()?)
 }

@@ -14,6 +14,7 @@ use raftcache_core::types::{Error, RespValue, SLOTS, Slot};
 use tonic::metadata::MetadataMap;
 
 use super::commands::generic_call::{check, response};
+use super::library_retries::CallAttempt;
 use crate::front_end::{FrontEnd, RequestContext};
 use crate::generic_call::{self, GenericCall};
 use crate::validate::invalid;
@@ -25,7 +26,7 @@ pub(super) const RECEIPT: &str = "raftcache-receipt";
 pub(super) async fn serve_call(
     front: &FrontEnd,
     message: pb::CallRequest,
-    metadata: &MetadataMap,
+    (metadata, attempt): (&MetadataMap, &mut CallAttempt<'_>),
     call: RequestContext<'_>,
     budget: &ReplyBudget,
     unsent: &mut Option<Delivery>,
@@ -45,7 +46,9 @@ pub(super) async fn serve_call(
         front.service.acknowledge_reply(id, slot, bytes);
         return Ok((response(RespValue::OK), None));
     }
+    // Only the caller's own request id can come back with a receipt.
     let slot = request.as_ref().ok().and_then(slot_of_pop);
+    let request = request.and_then(|request| attempt.admit_call(request));
     let response = response(generic_call::run(front, request, call, budget, unsent).await?);
     let receipt = slot.and_then(|slot| {
         // A shorter reply is remembered without a pin.

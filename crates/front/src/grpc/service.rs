@@ -19,6 +19,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
 use super::commands::{KeyRequest, scan, transaction};
+use super::library_retries::CallAttempt;
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, fields, routing, stream_buffers, watch_rpc};
@@ -160,11 +161,13 @@ impl CacheGrpc {
         let (metadata, extensions, message) = request.into_parts();
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
-        let checked = check(message);
+        let mut attempt = CallAttempt::new(&metadata);
+        let checked = check(message).and_then(|checked| attempt.admit(checked));
         let results = checked.as_ref().map_or(1, |(operation, _)| operation.weight());
         let budget = self.front.grpc_reply_budget(call.activity, results, reply_max(&metadata));
         let result = self.front.run(kind, checked, call, &budget).await;
-        let message = result.and_then(answer).map_err(|error| self.refuse(&error))?;
+        let message =
+            result.and_then(answer).map_err(|error| attempt.status(&error, &self.front.table()))?;
         let mut response = self.answer(message);
         // `TrackedBody` holds the budget until it counts the encoded message.
         response.extensions_mut().insert(budget);
@@ -361,16 +364,18 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
         let budget = self.front.grpc_reply_budget(call.activity, 1, reply_max(&metadata));
-        let mut unsent = None;
+        let (mut attempt, mut unsent) = (CallAttempt::new(&metadata), None);
         let reply = super::receipts::serve_call(
             &self.front,
             message,
-            &metadata,
+            (&metadata, &mut attempt),
             call,
             &budget,
             &mut unsent,
         );
-        let (reply, receipt) = reply.await.map_err(|error| self.refuse(&error))?;
+        let reply = reply.await;
+        let (reply, receipt) =
+            reply.map_err(|error| attempt.status(&error, &self.front.table()))?;
         let mut response = self.answer(reply);
         if let Some(receipt) = receipt {
             response.metadata_mut().insert(super::receipts::RECEIPT, receipt.into());

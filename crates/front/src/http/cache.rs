@@ -18,12 +18,12 @@ use super::handler::{Http, Shared};
 use super::problem::Problem;
 use super::request::body::{json_or_empty, parsed};
 use super::request::head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
-use super::request::idempotency::with_id;
 use super::request::path::{self, Parameters};
 use super::request::precondition::{self, OfGet, etag, etag_as, never_matches};
 use super::value::Entry;
 use crate::FrontLimits;
 use crate::front_end::RequestContext;
+use crate::idempotency::with_key;
 use crate::validate::invalid;
 
 const RAW: &str = "raw";
@@ -51,7 +51,7 @@ pub(super) async fn get(State(http): Shared, head: RequestHead) -> Result<Respon
 
 pub(super) async fn delete(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
     let operation = delete_of(http.limits(), &head).transpose().ok_or_else(never_matches)?;
-    let checked = operation.and_then(|operation| with_id(&head, operation));
+    let checked = operation.and_then(|operation| with_key(head.headers(), operation));
     match http.run_one(&head, OperationKind::Delete, checked).await? {
         ShardAnswer::Written(Reply::Deleted { .. }) => Ok(StatusCode::NO_CONTENT.into_response()),
         ShardAnswer::Written(Reply::NotFound) => Err(Problem::absent()),
@@ -77,7 +77,8 @@ pub(super) async fn increment(State(http): Shared, request: Request) -> Result<R
     let body = http.read_small(&head, body).await?;
     let command = increment_of(key.clone(), json_or_empty(head.headers(), &body)?);
     let kind = command.as_ref().map_or(OperationKind::Increment, Command::kind);
-    let checked = command.and_then(|command| with_id(&head, guarded(command, key, condition)));
+    let checked =
+        command.and_then(|command| with_key(head.headers(), guarded(command, key, condition)));
     let answer = match http.run(&head, kind, checked).await? {
         service::Response::Shard(ShardAnswer::Written(Reply::Aborted { current, .. })) => {
             return Err(Problem::condition(header_name, current));

@@ -13,10 +13,10 @@ use super::handler::Shared;
 use super::problem::Problem;
 use super::request::body::{is_json, not_json, parsed};
 use super::request::head::{RequestHead, consistency_of};
-use super::request::idempotency::request_id_of_call;
 use super::request::path::Parameters;
 use super::value::{Base64, Text, of_base64};
 use crate::generic_call::{self, GenericCall};
+use crate::idempotency::identify_call;
 use crate::socket::tracking::ResponsePops;
 use crate::validate::{self, invalid};
 
@@ -82,8 +82,7 @@ fn check(head: &RequestHead, body: &[u8]) -> Result<GenericCall, Error> {
         _ => return Err(invalid("no_touch", "is only allowed with linearizable")),
     };
     let database = validate::database(body.database)?;
-    let request_id = request_id_of_call(head.headers(), database, &args)?;
-    Ok(GenericCall { args, request_id, consistency, database })
+    identify_call(head.headers(), GenericCall { args, request_id: None, consistency, database })
 }
 
 /// A string as its text, and a number as it is written.

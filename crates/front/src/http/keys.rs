@@ -11,9 +11,9 @@ use serde::Serialize;
 use super::handler::Shared;
 use super::problem::Problem;
 use super::request::head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
-use super::request::idempotency::with_id;
 use super::request::path::Parameters;
 use super::value::Base64;
+use crate::idempotency::with_key;
 use crate::validate::invalid;
 
 const CURSOR: &str = "cursor";
@@ -34,7 +34,8 @@ pub(super) async fn scan(State(http): Shared, head: RequestHead) -> Result<Respo
 }
 
 pub(super) async fn flush(State(http): Shared, head: RequestHead) -> Result<Response, Problem> {
-    let checked = confirmed(&head).and_then(|()| with_id(&head, Operation::flush(Database::ZERO)));
+    let checked =
+        confirmed(&head).and_then(|()| with_key(head.headers(), Operation::flush(Database::ZERO)));
     match http.run(&head, OperationKind::Flush, checked).await? {
         service::Response::Shard(ShardAnswer::Written(Reply::Done)) => {
             Ok(StatusCode::NO_CONTENT.into_response())

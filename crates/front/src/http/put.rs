@@ -17,12 +17,12 @@ use super::json_version::VersionString;
 use super::problem::Problem;
 use super::request::body::{is_json, media_type, parsed};
 use super::request::head::RequestHead;
-use super::request::idempotency::with_id;
 use super::request::path::{self, Parameters};
 use super::request::precondition::{self, etag, never_matches};
 use super::seconds;
 use super::value::{Text, given, one_value};
 use crate::FrontLimits;
+use crate::idempotency::with_key;
 use crate::validate::{self, invalid};
 
 const TTL: &str = "ttl";
@@ -41,7 +41,7 @@ pub(super) async fn put(State(http): Shared, request: Request) -> Result<Respons
     let if_absent = condition == Condition::IfAbsent;
     let body = http.read_data(&head, body, options.json).await?;
     let operation = options.operation(http.limits(), condition, body);
-    let checked = operation.and_then(|operation| with_id(&head, operation));
+    let checked = operation.and_then(|operation| with_key(head.headers(), operation));
     let (version, created) = match http.run_one(&head, OperationKind::Set, checked).await? {
         ShardAnswer::Written(Reply::Set { version, created }) => (version, created),
         ShardAnswer::Written(Reply::ConditionFailed { current }) => {

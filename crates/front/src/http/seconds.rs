@@ -1,7 +1,5 @@
 //! Parses and renders durations as fractional seconds.
 
-use std::time::Duration;
-
 use raftcache_core::types::{Error, Expiry};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -12,31 +10,15 @@ use crate::validate::{self, invalid};
 /// What stands for a time to live that is kept as it is.
 const KEEP: &str = "keep";
 
-/// A number of seconds, `1.5`.
-///
-/// # Errors
-/// If it is no decimal number, negative, or larger than any time.
-pub(super) fn duration(field: &'static str, text: &str) -> Result<Duration, Error> {
-    let bad = |problem: &str| validate::invalid(field, problem);
-    // What Rust reads as a number beyond JSON's: "inf", "NaN", "+1".
-    let plain = text.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '.');
-    let seconds = plain.then(|| text.parse::<f64>().ok()).flatten();
-    let seconds = seconds.ok_or_else(|| bad("is not a number of seconds"))?;
-    if seconds < 0.0 {
-        return Err(bad("is negative"));
-    }
-    Duration::try_from_secs_f64(seconds).map_err(|_| bad("is too large"))
-}
-
 /// A time to live in seconds, or `keep`.
 ///
 /// # Errors
-/// Fails as [`duration`] does, or if the time is zero or above the limit.
+/// Fails as [`validate::seconds`] does, or if the time is zero or above the limit.
 pub(super) fn expiry(limits: &FrontLimits, text: &str) -> Result<Expiry, Error> {
     if text == KEEP {
         return Ok(Expiry::Keep);
     }
-    validate::ttl_ms(limits, duration("ttl", text)?).map(Expiry::AfterMs)
+    validate::ttl_ms(limits, validate::seconds("ttl", text)?).map(Expiry::AfterMs)
 }
 
 /// Milliseconds, written as seconds: 60, 1.5.
@@ -67,7 +49,7 @@ mod tests {
 
     #[test]
     fn seconds_are_read_and_written() {
-        let ms = |text| duration("ttl", text).ok().map(validate::millis_up);
+        let ms = |text| validate::seconds("ttl", text).ok().map(validate::millis_up);
         assert_eq!(ms("60"), Some(60_000));
         assert_eq!(ms("1.1"), Some(1_100));
         assert_eq!(ms("0.3"), Some(300));

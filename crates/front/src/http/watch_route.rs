@@ -20,9 +20,8 @@ use super::json_version::VersionMembers;
 use super::problem::Problem;
 use super::request::head::RequestHead;
 use super::request::path::Parameters;
-use super::seconds;
 use super::value::{Base64, JsonValue};
-use crate::validate::invalid;
+use crate::validate::{self, invalid};
 use crate::watch_session::{self, WatchItem, WatchMessage, WatchMessages, WatchParameters};
 
 const EVENT_STREAM: &str = "text/event-stream";
@@ -87,7 +86,7 @@ fn parameters(head: &RequestHead) -> Result<WatchParameters, Error> {
         None => query.text("cursor")?.unwrap_or_default(),
     };
     let interval =
-        query.text(PROGRESS_INTERVAL)?.map(|text| seconds::duration(PROGRESS_INTERVAL, text));
+        query.text(PROGRESS_INTERVAL)?.map(|text| validate::seconds(PROGRESS_INTERVAL, text));
     Ok(WatchParameters {
         keys,
         database: query.number("database")?.unwrap_or(0),

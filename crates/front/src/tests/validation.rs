@@ -47,7 +47,8 @@ fn with_kind(kind: Option<pb::condition::Kind>) -> pb::SetRequest {
 }
 
 fn with_session(session: &'static [u8]) -> pb::SetRequest {
-    let id = pb::RequestId { session: Bytes::from_static(session), sequence: 1, sent: None };
+    let id =
+        pb::RequestId { session: Bytes::from_static(session), sequence: 1, ..Default::default() };
     pb::SetRequest { request_id: Some(id), ..set() }
 }
 

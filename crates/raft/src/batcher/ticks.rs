@@ -83,13 +83,16 @@ impl Batcher {
     }
 
     /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
-    /// without deadlines proposes nothing, unless it has an excess to evict, a large reply or a transfer to expire, a
+    /// without deadlines proposes nothing, unless it has an excess to evict, replies or a transfer to expire, a
     /// recording to end, or a step back of log time to log.
     async fn tick_if_due(&mut self) {
         let stamp = self.stamp().ok().flatten();
         if stamp.is_some_and(|stamp| stamp.opens)
             || self.replica.with_machine(|machine| {
-                machine.has_excess() || machine.has_large_replies() || machine.has_transfers()
+                machine.has_excess()
+                    || machine.has_large_replies()
+                    || machine.has_many_caller_ids()
+                    || machine.has_transfers()
             })
         {
             return self.propose_tick().await;

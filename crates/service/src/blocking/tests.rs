@@ -191,7 +191,11 @@ async fn a_retry_gets_the_entry_that_a_new_consumer_has_waited_for() {
     let pair = pair();
     write(&pair, 1, "XGROUP CREATE a g $ MKSTREAM");
     for sent in [Sent::First, Sent::Before { ms: 10 }] {
-        let request_id = Some(CallerRequestId { id: RequestId { session: 7, sequence: 1 }, sent });
+        let request_id = Some(CallerRequestId {
+            id: RequestId { session: 7, sequence: 1 },
+            sent,
+            fingerprint: None,
+        });
         let options = WaitOptions { deadline: Some(now() + 100 * TICK), request_id };
         let read = block_with(&pair, 0, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >", options).await;
         write(&pair, 1, "XADD a 1-* f v");
@@ -254,7 +258,11 @@ async fn a_retry_gets_its_element_again_from_an_empty_list() {
     let pair = pair();
     write(&pair, 1, "RPUSH a x");
     for sent in [Sent::First, Sent::Before { ms: 10 }, Sent::Unspecified] {
-        let request_id = Some(CallerRequestId { id: RequestId { session: 7, sequence: 1 }, sent });
+        let request_id = Some(CallerRequestId {
+            id: RequestId { session: 7, sequence: 1 },
+            sent,
+            fingerprint: None,
+        });
         let options = WaitOptions { deadline: Some(now() + 100 * TICK), request_id };
         assert_eq!(
             reply(block_with(&pair, 0, "BLPOP a 0", options).await).await,
@@ -404,7 +412,7 @@ async fn the_leader_pops_nothing_for_a_dead_waiter() {
 async fn reply_under_an_id_after_a_refused_push() -> String {
     let pair = pair();
     let id = RequestId { session: 7, sequence: 1 };
-    let request_id = Some(CallerRequestId { id, sent: Sent::First });
+    let request_id = Some(CallerRequestId { id, sent: Sent::First, fingerprint: None });
     let options = WaitOptions { deadline: Some(now() + 100 * TICK), request_id };
     let waiter = block_with(&pair, 0, "BLPOP a 0", options).await;
     refused_push(&pair, "RPUSH a x").await;

@@ -403,7 +403,8 @@ impl<G: LocalGroup> Dispatcher<G> {
         loop {
             let began = now();
             let sent = unknown_since.map_or(Sent::First, |at| Sent::First.again_after(began - at));
-            request.caller.request_id = Some(CallerRequestId { id: issued.id(), sent });
+            request.caller.request_id =
+                Some(CallerRequestId { id: issued.id(), sent, fingerprint: None });
             request.caller.deadline = deadline.min(began + RUN_TIMEOUT);
             match self.run(&request).await {
                 Err(error)

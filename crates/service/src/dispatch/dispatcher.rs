@@ -566,7 +566,8 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
             (None, None) => return Ok(None),
         };
         let age_ms_max = self.sent(sent).age_ms_max();
-        Ok(Some(IdempotencyKey { id, part: caller.part, origin, age_ms_max }))
+        let fingerprint = caller.request_id.and_then(|caller_id| caller_id.fingerprint);
+        Ok(Some(IdempotencyKey { id, part: caller.part, origin, age_ms_max, fingerprint }))
     }
 
     /// Whether the write was sent before, by the caller or by this node.

@@ -8,7 +8,7 @@ use raftcache_core::types::{Error, GroupId, Level, Reason};
 
 use super::Inner;
 use crate::admission::Permit;
-use crate::request::Operation;
+use crate::request::Request;
 use crate::routing::local_group::LocalGroup;
 use crate::routing::status::out_of_reach_error;
 
@@ -17,12 +17,13 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<G: LocalGroup> Inner<G> {
     /// Waits for the level that a stamped operation needs. Fails if the cluster is known to lack it.
-    pub(super) async fn check_level(
-        &self,
-        operation: &mut Operation,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let router = &self.dispatcher.router;
+    pub(super) async fn check_level(&self, request: &mut Request) -> Result<(), Error> {
+        let (router, deadline) = (&self.dispatcher.router, request.deadline);
+        if let Some(id) = request.request_id.as_mut().filter(|id| id.fingerprint.is_some()) {
+            self.wait_for_level(Level::CALLER_IDS, deadline).await?;
+            id.fingerprint.take_if(|_| !router.table().level.has_caller_ids());
+        }
+        let operation = &mut request.operation;
         if operation.has_marks() {
             self.wait_for_level(Level::KEPT_KEYS, deadline).await?;
             if !router.table().level.has_kept_keys() {

@@ -31,6 +31,7 @@ fn id() -> Option<pb::RequestId> {
         session: vec![1; 16].into(),
         sequence: 9,
         sent: Some(pb::request_id::Sent::SentBeforeMs(300)),
+        windowed: false,
     })
 }
 

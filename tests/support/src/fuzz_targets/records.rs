@@ -99,7 +99,17 @@ fn commands() -> Vec<Command> {
 pub fn writes() -> Vec<Write> {
     let id = RequestId { session: u128::MAX / 3, sequence: 300 };
     let (origin, age_ms_max) = (Origin::Caller, Some(120_000));
-    let ids = [None, Some(id.into()), Some(IdempotencyKey { id, part: 3, origin, age_ms_max })];
+    let ids = [
+        None,
+        Some(id.into()),
+        Some(IdempotencyKey {
+            id,
+            part: 3,
+            origin,
+            age_ms_max,
+            fingerprint: std::num::NonZeroU32::new(7),
+        }),
+    ];
     let pairs = commands().into_iter().zip(ids.into_iter().cycle());
     pairs.map(|(command, request_id)| Write { request_id, command }).collect()
 }

@@ -164,11 +164,19 @@ fn any_write() -> impl Strategy<Value = Write> {
             Command::RaiseVersions(RaiseVersions { above: Version(above) })
         }),
     ];
-    let idempotency_key = (any::<(u128, u64)>(), any::<u16>(), any::<bool>(), any::<Option<u64>>())
-        .prop_map(|((session, sequence), part, caller, age_ms_max)| {
-            let origin = if caller { Origin::Caller } else { Origin::Node };
-            IdempotencyKey { id: RequestId { session, sequence }, part, origin, age_ms_max }
-        });
+    let idempotency_key =
+        (any::<(u128, u64)>(), any::<u16>(), any::<bool>(), any::<(Option<u64>, Option<u32>)>())
+            .prop_map(|((session, sequence), part, caller, (age_ms_max, fingerprint))| {
+                let fingerprint = fingerprint.filter(|_| caller).and_then(Fingerprint::new);
+                let origin = if caller { Origin::Caller } else { Origin::Node };
+                IdempotencyKey {
+                    id: RequestId { session, sequence },
+                    part,
+                    origin,
+                    age_ms_max,
+                    fingerprint,
+                }
+            });
     let request_id = proptest::option::of(idempotency_key);
     (request_id, command).prop_map(|(request_id, command)| Write { request_id, command })
 }
@@ -241,7 +249,8 @@ fn golden_bytes() {
     let id = RequestId { session: 0x0102, sequence: 3 };
     writes[0].request_id = Some(id.into());
     let (origin, age_ms_max) = (Origin::Caller, Some(300));
-    writes[5].request_id = Some(IdempotencyKey { id, part: 2, origin, age_ms_max });
+    writes[5].request_id =
+        Some(IdempotencyKey { id, part: 2, origin, age_ms_max, fingerprint: None });
     let clock =
         ClockUpdate { wall_offset_unknown: true, wall_offset_ms: Some(-2), counted_ms: Some(300) };
     let batch = Batch { stamp_ms: 1_000, clock, touches: vec![0xdead_beef], writes };

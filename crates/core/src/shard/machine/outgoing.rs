@@ -21,6 +21,7 @@ use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 impl Machine {
     /// Starts tracking changes to the slots of a migration, in place of any other migration.
     pub fn follow(&mut self, migration: MigrationId, slots: SlotSet) {
+        self.retries.caller_ids.follow(slots.clone());
         self.outgoing = Some(Box::new(OutgoingMigration::new(migration, slots)));
     }
 
@@ -28,13 +29,15 @@ impl Machine {
     pub fn unfollow(&mut self, migration: MigrationId) {
         if let Some(outgoing) = self.outgoing.take_if(|outgoing| outgoing.migration == migration) {
             self.garbage.trees.extend(outgoing.trees.into_clones());
+            self.retries.caller_ids.unfollow();
         }
     }
 
     /// `None` if the migration is not tracked.
     pub fn lag(&self, migration: MigrationId) -> Option<MigrationLag> {
         let outgoing = self.outgoing.as_ref().filter(|out| out.migration == migration)?;
-        Some(outgoing.lag(self.unsent_reply_pieces(outgoing)))
+        let lag = outgoing.lag(self.unsent_reply_pieces(outgoing));
+        Some(MigrationLag { unread: lag.unread || self.retries.caller_ids.has_unread(), ..lag })
     }
 
     fn unsent_reply_pieces(&self, outgoing: &OutgoingMigration) -> usize {
@@ -48,7 +51,8 @@ impl Machine {
         Some(outgoing.trees.delta(&self.keyspace))
     }
 
-    /// Reads the unread positions, and after those the changed ones, the large collections and a piece of a large reply.
+    /// Reads the unread positions, and after those the changed ones, the large collections, a piece of a large reply and
+    /// caller ids.
     /// Returns one part, or several if the last record does not fit. `None` if the migration is not tracked.
     pub fn next_parts_lazily(
         &mut self,
@@ -69,9 +73,11 @@ impl Machine {
             for piece in outgoing.replies.next_pieces(&self.migrating_replies(&outgoing.slots)) {
                 writer.tree_record(&piece.to_record());
             }
+            self.retries.caller_ids.read_pages();
         } else {
             self.read_unread_positions(&mut outgoing, &mut writer);
         }
+        self.retries.caller_ids.take_records().iter().for_each(|record| writer.tree_record(record));
         self.outgoing = Some(outgoing);
         Some(writer.finish())
     }
@@ -144,7 +150,8 @@ impl Machine {
             return;
         };
         let is_small = outgoing.changed_bytes() <= FENCED_ENTRY_BYTES_MAX
-            && self.unsent_reply_pieces(&outgoing) == 0;
+            && self.unsent_reply_pieces(&outgoing) == 0
+            && !self.retries.caller_ids.has_unread();
         if is_small && outgoing.next.is_none() && outgoing.final_delta.is_none() {
             let owned = |(entry, mark): (EntryRef<'_>, u64)| (entry.to_entry(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
@@ -161,7 +168,9 @@ impl Machine {
             };
             let sessions = self.sessions_to_send(migration, &outgoing.slots);
             let feed_lease = self.feed.lease.remaining(self.log_time_ms);
-            let delta = FinalDelta { feed_lease, changed, trees: Vec::new(), sessions, manifest };
+            let mut trees = self.retries.caller_ids.take_last_records();
+            trees.retain(|_| self.level.has_caller_ids());
+            let delta = FinalDelta { feed_lease, changed, trees, sessions, manifest };
             outgoing.final_delta = Some((delta, outgoing.trees.delta(&self.keyspace)));
         }
         self.outgoing = Some(outgoing);
@@ -172,10 +181,11 @@ impl Machine {
     /// large reply is unsent: the migration must be aborted.
     pub fn take_final_delta(&mut self, migration: MigrationId) -> Option<FinalDelta> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
-        let (delta, trees) = outgoing.final_delta.take()?;
+        let (mut delta, trees) = outgoing.final_delta.take()?;
         // Later changes concern nobody.
         let slots = std::mem::take(&mut outgoing.slots);
         let mut trees = trees.encode_within(FENCED_TREE_BYTES_MAX)?;
+        trees.append(&mut delta.trees);
         trees.extend(self.cursor_to_send(migration));
         trees.extend(self.popped.of_slots(&slots).map(PoppedKey::to_record));
         if !is_disabled(Safeguard::UnconfirmedPopsMove) {

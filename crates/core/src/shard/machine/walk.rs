@@ -45,6 +45,7 @@ impl Machine {
         walk.feed_lease = self.feed.lease.to_record();
         walk.popped = self.popped.iter().cloned().collect();
         walk.unconfirmed = self.popped.unconfirmed.iter().cloned().collect();
+        walk.caller_ids = self.retries.caller_ids.export();
         walk.removed_keys = self.removed_keys.export();
         walk.parts = self.assembly.export();
         walk.batch_pieces = self.batches.export();

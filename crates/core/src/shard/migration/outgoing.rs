@@ -70,7 +70,7 @@ pub struct MigrationLag {
 pub struct FinalDelta {
     /// Positions that had changed, with their entries and the entries' marks.
     pub changed: Vec<(u32, Vec<(Entry, u64)>)>,
-    /// The records of large collections, of a follower's cursor, and of popped and removed keys.
+    /// The records of large collections, of caller ids, of a follower's cursor, and of popped and removed keys.
     pub trees: Vec<Bytes>,
     /// The remembered replies for the slots.
     pub sessions: Vec<StagedSession>,

@@ -16,6 +16,7 @@ use crate::shard::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::removal_handover::RemovalHandover;
 use crate::shard::removed_keys::decode_handover;
+use crate::shard::replies::caller_ids::IdSection;
 use crate::shard::replies::popped_keys::{PoppedKey, PoppedKeys};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;
@@ -42,6 +43,7 @@ pub struct SealedStaging {
     /// Least recently used first.
     pub entries: Vec<StagedEntry>,
     pub sessions: Vec<StagedSession>,
+    pub caller_ids: Vec<Bytes>,
     pub replies: StagedReplies,
     pub popped: PoppedKeys,
 }
@@ -106,6 +108,8 @@ pub struct Staging {
     /// The entries with large collections, by key. Until the seal, one may lack pages or patches.
     trees: BTreeMap<Bytes, StagedEntry>,
     sessions: Vec<StagedSession>,
+    /// The bodies of the records of caller ids.
+    pub(in crate::shard) caller_ids: Vec<Bytes>,
     /// Invariant: how many entries there are, with the trees.
     keys: u64,
     /// Invariant: the sum of their logical bytes.
@@ -139,6 +143,12 @@ pub struct DecodedPart {
     unconfirmed: Vec<UnconfirmedPop>,
     pub(in crate::shard) replies: Vec<MigratingPiece>,
     sessions: Vec<StagedSession>,
+    caller_ids: Vec<Bytes>,
+}
+
+/// Copies a valid record of caller ids, so that it keeps no other bytes alive.
+fn checked_ids(body: &Bytes) -> Result<Bytes, Error> {
+    IdSection::decode_all(body.clone()).map(|_| Bytes::copy_from_slice(body))
 }
 
 impl DecodedPart {
@@ -174,6 +184,7 @@ impl DecodedPart {
                 Record::PoppedKey(popped) => decoded.popped.push(popped),
                 Record::UnconfirmedPop(pop) => decoded.unconfirmed.push(pop),
                 Record::MigratingReply(piece) => decoded.replies.push(piece),
+                Record::CallerIds(body) => decoded.caller_ids.push(checked_ids(&body)?),
                 Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
@@ -252,6 +263,7 @@ impl Staging {
             garbage.extend(self.replace_tree(key, staged));
         }
         self.sessions.extend(decoded.sessions);
+        self.caller_ids.extend(decoded.caller_ids);
         decoded.replies.into_iter().for_each(|piece| self.replies.add(piece));
         decoded.popped.into_iter().for_each(|popped| self.popped.insert(popped));
         decoded.unconfirmed.into_iter().for_each(|pop| self.popped.unconfirmed.insert(pop));
@@ -359,7 +371,8 @@ impl Staging {
         entries.sort_by_key(|staged| (tick_of(staged.mark), staged.entry.version));
         let (manifest, _) = self.sealed?;
         let (sessions, replies, popped) = (self.sessions, self.replies, self.popped);
-        Some(SealedStaging { manifest, entries, sessions, replies, popped })
+        let caller_ids = self.caller_ids;
+        Some(SealedStaging { manifest, entries, sessions, caller_ids, replies, popped })
     }
 
     pub fn digest(&self) -> u64 {
@@ -429,6 +442,7 @@ impl Staging {
                 self.replies.add(piece);
                 Ok(())
             }
+            Record::CallerIds(body) => checked_ids(&body).map(|body| self.caller_ids.push(body)),
             Record::Follower(item) => {
                 MovedCursor::decode(item).map(|moved| self.cursor = Some(moved))
             }

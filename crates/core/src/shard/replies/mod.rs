@@ -6,11 +6,15 @@
 //! gets its reply again. An id that may have been forgotten is refused. Any other write runs, and its reply is stored
 //! (`stored_reply.rs`, `large_reply.rs`). Snapshots carry the sessions (`session_record.rs`).
 //!
+//! A session suits a sender that numbers its requests within a window, as nodes and the Rust client do. Idempotency keys
+//! and other request ids have a fingerprint instead, and are remembered one by one (`caller_ids/`).
+//!
 //! The reply of a pop also lets the shard put the elements back, unless the key was deleted since (`popped_keys.rs`).
 //! `unconfirmed_pops.rs` lets it do that without the pop's node.
 //!
 //! This folder has the state. `shard::machine::replies` has the rules that need the whole machine.
 
+pub mod caller_ids;
 pub mod large_reply;
 pub mod popped_keys;
 pub mod retry_memory;

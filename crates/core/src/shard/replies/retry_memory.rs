@@ -1,7 +1,8 @@
 //! The replies that a group remembers for retries (INV-6). Nodes and callers have separate session tables, so that
 //! callers who choose request ids cannot push out the replies that nodes need for their own retries.
+//! From level 6 on, an id with a fingerprint goes to `CallerIds` instead of its session.
 //!
-//! Both age by the **age** of the group and not by log time, which a leader's clock can make leap:
+//! All age by the **age** of the group and not by log time, which a leader's clock can make leap:
 //! each log entry adds the growth of log time, but at most `AGE_STEP_MS_MAX`.
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::caller_ids::{CallerIds, IdSection, IdTime, id_hash};
 use super::large_reply::LargeReply;
 use super::session::{RetryStatus, Session, Slots};
 use super::session_record::{join_fragments, split_session};
@@ -16,9 +18,19 @@ use super::sessions::{Sessions, WriteStamp};
 use super::stored_reply::StoredReply;
 use crate::shard::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::limits::AGE_STEP_MS_MAX;
+use crate::types::limits::{AGE_STEP_MS_MAX, DEADLINE_MS_MAX};
 use crate::types::slot_set::SlotSet;
-use crate::types::{BudgetShare, IdempotencyKey, Level, Origin, Reply, RequestId};
+use crate::types::{BudgetShare, IdempotencyKey, Level, Origin, Refusal, Reply, RequestId};
+
+/// How long after a group has reached level 6 a request of level 5 may arrive.
+const LEVEL_LAG_MS_MAX: u64 = 2 * DEADLINE_MS_MAX;
+/// The upper half of a session that holds the long or pinned replies of one id with a fingerprint. It begins as the
+/// sessions of `User::scope` do, so no caller can name one.
+const OWN_SESSION_PREFIX: u128 = 0x9d3f_c175_6964_7321;
+
+fn own_session(hash: u64) -> u128 {
+    OWN_SESSION_PREFIX << 64 | u128::from(hash)
+}
 
 /// The session tables of nodes and of callers, and the group's age.
 #[derive(Debug)]
@@ -27,6 +39,9 @@ pub struct RetryMemory {
     age_ms: u64,
     nodes: Sessions,
     callers: Sessions,
+    /// Invariant: unused unless `has_caller_ids`.
+    pub caller_ids: CallerIds,
+    has_caller_ids: bool,
 }
 
 /// The part of a `RetryMemory` that a snapshot's header holds: all but the sessions.
@@ -45,19 +60,102 @@ pub struct Ages {
 impl RetryMemory {
     /// `seed` is that of the group's key hash.
     pub fn new(seed: u64) -> Self {
-        RetryMemory { age_ms: 0, nodes: Sessions::new(seed), callers: Sessions::new(seed) }
+        RetryMemory {
+            age_ms: 0,
+            nodes: Sessions::new(seed),
+            callers: Sessions::new(seed),
+            caller_ids: CallerIds::default(),
+            has_caller_ids: false,
+        }
+    }
+
+    /// For a new or a restored group at this level.
+    #[must_use]
+    pub fn at_level(self, level: Level) -> Self {
+        RetryMemory { has_caller_ids: level.has_caller_ids(), ..self }
+    }
+
+    /// The group reaches level 6. Within `horizon_ms` of age, its callers' sessions have forgotten nothing.
+    pub fn begin_caller_ids(&mut self, horizon_ms: u64) {
+        self.has_caller_ids = true;
+        self.adopt_sessions(horizon_ms, !self.callers.is_empty());
+    }
+
+    /// Lets `caller_ids` answer for ids that level 5 has remembered in sessions, or has forgotten (INV-6).
+    fn adopt_sessions(&mut self, horizon_ms: u64, has_sessions: bool) {
+        self.caller_ids.forget_before(self.now().before(horizon_ms));
+        if has_sessions {
+            self.caller_ids.expect_in_sessions(IdTime::at_age(self.age_ms + LEVEL_LAG_MS_MAX));
+        }
+    }
+
+    fn now(&self) -> IdTime {
+        IdTime::at_age(self.age_ms)
+    }
+
+    /// Whether `caller_ids` remembers this id, instead of its session.
+    #[inline]
+    pub fn is_caller_id(&self, idempotency_key: &IdempotencyKey) -> bool {
+        idempotency_key.fingerprint.is_some() && self.has_caller_ids
+    }
+
+    /// The id under which a session holds the reply.
+    #[inline]
+    fn in_sessions(&self, idempotency_key: &IdempotencyKey) -> IdempotencyKey {
+        let mut key = *idempotency_key;
+        if let Some(fingerprint) = key.fingerprint.filter(|_| self.has_caller_ids) {
+            let session = own_session(id_hash(key.id));
+            key.id = RequestId { session, sequence: fingerprint.get().into() };
+        }
+        key
+    }
+
+    /// What `caller_ids` says of a write; `None` if the session of its id decides. Attempts with and without a fingerprint
+    /// meet during an upgrade, so each is looked up in both places.
+    #[inline]
+    fn status_by_id(&self, key: &IdempotencyKey, slots: &Slots) -> Option<RetryStatus> {
+        let may_be_known = key.origin == Origin::Caller && self.caller_ids.count() > 0;
+        if may_be_known && let Some(status) = self.status_of_known(key, slots) {
+            return Some(status);
+        }
+        (self.is_caller_id(key) && !self.callers.may_have_applied(key, slots))
+            .then(|| self.caller_ids.status_of_unknown(key.age_ms_max, self.now()))
+    }
+
+    fn status_of_known(&self, key: &IdempotencyKey, slots: &Slots) -> Option<RetryStatus> {
+        let hash = id_hash(key.id);
+        let (session, mut status) =
+            (own_session(hash), self.caller_ids.recent_status(hash, key, slots));
+        if status == RetryStatus::New
+            && let Some(sequence) = self.callers.first_sequence(session)
+        {
+            let own =
+                IdempotencyKey { id: RequestId { session, sequence }, age_ms_max: None, ..*key };
+            status = match key.fingerprint.is_none_or(|given| u64::from(given.get()) == sequence) {
+                true => self.callers.peek(&own, slots, self.age_ms),
+                false => RetryStatus::Refused(Refusal::RequestIdReused),
+            };
+        }
+        match status {
+            RetryStatus::New => {
+                self.caller_ids.was_applied(hash, slots).then_some(RetryStatus::Forgotten)
+            }
+            known => Some(known),
+        }
     }
 
     /// See `Sessions::set_budget`.
     pub fn set_budget(&mut self, budget: BudgetShare) {
         self.nodes.set_budget(budget, self.age_ms);
         self.callers.set_budget(budget, self.age_ms);
+        self.caller_ids.set_budget(budget);
     }
 
     /// See `Sessions::remove_slots`.
     pub fn remove_slots(&mut self, gone: &SlotSet, kept: &SlotSet) {
         self.nodes.remove_slots(gone, kept);
         self.callers.remove_slots(gone, kept);
+        self.caller_ids.remove_slots(gone, kept);
     }
 
     #[inline]
@@ -71,7 +169,9 @@ impl RetryMemory {
             self.age_ms = self.age_ms.saturating_add(log_time_grew_ms);
             return self.trim();
         }
+        let before = self.now();
         self.age_ms = self.age_ms.saturating_add(log_time_grew_ms.min(AGE_STEP_MS_MAX));
+        self.caller_ids.expire(before, self.now());
     }
 
     /// Looks up a write by its idempotency key; `version` is the write's first version.
@@ -81,6 +181,12 @@ impl RetryMemory {
         slots: &Slots,
         version: u64,
     ) -> RetryStatus {
+        if let Some(status) = self.status_by_id(idempotency_key, slots) {
+            if status != RetryStatus::New {
+                self.caller_ids.touch(id_hash(idempotency_key.id), self.now());
+            }
+            return status;
+        }
         let now = WriteStamp { version, age_ms: self.age_ms };
         self.of_mut(idempotency_key.origin).lookup(idempotency_key, slots, now)
     }
@@ -92,22 +198,55 @@ impl RetryMemory {
 
     /// Looks up a write by its idempotency key, and changes nothing.
     pub fn peek(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> RetryStatus {
-        self.of(idempotency_key.origin).peek(idempotency_key, slots, self.age_ms)
+        self.status_by_id(idempotency_key, slots).unwrap_or_else(|| {
+            self.of(idempotency_key.origin).peek(idempotency_key, slots, self.age_ms)
+        })
     }
 
-    /// Remembers the first reply to a write that `lookup` called new.
-    pub fn remember(
+    /// Notes that a write was applied which `lookup` called new; one of the methods below then takes its reply. For a write
+    /// over shards, `own` has the slots of this one.
+    #[inline]
+    pub fn remember_id(&mut self, key: &IdempotencyKey, slots: &Slots, own: Option<&SlotSet>) {
+        if self.is_caller_id(key) {
+            self.caller_ids.insert(id_hash(key.id), slots, own, self.now());
+        }
+    }
+
+    /// Remembers the first reply to a write.
+    pub fn remember(&mut self, key: &IdempotencyKey, slots: Slots, reply: &Reply, version: u64) {
+        if !(self.is_caller_id(key) && self.caller_ids.keep_reply(key, &slots, reply, self.now())) {
+            self.remember_in_session(key, slots, reply, version);
+        }
+    }
+
+    /// Remembers and pins the first reply to an admitted pop. One without values needs no pin.
+    pub fn remember_pinned(
         &mut self,
-        idempotency_key: &IdempotencyKey,
+        key: &IdempotencyKey,
         slots: Slots,
         reply: &Reply,
         version: u64,
     ) {
-        let now = WriteStamp { version, age_ms: self.age_ms };
-        self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
+        if reply.payload_bytes() == 0 {
+            return self.remember(key, slots, reply, version);
+        }
+        self.remember_in_session(key, slots, reply, version);
+        self.pin(key);
     }
 
-    /// Remembers the first reply to a pop that `lookup` called new, and that can be put back.
+    #[inline]
+    fn remember_in_session(
+        &mut self,
+        key: &IdempotencyKey,
+        slots: Slots,
+        reply: &Reply,
+        version: u64,
+    ) {
+        let (key, now) = (self.in_sessions(key), WriteStamp { version, age_ms: self.age_ms });
+        self.of_mut(key.origin).remember(&key, slots, reply, now);
+    }
+
+    /// Remembers and pins the first reply to a node's pop that can be put back.
     pub fn remember_pop(
         &mut self,
         idempotency_key: &IdempotencyKey,
@@ -118,6 +257,7 @@ impl RetryMemory {
         let now = WriteStamp { version, age_ms: self.age_ms };
         let reply = (reply, StoredReply::of_pop(reply, pop_version));
         self.of_mut(idempotency_key.origin).remember_as(idempotency_key, slots, reply, now);
+        self.pin(idempotency_key);
     }
 
     /// See `Sessions::remember_large`.
@@ -129,8 +269,8 @@ impl RetryMemory {
         version: u64,
     ) {
         let now = WriteStamp { version, age_ms: self.age_ms };
-        let sessions = self.of_mut(idempotency_key.origin);
-        sessions.remember_large(idempotency_key, slots, (large, bytes_max), now);
+        let key = self.in_sessions(idempotency_key);
+        self.of_mut(key.origin).remember_large(&key, slots, (large, bytes_max), now);
     }
 
     pub fn has_large(&self) -> bool {
@@ -156,10 +296,9 @@ impl RetryMemory {
         self.of(idempotency_key.origin).reply(idempotency_key)
     }
 
-    /// Pins the reply of a pop that was admitted and just remembered.
-    pub fn pin(&mut self, idempotency_key: &IdempotencyKey) {
-        let age_ms = self.age_ms;
-        self.of_mut(idempotency_key.origin).pin(idempotency_key, age_ms);
+    fn pin(&mut self, idempotency_key: &IdempotencyKey) {
+        let (key, age_ms) = (self.in_sessions(idempotency_key), self.age_ms);
+        self.of_mut(key.origin).pin(&key, age_ms);
     }
 
     /// Keeps a pinned reply from becoming overdue for this much further age.
@@ -171,6 +310,12 @@ impl RetryMemory {
     /// Frees the pinned replies of a request.
     pub fn acknowledge(&mut self, origin: Origin, id: RequestId) {
         self.of_mut(origin).acknowledge(id);
+        if origin == Origin::Caller {
+            let session = own_session(id_hash(id));
+            if let Some(sequence) = self.callers.first_sequence(session) {
+                self.callers.acknowledge(RequestId { session, sequence });
+            }
+        }
     }
 
     /// Whether the pinned replies that are not overdue weigh at most `bytes_max`, together with `more` bytes.
@@ -182,6 +327,10 @@ impl RetryMemory {
     pub fn trim(&mut self) {
         self.nodes.trim(self.age_ms);
         self.callers.trim(self.age_ms);
+        if self.callers.forgotten_ms() > 0 {
+            self.caller_ids.on_sessions_forgotten(IdTime::at_age(self.callers.forgotten_ms()));
+        }
+        self.caller_ids.trim(self.now());
     }
 
     /// Whether its session says that this part of a request, about these slots, was or may have been applied.
@@ -203,14 +352,15 @@ impl RetryMemory {
         self.len() == 0
     }
 
-    /// Logical bytes of all sessions.
+    /// Logical bytes of all sessions and ids.
     pub fn bytes(&self) -> usize {
-        self.nodes.bytes() + self.callers.bytes()
+        self.nodes.bytes() + self.callers.bytes() + self.caller_ids.bytes()
     }
 
     /// Hash of all state that decides a later reply.
     pub fn digest(&self) -> u64 {
-        fold(&[self.age_ms, self.nodes.digest(), self.callers.digest()])
+        let callers = self.callers.digest().wrapping_add(self.caller_ids.digest());
+        fold(&[self.age_ms, self.nodes.digest(), callers])
     }
 
     /// The sessions that migrate with these slots. The target also needs `forgotten`.
@@ -254,6 +404,29 @@ impl RetryMemory {
             part.fill_migrated(&mut encoded);
             self.of_mut(origin).merge(id, &part, (their_age_ms, age_ms), &mut next_version);
         }
+    }
+
+    /// Merges the caller ids of slots that migrated here, from level 6 on. `records` are the bodies of the source's records.
+    /// A source at level 5 sends none, and may have such ids among its sessions.
+    pub fn merge_caller_ids(
+        &mut self,
+        [their_age_ms, _, callers_ms]: [u64; 3],
+        records: Vec<Bytes>,
+        has_caller_sessions: bool,
+    ) {
+        if records.is_empty() {
+            let horizon_ms = their_age_ms.saturating_sub(callers_ms);
+            let horizon_ms = if callers_ms == 0 { u64::MAX } else { horizon_ms };
+            return self.adopt_sessions(horizon_ms, has_caller_sessions);
+        }
+        // `Stage` has refused malformed records.
+        let sections = records.into_iter().flat_map(IdSection::decode_all).flatten();
+        self.caller_ids.merge(sections, IdTime::at_age(their_age_ms), self.now());
+    }
+
+    /// Adds a section of a snapshot.
+    pub fn import_caller_ids(&mut self, section: &IdSection) {
+        self.caller_ids.import(section, self.now());
     }
 
     pub fn ages(&self) -> Ages {

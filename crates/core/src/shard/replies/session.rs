@@ -103,7 +103,7 @@ impl Slots {
         }
     }
 
-    fn digest(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         match self {
             Slots::All => 0,
             Slots::One(slot) => 1 + u64::from(slot.0),
@@ -211,6 +211,8 @@ pub enum RetryStatus {
     Duplicate(Reply),
     /// It may have been applied: too old to know.
     Forgotten,
+    /// Not applied before, and it must not run.
+    Refused(Refusal),
 }
 
 /// The remembered replies of one session.

@@ -277,6 +277,11 @@ impl Sessions {
         })
     }
 
+    /// The lowest sequence for which a session has a reply.
+    pub fn first_sequence(&self, session: u128) -> Option<u64> {
+        Some(self.sessions.peek(&session)?.replies().next()?.sequence)
+    }
+
     /// All sessions with their ids, the most recently used first.
     pub fn iter(&self) -> impl Iterator<Item = (u128, &Session)> {
         self.sessions.iter().map(|(id, session)| (*id, &**session))

@@ -26,6 +26,7 @@ use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
 use super::migration::staging::Staging;
 use super::removals::Removals;
+use super::replies::caller_ids::{IdSection, ids_record};
 use super::replies::popped_keys::PoppedKey;
 use super::replies::session::Session;
 use super::replies::session_record::fragments;
@@ -108,6 +109,8 @@ struct StagingWalk {
     next: Option<u64>,
     /// Sessions written.
     sessions: usize,
+    /// Records of caller ids written.
+    caller_ids: usize,
     /// Pieces of large replies written.
     reply_pieces: usize,
     /// The key of the last large collection that was begun.
@@ -162,6 +165,11 @@ impl StagingWalk {
             entries.write(out, home, (&staged.entry.view(), staged.mark), bytes_max);
             self.tree = Some(key.clone());
         }
+        self.write_replies(out, bytes_max)
+    }
+
+    /// Continues as `write` does, with the remembered replies.
+    fn write_replies(&mut self, out: &mut ChunkWriter, bytes_max: usize) -> bool {
         for (origin, id, session) in self.staging.sessions().iter().skip(self.sessions) {
             if out.records_bytes() >= bytes_max {
                 return true;
@@ -169,6 +177,14 @@ impl StagingWalk {
             out.staged(self.migration);
             out.session(*origin, *id, session);
             self.sessions += 1;
+        }
+        for body in self.staging.caller_ids.iter().skip(self.caller_ids) {
+            if out.records_bytes() >= bytes_max {
+                return true;
+            }
+            out.staged(self.migration);
+            out.page(&ids_record(body));
+            self.caller_ids += 1;
         }
         for piece in self.staging.replies.pieces().skip(self.reply_pieces) {
             if out.records_bytes() >= bytes_max {
@@ -205,6 +221,8 @@ pub struct SnapshotWalk {
     entries: EntryWriter,
     /// The unwritten items of `CopyState::export`.
     pub(super) follower: VecDeque<Bytes>,
+    /// The unwritten sections of `CallerIds::export`.
+    pub(super) caller_ids: VecDeque<IdSection>,
     /// The unwritten popped keys.
     pub(super) popped: Vec<PoppedKey>,
     pub(super) unconfirmed: Vec<UnconfirmedPop>,
@@ -237,6 +255,7 @@ impl SnapshotWalk {
             staging,
             next: None,
             sessions: 0,
+            caller_ids: 0,
             reply_pieces: 0,
             tree: None,
         });
@@ -257,6 +276,7 @@ impl SnapshotWalk {
             uploads: uploads.export(keyspace.seed()).collect(),
             entries: EntryWriter::default(),
             follower: VecDeque::new(),
+            caller_ids: VecDeque::new(),
             popped: Vec::new(),
             unconfirmed: Vec::new(),
             removed_keys: Vec::new(),
@@ -314,12 +334,13 @@ impl SnapshotWalk {
         std::mem::take(&mut self.entries.written)
     }
 
-    /// The next record of the follower's state, the popped or removed keys, the parts or the batches.
+    /// The next record of the follower's state, the popped or removed keys, the caller ids, the parts or the batches.
     fn next_exported(&mut self) -> Option<Bytes> {
         let item = self.follower.pop_front().map(|item| follower_record(&item));
         item.or_else(|| self.popped.pop().map(|popped| popped.to_record()))
             .or_else(|| self.unconfirmed.pop().map(|pop| pop.to_record()))
             .or_else(|| self.removed_keys.pop())
+            .or_else(|| self.caller_ids.pop_front().map(|section| section.to_record()))
             .or_else(|| self.parts.pop_front().map(|part| part.to_record()))
             .or_else(|| self.batch_pieces.pop_front().map(|piece| piece_record(&piece)))
     }
@@ -406,6 +427,7 @@ impl SnapshotWalk {
             && self.stagings.is_empty()
             && self.uploads.is_empty()
             && self.follower.is_empty()
+            && self.caller_ids.is_empty()
             && self.popped.is_empty()
             && self.unconfirmed.is_empty()
             && self.removed_keys.is_empty()

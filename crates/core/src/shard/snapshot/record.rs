@@ -20,6 +20,7 @@ use crate::shard::migration::staging::Staging;
 use crate::shard::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
 use crate::shard::removals::{Removals, get_removals};
 use crate::shard::removed_keys::{RECORD_REMOVED_KEYS, level_of_body};
+use crate::shard::replies::caller_ids::RECORD_CALLER_IDS;
 use crate::shard::replies::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
 use crate::shard::replies::session::Session;
 use crate::shard::replies::session_record::{get_session, put_session};
@@ -313,6 +314,8 @@ impl Chunk {
 pub enum Record {
     Entry(EntryRecord),
     Session(Origin, u128, Session),
+    /// Encoded `IdSection`s.
+    CallerIds(Bytes),
     /// An item of `Session::large_pieces`.
     ReplyPiece(Bytes),
     /// Only in a migration, or staged.
@@ -355,6 +358,7 @@ impl Record {
             Record::Staged(_, record) => record.level(),
             Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::BatchPiece(_) => Level::THREE,
+            Record::CallerIds(_) => Level::CALLER_IDS,
             Record::MigratingReply(_) => Level::MIGRATING_REPLIES,
             Record::UnconfirmedPop(_) => Level::POP_CONFIRMATIONS,
             Record::RemovedKeys(body) => level_of_body(body),
@@ -449,6 +453,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         RECORD_FOLLOWER => get_bytes(input, "follower").map(Record::Follower),
         RECORD_REPLY_PIECE => get_bytes(input, "reply").map(Record::ReplyPiece),
         RECORD_MIGRATING_REPLY => MigratingPiece::decode(input).map(Record::MigratingReply),
+        RECORD_CALLER_IDS => get_bytes(input, "caller ids").map(Record::CallerIds),
         RECORD_TREE_REMOVED => get_key(input).map(Record::TreeRemoved),
         RECORD_UPLOAD => match get_u8(input, "upload")? {
             RECORD_PAGE => get_page(input).map(Record::Upload),

@@ -22,6 +22,7 @@ use crate::shard::migration::staging::{StagedEntry, StagedSession, Staging};
 use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::removals::Removals;
 use crate::shard::removed_keys::RemovedKeys;
+use crate::shard::replies::caller_ids::IdSection;
 use crate::shard::replies::popped_keys::PoppedKeys;
 use crate::shard::replies::retry_memory::RetryMemory;
 use crate::shard::replies::session_record::get_session;
@@ -185,6 +186,8 @@ impl PartialMachine {
                 Ok(())
             }
             Record::Session(origin, id, session) => self.add_session((origin, id, session)),
+            Record::CallerIds(body) => IdSection::decode_all(body)
+                .map(|all| all.iter().for_each(|section| self.retries.import_caller_ids(section))),
             Record::Eviction(record) => {
                 self.retries.set_budget(record.settings.budget);
                 self.popped.set_budget(record.settings.budget);

@@ -87,6 +87,7 @@ resources! {
     FillWaiters = "callers waiting for fills of the shard", "fill_waiters", Return;
     KeyFillWaiters = "callers waiting for the fill of the key", "key_waiters", Return;
     PopReplies = "bytes of unacknowledged replies of pops", "pop_replies", AfterAcknowledgement;
+    RequestIds = "idempotency keys of the shard in ten minutes", "request_ids", Return;
     LargeReplies = "bytes of unacknowledged large replies", "large_replies", AfterAcknowledgement;
     DiskSpace = "space on the leader's disk (wal.reserve)", "disk", WithoutGrowth;
     LogWithoutSnapshot = "log of the shard (its disk takes no snapshot)", "log", WithoutGrowth;

@@ -221,6 +221,12 @@ pub const SESSIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bytes of values in the replies that a group remembers per `Origin`. The oldest are evicted, and a retry is told that
 /// its reply is forgotten.
 pub const SESSION_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Hashes of caller ids that a group remembers, one for each slot of a write. Then it refuses new ids that state no age.
+pub const CALLER_IDS_MAX: usize = 4_000_000;
+/// Bytes of the encoded replies to the newest of those ids.
+pub const RECENT_REPLIES_BYTES_MAX: usize = 7 * 1024 * 1024;
+/// A longer encoded reply is remembered in a session instead.
+pub const RECENT_REPLY_BYTES_MAX: usize = 1024;
 /// Bytes of pinned replies per `Origin` from which on a group refuses pops. The last admitted pop may exceed it.
 pub const POP_REPLIES_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// After this long, a pinned reply yields to a new pop that needs its space. Milliseconds of the group's age.

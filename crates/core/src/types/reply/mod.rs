@@ -275,6 +275,10 @@ pub enum Refusal {
     SlotLocked,
     /// The request would copy more than this between shards. Level 3.
     ValuesTooLarge { bytes_max: u64 },
+    /// The request id was used for another operation. Level 6.
+    RequestIdReused,
+    /// The group could not remember a further id for as long as it promises. Level 6.
+    RequestIdsFull { limit: u64 },
 }
 
 impl Refusal {
@@ -288,6 +292,7 @@ impl Refusal {
         match self {
             Refusal::NotOwner { .. }
             | Refusal::Locks { .. }
+            | Refusal::RequestIdsFull { .. }
             | Refusal::NoWallTime
             | Refusal::OutOfMemory
             | Refusal::EntryFull
@@ -301,6 +306,7 @@ impl Refusal {
             | Refusal::LevelTooLow { .. } => true,
             Refusal::TooLarge { .. }
             | Refusal::SessionExpired
+            | Refusal::RequestIdReused
             | Refusal::NotInteger
             | Refusal::Overflow
             | Refusal::NotFloat
@@ -321,6 +327,8 @@ impl From<Refusal> for Error {
             Refusal::NotOwner { epoch } => Reason::NotOwner { epoch },
             Refusal::TooLarge { bytes, bytes_max } => Reason::TooLarge { bytes, bytes_max },
             Refusal::SessionExpired => Reason::SessionExpired,
+            Refusal::RequestIdReused => return invalid("request_id", "was used for another operation; this one was not applied"),
+            Refusal::RequestIdsFull { limit } => return Error::exhausted(Resource::RequestIds, limit as usize),
             Refusal::NotInteger => Reason::NotInteger,
             Refusal::Overflow => Reason::Overflow,
             Refusal::NotFloat => Reason::NotFloat,

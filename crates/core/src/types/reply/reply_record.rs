@@ -139,6 +139,8 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::SlotLocked) => 51,
         Reply::Refused(Refusal::ValuesTooLarge { .. }) => 56,
         Reply::Undone { .. } => 60,
+        Reply::Refused(Refusal::RequestIdReused) => 70,
+        Reply::Refused(Refusal::RequestIdsFull { .. }) => 71,
         Reply::Vote(_) => 52,
         Reply::Spanning { .. } => 53,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
@@ -164,6 +166,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
             wire::put_varint(out, *bytes_max);
         }
         Refusal::SessionExpired
+        | Refusal::RequestIdReused
         | Refusal::NotInteger
         | Refusal::Overflow
         | Refusal::NotFloat
@@ -178,7 +181,9 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::NoWallTime => {}
         Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
         Refusal::LargeRepliesFull { bytes_max } => wire::put_varint(out, *bytes_max),
-        Refusal::Locks { limit } => wire::put_varint(out, *limit),
+        Refusal::Locks { limit } | Refusal::RequestIdsFull { limit } => {
+            wire::put_varint(out, *limit)
+        }
         Refusal::Postponed(Postponed::Quota(growth)) => wire::put_varint(out, *growth),
         Refusal::Postponed(_) => wire::put_varint(out, 0),
         Refusal::ValuesTooLarge { bytes_max } => wire::put_varint(out, *bytes_max),
@@ -320,6 +325,8 @@ fn get_refusal(tag: u8, input: &mut Bytes) -> Result<Refusal, Error> {
         50 => get_read_only(input)?,
         51 => Refusal::SlotLocked,
         56 => Refusal::ValuesTooLarge { bytes_max: number(input)? },
+        70 => Refusal::RequestIdReused,
+        71 => Refusal::RequestIdsFull { limit: number(input)? },
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }

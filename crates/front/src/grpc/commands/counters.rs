@@ -43,7 +43,10 @@ impl KeyRequest for pb::IncrementFloatRequest {
     fn check(self, limits: &FrontLimits) -> CheckedOne {
         let key = key_of!(limits, increment_float_request, self.key_form);
         let increment = IncrementFloat { key, delta: self.delta.into(), new_ttl_ms: None };
-        Ok((Command::IncrementFloat(increment).into(), request_id(self.request_id)?))
+        let command = Command::IncrementFloat(increment);
+        // An idempotency key encodes the command before the service checks it.
+        command.check(&limits.commands)?;
+        Ok((command.into(), request_id(self.request_id)?))
     }
 
     fn response(answer: ShardAnswer) -> Result<pb::IncrementFloatResponse, Error> {

@@ -16,6 +16,7 @@ use super::{CacheGrpc, CallInfo, call_info};
 use crate::front_end::Checked;
 use crate::grpc::commands::KeyRequest as _;
 use crate::grpc::commands::locks::check_lock;
+use crate::grpc::library_retries::CallAttempt;
 
 impl CacheGrpc {
     /// A caller that leaves drops this future, and with it the wait.
@@ -24,9 +25,10 @@ impl CacheGrpc {
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let answer = self.wait_for_lock(message, &call_info(&extensions), &metadata).await;
+        let (info, mut attempt) = (call_info(&extensions), CallAttempt::new(&metadata));
+        let answer = self.wait_for_lock(message, &info, &metadata, &mut attempt).await;
         let response = answer.and_then(pb::LockRequest::response);
-        Ok(self.answer(response.map_err(|error| self.refuse(&error))?))
+        Ok(self.answer(response.map_err(|error| attempt.status(&error, &self.front.table()))?))
     }
 
     async fn wait_for_lock(
@@ -34,8 +36,13 @@ impl CacheGrpc {
         message: pb::LockRequest,
         info: &CallInfo,
         metadata: &MetadataMap,
+        attempt: &mut CallAttempt<'_>,
     ) -> Result<ShardAnswer, Error> {
-        let (mut lock, wait_ms, request_id) = match check_lock(message, &self.front.limits) {
+        let checked = check_lock(message, &self.front.limits).and_then(|(lock, wait_ms, id)| {
+            let (_, id) = attempt.admit((Command::Lock(lock.clone()).into(), id))?;
+            Ok((lock, wait_ms, id))
+        });
+        let (mut lock, wait_ms, request_id) = match checked {
             Ok(checked) => checked,
             // It is counted as a request.
             Err(error) => return self.attempt_lock(Err(error), info, metadata).await?.into_shard(),

@@ -24,12 +24,12 @@ use super::json_version::VersionArgument;
 use super::problem::Problem;
 use super::request::body::{is_json, not_json, parsed};
 use super::request::head::{RequestHead, consistency_of};
-use super::request::idempotency::with_id;
 use super::request::path::Parameters;
 use super::request::precondition;
 use super::value::Text;
 use crate::FrontLimits;
 use crate::front_end::Checked;
+use crate::idempotency::with_key;
 use crate::validate::{invalid, over_limit};
 
 pub(super) async fn batch(State(http): Shared, request: Request) -> Result<Response, Problem> {
@@ -157,7 +157,7 @@ fn operation(
         true => Multi { steps, kind: MultiKind::all_or_nothing(watches), consistency },
         false => Multi { steps, consistency, ..Multi::default() },
     };
-    with_id(head, Operation::Multi(multi))
+    with_key(head.headers(), Operation::Multi(multi))
 }
 
 /// An array of at most `MAX` elements, by default as many as a request of several operations may ever have; the next

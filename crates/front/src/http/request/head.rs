@@ -14,7 +14,7 @@ use raftcache_core::types::{Consistency, Error};
 use super::path::Parameters;
 use crate::access::{Sender, authorization};
 use crate::front_end::{FrontEnd, RequestContext};
-use crate::http::{route_access, seconds};
+use crate::http::route_access;
 use crate::socket::activity::Activity;
 use crate::socket::tracking::ConnectionHandle;
 use crate::validate::{self, invalid};
@@ -99,7 +99,7 @@ impl RequestHead {
     fn timeout(&self) -> Result<Option<Duration>, Error> {
         let Some(header) = self.parts.headers.get(REQUEST_TIMEOUT) else { return Ok(None) };
         let text = header.to_str().map_err(|_| invalid(REQUEST_TIMEOUT, "is not ASCII"))?;
-        seconds::duration(REQUEST_TIMEOUT, text.trim()).map(Some)
+        validate::seconds(REQUEST_TIMEOUT, text.trim()).map(Some)
     }
 }
 
@@ -115,7 +115,7 @@ pub(in crate::http) fn consistency_of(
     wanted: Option<&str>,
     staleness: Option<&str>,
 ) -> Result<Consistency, Error> {
-    let staleness = staleness.map(|text| seconds::duration(MAX_STALENESS, text)).transpose()?;
+    let staleness = staleness.map(|text| validate::seconds(MAX_STALENESS, text)).transpose()?;
     match (wanted.unwrap_or("linearizable"), staleness) {
         ("bounded", Some(time)) => {
             Ok(Consistency::Bounded { staleness_ms_max: validate::millis_up(time) })

@@ -23,7 +23,8 @@ fn step(migration: u64, step: MigrationStep) -> Write {
 
 fn request(session: u128, sent: Sent) -> Write {
     let (id, age_ms_max) = (RequestId { session, sequence: 0 }, sent.age_ms_max());
-    let idempotency_key = IdempotencyKey { id, part: 0, origin: Origin::Caller, age_ms_max };
+    let idempotency_key =
+        IdempotencyKey { id, part: 0, origin: Origin::Caller, age_ms_max, fingerprint: None };
     Write { request_id: Some(idempotency_key), ..set("k", "v", Expiry::Never) }
 }
 

@@ -77,11 +77,12 @@ impl Waiter {
     }
 
     pub(super) fn lock_attempt(&self, lock: &Lock) -> WaitStep {
-        let request_id = self.options.request_id.map(|CallerRequestId { id, sent }| {
-            let sent =
-                if sent == Sent::First { sent } else { sent.again_after(now() - self.began) };
-            CallerRequestId { id: attempt_id(id, self.lock_attempts.failed), sent }
-        });
+        let request_id =
+            self.options.request_id.map(|CallerRequestId { id, sent, fingerprint }| {
+                let sent =
+                    if sent == Sent::First { sent } else { sent.again_after(now() - self.began) };
+                CallerRequestId { id: attempt_id(id, self.lock_attempts.failed), sent, fingerprint }
+            });
         WaitStep::Run(Box::new(Command::Lock(lock.clone()).into()), request_id)
     }
 

@@ -68,6 +68,9 @@ impl Machine {
         if set.level.has_removed_keys() && !self.level.has_removed_keys() {
             self.removed_keys.begin_at(self.version);
         }
+        if set.level.has_caller_ids() && !self.level.has_caller_ids() {
+            self.retries.begin_caller_ids(self.callers_horizon_ms());
+        }
         self.level = self.level.max(set.level);
         Reply::Done
     }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
 use crate::shard::machine::capacity::evict::Footprint;
@@ -14,7 +16,9 @@ use crate::shard::migration::staging::{
 use crate::shard::removal_handover::RemovedKey;
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::testing::probe::{Probe, reached};
-use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
+use crate::types::{
+    Level, Manifest, Migrate, MigrationId, MigrationStep, Origin, Part, Reply, SlotSet,
+};
 
 /// Entries that one `Drop` step removes from slots that have left.
 const FREE_STEP: usize = 1024;
@@ -160,7 +164,7 @@ impl Machine {
             self.adopt_cursor(moved);
         }
         let clock = staging.as_ref().and_then(|staged| staged.arrival_clock(self.wall_offset_ms));
-        let (clock, SealedStaging { manifest, entries, sessions, replies, popped }) =
+        let (clock, SealedStaging { manifest, entries, sessions, caller_ids, replies, popped }) =
             clock.zip(staging.and_then(Staging::into_sealed)).expect("what is sealed is staged");
         self.version = self.version.max(manifest.version);
         let owned = self.ownership.own(migration, slots, self.version);
@@ -213,7 +217,7 @@ impl Machine {
             // A prefetch may have assumed another wall offset.
             tier.arrival_hashes().clear();
         }
-        self.merge_replies(&manifest, sessions, replies);
+        self.merge_replies(&manifest, sessions, caller_ids, replies);
         true
     }
 
@@ -221,8 +225,13 @@ impl Machine {
         &mut self,
         manifest: &Manifest,
         sessions: Vec<StagedSession>,
+        caller_ids: Vec<Bytes>,
         mut large: StagedReplies,
     ) {
+        if self.level.has_caller_ids() {
+            let has_sessions = sessions.iter().any(|(origin, ..)| *origin == Origin::Caller);
+            self.retries.merge_caller_ids(manifest.ages_ms, caller_ids, has_sessions);
+        }
         let next_version = || {
             self.version += 1;
             self.version

@@ -94,6 +94,7 @@ fn remembered(shard: &Machine, request: &AnchoredReply) -> Option<Reply> {
     match shard.batch_retry_status(&request.id, &Slots::from_slots(request.slots.iter().copied())) {
         RetryStatus::New => None,
         RetryStatus::Duplicate(reply) => Some(reply),
+        RetryStatus::Refused(refusal) => Some(Reply::Refused(refusal)),
         RetryStatus::Forgotten => Some(Reply::Refused(Refusal::SessionExpired)),
     }
 }

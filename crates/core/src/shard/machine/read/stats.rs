@@ -28,7 +28,9 @@ pub struct MachineStats {
     pub touches: u64,
     /// Sessions remembered.
     pub sessions: u64,
-    /// Their logical bytes, values in remembered replies included.
+    /// Hashes of idempotency keys and other ids with a fingerprint.
+    pub caller_ids: u64,
+    /// Logical bytes of both, values in remembered replies included.
     pub session_bytes: u64,
     /// Locks held, those that expired and are not yet reaped included.
     pub locks: u64,
@@ -75,6 +77,7 @@ impl Machine {
             expirations: self.expirations,
             touches: self.touches,
             sessions: self.retries.len() as u64,
+            caller_ids: self.retries.caller_ids.count() as u64,
             session_bytes: self.retries.bytes() as u64,
             locks: self.keyspace.locks().0 as u64,
             log_time_ms: self.log_time_ms,

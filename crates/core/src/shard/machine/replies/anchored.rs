@@ -121,6 +121,7 @@ impl Machine {
             if let Some(first) = request.writes.first().filter(|_| self.awaits_confirmation(&id)) {
                 self.record_unconfirmed(anchored.put_backs.clone(), first.version);
             }
+            self.retries.remember_id(&id, &slots, Some(&prepared.prepare.body.slots));
             let mut reply = anchored.reply.clone();
             if !matches!(reply, Reply::Spanning { .. }) {
                 reply = Reply::Spanning { shards, reply: Box::new(reply) };
@@ -136,10 +137,10 @@ impl Machine {
                     Some(popped) => {
                         self.retries.remember_pop(&id, slots, (&reply, popped), version)
                     }
+                    None if anchored.is_pop => {
+                        self.retries.remember_pinned(&id, slots, &reply, version)
+                    }
                     None => self.retries.remember(&id, slots, &reply, version),
-                }
-                if anchored.is_pop {
-                    self.retries.pin(&id);
                 }
             }
         }

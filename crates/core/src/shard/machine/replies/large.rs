@@ -104,6 +104,11 @@ impl Machine {
         self.retries.has_large()
     }
 
+    /// Whether the caller ids take enough memory to be worth the log entries that make them expire.
+    pub fn has_many_caller_ids(&self) -> bool {
+        self.retries.caller_ids.bytes() > 1024 * 1024
+    }
+
     /// Whether a large reply keeps these slots from being fenced, because it cannot migrate.
     pub(in crate::shard::machine) fn holds_large_reply(&self, slots: &SlotSet) -> bool {
         !self.level.has_migrating_replies() && self.retries.holds_large_in(slots)

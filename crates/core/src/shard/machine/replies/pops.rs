@@ -69,9 +69,8 @@ impl Machine {
     ) {
         match self.level.has_put_backs() && id.origin == Origin::Node && is_revocable(command) {
             true => self.retries.remember_pop(id, slots, (reply, version), version),
-            false => self.retries.remember(id, slots, reply, version),
+            false => self.retries.remember_pinned(id, slots, reply, version),
         }
-        self.retries.pin(id);
     }
 
     /// Whether a migration can be sealed: `Own` cannot refuse. The replies of other incoming migrations count too.

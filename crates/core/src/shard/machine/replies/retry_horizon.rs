@@ -10,6 +10,8 @@
 //! `SESSION_IDLE_MS_MAX`. An empty session is never sent on. The target's leader reads the marker, and lowers
 //! `IdempotencyKey::age_ms_max` of a request that is within the horizon to what apply accepts. Without a marker
 //! nothing changes, and the request is refused (INV-6).
+//!
+//! Ids with a fingerprint need no marker: their clock can express any horizon (`shard::replies::caller_ids`).
 
 use std::collections::BTreeMap;
 
@@ -86,8 +88,8 @@ impl Machine {
     /// Whether `limit_retry_ages` may have to change one of these writes.
     pub fn has_retry_ages_to_limit<'a>(&self, writes: impl Iterator<Item = &'a Write>) -> bool {
         let accepted = self.accepted_ages();
-        let mut ids = writes.filter_map(|write| write.request_id.as_ref());
-        ids.any(|idempotency_key| {
+        let ids = writes.filter_map(|write| write.request_id.as_ref());
+        ids.filter(|id| !self.retries.is_caller_id(id)).any(|idempotency_key| {
             idempotency_key.age_ms_max.is_some_and(|ms| ms > accepted.of(idempotency_key.origin))
         })
     }
@@ -120,6 +122,9 @@ impl Machine {
         slots: impl FnOnce() -> Slots,
         markers: &mut Option<Markers>,
     ) {
+        if self.retries.is_caller_id(id) {
+            return;
+        }
         let accepted_ms = self.accepted_ages().of(id.origin);
         let Some(age_ms_max) = id.age_ms_max.filter(|ms| *ms > accepted_ms) else { return };
         let slots = slots();
@@ -135,6 +140,11 @@ impl Machine {
         if age_ms_max <= horizons.of(id.origin) {
             id.age_ms_max = Some(accepted_ms);
         }
+    }
+
+    /// The age within which no reply to a caller was forgotten, in any slot of the group.
+    pub(in crate::shard::machine) fn callers_horizon_ms(&self) -> u64 {
+        self.horizons(self.ownership.owned().iter(), &self.markers()).callers_ms
     }
 
     /// The highest ages that apply accepts, given the sessions that other groups forgot.

@@ -76,6 +76,7 @@ impl Machine {
             return match status {
                 RetryStatus::Duplicate(reply) => reply_of_one_shard(reply, &slots),
                 RetryStatus::Forgotten => Reply::Refused(Refusal::SessionExpired),
+                RetryStatus::Refused(refusal) => Reply::Refused(refusal),
                 RetryStatus::New if is_valid => result.reply.clone(),
                 RetryStatus::New => RUN_AGAIN,
             };
@@ -93,13 +94,13 @@ impl Machine {
         let is_remembered =
             !(result.writes.is_empty() && is_disabled(Safeguard::ScriptReplyLogged));
         if let Some(id) = id.filter(|_| status == RetryStatus::New && is_remembered) {
+            self.retries.remember_id(id, &slots, None);
             if self.is_large_reply(id.origin, &result.reply) {
                 self.remember_large(id, slots, (&write.command, &result.reply), version);
+            } else if is_pop(&write.command) {
+                self.retries.remember_pinned(id, slots, &result.reply, version);
             } else {
                 self.retries.remember(id, slots, &result.reply, version);
-                if is_pop(&write.command) {
-                    self.retries.pin(id);
-                }
             }
         }
         result.reply.clone()

@@ -12,6 +12,7 @@ use crate::types::commands::body::CommandBody;
 use crate::types::commands::fields::{get_bool, get_count, get_option, put_option};
 use crate::types::commands::transaction::decode_unnested;
 use crate::types::commands::{Command, PutBack};
+use crate::types::idempotency::get_fingerprint;
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::wire::{Error, get_u8, get_u128, get_varint, put_varint};
 use crate::types::{
@@ -35,6 +36,8 @@ const IS_BESIDE: u8 = 16;
 /// The flags of a reply. With the second, `put_backs` follows.
 const IS_POP: u8 = 1;
 const HAS_PUT_BACKS: u8 = 2;
+/// From level 6 on, in place of the origin of a reply's id: it is a caller's, and its fingerprint follows.
+const HAS_FINGERPRINT: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitRecord {
@@ -344,11 +347,17 @@ impl AnchoredReply {
     }
 
     pub fn encode(&self, out: &mut BytesMut) {
-        let IdempotencyKey { id, part, origin, age_ms_max } = self.id;
+        let IdempotencyKey { id, part, origin, age_ms_max, fingerprint } = self.id;
         out.put_u128_le(id.session);
         put_varint(out, id.sequence);
         put_varint(out, part.into());
-        out.put_u8((origin == Origin::Caller).into());
+        match fingerprint {
+            Some(fingerprint) => {
+                out.put_u8(HAS_FINGERPRINT);
+                out.put_u32_le(fingerprint.get());
+            }
+            None => out.put_u8((origin == Origin::Caller).into()),
+        }
         put_option(out, age_ms_max);
         put_varint(out, self.anchor.0.into());
         put_varint(out, self.slots.len() as u64);
@@ -365,12 +374,16 @@ impl AnchoredReply {
     }
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
-        let id = IdempotencyKey {
-            id: RequestId { session: get_u128(input, WHAT)?, sequence: get_varint(input, WHAT)? },
-            part: get_count(input, WHAT, u16::MAX.into())? as u16,
-            origin: if get_bool(input, WHAT)? { Origin::Caller } else { Origin::Node },
-            age_ms_max: get_option(input, WHAT)?,
+        let id = RequestId { session: get_u128(input, WHAT)?, sequence: get_varint(input, WHAT)? };
+        let part = get_count(input, WHAT, u16::MAX.into())? as u16;
+        let (origin, fingerprint) = match get_u8(input, WHAT)? {
+            0 => (Origin::Node, None),
+            1 => (Origin::Caller, None),
+            HAS_FINGERPRINT => (Origin::Caller, Some(get_fingerprint(input)?)),
+            tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         };
+        let age_ms_max = get_option(input, WHAT)?;
+        let id = IdempotencyKey { id, part, origin, age_ms_max, fingerprint };
         let anchor = get_slot(input)?;
         let count = get_count(input, WHAT, SLOTS.into())?;
         let slots = (0..count).map(|_| get_slot(input)).collect::<Result<_, _>>()?;

@@ -8,6 +8,7 @@ use crate::shard::machine::tests::model::random::{any_write, key};
 use crate::shard::machine::tests::policies::{change, check_restored};
 use crate::shard::machine::tests::{SEED, apply, at, delete, level_from, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
+use crate::shard::replies::retry_memory::RetryMemory;
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::slot::slot_of;
@@ -130,7 +131,9 @@ proptest! {
     ) {
         let keys: Vec<&str> = leaving.iter().map(String::as_str).collect();
         let mut pair = Pair::new(&keys);
-        (pair.source.level, pair.target.level) = (level, level);
+        for machine in [&mut pair.source, &mut pair.target] {
+            (machine.level, machine.retries) = (level, RetryMemory::new(0).at_level(level));
+        }
         pair.begin();
         for (at_step, (write, sends, ms)) in log.into_iter().enumerate() {
             // A smaller limit evicts what the test looks for.

@@ -41,7 +41,13 @@ fn pass_seconds(machine: &mut Machine, seconds: u64) {
 fn request(key: &str, session: u128, origin: Origin, sent: Sent) -> Write {
     let id = RequestId { session, sequence: 0 };
     Write {
-        request_id: Some(IdempotencyKey { id, part: 0, origin, age_ms_max: sent.age_ms_max() }),
+        request_id: Some(IdempotencyKey {
+            id,
+            part: 0,
+            origin,
+            age_ms_max: sent.age_ms_max(),
+            fingerprint: None,
+        }),
         ..put(key, "v")
     }
 }

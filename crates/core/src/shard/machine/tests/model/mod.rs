@@ -13,8 +13,8 @@ use crate::shard::removals;
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Batch, Command, Flush, IdempotencyKey, Level, Origin, Refusal, Reply, RoutingEpoch,
-    TransactionStep, Value, Watch, Write,
+    Batch, Command, Fingerprint, Flush, IdempotencyKey, Level, Origin, Refusal, Reply,
+    RoutingEpoch, TransactionStep, Value, Watch, Write,
 };
 
 const BUCKETS: u32 = removals::BUCKETS as u32;
@@ -64,6 +64,8 @@ pub struct Model {
     pub order: Vec<Vec<u8>>,
     /// What each part of a request was answered. A log of a test is too short to forget anything.
     replies: BTreeMap<Name, Vec<(u16, Slots, Reply)>>,
+    /// The first fingerprint under which a request was answered.
+    fingerprints: BTreeMap<Name, Fingerprint>,
 }
 
 type Name = (Origin, u128, u64);
@@ -103,6 +105,7 @@ impl Model {
             flushed_version: 0,
             order: Vec::new(),
             replies: BTreeMap::new(),
+            fingerprints: BTreeMap::new(),
         }
     }
 
@@ -201,6 +204,11 @@ impl Model {
         let Some(idempotency_key) = &write.request_id else {
             return self.execute(&write.command, version);
         };
+        let fingerprint = idempotency_key.fingerprint.filter(|_| self.level.has_caller_ids());
+        let first = self.fingerprints.get(&name(idempotency_key));
+        if fingerprint.zip(first).is_some_and(|(given, first)| given != *first) {
+            return Reply::Refused(Refusal::RequestIdReused);
+        }
         let slots = slots(&write.command);
         let known = self.replies.get(&name(idempotency_key)).map_or(&[][..], |parts| &parts[..]);
         if let Some((_, _, reply)) =
@@ -214,6 +222,7 @@ impl Model {
         }
         let reply = self.execute(&write.command, version);
         if !matches!(&reply, Reply::Refused(refusal) if refusal.is_transient()) {
+            self.fingerprints.extend(fingerprint.map(|given| (name(idempotency_key), given)));
             self.replies.entry(name(idempotency_key)).or_default().push((
                 idempotency_key.part,
                 slots,

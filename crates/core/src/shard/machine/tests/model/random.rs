@@ -200,12 +200,14 @@ pub(crate) fn transaction() -> impl Strategy<Value = Command> {
 pub(crate) fn any_write() -> impl Strategy<Value = Write> {
     let origin = prop_oneof![Just(Origin::Node), Just(Origin::Caller)];
     let sent = prop_oneof![Just(None), Just(Some(0)), Just(Some(5_000)), Just(Some(120_000))];
-    let idempotency_key = (0..3u128, 0..40u64, 0..3u16, origin, sent).prop_map(
-        |(session, sequence, part, origin, age_ms_max)| IdempotencyKey {
+    let idempotency_key = (0..3u128, 0..40u64, 0..3u16, origin, sent, 0..3u32).prop_map(
+        |(session, sequence, part, origin, age_ms_max, fingerprint)| IdempotencyKey {
             id: RequestId { session, sequence },
             part,
             origin,
             age_ms_max,
+            fingerprint: std::num::NonZeroU32::new(fingerprint)
+                .filter(|_| origin == Origin::Caller),
         },
     );
     let request_id = proptest::option::weighted(0.3, idempotency_key);

@@ -20,7 +20,7 @@ fn machine() -> Machine {
 
 fn idempotency_key(session: u128, sequence: u64, origin: Origin, sent: Sent) -> IdempotencyKey {
     let id = RequestId { session, sequence };
-    IdempotencyKey { id, part: 0, origin, age_ms_max: sent.age_ms_max() }
+    IdempotencyKey { id, part: 0, origin, age_ms_max: sent.age_ms_max(), fingerprint: None }
 }
 
 /// Adds 1 to a counter: applied twice, it shows.

@@ -1,0 +1,129 @@
+//! The retries that a gRPC library makes by itself, under a policy such as `proto/service_config.json` (gRFC A6).
+//!
+//! A library repeats a call after `UNAVAILABLE`, which is also what a broken connection gives. The first attempt may have
+//! been applied then. So a write without an idempotency key or a request id never runs as a retry (INV-6). Its other failures
+//! tell the library not to retry, so that the caller learns their true outcome.
+
+use http::{HeaderMap, HeaderName};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, Outcome, Reason};
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::error_status::{self, PUSHBACK};
+use crate::front_end::Checked;
+use crate::generic_call::{self, GenericCall};
+use crate::idempotency;
+
+/// Libraries add it to every attempt but the first.
+static PREVIOUS_ATTEMPTS: HeaderName = HeaderName::from_static("grpc-previous-rpc-attempts");
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum CallKind {
+    /// A read, or an invalid request.
+    Harmless,
+    KeyedWrite,
+    KeylessWrite,
+}
+
+/// One attempt of a unary call.
+#[derive(Debug)]
+pub(super) struct CallAttempt<'a> {
+    headers: &'a HeaderMap,
+    kind: CallKind,
+}
+
+impl<'a> CallAttempt<'a> {
+    pub(super) fn new(metadata: &'a MetadataMap) -> Self {
+        CallAttempt { headers: metadata.as_ref(), kind: CallKind::Harmless }
+    }
+
+    /// Gives an operation its identity.
+    ///
+    /// # Errors
+    /// If its key is malformed, or it is the retry of a write without one.
+    pub(super) fn admit(&mut self, checked: Checked) -> Result<Checked, Error> {
+        let (operation, request_id) = idempotency::identify(self.headers, checked)?;
+        if idempotency::is_write(&operation) {
+            self.admit_write(request_id.is_some())?;
+        }
+        Ok((operation, request_id))
+    }
+
+    /// [`Self::admit`] for a Redis command.
+    pub(super) fn admit_call(&mut self, call: GenericCall) -> Result<GenericCall, Error> {
+        if generic_call::only_reads(&call.args) {
+            return Ok(call);
+        }
+        let call = idempotency::identify_call(self.headers, call)?;
+        self.admit_write(call.request_id.is_some()).map(|()| call)
+    }
+
+    fn admit_write(&mut self, has_id: bool) -> Result<(), Error> {
+        self.kind = if has_id { CallKind::KeyedWrite } else { CallKind::KeylessWrite };
+        if has_id || !self.is_retry() {
+            return Ok(());
+        }
+        let detail = "the gRPC library has retried a write without the metadata idempotency-key, so the retry was not run";
+        Err(Reason::Lost { detail: detail.to_owned() }.into())
+    }
+
+    fn is_retry(&self) -> bool {
+        self.headers.get(&PREVIOUS_ATTEMPTS).is_some_and(|count| count != "0")
+    }
+
+    /// The status of the failed attempt.
+    pub(super) fn status(&self, error: &Error, table: &RoutingTable) -> Status {
+        // The caller sees only the last attempt. Unless a shard has looked its id up, it says nothing of the others (INV-5).
+        let is_undecided = error.retryable() || error.reason == Reason::DeadlineBeforePropose;
+        let outcome = match self.kind {
+            CallKind::KeyedWrite if is_undecided && self.is_retry() => Outcome::Unknown,
+            _ => error.outcome(),
+        };
+        let mut status = error_status::status_with_outcome(error, outcome, table);
+        // A full shard shares its code with overload.
+        if self.kind == CallKind::KeylessWrite || error.reason == Reason::OutOfMemory {
+            status.metadata_mut().insert(PUSHBACK, MetadataValue::from_static("-1"));
+        }
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raftcache_core::types::{Command, Consistency, Get, Increment, Query, Resource};
+    use raftcache_service::Operation;
+
+    use super::*;
+
+    const KEY: (&str, &str) = ("idempotency-key", "a");
+    const RETRY: (&str, &str) = ("grpc-previous-rpc-attempts", "1");
+
+    /// The reason, the outcome and the pushback of an attempt that meets an overloaded node.
+    fn overloaded(operation: &Operation, given: &[(&'static str, &'static str)]) -> [String; 3] {
+        let mut metadata = MetadataMap::new();
+        for (name, value) in given {
+            metadata.insert(*name, MetadataValue::from_static(value));
+        }
+        let mut attempt = CallAttempt::new(&metadata);
+        let refusal = attempt.admit((operation.clone(), None)).err();
+        let error = refusal.unwrap_or_else(|| Error::exhausted(Resource::Requests, 1));
+        let status = attempt.status(&error, &RoutingTable::default());
+        ["raftcache-reason", "raftcache-outcome", PUSHBACK]
+            .map(|name| status.metadata().get(name).unwrap().to_str().unwrap().to_owned())
+    }
+
+    /// INV-5 and INV-6.
+    #[test]
+    fn a_library_retries_only_reads_and_keyed_writes() {
+        let key = Bytes::from_static(b"k");
+        let read = Operation::read(Query::Get(Get { key: key.clone() }), Consistency::Linearizable);
+        let write = Command::Increment(Increment { key, delta: 1, new_ttl_ms: None }).into();
+        assert_eq!(overloaded(&read, &[RETRY]), ["resource_exhausted", "rejected", "100"]);
+        assert_eq!(overloaded(&write, &[KEY]), ["resource_exhausted", "rejected", "100"]);
+        assert_eq!(overloaded(&write, &[KEY, RETRY]), ["resource_exhausted", "unknown", "100"]);
+        assert_eq!(overloaded(&write, &[]), ["resource_exhausted", "rejected", "-1"]);
+        assert_eq!(overloaded(&write, &[RETRY]), ["lost", "unknown", "-1"]);
+    }
+}
