@@ -86,7 +86,7 @@ def test_an_authority_in_huffman_codes_is_accepted(cluster):
     assert "SERVING" in reply.stdout, reply.stderr
 
 
-@pytest.mark.parametrize("calls", [40, 6000])
+@pytest.mark.parametrize("calls", [100, 6000])
 def test_calls_that_time_out_during_a_pause_end_nothing_else(cluster, calls):
     key = f"channels:pause:{calls}"
     with cluster.channel(cluster.entry) as channel:
