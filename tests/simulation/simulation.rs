@@ -39,6 +39,7 @@ mod leaving_workers;
 mod life_files;
 mod lifetimes;
 mod lists;
+mod lock_waiters;
 mod locks;
 mod long_work;
 mod masters;

@@ -10,6 +10,7 @@ mod large;
 mod lease_reads;
 mod library;
 mod limits;
+mod locks;
 mod maxmemory;
 pub mod nodes;
 mod routing;

@@ -155,6 +155,24 @@ fn only_its_own_name_grants_a_right_to_copy() {
 }
 
 #[test]
+fn a_typed_lock_needs_its_command_or_set() {
+    use crate::types::{Command, Lock};
+    let lock = Lock { key: "k".into(), owner: "me".into(), ttl_ms: 9, locks_max: 9 };
+    let operation = Command::Lock(lock).into();
+    for (rules, is_allowed) in [
+        ("~k +lock.acquire", true),
+        ("~k +set", true),
+        ("~k +@all -@blocking", true),
+        ("~k +@all -lock.acquire", false),
+        ("~k +lock.renew +lock.release", false),
+        ("%W~k +@all", false),
+        ("~other +@all", false),
+    ] {
+        assert_eq!(rights(rules).check_operation(&operation).is_ok(), is_allowed, "{rules}");
+    }
+}
+
+#[test]
 fn older_rules_cover_modules_only_by_general_categories() {
     let general = ["@read", "@write", "@fast", "@slow"];
     let rows = command_table::commands().iter().copied().chain(command_table::subcommands());

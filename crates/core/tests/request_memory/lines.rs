@@ -52,6 +52,7 @@ pub fn add_source(node: &mut Node, row: &Row, shard: usize) {
             let objects = Vec::from_iter((0..JSON_OBJECTS).map(object)).join(",");
             vec![format!("json.set {key} $ [[[[{objects}]]]]")]
         }
+        "lock" => vec![format!("lock.acquire {key} owner 900000")],
         "bloom" => vec![format!("bf.reserve {key} 0.0001 {FILTER_ITEMS}")],
         other => panic!("{}: add a value for the group {other}", row.name),
     };
@@ -222,6 +223,8 @@ impl Generator {
             "database" => &["0", "1"],
             "group" => &["group", "group", "other"],
             "consumer" => &["consumer"],
+            "owner" => &["owner"],
+            "token" | "ttl-ms" | "wait-ms" => &["900000"],
             "radius" | "width" | "height" | "seconds" | "milliseconds" => &["900000"],
             "unix-seconds" => &["1900000000"],
             "unix-milliseconds" => &["1900000000000"],

@@ -1,5 +1,7 @@
 //! Waiters on two nodes with a shard each, under virtual time.
 
+mod locks;
+
 use std::time::Duration;
 
 use bytes::Bytes;

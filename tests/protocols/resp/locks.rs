@@ -1,0 +1,109 @@
+//! `LOCK.ACQUIRE`, `LOCK.RENEW` and `LOCK.RELEASE`. `tests/grpc/locks.py` has the waiters of several nodes and protocols.
+
+use crate::resp::client::{Client, Reply, bulk, command, error, ok};
+use crate::resp::nodes::Nodes;
+
+async fn acquire(client: &mut Client, arguments: &str) -> i64 {
+    let reply = client.ask(&format!("LOCK.ACQUIRE {arguments}")).await;
+    let Reply::Integer(token) = reply else { panic!("{arguments}: {reply:?}") };
+    token
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_has_one_holder_in_each_database() {
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    let token = acquire(&mut client, "l me 60000").await;
+    let other = token + 1;
+    for (line, reply) in [
+        ("LOCK.ACQUIRE l me 60000 WAIT 60000".to_owned(), Reply::Integer(token)),
+        ("LOCK.ACQUIRE l you 60000".to_owned(), Reply::Nil),
+        ("LOCK.ACQUIRE l you 60000 WAIT 0".to_owned(), Reply::Nil),
+        ("LOCK.ACQUIRE l you 60000 WAIT 5".to_owned(), Reply::Nil),
+        (format!("LOCK.RENEW l you {token} 60000"), Reply::Integer(0)),
+        (format!("LOCK.RENEW l me {other} 60000"), Reply::Integer(0)),
+        (format!("LOCK.RENEW l me {token} 60000"), Reply::Integer(1)),
+        (format!("LOCK.RELEASE l you {token}"), Reply::Integer(0)),
+        ("SELECT 1".to_owned(), ok()),
+        (format!("LOCK.RELEASE l me {token}"), Reply::Integer(0)),
+    ] {
+        assert_eq!(client.ask(&line).await, reply, "{line}");
+    }
+    acquire(&mut client, "l you 60000 WAIT 60000").await;
+    assert_eq!(client.ask("SELECT 0").await, ok());
+    for released in [1, 0] {
+        let reply = client.ask(&format!("LOCK.RELEASE l me {token}")).await;
+        assert_eq!(reply, Reply::Integer(released));
+    }
+    assert!(acquire(&mut client, "l you 60000").await > token);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_arguments_name_their_field() {
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    assert_eq!(client.ask("SET value 1").await, ok());
+    let long_owner = format!("LOCK.ACQUIRE l {} 9 WAIT 9", "o".repeat(65));
+    for (line, part) in [
+        ("LOCK.ACQUIRE l me 0", "ttl: 0 ms, 1 to 86400000"),
+        ("LOCK.ACQUIRE l me -1", "ttl: is negative"),
+        ("LOCK.ACQUIRE l me 9 WAIT -1", "wait: is negative"),
+        ("LOCK.ACQUIRE l me 9 WAIT 86400001", "at most 86400000"),
+        ("LOCK.ACQUIRE l me 9 WAIT", "syntax error"),
+        ("LOCK.ACQUIRE l me 9 BLOCK 1", "syntax error"),
+        (long_owner.as_str(), "owner: 65 bytes, 1 to 64"),
+        ("LOCK.RENEW l me 0 9", "token: is 0"),
+        ("LOCK.RELEASE l me x", "token: is no"),
+        ("LOCK.ACQUIRE value me 9", "WRONGTYPE"),
+        ("LOCK.ACQUIRE value me 9 WAIT 60000", "WRONGTYPE"),
+    ] {
+        let reply = client.ask(line).await;
+        assert!(matches!(&reply, Reply::Error(text) if text.contains(part)), "{line}: {reply:?}");
+    }
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_or_a_script_fences_a_write() {
+    const FENCED: &str = "if redis.call('lock.renew', KEYS[1], ARGV[1], ARGV[2], 60000) == 1 then \
+        return redis.call('set', KEYS[2], ARGV[3]) end";
+    let nodes = Nodes::one().await;
+    let (mut client, mut other) = (nodes.client(0).await, nodes.client(0).await);
+    let token = acquire(&mut client, "l me 60000").await.to_string();
+    for is_lost in [false, true] {
+        assert_eq!(client.ask("WATCH l").await, ok());
+        assert_eq!(client.ask(&format!("LOCK.RENEW l me {token} 60000")).await, Reply::Integer(1));
+        if is_lost {
+            assert_eq!(other.ask(&format!("LOCK.RELEASE l me {token}")).await, Reply::Integer(1));
+        }
+        let value = is_lost.to_string();
+        assert_eq!(client.ask("MULTI").await, ok());
+        client.ask(&format!("SET watched {value}")).await;
+        client.ask("EXEC").await;
+        client.call(&["EVAL", FENCED, "2", "l", "scripted", "me", &token, &value]).await;
+        assert_eq!(
+            client.ask("MGET watched scripted").await.items(),
+            [bulk("false"), bulk("false")]
+        );
+    }
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_plain_command_waits_and_client_unblock_ends_that() {
+    let nodes = Nodes::one().await;
+    let (mut client, mut admin) = (nodes.client(0).await, nodes.client(0).await);
+    acquire(&mut admin, "l admin 600000").await;
+    let words = ["LOCK.ACQUIRE", "l", "me", "9", "WAIT", "600000"];
+    assert_eq!(client.ask("MULTI").await, ok());
+    client.call(&words).await;
+    assert_eq!(client.ask("EXEC").await.items(), [Reply::Nil]);
+    let script = "return redis.call('lock.acquire', KEYS[1], 'me', 9, 'wait', 600000)";
+    assert_eq!(client.call(&["EVAL", script, "1", "l"]).await, Reply::Nil);
+    let Reply::Integer(id) = client.ask("CLIENT ID").await else { panic!("no id") };
+    client.send(&command(&words)).await;
+    while admin.ask(&format!("CLIENT UNBLOCK {id} ERROR")).await != Reply::Integer(1) {}
+    assert_eq!(client.reply().await, error("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
+    nodes.stop().await;
+}
