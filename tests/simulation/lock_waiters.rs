@@ -169,6 +169,7 @@ async fn under_faults(plan: Plan) -> (Vec<String>, usize) {
             Err(violation) => violations.push(violation),
         }
     }
+    violations.extend(book.close(&cluster.plan).0);
     violations.extend(equal(&cluster, &book).await.err());
     if cluster.digest_mismatches() > 0 {
         violations.push("INV-3: a replica differed from its leader".to_owned());
