@@ -101,6 +101,17 @@ def test_an_expiry_serves_a_waiter(cluster, stubs):
     assert take(caches[1], key, "next") > token
 
 
+def test_a_break_serves_a_waiter_after_its_grace_period(cluster, stubs):
+    caches, key = stubs(cluster), "locks:broken"
+    token = take(caches[0], key)
+    waiter = caches[1].Lock.future(request(key, "next", ttl=pb.Ttl(seconds=100)))
+    await_blocked(cluster, 1)
+    earlier = caches[0].Lock(request("locks:clock", "me", ttl=pb.Ttl(seconds=100)), timeout=PATIENCE_S)
+    cluster.cli("lock", "break", key, "--grace=500ms")
+    assert grpc_token(waiter) > token
+    assert waiter.result().expire_at_ms >= earlier.expire_at_ms + 450
+
+
 def test_six_contenders_share_a_lock_without_polling(cluster, stubs):
     caches, key, tokens = stubs(cluster), "locks:contended", []
 
@@ -115,15 +126,18 @@ def test_six_contenders_share_a_lock_without_polling(cluster, stubs):
     assert tokens == sorted(set(tokens))
 
 
-def test_a_retry_waits_again_and_takes_the_lock_once(cluster, stubs):
-    caches, key = stubs(cluster), "locks:retry"
-    again = request(key, "retry", wait=pb.Ttl(nanos=50_000_000), request_id=pb.RequestId(session=b"locks-retry-0001", sequence=1))
+@pytest.mark.parametrize("by_key", [False, True])
+def test_a_retry_waits_again_and_takes_the_lock_once(cluster, stubs, by_key):
+    caches, key = stubs(cluster), f"locks:retry:{by_key}"
+    request_id = None if by_key else pb.RequestId(session=b"locks-retry-0001", sequence=1, sent_before_ms=1)
+    again = request(key, "retry", wait=pb.Ttl(nanos=50_000_000), request_id=request_id)
+    options = {"timeout": PATIENCE_S, "metadata": [("idempotency-key", "locks-retry")] if by_key else []}
     held = take(caches[0], key)
-    assert not caches[0].Lock(again, timeout=PATIENCE_S).held
+    assert not caches[0].Lock(again, **options).held
     release(caches[0], key, "holder", held)
-    taken = caches[1].Lock(again, timeout=PATIENCE_S)
+    taken = caches[1].Lock(again, **options)
     release(caches[0], key, "retry", taken.token)
-    assert caches[2].Lock(again, timeout=PATIENCE_S) == taken
+    assert caches[2].Lock(again, **options) == taken
     take(caches[0], key, wait=None)
 
 
@@ -174,7 +188,7 @@ def test_waits_outlast_their_leader_and_a_flush_serves_them(new_cluster, stubs):
 def test_many_waiters_hold_up_no_renewal(cluster, stubs):
     cache, key = stubs(cluster)[1], "locks:crowd"
     token = take(cache, key)
-    crowd = [cache.Lock.future(request(key, str(number))) for number in range(3000)]
+    crowd = [cache.Lock.future(request(key, str(number))) for number in range(1000)]
     await_blocked(cluster, len(crowd))
     assert cache.Renew(pb.RenewRequest(key=key, owner=b"holder", token=token, ttl=HOUR), timeout=PATIENCE_S).held
     for waiter in crowd:

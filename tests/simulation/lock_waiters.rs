@@ -57,7 +57,7 @@ impl Worker {
     async fn acquire(&mut self, call: (&str, &str), id: Option<RequestId>) -> Option<i64> {
         let (began, mut sent) = (now(), Sent::First);
         for _ in 0..if id.is_some() { ATTEMPTS_MAX } else { 1 } {
-            let request_id = id.map(|id| CallerRequestId { id, sent });
+            let request_id = id.map(|id| CallerRequestId { sent, ..id.into() });
             match attempt(&mut self.client, call, Via::Blocking, request_id).await {
                 Ok(RespValue::Integer(token)) => return Some(token),
                 Ok(RespValue::Null) => return None,
@@ -97,7 +97,7 @@ impl Worker {
             self.write(&format!("lock.release {key} {owner} {token}")).await;
         }
         if let Some(id) = id.filter(|_| self.client.below(4) == 0) {
-            let request_id = CallerRequestId { id, sent: Sent::Before { ms: 60_000 } };
+            let request_id = CallerRequestId { sent: Sent::Before { ms: 60_000 }, ..id.into() };
             let again = attempt(&mut self.client, (&key, &line), Via::Blocking, Some(request_id));
             if let Ok(RespValue::Integer(second)) = again.await
                 && second != token

@@ -44,7 +44,7 @@ impl KeyWatches {
     ) -> bool {
         let queues_of = |key: &Bytes| self.first_watch(key, hash_of)?.1.lock_queues.upgrade();
         match command {
-            Command::Lock(lock) => {
+            Command::Lock(lock) if !lock.is_grace() => {
                 if queues_of(&lock.key).is_some_and(|queues| queues.has_other_first(lock)) {
                     lock.give_way();
                 }

@@ -4,7 +4,6 @@
 
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::commands::{HeldLock, ListLocks};
-use raftcache_core::types::limits::LOCKS_MAX;
 use raftcache_core::types::{
     Command, Error, Level, Lock, Reply, ShardAnswer, TransactionStep, Unlock, Watch,
 };
@@ -36,9 +35,7 @@ impl<G: LocalGroup> Inner<G> {
         let mut steps = vec![Command::Unlock(Unlock { key: key.clone(), owner, token })];
         if grace_ms > 0 {
             // A lock in its place holds off the next holder. It expires by itself, so no second step can be lost.
-            let owner = format!("broken:{}", token.0).into();
-            let lock = Lock { key: key.clone(), owner, ttl_ms: grace_ms, locks_max: LOCKS_MAX };
-            steps.push(Command::Lock(lock));
+            steps.push(Command::Lock(Lock::of_grace(key.clone(), token, grace_ms)));
         }
         let steps = steps.into_iter().map(TransactionStep::Write).collect();
         let multi = Multi::transaction(vec![Watch::of(key, Some(token))], steps);

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::body::CommandBody;
 use super::fields::{CacheSettings, Limits, get_bounded, get_key, invalid, put_bounded, put_key};
-use crate::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX};
+use crate::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX, LOCKS_MAX};
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{Error, Version};
 
@@ -26,7 +26,21 @@ pub struct Lock {
 /// In place of `Lock::locks_max`, and above the range of its setting.
 const GIVES_WAY: u32 = u32::MAX;
 
+/// Begins the owner of the lock that stands in for a broken one.
+const GRACE_OWNER_PREFIX: &str = "broken:";
+
 impl Lock {
+    /// The lock that takes the place of a broken one, and holds off the next holder for `ttl_ms`.
+    pub fn of_grace(key: Bytes, broken: Version, ttl_ms: u64) -> Self {
+        let owner = format!("{GRACE_OWNER_PREFIX}{}", broken.0).into();
+        Lock { key, owner, ttl_ms, locks_max: LOCKS_MAX }
+    }
+
+    /// See [`Lock::of_grace`]. Such a lock goes ahead of the waiters.
+    pub fn is_grace(&self) -> bool {
+        self.owner.starts_with(GRACE_OWNER_PREFIX.as_bytes())
+    }
+
     /// Makes the command leave a free lock to its waiters, and reply `NotHeld`. It still extends the owner's own lock.
     pub fn give_way(&mut self) {
         self.locks_max = GIVES_WAY;

@@ -40,7 +40,7 @@ fn attempts(pair: &Pair) -> usize {
 
 fn under_id(sent: Sent) -> WaitOptions {
     let id = RequestId { session: 7, sequence: 1 };
-    WaitOptions { deadline: None, request_id: Some(CallerRequestId { id, sent }) }
+    WaitOptions { deadline: None, request_id: Some(CallerRequestId { sent, ..id.into() }) }
 }
 
 /// Takes a place that nobody renews.
@@ -107,6 +107,17 @@ async fn a_transaction_that_unlocks_and_locks_leaves_the_lock_to_the_waiter() {
     let expected = vec![Reply::Deleted { version: held }, Reply::NotHeld { current: None }];
     assert_eq!(replies, Ok(vec![Reply::Transaction(expected)]));
     assert!(token(waiter).await > Some(held));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_grace_period_of_a_break_holds_off_the_waiters() {
+    let pair = pair();
+    let held = take(&pair).await;
+    let waiter = block(&pair, 0, "LOCK.ACQUIRE a x 60000 WAIT 500").await;
+    let steps = [unlock("holder", held), Command::Lock(Lock::of_grace("a".into(), held, 60_000))];
+    let both = Transaction::new(Vec::new(), steps.map(TransactionStep::Write).into());
+    pair.groups[1].write(vec![Command::Transaction(both).into()], now() + TICK).await.unwrap();
+    assert_eq!(token(waiter).await, None);
 }
 
 #[tokio::test(start_paused = true)]
