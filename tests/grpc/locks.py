@@ -107,7 +107,7 @@ def test_a_break_serves_a_waiter_after_its_grace_period(cluster, stubs):
     waiter = caches[1].Lock.future(request(key, "next", ttl=pb.Ttl(seconds=100)))
     await_blocked(cluster, 1)
     earlier = caches[0].Lock(request("locks:clock", "me", ttl=pb.Ttl(seconds=100)), timeout=PATIENCE_S)
-    cluster.cli("lock", "break", key, "--grace=500ms")
+    cluster.cli("lock", "break", key, "--grace-ms=500")
     assert grpc_token(waiter) > token
     assert waiter.result().expire_at_ms >= earlier.expire_at_ms + 450
 
