@@ -26,8 +26,8 @@ pub fn status_of(reason: &Reason) -> StatusCode {
 }
 
 /// The type of a problem, relative to the server: a place in the OpenAPI document that describes it.
-fn kind_of(reason: &str) -> String {
-    format!("/openapi.json#/x-problems/{reason}")
+fn kind_of(reason: &str) -> Box<str> {
+    format!("/openapi.json#/x-problems/{reason}").into()
 }
 
 /// An error that the HTTP front end raises itself, before or after the call to the service. Nothing was applied.
@@ -138,7 +138,7 @@ pub struct Leader {
 pub struct Problem {
     /// Relative to the server; what it says there is the same every time.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: Box<str>,
     /// A summary that every problem of this type shares.
     pub title: &'static str,
     pub status: u16,
