@@ -72,6 +72,15 @@ async fn one_of_a_crowd_fills(client: &Client) {
     assert_eq!(fills.iter().sum::<u32>(), 1, "one of {CALLERS} worked it out");
 }
 
+async fn a_released_token_goes_to_the_next_caller(client: &Client) {
+    let options = GetOrFillOptions { token_ttl: Some(MINUTE), ..GetOrFillOptions::default() };
+    for _ in 0..2 {
+        let answer = client.get_or_fill("released", options).await.unwrap();
+        let FillAnswer::Fill { token, good_for: MINUTE, .. } = answer else { panic!("{answer:?}") };
+        client.release_fill("released", token).await.unwrap();
+    }
+}
+
 fn key(at: usize) -> String {
     format!("batched:{at}")
 }
@@ -104,6 +113,7 @@ async fn locks_fills_and_batches_with_nodes_that_are_killed() {
     let client = client(&cluster, Duration::from_secs(40)).await;
     // Before any kill: leaders go back to a restarted node, and a fill token ends with its term.
     one_of_a_crowd_fills(&client).await;
+    a_released_token_goes_to_the_next_caller(&client).await;
     a_lock_outlives_its_leader(&mut cluster, &client).await;
 
     let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));

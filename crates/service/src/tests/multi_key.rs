@@ -514,3 +514,24 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
     }
     assert_eq!(pair.writes(), 0);
 }
+
+/// A node of 0.1.5 could decode neither the mode of such a batch nor these frames.
+#[tokio::test(start_paused = true)]
+async fn at_level_5_an_atomic_batch_undoes_nothing_and_a_fill_token_has_no_actions() {
+    let pair = Pair::new();
+    let batch = || {
+        let steps = vec![write(set("{t}a", "text")), increment("{t}a")];
+        let kind = MultiKind::all_or_nothing(Vec::new());
+        Operation::Multi(Multi { steps, kind, ..Multi::default() })
+    };
+    let cause = UndoCause::Refused(Box::new(Refusal::NotInteger));
+    assert_eq!(pair.ask(0, batch()).await, Ok(Reply::Undone { step: 1, cause }.into()));
+    pair.change_table(|table| table.level = Level::FIVE);
+    let results = results(pair.ask(0, batch()).await.unwrap());
+    assert!(matches!(results[..], [Ok(_), Err(_)]), "{results:?}");
+    for token in [TokenAction::TakeFor { ttl_ms: 1 }, TokenAction::Release(1)] {
+        let ask = ShardOp::GetOrFill(GetOrFill { token, ..GetOrFill::new("k".into()) });
+        let reason = pair.ask(0, ask.into()).await.unwrap_err().reason;
+        assert_eq!(reason, Reason::LevelTooLow { needed: Level::SIX, level: Level::FIVE });
+    }
+}
