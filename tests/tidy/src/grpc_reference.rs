@@ -6,8 +6,8 @@ use crate::pages::read;
 const INTRODUCTION: &str = r#"# gRPC
 
 Every node serves gRPC on `listen.grpc` (8080, 8082 and 8084 with `make run`), and takes any request for any key. Generate a client
-from [`cache.proto`](../../proto/cache.proto), or use the [Rust client](rust-client.md).
-The [methods for operators](grpc-admin.md) have a file and a page of their own.
+from [`cache.proto`](../../proto/cache.proto), or use the [Rust client](rust-client.md). A [guide](../guide/grpc.md) has
+programs in Python and Go. The [methods for operators](grpc-admin.md) have a file and a page of their own.
 
 ## Call a method with grpcurl
 
