@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use nix::sys::signal::{SigSet, Signal::SIGTTOU};
@@ -115,7 +115,7 @@ impl Job {
             if now() >= kill_at {
                 self.signal_all(Signal::KILL);
             }
-            if self.reap()?.is_some() && self.strays().is_empty() {
+            if self.reap()?.is_some() && self.strays()?.is_empty() {
                 return Ok(());
             }
             ensure!(now() < kill_at + KILL_TIMEOUT, "some of its processes survive SIGKILL");
@@ -156,14 +156,17 @@ impl Job {
 
     fn signal_all(&self, signal: Signal) {
         self.signal_group(signal);
-        for stray in self.strays() {
+        // `stop` reports a failure once the group has ended.
+        for stray in self.strays().unwrap_or_default() {
             _ = kill_process(stray, signal);
         }
     }
 
     /// The live descendants that have left the group, as `timeout` and `setsid` do.
-    fn strays(&self) -> Vec<Pid> {
-        let (mut system, wanted) = (System::new(), ProcessRefreshKind::nothing().without_tasks());
+    fn strays(&self) -> anyhow::Result<Vec<Pid>> {
+        let mut system =
+            System::new().map_err(|error| anyhow!("cannot list processes: {error}"))?;
+        let wanted = ProcessRefreshKind::nothing().without_tasks();
         system.refresh_processes_specifics(ProcessesToUpdate::All, true, wanted);
         let pid_of = |pid: sysinfo::Pid| Pid::from_raw(pid.as_u32().cast_signed());
         let mut children = BTreeMap::<_, Vec<_>>::new();
@@ -182,7 +185,7 @@ impl Job {
         found.retain(|pid| {
             Some(*pid) != guard && getpgid(Some(*pid)).is_ok_and(|of| of != self.group)
         });
-        found
+        Ok(found)
     }
 
     /// Moves the group to the foreground if it waits for the terminal, and this process has it.
