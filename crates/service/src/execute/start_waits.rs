@@ -8,7 +8,7 @@ use raftcache_core::types::{Error, GroupId, Level, Reason};
 
 use super::Inner;
 use crate::admission::Permit;
-use crate::request::Request;
+use crate::request::{Operation, Request};
 use crate::routing::local_group::LocalGroup;
 use crate::routing::status::out_of_reach_error;
 
