@@ -28,7 +28,8 @@ pub struct Args {
     /// http. RAFTCACHE_ADDR is ignored
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_address)]
     addr: Vec<String>,
-    /// Protocol and client: unary, pipeline, smart, smart-unary, resp, resp-cluster or http
+    /// Protocol and client: unary, unary-keyed (with idempotency keys), pipeline, smart, smart-unary, resp, resp-cluster
+    /// or http
     #[arg(long, value_name = "WAY")]
     via: Option<Via>,
     /// Also measure this system under the same load; can be repeated

@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 pub use options::{Options, Sizes, System, Target, Via};
-use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
 use raftcache_client::shared::clock::{Instant, now};
 use raftcache_client::shared::task;
@@ -129,7 +128,9 @@ enum Work {
 fn fillers(options: &Options, via: Via) -> (usize, usize) {
     match via {
         Via::Pipeline | Via::Resp | Via::RespCluster => (options.connections.min(4), FILL_DEPTH),
-        Via::Unary | Via::Smart | Via::SmartUnary | Via::Http => (FILL_CALLERS, 1),
+        Via::Unary | Via::UnaryKeyed | Via::Smart | Via::SmartUnary | Via::Http => {
+            (FILL_CALLERS, 1)
+        }
     }
 }
 
@@ -146,12 +147,12 @@ async fn load(
     let (streams, security) = (options.connections.min(options.callers), &target.security);
     let mut crew = Crew::new(options, work)?;
     match (target.system, target.via) {
-        (System::Etcd, _) | (_, Via::Unary) => {
+        (System::Etcd, _) | (_, Via::Unary | Via::UnaryKeyed) => {
             let mut channels = Vec::new();
             for i in 0..streams.min(64) {
                 channels.push(grpc::connect(addr(i), security).await?);
             }
-            crew.add_unary(target.system, &channels).await?;
+            crew.add_unary(target, &channels).await?;
         }
         (_, Via::Smart | Via::SmartUnary) => {
             let client =
@@ -238,7 +239,8 @@ impl<'a> Crew<'a> {
     }
 
     /// Begins with callers that make unary calls, spread over the channels.
-    async fn add_unary(&mut self, system: System, channels: &[Channel]) -> anyhow::Result<()> {
+    async fn add_unary(&mut self, target: &Target, channels: &[Channel]) -> anyhow::Result<()> {
+        let Target { system, via, .. } = *target;
         if self.options.locks {
             let contenders = locks::contenders(system, channels, self.options).await?;
             self.add_all(contenders.into_iter().map(Single::new).collect(), |_| 1);
@@ -249,7 +251,7 @@ impl<'a> Crew<'a> {
             if system == System::Etcd {
                 self.add(Single::new(etcd::Etcd::new(channel)), 1);
             } else {
-                self.add(Single::new(grpc::Unary(CacheServiceClient::new(channel))), 1);
+                self.add(Single::new(grpc::Unary::new(channel, via == Via::UnaryKeyed)), 1);
             }
         }
         Ok(())

@@ -53,6 +53,8 @@ names! {
     Via {
         /// One gRPC call an operation.
         Unary = "unary",
+        /// The same, with a new idempotency key for each write.
+        UnaryKeyed = "unary-keyed",
         /// gRPC `Pipeline` streams, one a connection.
         Pipeline = "pipeline",
         /// The client that knows the leaders, over `Pipeline` streams.

@@ -183,7 +183,8 @@ fn command_line(cluster: &Secured) {
 }
 
 fn bench(cluster: &Secured) {
-    let grpc = ["unary", "pipeline", "smart", "smart-unary"].map(|via| (via, "GRPC"));
+    let grpc =
+        ["unary", "unary-keyed", "pipeline", "smart", "smart-unary"].map(|via| (via, "GRPC"));
     for (via, port) in grpc.into_iter().chain([
         ("resp", "RESP"),
         ("resp-cluster", "RESP_CLUSTER"),

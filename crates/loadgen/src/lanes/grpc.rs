@@ -1,5 +1,7 @@
 //! raftcache over gRPC: unary calls, and `Pipeline` streams.
 
+use std::hash::{BuildHasher as _, RandomState};
+
 use anyhow::Context;
 use raftcache_client::Security;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
@@ -9,10 +11,11 @@ use raftcache_client::pb::{
     GetRequest, PipelineRequest, PipelineResponse, SetRequest, get_request, set_request,
 };
 use raftcache_client::shared::channel::Channel;
+use raftcache_client::shared::random::Random;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tonic::transport::Endpoint;
+use tonic::{Request, Streaming};
 
 use crate::CONNECT_TIMEOUT;
 use crate::drive::{Answered, Call, Lane, Outcome};
@@ -42,13 +45,38 @@ fn message(op: Op) -> Operation {
 
 /// Unary calls.
 #[derive(Debug)]
-pub struct Unary(pub CacheServiceClient<Channel>);
+pub struct Unary {
+    client: CacheServiceClient<Channel>,
+    /// Draws the idempotency keys, if writes have one.
+    keys: Option<Random>,
+}
+
+impl Unary {
+    pub fn new(channel: Channel, is_keyed: bool) -> Self {
+        // Not the seed of the run: a second run would get the remembered replies.
+        let keys = is_keyed.then(|| Random::new(RandomState::new().hash_one(0)));
+        Unary { client: CacheServiceClient::new(channel), keys }
+    }
+
+    fn write(&mut self, set: SetRequest) -> Request<SetRequest> {
+        let mut request = Request::new(set);
+        if let Some(random) = &mut self.keys {
+            let key =
+                format!("{:032x}", u128::from(random.bits()) << 64 | u128::from(random.bits()));
+            request.metadata_mut().insert("idempotency-key", key.try_into().expect("it is ASCII"));
+        }
+        request
+    }
+}
 
 impl Call for Unary {
     async fn call(&mut self, op: Op) -> Outcome {
         Outcome::of(match message(op) {
-            Operation::Get(get) => self.0.get(get).await.map(|answer| answer.get_ref().found),
-            Operation::Set(set) => self.0.set(set).await.map(|_| true),
+            Operation::Get(get) => self.client.get(get).await.map(|answer| answer.get_ref().found),
+            Operation::Set(set) => {
+                let request = self.write(set);
+                self.client.set(request).await.map(|_| true)
+            }
             _ => unreachable!("no other operation is made"),
         })
     }
