@@ -210,6 +210,12 @@ pub struct ReplicaStatus {
     /// The part of `bytes` in collections, locks and kept strings, under every policy.
     #[serde(default)]
     pub kept_bytes: u64,
+    /// Remembered idempotency keys. Only for metrics.
+    #[serde(skip)]
+    pub idempotency_keys: u64,
+    /// Logical bytes of those keys, and of sessions and remembered replies. Only for metrics.
+    #[serde(skip)]
+    pub retry_bytes: u64,
     /// Limit of logical bytes.
     pub bytes_max: u64,
     /// Cache entries evicted since this replica started.

@@ -54,6 +54,8 @@ impl StatusSource for ShardStatus {
             voters: Vec::new(),
             unspillable_bytes: 0,
             kept_bytes: 0,
+            idempotency_keys: 0,
+            retry_bytes: 0,
             locks: 0,
             saved_bytes: 0,
         }]

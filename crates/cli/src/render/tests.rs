@@ -32,6 +32,8 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         voters: Vec::new(),
         unspillable_bytes: 0,
         kept_bytes: 0,
+        idempotency_keys: 0,
+        retry_bytes: 0,
         locks: 0,
         saved_bytes: 0,
     }

@@ -72,6 +72,8 @@ impl Scrape {
             &front.shard_bytes,
             &front.shard_unspillable,
             &front.shard_kept,
+            &front.shard_idempotency_keys,
+            &front.shard_retry_memory,
             &front.shard_plain_bytes,
             &front.shard_max_bytes,
             &front.shard_keys,
@@ -157,6 +159,8 @@ fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
         set(&front.shard_bytes, replica.bytes);
         set(&front.shard_unspillable, replica.unspillable_bytes);
         set(&front.shard_kept, replica.kept_bytes);
+        set(&front.shard_idempotency_keys, replica.idempotency_keys);
+        set(&front.shard_retry_memory, replica.retry_bytes);
         set(&front.shard_plain_bytes, replica.bytes + replica.saved_bytes);
         set(&front.shard_keys, replica.keys);
         set(&front.shard_max_bytes, replica.bytes_max);

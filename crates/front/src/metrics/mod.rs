@@ -87,6 +87,12 @@ metric_set! {
         /// Logical bytes of the [kept keys](../guide/eviction.md#know-which-keys-are-kept), which the default policy never evicts.
         #[metric(Section::Shards, "bytes")]
         pub shard_kept: IntGaugeVec = r.gauges("shard_kept_bytes", "Bytes of kept keys", &["shard"]);
+        /// Idempotency keys and request ids that the replica [remembers](retries.md#know-how-long-a-key-is-remembered).
+        #[metric(Section::Shards, "keys")]
+        pub shard_idempotency_keys: IntGaugeVec = r.gauges("shard_idempotency_keys", "Remembered idempotency keys", &["shard"]);
+        /// Logical bytes of the idempotency keys, sessions and replies that the replica remembers for retries.
+        #[metric(Section::Shards, "bytes")]
+        pub shard_retry_memory: IntGaugeVec = r.gauges("shard_retry_memory_bytes", "Bytes remembered for retries", &["shard"]);
         /// This replica is a voter: neither a learner nor stopped.
         #[metric(Section::Shards, "0 or 1")]
         pub shard_voter: IntGaugeVec = r.gauges("shard_voter", "1 if the replica of this node votes", &["shard"]);

@@ -87,6 +87,8 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         bytes: stats.bytes,
         unspillable_bytes,
         kept_bytes: stats.kept_bytes,
+        idempotency_keys: stats.caller_ids,
+        retry_bytes: stats.session_bytes,
         locks: stats.keys.saturating_sub(values),
         saved_bytes: stats.saved_bytes,
         bytes_max: stats.bytes_max,
