@@ -261,3 +261,6 @@ impl CallerIds {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,237 @@
+//! INV-6 for ids with a fingerprint: idempotency keys, and request ids in any order.
+
+use super::pinned_replies::{request, send};
+use crate::shard::machine::tests::call_rows::restored;
+use crate::shard::machine::tests::{apply, at, config, config_at};
+use crate::shard::machine::{Machine, MachineConfig};
+use crate::types::commands::Acknowledge;
+use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_MAX};
+use crate::types::slot::slot_of;
+use crate::types::*;
+
+const FORGOTTEN: Reply = Reply::Refused(Refusal::SessionExpired);
+const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
+const MIGRATION: MigrationId = MigrationId(1);
+
+fn shard() -> Machine {
+    Machine::new(config(16 << 20))
+}
+
+/// A request of one session that states no age. A `fingerprint` of 0 is none, as at level 5.
+fn under(sequence: u64, fingerprint: u32, text: &str) -> Write {
+    let id = IdempotencyKey {
+        origin: Origin::Caller,
+        age_ms_max: Sent::Unspecified.age_ms_max(),
+        fingerprint: Fingerprint::new(fingerprint),
+        ..RequestId { session: 1, sequence }.into()
+    };
+    Write { request_id: Some(id), ..request(sequence, text) }
+}
+
+/// A request under an idempotency key, which is a session of its own.
+fn keyed(key: u64, fingerprint: u32, text: &str) -> Write {
+    let mut write = under(1, fingerprint, text);
+    write.request_id.as_mut().unwrap().id.session = 1_000 + u128::from(key);
+    write
+}
+
+/// Applies the writes in full entries.
+fn send_all(machine: &mut Machine, writes: impl Iterator<Item = Write>) -> Vec<Reply> {
+    let writes = Vec::from_iter(writes);
+    writes.chunks(500).flat_map(|some| apply(machine, &at(0, some.to_vec()))).collect()
+}
+
+fn wait(machine: &mut Machine, ms: u64) {
+    for _ in 0..ms / 1_000 {
+        apply(machine, &at(machine.log_time_ms() + 1_000, Vec::new()));
+    }
+}
+
+fn counts_to(replies: &[Reply], count: usize) -> bool {
+    matches!(replies.last(), Some(Reply::Integer { value, .. }) if *value == count as i64)
+}
+
+#[test]
+fn more_keys_than_sessions_are_applied_once() {
+    let (machine, count) = (&mut shard(), 2 * SESSIONS_MAX);
+    let writes = || (0..count as u64).map(|key| keyed(key, 1, "incr n"));
+    let first = send_all(machine, writes());
+    assert!(counts_to(&first, count), "{:?}", first.last());
+    wait(machine, SESSION_IDLE_MS_MAX - 1_000);
+    assert!(send_all(&mut restored(machine), writes()) == first);
+}
+
+#[test]
+fn the_sequences_of_a_session_come_in_any_order() {
+    let machine = &mut shard();
+    let writes = || (0..1_000).rev().map(|sequence| under(sequence, 1, "incr n"));
+    let first = send_all(machine, writes());
+    assert!(counts_to(&first, 1_000), "{:?}", first.last());
+    assert_eq!(send_all(machine, writes()), first);
+}
+
+#[test]
+fn an_id_is_refused_for_another_operation_whatever_its_reply() {
+    let machine = &mut shard();
+    let long = "v".repeat(5_000);
+    send(machine, request(1, &format!("rpush {{t}}list {long} {long} {long}")));
+    send(machine, request(2, &format!("set {{t}}long {long}")));
+    let script = "script: INCR {t}m";
+    let requests =
+        ["incr {t}n", "getdel {t}long", "lpop {t}list", "multi: incr {t}n; incr {t}n", script];
+    for (sequence, text) in (1..).zip(requests) {
+        let first = send(machine, under(sequence, 1, text));
+        assert!(!matches!(first, Reply::Refused(_)), "{text}: {first:?}");
+        send_all(machine, (0..200).map(|later| under(sequence * 1_000 + later, 1, "incr other")));
+        let machine = &mut restored(machine);
+        assert_eq!(send(machine, under(sequence, 2, "set {t}a 1")), REUSED, "{text}");
+        assert_eq!(send(machine, under(sequence, 2, script)), REUSED, "{text}");
+        assert!(send(machine, under(sequence, 1, text)) == first, "{text}");
+    }
+}
+
+#[test]
+fn an_acknowledged_pop_frees_its_reply_and_does_not_run_again() {
+    let machine = &mut shard();
+    send(machine, request(1, &format!("rpush list {0} {0}", "v".repeat(100_000))));
+    send(machine, under(7, 9, "lpop list"));
+    assert!(machine.retries.bytes() > 100_000);
+    let ids = vec![(Origin::Caller, RequestId { session: 1, sequence: 7 })];
+    send(machine, Command::Acknowledge(Acknowledge { ids }));
+    assert!(machine.retries.bytes() < 4_096);
+    assert_eq!(send(machine, under(7, 9, "lpop list")), FORGOTTEN);
+}
+
+/// The long replies need more sessions than a shard has.
+#[test]
+fn a_forgotten_reply_costs_only_its_own_retry() {
+    let machine = &mut shard();
+    send(machine, request(1, &format!("set k {}", "v".repeat(2_000))));
+    let writes = (0..=SESSIONS_MAX as u64).map(|key| keyed(key, 1, "getex k ex 100"));
+    assert!(!send_all(machine, writes).contains(&FORGOTTEN));
+    assert_eq!(send(machine, keyed(0, 1, "getex k ex 100")), FORGOTTEN);
+    assert!(counts_to(&[send(machine, keyed(u64::MAX, 1, "incr n"))], 1));
+}
+
+fn raise(machine: &mut Machine) {
+    assert_eq!(send(machine, Command::SetLevel(SetLevel { level: Level::SIX })), Reply::Done);
+}
+
+#[test]
+fn a_retry_crosses_the_upgrade_in_both_directions() {
+    let machine = &mut Machine::new(config_at(Level::FIVE, 16 << 20));
+    // The node that sends the second has learned of level 6 before the shard.
+    let old =
+        [0, 1].map(|fingerprint| send(machine, keyed(fingerprint.into(), fingerprint, "incr n")));
+    let machine = &mut restored(machine);
+    raise(machine);
+    assert_eq!([0, 1].map(|key| send(machine, keyed(key, 1, "incr n"))), old);
+    let new = send(machine, keyed(2, 1, "incr n"));
+    assert_eq!(send(machine, keyed(2, 0, "incr n")), new);
+    assert!(counts_to(&[new], 3));
+}
+
+#[test]
+fn a_session_of_level_5_that_is_pushed_out_does_not_run_again() {
+    for is_raised_first in [false, true] {
+        let machine = &mut Machine::new(config_at(Level::FIVE, 16 << 20));
+        send(machine, keyed(0, 0, "incr n"));
+        if is_raised_first {
+            raise(machine);
+        }
+        send_all(machine, (1..=SESSIONS_MAX as u64).map(|key| keyed(key, 0, "incr other")));
+        raise(machine);
+        assert_eq!(send(machine, keyed(0, 1, "incr n")), FORGOTTEN);
+        wait(machine, SESSION_IDLE_MS_MAX + 1_000);
+        assert!(counts_to(&[send(machine, keyed(u64::MAX, 1, "incr n"))], 2));
+    }
+}
+
+/// Moves the slot of the tag `t`, while `meanwhile` runs after each round. Returns the bytes behind the fence.
+fn migrate(
+    source: &mut Machine,
+    target: &mut Machine,
+    mut meanwhile: impl FnMut(&mut Machine),
+) -> usize {
+    let slots: SlotSet = [slot_of(b"t")].into_iter().collect();
+    let run = |machine: &mut Machine, step| {
+        let (slots, epoch) = (slots.clone(), RoutingEpoch(9));
+        let step = Command::Migrate(Migrate { migration: MIGRATION, slots, epoch, step });
+        assert_eq!(send(machine, step), Reply::Done);
+    };
+    run(target, MigrationStep::Begin);
+    source.follow(MIGRATION, slots.clone());
+    let mut sent = 0;
+    while source.lag(MIGRATION).unwrap().unread {
+        for part in source.next_parts(MIGRATION, sent).unwrap() {
+            run(target, MigrationStep::Stage(part));
+            sent += 1;
+        }
+        meanwhile(source);
+    }
+    run(source, MigrationStep::Fence);
+    let (parts, manifest) = source.take_final_delta(MIGRATION).unwrap().into_parts(sent);
+    let fenced_bytes = parts.iter().map(|part| part.records.len()).sum();
+    parts.into_iter().for_each(|part| run(target, MigrationStep::Stage(part)));
+    *target = restored(target);
+    run(target, MigrationStep::Seal(manifest));
+    run(target, MigrationStep::Own);
+    run(source, MigrationStep::Drop);
+    fenced_bytes
+}
+
+fn empty_shard(level: Level) -> Machine {
+    Machine::new(MachineConfig { owned: SlotSet::empty(), ..config_at(level, 16 << 20) })
+}
+
+#[test]
+fn the_ids_of_a_hot_slot_move_ahead_of_the_fence_and_keep_their_time() {
+    let (source, target) = (&mut shard(), &mut empty_shard(Level::MAX));
+    let writes = |keys: std::ops::Range<u64>| keys.map(|key| keyed(key, 1, "incr {t}n"));
+    // The source has forgotten an id, and is older than the target.
+    send(source, under(1, 1, "incr {t}old"));
+    wait(source, 2 * SESSION_IDLE_MS_MAX);
+    let mut first = send_all(source, writes(0..40_000));
+    let both = send(source, under(2, 1, "multi: incr stays; incr {t}moves"));
+    wait(source, SESSION_IDLE_MS_MAX / 2);
+    let fenced_bytes = migrate(source, target, |source| {
+        let next = first.len() as u64;
+        first.extend(send_all(source, writes(next..next + 100)));
+    });
+    assert!(first.len() > 40_200 && fenced_bytes < 16 * 1024, "{fenced_bytes} bytes");
+    let moved = send(source, keyed(0, 1, "incr {t}n"));
+    assert!(matches!(moved, Reply::Refused(Refusal::NotOwner { .. })), "{moved:?}");
+    assert_eq!(source.stats().caller_ids, 1);
+
+    assert!(send_all(&mut restored(target), writes(0..first.len() as u64)) == first);
+    assert_eq!(send(&mut restored(target), under(2, 1, "multi: incr stays; incr {t}moves")), both);
+    let mut late = under(1, 1, "incr {t}old");
+    late.request_id.as_mut().unwrap().age_ms_max = Some(3 * SESSION_IDLE_MS_MAX);
+    assert_eq!(send(target, late), FORGOTTEN);
+    assert!(counts_to(&[send(target, under(3, 1, "incr {t}n"))], first.len() + 1));
+    wait(target, SESSION_IDLE_MS_MAX / 2 - 1_000);
+    assert!(target.stats().caller_ids > 40_000);
+    wait(target, 60_000);
+    assert_eq!(target.stats().caller_ids as usize, first.len() + 1 - 40_000);
+}
+
+/// The batch was split by shard, and its retry is split in another way.
+#[test]
+fn a_part_of_a_batch_does_not_run_again_at_the_new_owner() {
+    let (source, target) = (&mut shard(), &mut empty_shard(Level::MAX));
+    send(source, under(1, 1, "multi: incr stays; incr {t}moves"));
+    migrate(source, target, |_| {});
+    let mut part = under(1, 1, "incr {t}moves");
+    part.request_id.as_mut().unwrap().part = 1;
+    assert_eq!(send(target, part), FORGOTTEN);
+}
+
+#[test]
+fn a_source_at_level_5_passes_on_what_it_has_forgotten() {
+    let source = &mut Machine::new(config_at(Level::FIVE, 16 << 20));
+    let target = &mut empty_shard(Level::SIX);
+    let first = send_all(source, (0..=SESSIONS_MAX as u64).map(|key| keyed(key, 0, "incr {t}n")));
+    migrate(source, target, |_| {});
+    let retries = [0, 1].map(|key| send(target, keyed(key, 1, "incr {t}n")));
+    assert_eq!(retries, [FORGOTTEN, first[1].clone()]);
+}
