@@ -33,7 +33,7 @@ stage_common() {
   install -D -m 644 -t "$prefix/lib/systemd/system" "$static"/*.{service,timer}
   install -D -m 644 -t "$share/doc/raftcache" "$repository/README.md"
   install -D -m 644 -t "$share/doc/raftcache/examples" "$repository/deploy/haproxy.cfg"
-  install -D -m 644 -t "$share/raftcache/proto" "$repository"/proto/{admin,cache}.proto
+  install -D -m 644 -t "$share/raftcache/proto" "$repository"/proto/{admin.proto,cache.proto,service_config.json}
   "$repository/deploy/licences.sh" "$share/doc/raftcache"
 }
 

@@ -67,6 +67,7 @@ A request that is not gRPC, as from curl, gets the status 400 and the address of
 | --- | --- | --- |
 | `authorization` | request | `Basic`, then `user:password` in base64. See [users](../operate/security.md#authenticate). |
 | `grpc-timeout` | request | The deadline. The default is `clients.deadline_default`. |
+| `idempotency-key`, `idempotency-age` | unary write | Makes a [retry](retries.md) safe. |
 | `raftcache-reply-max` | unary request | The largest reply that the client takes, in bytes. The default is 4 MiB. |
 | `traceparent` | request | The caller's [trace](../operate/tracing.md). |
 | `raftcache-receipt` | response, then request | [Acknowledges a pop](call.md#acknowledge-a-pop). |
@@ -76,15 +77,10 @@ A request that is not gRPC, as from curl, gets the status 400 and the address of
 
 A request above 4 MiB must be a unary call without compression.
 
-## Retry with a request id
+## Retry a write
 
-Give each write a [`RequestId`](#requestid): 16 random bytes for the client, and a number for the write. If the reply is lost, send
-the same request to any node. The shard applies it once, and returns the first reply. Both of these calls return the value 1:
-
-```sh
-grpcurl -plaintext -d '{"key": "n", "delta": 1, "request_id": {"session": "q83vEjRWeJCrze8SNFZ4kA==", "sequence": 1}}' localhost:8080 cache.CacheService/Increment
-grpcurl -plaintext -d '{"key": "n", "delta": 1, "request_id": {"session": "q83vEjRWeJCrze8SNFZ4kA==", "sequence": 1}}' localhost:8082 cache.CacheService/Increment
-```
+Give each unary write a new `idempotency-key`, and the channel [`service_config.json`](../../proto/service_config.json). The library then
+retries by itself, and each write is applied once. See [retries](retries.md).
 
 ## Handle an error
 
@@ -94,7 +90,7 @@ An error is a gRPC status. Its `grpc-status-details-bin` holds a `google.rpc.Sta
 | outcome | the write | retry |
 | --- | --- | --- |
 | `REJECTED` | was not applied | if `retryable` is true |
-| `UNKNOWN`, or a status without a detail | may have been applied | only with the same request id |
+| `UNKNOWN`, or a status without a detail | may have been applied | only with the same idempotency key or request id |
 "#;
 
 const ADMIN_INTRODUCTION: &str = r"# gRPC for operators

@@ -259,7 +259,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The deadline passed after the write was proposed. Retry with the same request id, or read the key.
+    /// The deadline passed after the write was proposed. Retry with the same idempotency key or request id, or read the key.
     #[error("deadline passed; the operation may have been applied")]
     DeadlineAfterPropose => {
         tag: 9, name: "deadline_after_propose", outcome: Unknown, retryable: true,
@@ -267,7 +267,7 @@ reasons! {
         redis: Prefix("UNKNOWN"),
     }
 
-    /// The leader changed or the connection broke. Retry with the same request id, or read the key.
+    /// The leader changed or the connection broke. Retry with the same idempotency key or request id, or read the key.
     #[error("leadership or connection lost; the operation may have been applied ({detail})")]
     Lost {
         detail: String = "seen".to_owned(),
@@ -300,8 +300,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The shard may have forgotten the first reply to this request id. Read the key, then start a new session. To
-    /// avoid this error, set `RequestId.sent` over gRPC or `Idempotency-Age` over HTTP.
+    /// The shard may have [forgotten the first reply](docs/reference/retries.md#know-how-long-a-key-is-remembered) to this
+    /// idempotency key or request id, and has not run the request again. Read the key.
     #[error("the first reply to this request id is no longer remembered")]
     SessionExpired => {
         tag: 13, name: "session_expired", outcome: Unknown, retryable: false,
