@@ -149,7 +149,10 @@ async fn a_callers_word_on_its_request_goes_to_the_shard() {
     for (sent, first) in said {
         let cluster = Cluster::new(3, &[1, 2, 3], Some(1));
         cluster.fault(Fault::LoseBeforeApply);
-        let request = Request { request_id: Some(CallerRequestId { id, sent }), ..set("a", 1000) };
+        let request = Request {
+            request_id: Some(CallerRequestId { id, sent, fingerprint: None }),
+            ..set("a", 1000)
+        };
         cluster.node(1).execute(request).await.unwrap();
         let asked: Vec<_> = cluster.asked().iter().map(|asked| asked.age_ms_max).collect();
         assert_eq!((asked.len(), asked[0]), (2, first));
