@@ -39,7 +39,7 @@ impl Machine {
         };
         let is_atomic = at_limit != AtLimit::Pause;
         let checks_edits = is_atomic
-            && transaction.mode.is_atomic()
+            && transaction.mode == TransactionMode::Atomic
             && self.level.has_atomic_size_refusals()
             && steps.iter().any(TransactionStep::is_edit);
         let run =

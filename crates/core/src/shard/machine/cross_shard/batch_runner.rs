@@ -214,7 +214,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         let command = &self.request.write.command;
         self.links.current.script = granted_settings(command, interpreter);
         self.links.current.checks_edits = self.links.current.script.is_some()
-            || matches!(command, Command::Transaction(all) if all.mode.is_atomic());
+            || matches!(command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
         let (rules, remembered) = self.open()?;
         if let Some(reply) = remembered {
             return self.repeat(reply);

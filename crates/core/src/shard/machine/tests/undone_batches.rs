@@ -92,6 +92,20 @@ fn an_undone_transaction_evicts_nothing_from_a_full_shard() {
     assert_eq!((contents(machine), machine.evictions), before);
 }
 
+#[test]
+fn an_edit_that_makes_its_value_too_large_is_named() {
+    let machine = &mut Machine::new(config(1 << 20));
+    let value = Value { data: "v".into(), kind: ValueKind::Text };
+    let edit = SetRange { key: "long".into(), offset: 1 << 20, value, new_ttl_ms: None };
+    let steps = vec![increment("count"), TransactionStep::Write(Command::SetRange(edit))];
+    let reply = run(machine, all_or_nothing(steps));
+    let Reply::Undone { step: 1, cause: UndoCause::Refused(refusal) } = &reply else {
+        panic!("{reply:?}")
+    };
+    assert!(matches!(**refusal, Refusal::TooLarge { .. }), "{refusal:?}");
+    assert_eq!(contents(machine), [""; 0]);
+}
+
 /// INV-6.
 #[test]
 fn a_retry_of_an_undone_transaction_gets_its_first_reply() {
