@@ -33,10 +33,9 @@ use crate::socket::tracking::TrackingLayer;
 /// HTTP/2 window of a stream, bytes: a large value travels without a pause. A client can make a
 /// node hold no more than the window of its connection beside the messages being put together.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-/// HTTP/2 window of a connection, shared by its streams, bytes. Pipelines that are held back must leave room for other
-/// calls. Also, h2 ends a connection whose unread frames, at 256 bytes each, exceed half of this window. A pipeline's
-/// window holds that many only if its requests have less than 16 bytes.
-const CONNECTION_WINDOW_BYTES: u32 = 32 * STREAM_WINDOW_BYTES;
+/// HTTP/2 window of a connection, shared by its streams, bytes. h2 ends a connection whose unread small frames, at 256 bytes
+/// each, exceed half of it: hence the 4,000 requests in the comment of `Pipeline`.
+const CONNECTION_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Longest list of headers of a request, bytes: ours are short.
 const HEADERS_BYTES_MAX: u32 = 16 * 1024;
 /// Streams of one connection that its client reset before this node had begun with them; one more
