@@ -9,7 +9,7 @@ use raftcache_base::auth::UserChange;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_base::transport::FrameKind;
-use raftcache_core::types::{Error, NodeId, Outcome, Reason};
+use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
@@ -86,6 +86,18 @@ fn concurrent_changes_under_faults_converge_with_honest_outcomes_and_never_go_ba
             {
                 assert_eq!(outcome.is_ok(), last.contains(pattern), "seed {seed}: {pattern}");
             }
+        });
+    }
+}
+
+/// A node of the release before would disable the user.
+#[test]
+fn a_rule_names_a_lock_command_only_from_its_level_on() {
+    for first_build in [Level::FLOOR, Level::MAX] {
+        run::simulate(Plan { first_build, ..Plan::steady(1, 1) }, async |cluster| {
+            grant(&cluster, 1, "+set").await.unwrap();
+            let granted = grant(&cluster, 1, "+lock.acquire").await;
+            assert_eq!(granted.map(drop), first_build.allows(Level::LOCK_WAITS));
         });
     }
 }

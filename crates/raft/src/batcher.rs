@@ -308,9 +308,7 @@ impl Batcher {
         let (tx, rx) = mpsc::channel(BUDGET_SHARES * settings.queue_operations_max);
         let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
         let (riders_tx, riders) = Riders::new();
-        let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
-        let delay = DelayWatch::new(settings.delay(), Resource::ShardDelay, seconds);
-        let gate = LimitGate::new(quota, metrics.queue_delay.with_label_values(&["shard_quota"]));
+        let seconds = |queue: &str| metrics.queue_delay.with_label_values(&[queue]);
         let parts = Arc::new(PartWriter::new(replica.clone(), metrics.batch_bytes.clone()));
         let queue = BatchQueue {
             tx,
@@ -335,6 +333,7 @@ impl Batcher {
         let batcher = Batcher {
             pacer: RoundPacer::new(settings),
             is_paced: false,
+            delay: DelayWatch::new(settings.delay(), Resource::ShardDelay, seconds("shard_writes")),
             replica,
             barrier,
             touches,
@@ -356,8 +355,7 @@ impl Batcher {
             proposed_at: now(),
             ticks: Ticks::new(),
             reaping: Reaping::default(),
-            delay,
-            gate,
+            gate: LimitGate::new(quota, seconds("shard_quota")),
             scripts,
             parts,
             backlog: VecDeque::new(),

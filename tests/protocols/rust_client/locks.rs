@@ -38,18 +38,20 @@ async fn a_lock_has_one_holder_and_a_token_that_grows() {
     assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "wrong_kind"));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_for_a_lock_outlasts_the_deadline_and_ends_with_a_release() {
-    let nodes = Nodes::start().await;
-    let client = nodes.client().await;
+    // The fakes have no waiters.
+    let node = crate::resp::nodes::Nodes::one().await;
+    let client = Client::connect(Options::new([node.listen[0].grpc.to_string()])).await.unwrap();
     let token = client.lock("l", "a", MINUTE).await.unwrap().token().unwrap();
-    let (began, wait) = (now(), Duration::from_millis(1_500));
-    let late = client.within(wait / 2).lock_waiting("l", "b", MINUTE, wait).await.unwrap();
+    let (began, wait) = (now(), Duration::from_secs(3));
+    let late = client.within(wait * 2 / 3).lock_waiting("l", "b", MINUTE, wait).await.unwrap();
     assert!(matches!(late, Locked::ByOther { left: Some(_), .. }), "{late:?}");
     assert!(now() - began >= wait - wait / 10);
     let waiting = client.lock_waiting("l", "b", MINUTE, Duration::MAX);
     let (locked, unlocked) = tokio::join!(waiting, client.unlock("l", "a", token));
     assert!(unlocked.unwrap().unlocked && locked.unwrap().token() > Some(token));
+    node.stop().await;
 }
 
 async fn fill_token(client: &Client, key: &str) -> u64 {
