@@ -24,7 +24,8 @@ RECOVERY_S = 90
 class Callers:
     """A process of tests/grpc/callers, and what it has printed."""
 
-    def __init__(self, command, environment):
+    def __init__(self, name, command, environment):
+        self.name = name
         self.turns, self.errors, self.stopped = Counter(), [], False
         self.values = {"wrote": defaultdict(list), "event": defaultdict(list)}
         prefix = f"shop:{uuid.uuid4().hex}:"
@@ -56,7 +57,14 @@ class Callers:
 def wait_for_progress(cluster, groups):
     """Until each caller has begun and ended a turn, and each watch has reported as many writes as there were then."""
     goals = {(group, caller): group.turns[caller] + 2 for group in groups for caller in range(CALLERS)}
-    cluster.wait("a turn of each caller", lambda: all(group.turns[caller] >= goal for (group, caller), goal in goals.items()), RECOVERY_S)
+
+    def have_progressed():
+        late = [f"{group.name} {caller}" for (group, caller), goal in goals.items() if group.turns[caller] < goal]
+        if late:
+            raise TimeoutError(f"{late}, after the errors {[group.errors[:3] for group in groups]}")
+        return True
+
+    cluster.wait("a turn of each caller", have_progressed, RECOVERY_S)
     wait_for_watches(cluster, groups)
 
 
@@ -83,7 +91,7 @@ def calling(examples, cluster):
     user, groups = login(cluster), {}
     with ExitStack() as stack:
         for kind, command in commands.items():
-            groups[kind] = Callers(command, examples[kind].environment | user)
+            groups[kind] = Callers(kind.language, command, examples[kind].environment | user)
             stack.callback(groups[kind].close)
         yield groups
         for group in groups.values():
