@@ -5,8 +5,10 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::Either;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_base::auth::User;
+use raftcache_base::byte_budget::ByteBudget;
 use raftcache_base::caller::delivery::Recipient;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
@@ -35,7 +37,7 @@ use crate::request_subject::RequestSubject;
 use crate::retry_hint::{RetryHint, keeps_short_hint};
 use crate::script_sender::name_script_sender;
 use crate::socket::activity::{Activity, LongCallPermit};
-use crate::{FrontLimits, heavy_polls};
+use crate::{FrontLimits, heavy_polls, overload_wait};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
 /// true outcome.
@@ -56,6 +58,8 @@ pub struct FrontEnd {
     pub(crate) oversized: Arc<OversizedRequests>,
     pub(crate) spare: LargeRequestMemory,
     pub(crate) retry_hint: RetryHint,
+    /// The memory of the calls in `overload_wait`.
+    pub(crate) waiting_calls: ByteBudget,
     /// A Redis connection reserves its own memory, and counts its errors as it renders them.
     pub(crate) is_resp: bool,
     shedder: Option<Arc<Shedder>>,
@@ -88,6 +92,8 @@ pub struct RequestContext<'a> {
     pub recipient: Option<&'a Arc<Recipient>>,
     /// See `Demand::continues`.
     pub continues: bool,
+    /// The call of a gRPC library that has few attempts left. It waits while full queues refuse it.
+    pub waits_for_room: bool,
     pub span: ShardSpan,
 }
 
@@ -240,6 +246,7 @@ impl FrontEnd {
         FrontEnd {
             shedder: service.shedder(),
             retry_hint: RetryHint::new(now()),
+            waiting_calls: ByteBudget::new(overload_wait::WAITING_BYTES_MAX),
             tracer: service.tracer(),
             oversized: Arc::clone(&metrics.oversized),
             ledger: Arc::clone(&metrics.time_ledger),
@@ -282,6 +289,7 @@ impl FrontEnd {
             client: None,
             recipient: None,
             continues: false,
+            waits_for_room: false,
             span: ShardSpan::default(),
         }
     }
@@ -340,7 +348,11 @@ impl FrontEnd {
         call: RequestContext<'_>,
         budget: &ReplyBudget,
     ) -> impl Future<Output = Result<Response, Error>> {
-        self.run_from(now(), kind, checked, call, budget)
+        // A recipient serves one run of a pop.
+        if call.waits_for_room && call.recipient.is_none() {
+            return Either::Right(Box::pin(overload_wait::run(self, kind, checked, call, budget)));
+        }
+        Either::Left(self.run_from(now(), kind, checked, call, budget))
     }
 
     /// [`Self::run`] for a caller that has just read the clock.

@@ -22,6 +22,7 @@ mod heavy_polls;
 pub mod http;
 mod idempotency;
 pub mod metrics;
+mod overload_wait;
 mod publishing;
 mod request_subject;
 pub mod resp;

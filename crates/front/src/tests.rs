@@ -5,6 +5,7 @@ mod errors;
 mod http_errors;
 mod http_limits;
 mod http_pages;
+mod overload_waits;
 mod pipeline;
 mod quiet;
 mod reflection;

@@ -4,7 +4,7 @@
 //! been applied then. So a write without an idempotency key or a request id never runs as a retry (INV-6). Its other failures
 //! tell the library not to retry, so that the caller learns their true outcome.
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, Outcome, Reason};
 use tonic::Status;
@@ -17,6 +17,19 @@ use crate::idempotency;
 
 /// Libraries add it to every attempt but the first.
 static PREVIOUS_ATTEMPTS: HeaderName = HeaderName::from_static("grpc-previous-rpc-attempts");
+
+/// Two refusals for load still send a call to other nodes. A library then has at most three attempts left.
+const ATTEMPTS_BEFORE_WAIT: u32 = 2;
+
+fn previous_attempts(headers: &HeaderMap) -> u32 {
+    // A count that cannot be read is that of some retry.
+    let parse = |count: &HeaderValue| count.to_str().ok()?.parse::<u32>().ok();
+    headers.get(&PREVIOUS_ATTEMPTS).map_or(0, |count| parse(count).unwrap_or(1))
+}
+
+pub(super) fn has_few_attempts_left(metadata: &MetadataMap) -> bool {
+    previous_attempts(metadata.as_ref()) >= ATTEMPTS_BEFORE_WAIT
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CallKind {
@@ -69,7 +82,7 @@ impl<'a> CallAttempt<'a> {
     }
 
     fn is_retry(&self) -> bool {
-        self.headers.get(&PREVIOUS_ATTEMPTS).is_some_and(|count| count != "0")
+        previous_attempts(self.headers) > 0
     }
 
     /// The status of the failed attempt.

@@ -19,7 +19,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
 use super::commands::{KeyRequest, scan, transaction};
-use super::library_retries::CallAttempt;
+use super::library_retries::{CallAttempt, has_few_attempts_left};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, fields, routing, stream_buffers, watch_rpc};
@@ -147,7 +147,8 @@ impl CacheGrpc {
     fn context<'a>(&self, info: &'a CallInfo, metadata: &'a MetadataMap) -> RequestContext<'a> {
         let activity = info.handle.as_ref().map(|handle| handle.0.as_ref());
         let sender = Sender { authorization: authorization(metadata.as_ref()), activity };
-        self.front.context(sender, info.arrived, info.timeout, traceparent(metadata))
+        let call = self.front.context(sender, info.arrived, info.timeout, traceparent(metadata));
+        RequestContext { waits_for_room: has_few_attempts_left(metadata), ..call }
     }
 
     /// Checks, runs and translates one call.

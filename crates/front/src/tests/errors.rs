@@ -233,6 +233,7 @@ async fn failed(front: &FrontEnd, checked: Checked, timeout: Duration) -> Error 
         client: None,
         recipient: None,
         continues: false,
+        waits_for_room: false,
         is_default_deadline: false,
         span: Default::default(),
         activity: None,

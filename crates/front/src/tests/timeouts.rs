@@ -181,6 +181,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             client: None,
             recipient: None,
             continues: false,
+            waits_for_room: false,
             is_default_deadline: false,
             span: Default::default(),
             activity: Some(&activity),

@@ -213,6 +213,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             client: None,
             recipient: None,
             continues: false,
+            waits_for_room: false,
             is_default_deadline: true,
             span: if is_cluster_client(self.resp, self.session) {
                 ShardSpan::Never

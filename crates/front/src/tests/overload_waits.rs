@@ -1,0 +1,71 @@
+//! The calls that wait while full queues refuse them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_core::types::{Command, Error, Increment, Reason, Resource};
+use raftcache_service::Operation;
+
+use super::scripted::Scripted;
+use crate::FrontLimits;
+use crate::access::Sender;
+use crate::front_end::{FrontEnd, RequestContext};
+
+fn refusing(what: Resource) -> (Arc<Scripted>, FrontEnd) {
+    let answer = Mutex::new(Some(Err(Error::exhausted(what, 1))));
+    let service = Arc::new(Scripted { answer, seen: Mutex::default() });
+    let front = FrontEnd::new("grpc", service.clone(), FrontLimits::default(), &Metrics::new());
+    (service, front)
+}
+
+/// The reason of the call's failure, and whether it has waited.
+async fn failure(front: &FrontEnd, waits_for_room: bool) -> (Reason, bool) {
+    let increment = Increment { key: Bytes::from_static(b"k"), delta: 1, new_ttl_ms: None };
+    let operation = Operation::from(Command::Increment(increment));
+    let call = front.context(Sender::default(), now(), Some(Duration::from_secs(5)), None);
+    let (call, budget) = (RequestContext { waits_for_room, ..call }, ReplyBudget::default());
+    let result = front.run(operation.kind(), Ok((operation, None)), call, &budget).await;
+    assert!(now() < call.deadline);
+    (result.unwrap_err().reason, now() > call.arrived)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_waits_only_for_a_queue_and_only_if_it_may() {
+    let cases = [
+        (Resource::AdmissionDelay, true, true),
+        (Resource::ShardDelay, true, true),
+        (Resource::ShardDelay, false, false),
+        (Resource::UserRate, true, false),
+        (Resource::DiskSpace, true, false),
+    ];
+    for (what, may_wait, waits) in cases {
+        let (_, front) = refusing(what);
+        let refusal = Reason::ResourceExhausted { what, limit: 1 };
+        assert_eq!(failure(&front, may_wait).await, (refusal, waits));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_call_gets_the_first_other_answer() {
+    let (service, front) = refusing(Resource::ShardWrites);
+    let stop = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        *service.answer.lock() = Some(Err(Reason::Stopping.into()));
+    };
+    assert_eq!(tokio::join!(failure(&front, true), stop).0, (Reason::Stopping, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_waiting_calls_are_bounded() {
+    let (_, front) = refusing(Resource::ShardWrites);
+    let calls = (0..5_000).map(|_| Box::pin(failure(&front, true)));
+    let waited = join_all(calls).await.iter().filter(|(_, waited)| *waited).count();
+    assert!((4_000..=4_096).contains(&waited), "{waited}");
+    assert_eq!(front.waiting_calls.used(), 0);
+}
