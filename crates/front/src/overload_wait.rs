@@ -36,7 +36,7 @@ pub(crate) async fn run(
     let (mut backoff, mut memory) = (BACKOFF, front.waiting_calls.reservation());
     loop {
         let result = front.run_from(now(), kind, checked.clone(), call, budget).await;
-        let pause = backoff.pause();
+        let pause = backoff.spread(rand::random());
         let waits = result.as_ref().is_err_and(is_full_queue)
             && now() + 2 * pause < call.deadline
             && (memory.bytes() > 0 || memory.try_grow(CALL_BYTES + bytes));
