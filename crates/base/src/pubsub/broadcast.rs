@@ -34,12 +34,16 @@ pub(super) struct Broadcast {
 pub struct PendingCommit {
     broadcast: Arc<Broadcast>,
     id: u64,
+    began: Instant,
     is_known: bool,
 }
 
 impl PendingCommit {
-    /// It has committed with these messages. They leave after all earlier ones of this node.
+    /// It has committed with these messages. They leave after all earlier ones of this node, or count as lost if they are too late.
     pub fn publish(mut self, messages: &[ChannelMessage]) -> Receipts {
+        if self.broadcast.link.inbox.is_overtaken(self.began) {
+            return Receipts::default();
+        }
         self.is_known = true;
         // A node confirms batches in their order, so the receipts of the last stand for all.
         batches(messages).fold(Receipts::default(), |_, batch| self.broadcast.send(batch))
@@ -141,8 +145,9 @@ impl Broadcast {
     pub(super) fn begin_commit(self: &Arc<Self>, shards: Vec<ShardId>) -> PendingCommit {
         let sent = &mut *self.link.sent.lock();
         let id = sent.pending.last_key_value().map_or(0, |(id, _)| id + 1);
-        sent.pending.insert(id, (now(), shards));
-        PendingCommit { broadcast: Arc::clone(self), id, is_known: false }
+        let began = now();
+        sent.pending.insert(id, (began, shards));
+        PendingCommit { broadcast: Arc::clone(self), id, began, is_known: false }
     }
 
     /// See `BatchContent::Loss`.

@@ -38,6 +38,8 @@ pub(super) struct Inbox {
     senders: Mutex<BTreeMap<NodeId, SenderState>>,
     /// A sender's state has changed.
     changed: Notify,
+    /// Until then, peers may have given this node up, and gone on without its commits. parking_lot: locked last.
+    overtaken_at: Mutex<Option<Instant>>,
     /// Cancelled at the node's first subscriber or message.
     used: CancellationToken,
 }
@@ -133,8 +135,8 @@ fn ago(ms: u64) -> Option<Instant> {
 
 impl Inbox {
     pub(super) fn new(node: NodeId, run: u64, subscriptions: Arc<SubscriptionTable>) -> Arc<Self> {
-        let (senders, changed, used) = Default::default();
-        Arc::new(Inbox { node, run, subscriptions, senders, changed, used })
+        let (senders, changed, overtaken_at, used) = Default::default();
+        Arc::new(Inbox { node, run, subscriptions, senders, changed, overtaken_at, used })
     }
 
     pub(super) fn mark_used(&self) {
@@ -212,6 +214,16 @@ impl Inbox {
     /// Whether a peer has left, or has been down since this node took part in pub/sub.
     pub(super) fn is_absent(&self, peer: NodeId) -> bool {
         self.with_sender(peer, |sender| sender.standing == Standing::Left || sender.run.is_none())
+    }
+
+    /// Whether later messages may have overtaken those of a commit that this node began at that time.
+    pub(super) fn is_overtaken(&self, began: Instant) -> bool {
+        *self.overtaken_at.lock() >= Some(began)
+    }
+
+    fn on_overtaken(&self, at: Option<Instant>) {
+        let mut last = self.overtaken_at.lock();
+        *last = at.max(*last);
     }
 
     /// The caller reports the loss.
@@ -295,6 +307,8 @@ impl Inbox {
         }
         if status.dropped > sender.delivered {
             self.close(from, ago(status.dropped_ms_ago), "a node has dropped messages");
+            // One of them may have named this node as silent.
+            self.on_overtaken(ago(status.dropped_ms_ago));
         }
         sender.delivered = sender.delivered.max(status.done);
         if let Standing::GivenUp(since) = sender.standing {
@@ -379,8 +393,12 @@ impl Inbox {
                 }
                 BatchContent::Messages(messages) => counts.resize(counts.len() + messages.len(), 0),
                 BatchContent::Loss(silent) if is_new => {
-                    let peers = silent.iter().filter(|node| **node != self.node);
-                    peers.for_each(|peer| self.give_up(*peer));
+                    for &node in silent {
+                        match node == self.node {
+                            true => self.on_overtaken(Some(now())),
+                            false => self.give_up(node),
+                        }
+                    }
                     self.close(from, Some(now()), "the messages of a commit may be lost");
                 }
                 BatchContent::Loss(_) | BatchContent::Farewell => {}

@@ -368,5 +368,25 @@ async fn a_silent_old_leader_is_a_gap_and_its_messages_never_follow_newer_ones()
     mesh.heal().await;
     assert_eq!(second.take(), Some(vec![3]));
     pending.publish(&[message(1)]).wait().await;
+    sleep(LATE).await;
     assert!(second.is_closed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_leader_keeps_its_overtaken_messages_from_its_own_subscribers() {
+    for away in [INTERVAL, 2 * PATIENCE] {
+        let (mesh, _) = Mesh::start().await;
+        let pending = mesh.begin_commit(3).await;
+        mesh.isolate(3);
+        sleep(INTERVAL).await;
+        mesh.take_over(2, 2).await;
+        sleep(away).await;
+        mesh.heal().await;
+        let listener = mesh.listen("c");
+        mesh.take_over(2, 3).await;
+        assert_eq!(listener.take(), Some(vec![3]));
+        pending.publish(&[message(1)]).wait().await;
+        sleep(LATE).await;
+        assert!(listener.is_closed(), "{away:?}");
+    }
 }
