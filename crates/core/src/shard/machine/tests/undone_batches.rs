@@ -41,6 +41,11 @@ fn contents(machine: &Machine) -> Vec<String> {
     all
 }
 
+/// The service refuses a `Fill` in a batch.
+fn batch_write() -> impl Strategy<Value = Command> {
+    keyed().prop_filter("a fill", |command| !matches!(command, Command::Fill(_)))
+}
+
 proptest! {
     /// A transaction whose steps fail alone shows which step fails first.
     #[test]
@@ -48,7 +53,7 @@ proptest! {
         log in any_log(),
         steps in prop::collection::vec(
             prop_oneof![
-                4 => keyed().prop_map(TransactionStep::Write),
+                4 => batch_write().prop_map(TransactionStep::Write),
                 1 => query().prop_map(TransactionStep::Read),
             ],
             1..5,
