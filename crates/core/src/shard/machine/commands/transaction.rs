@@ -51,10 +51,8 @@ impl Machine {
             AtLimit::Undo => self.may_fail_after_write(steps) || !self.steps_surely_fit(steps),
             AtLimit::Pause => false,
         };
-        let undone = |replies: &[Reply]| match at_limit {
-            AtLimit::Undo => Reply::undone(steps, replies),
-            _ => None,
-        };
+        let undoes = at_limit == AtLimit::Undo;
+        let undone = |replies: &[Reply]| undoes.then(|| Reply::undone(steps, replies)).flatten();
         let mut trial_work = 0;
         if needs_trial {
             let mut failed = None;
