@@ -136,7 +136,12 @@ def test_a_hot_key_takes_more_ids_than_a_shard_has_sessions(caches):
     counter, count, step = new_name(), 17_000, 100
 
     def send(requests):
-        return {result.id: result.increment.value for result in caches[0].Pipeline(iter(requests), timeout=PATIENCE_S)}
+        """Repeats what a busy node refuses, because the library retries no stream."""
+        results = list(caches[0].Pipeline(iter(requests), timeout=PATIENCE_S))
+        failures = {result.id: result.failure for result in results if result.HasField("failure")}
+        assert all(one.detail.retryable and "idempotency" not in one.message for one in failures.values()), failures
+        values = {result.id: result.increment.value for result in results}
+        return values | (send([request for request in requests if request.id in failures]) if failures else {})
 
     ids = (pb.RequestId(session=uuid.uuid4().bytes, sequence=1) for _ in range(count))
     requests = [pb.PipelineRequest(id=number, increment=add(counter, request_id=one)) for number, one in enumerate(ids)]

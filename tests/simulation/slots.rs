@@ -164,8 +164,8 @@ fn a_new_shard_of_an_old_cluster_refuses_only_what_was_forgotten() {
         for key in 0..20 {
             delete(&cluster, key, key, Sent::Unspecified).await.unwrap();
         }
-        // A group ages by at most a second an entry.
-        for _ in 0..SESSION_IDLE_MS_MAX / 1_000 + 10 {
+        // A group ages by at most a second an entry. An id with a fingerprint stays for up to 40 s longer than a session.
+        for _ in 0..SESSION_IDLE_MS_MAX / 1_000 + 45 {
             sleep(Duration::from_secs(1)).await;
             cluster.tick_everywhere().await;
         }

@@ -128,13 +128,17 @@ proptest! {
             batch.writes.push(set(&format!("key-{key}"), &"v".repeat(len), expiry, Condition::Always));
         }
         let level = level.max(policy.level());
-        let mut machine = Machine { level, ..limited(policy, 1500) };
+        let new = || {
+            let machine = limited(policy, 1500);
+            Machine { level, retries: machine.retries.at_level(level), ..machine }
+        };
+        let mut machine = new();
         for batch in &log {
             apply(&mut machine, batch);
             let counted: u64 = machine.entries().map(|entry| entry.unspillable_bytes()).sum();
             prop_assert_eq!(machine.unspillable_bytes(), counted);
             prop_assert!(counted <= 1500);
         }
-        check_restored(Machine { level, ..limited(policy, 1500) }, &log, log.len() / 2);
+        check_restored(new(), &log, log.len() / 2);
     }
 }

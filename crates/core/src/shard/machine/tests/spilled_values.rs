@@ -254,7 +254,10 @@ proptest! {
         bytes_max in select(&[12u64 << 10, 1 << 20][..]),
         records in any::<bool>(),
     ) {
-        let mut twins = Twins::new(|| Machine { level, ..timed_machine(1 << 20) });
+        let mut twins = Twins::new(|| {
+            let machine = timed_machine(1 << 20);
+            Machine { level, retries: machine.retries.at_level(level), ..machine }
+        });
         let feed = records.then(|| Command::RecordFeed(RecordFeed::new(FeedMode::Changes)));
         let setup = feed.into_iter().chain([Command::SetLimit(SetLimit { bytes_max })]);
         twins.apply(&at(0, setup.map(write).collect()));
