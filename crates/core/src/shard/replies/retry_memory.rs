@@ -89,7 +89,7 @@ impl RetryMemory {
         }
     }
 
-    fn now(&self) -> IdTime {
+    pub fn now(&self) -> IdTime {
         IdTime::at_age(self.age_ms)
     }
 

@@ -180,7 +180,7 @@ impl CallerIds {
         let page_bytes_max = self.page_bytes_max();
         self.replies.push(recent, page_bytes_max);
         if let Some(outgoing) = &mut self.outgoing {
-            outgoing.on_reply(recent, self.hashes.of(recent.hash));
+            outgoing.on_reply(recent, self.hashes.of(recent.hash), now);
         }
         true
     }

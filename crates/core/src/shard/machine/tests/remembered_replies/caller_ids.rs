@@ -227,6 +227,20 @@ fn a_part_of_a_batch_does_not_run_again_at_the_new_owner() {
 }
 
 #[test]
+fn an_old_reply_of_many_slots_is_not_copied_with_each_of_them() {
+    let (source, target) = (&mut shard(), &mut empty_shard(Level::MAX));
+    let others = Vec::from_iter((0..20).map(|n| format!("incr k{n}"))).join("; ");
+    let wide = |sequence| under(sequence, 1, &format!("multi: incr {{t}}moves; {others}"));
+    let old = send(source, wide(1));
+    wait(source, 60_000);
+    let new = send(source, wide(2));
+    wait(source, 30_000);
+    migrate(source, target, |_| {});
+    assert_eq!([1, 2].map(|sequence| send(target, wide(sequence))), [FORGOTTEN, new]);
+    assert_eq!(send(source, wide(1)), old);
+}
+
+#[test]
 fn a_source_at_level_5_passes_on_what_it_has_forgotten() {
     let source = &mut Machine::new(config_at(Level::FIVE, 16 << 20));
     let target = &mut empty_shard(Level::SIX);
