@@ -84,6 +84,22 @@ def test_a_waiter_takes_over_a_released_token(cache, key):
     assert ask(cache, key).result().state == State.BUSY
 
 
+def test_a_waiter_that_has_left_keeps_no_token(cluster, cache, key):
+    def in_flight(node):
+        [line] = (line for line in node.request("/metrics").decode().splitlines() if line.startswith("raftcache_requests_in_flight "))
+        return float(line.split()[1])
+
+    held = token(cache, key, token_ttl=HOUR)
+    for node in cluster.nodes:
+        with cluster.channel(node) as channel:
+            waiter = ask(CacheServiceStub(channel), key, wait=pb.Ttl(seconds=30), token_ttl=HOUR)
+            cluster.wait("the waiter to arrive", lambda node=node: in_flight(node) > 0)
+            waiter.cancel()
+        cluster.wait("the waiter to leave", lambda node=node: in_flight(node) == 0)
+    cache.ReleaseFill(pb.ReleaseFillRequest(key=key, token=held), timeout=PATIENCE_S)
+    assert is_stored(cache, key, token(cache, key))
+
+
 @pytest.mark.parametrize("seconds", [0, 3601])
 def test_the_time_of_a_token_is_bounded(cache, key, seconds):
     error = ask(cache, key, token_ttl=pb.Ttl(seconds=seconds)).exception()

@@ -1,5 +1,6 @@
 //! Forwards operations to peers: one task per peer batches them into frames.
 
+mod fill_call;
 mod frame_task;
 mod lanes;
 mod payload;
@@ -16,7 +17,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
 use raftcache_base::runtime::timers::Timers;
 use raftcache_base::trace::{self, FrameTimes, WaitKind};
-use raftcache_base::transport::{self, FrameKind};
+use raftcache_base::transport;
 use raftcache_core::codec::forward::{Operations, Request, Response, Results};
 use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_FORWARD_BYTES};
@@ -28,6 +29,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use self::fill_call::FillCall;
 pub(crate) use self::frame_task::spread;
 pub(crate) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
@@ -283,13 +285,8 @@ impl Forwarder {
             confirmation: None,
         };
         links.forwarded.inc();
-        let call = links.transport.call(to, group, FrameKind::Forward, request.encode(), deadline);
-        let answer = tokio::select! {
-            biased;
-            () = self.stop.cancelled() => return Err(Reason::Stopping.into()),
-            answer = call => answer,
-        };
-        drop(place);
+        let call = FillCall { links: Arc::clone(links), to, group, request, deadline };
+        let answer = call.run(place, self.stop.clone()).await.ok_or(Reason::Stopping)?;
         let failed = |detail: String| Error::from(Reason::ReadFailed { detail });
         let bytes = answer.map_err(|error| match error {
             transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
