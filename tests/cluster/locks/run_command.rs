@@ -84,8 +84,9 @@ async fn commands_take_turns_and_pass_on_signals_and_exit_codes() {
     );
     assert!(tokens.len() == 5 && tokens.is_sorted_by(|a, b| a < b), "{turns}");
 
-    // The first process dies of the signal, and its child has more to do.
-    let script = "(trap 'echo cleaning; rest cleaned; exit' TERM; echo ready; rest never) & wait";
+    // The first process dies of the signal. Its child has more to do, in another process group.
+    let script = r#"bash -mc '(trap "echo cleaning; for n in {1..3000}; do [ -e cleaned ] && break; sleep 0.1; done; exit" TERM
+        echo ready; sleep 300) & wait' & wait"#;
     let mut holder = Run::ready(&cluster, "holder", PATIENT, script).await;
     holder.process.signal("TERM");
     holder.prints("cleaning").await;
@@ -108,7 +109,9 @@ async fn commands_take_turns_and_pass_on_signals_and_exit_codes() {
     }
     assert!(list(&cluster, 0, &[]).locks.is_empty());
 
-    let killed = Run::ready(&cluster, "killed", PATIENT, "rest never & echo ready; wait").await;
+    let killed =
+        Run::ready(&cluster, "killed", PATIENT, "bash -mc '(echo ready; sleep 300) & wait' & wait")
+            .await;
     assert!(killed.has_processes());
     killed.process.signal("KILL");
     until("the guard kills the command", FORMS, async || (!killed.has_processes()).then_some(()))

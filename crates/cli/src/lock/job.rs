@@ -1,7 +1,7 @@
 //! The processes of a command that runs under a lock.
 //!
 //! The command has its own process group, so that one signal reaches its children too. It gets the terminal once it uses it. If
-//! this process dies, nobody renews the lock, so a guard kills the group.
+//! this process dies, nobody renews the lock, so a guard kills the command's processes.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +17,7 @@ use nix::sys::signal::{SigSet, Signal::SIGTTOU};
 use raftcache_base::runtime::clock::{Instant, now};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, kill_process_group,
+    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, getsid, kill_process, kill_process_group,
     test_kill_process_group, wait,
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
@@ -30,8 +30,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long killed processes may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reads the process group. If its input then ends without a second line, this process has died.
-const GUARD_SCRIPT: &str = r#"read group && { read _ || kill -s KILL -- "-$group"; }"#;
+/// Has a random value in the environment of the command's processes, by which the guard finds those outside the group.
+const MARK_VARIABLE: &str = "RAFTCACHE_LOCK_RUN";
+/// Reads the process group. If its input then ends without a second line, this process has died. `$0` is the mark.
+const GUARD_SCRIPT: &str = r#"read group || exit; read _ && exit
+kill -s KILL -- "-$group"
+for _ in 1 2 3; do
+  for file in $(grep -lsF "$0" /proc/[0-9]*/environ); do pid=${file#/proc/}; kill -s KILL "${pid%/*}"; done
+done"#;
+
+/// A daemon is a descendant with its own session. It is meant to outlive the command, unless the lock is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    WithoutDaemons,
+    WithDaemons,
+}
 
 pub(super) struct Job {
     /// Also the id of the command's first process.
@@ -50,9 +63,9 @@ fn catch(caught: Signal) -> io::Result<BoxStream<'static, Signal>> {
     Ok(stream::poll_fn(move |context| listener.poll_recv(context)).map(move |()| caught).boxed())
 }
 
-fn start_guard() -> Option<Child> {
+fn start_guard(mark: &str) -> Option<Child> {
     let mut guard = Command::new("/bin/sh");
-    guard.args(["-c", GUARD_SCRIPT]).env_clear().process_group(0);
+    guard.args(["-c", GUARD_SCRIPT, mark]).env_clear().process_group(0);
     let started = guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let warn = |error: &io::Error| {
         _ = writeln!(
@@ -70,8 +83,9 @@ impl Job {
         rustix::process::set_child_subreaper(Some(getpid()))?;
         let early = [Signal::CHILD, Signal::TERM, Signal::USR1, Signal::USR2, Signal::TSTP];
         let signals = early.into_iter().map(catch).collect::<io::Result<_>>()?;
-        let (guard, terminal) = (start_guard(), File::open("/dev/tty").ok());
-        let group = Pid::from_child(&command.process_group(0).spawn()?);
+        let mark = format!("{:032x}", rand::random::<u128>());
+        let (guard, terminal) = (start_guard(&mark), File::open("/dev/tty").ok());
+        let group = Pid::from_child(&command.env(MARK_VARIABLE, mark).process_group(0).spawn()?);
         let mut job =
             Job { group, exit_code: None, guard, signals, terminal, wants_terminal: false };
         job.tell_guard(&group.as_raw_pid().to_string());
@@ -89,33 +103,29 @@ impl Job {
         }
     }
 
-    /// Forwards signals until the whole group has ended, and returns the command's exit code. Safe to cancel.
+    /// Forwards signals until the command and its descendants have ended, and returns the command's exit code. Safe to cancel.
     pub(super) async fn finished(&mut self) -> anyhow::Result<u8> {
         loop {
-            if let Some(code) = self.reap()? {
+            if let Some(code) = self.ended(Reach::WithoutDaemons)? {
                 return Ok(code);
             }
             self.offer_terminal()?;
             match timeout(POLL_INTERVAL, self.signals.next()).await {
                 // Ctrl-Z must not stop the renewals while the command runs on.
                 Err(_) | Ok(None | Some(Signal::CHILD | Signal::TSTP)) => {}
-                Ok(Some(signal)) => {
-                    self.signal_group(signal);
-                    self.signal_group(Signal::CONT);
-                }
+                Ok(Some(signal)) => self.signal_all(&[signal, Signal::CONT], Reach::WithoutDaemons),
             }
         }
     }
 
     /// Ends the command and all its descendants: with SIGTERM, and at `kill_at` with SIGKILL.
     pub(super) async fn stop(mut self, kill_at: Instant) -> anyhow::Result<()> {
-        self.signal_all(Signal::TERM);
-        self.signal_all(Signal::CONT);
+        self.signal_all(&[Signal::TERM, Signal::CONT], Reach::WithDaemons);
         loop {
             if now() >= kill_at {
-                self.signal_all(Signal::KILL);
+                self.signal_all(&[Signal::KILL], Reach::WithDaemons);
             }
-            if self.reap()?.is_some() && self.strays()?.is_empty() {
+            if self.ended(Reach::WithDaemons)?.is_some() {
                 return Ok(());
             }
             ensure!(now() < kill_at + KILL_TIMEOUT, "some of its processes survive SIGKILL");
@@ -123,12 +133,29 @@ impl Job {
         }
     }
 
-    /// Collects the children that have ended or stopped. Returns the exit code once the group is empty.
-    fn reap(&mut self) -> anyhow::Result<Option<u8>> {
+    /// The exit code, once no process is left. The guard is then dismissed.
+    fn ended(&mut self, reach: Reach) -> anyhow::Result<Option<u8>> {
+        self.reap()?;
+        let is_empty = test_kill_process_group(self.group) == Err(Errno::SRCH);
+        if self.exit_code.is_none() || !is_empty {
+            return Ok(None);
+        }
+        // Twice, because one look can miss a process whose parent ends meanwhile.
+        for _ in 0..2 {
+            if !self.strays(reach)?.is_empty() {
+                return Ok(None);
+            }
+        }
+        self.tell_guard("");
+        Ok(self.exit_code)
+    }
+
+    /// Collects the children that have ended or stopped.
+    fn reap(&mut self) -> anyhow::Result<()> {
         loop {
             let (pid, status) = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
                 Ok(Some(changed)) => changed,
-                Ok(None) | Err(Errno::CHILD) => break,
+                Ok(None) | Err(Errno::CHILD) => return Ok(()),
                 Err(error) => return Err(error).context("cannot wait for the command"),
             };
             match status.stopping_signal().and_then(Signal::from_named_raw) {
@@ -142,11 +169,6 @@ impl Job {
                 self.exit_code = Some(code as u8);
             }
         }
-        Ok(self.exit_code.filter(|_| self.is_empty()))
-    }
-
-    fn is_empty(&self) -> bool {
-        test_kill_process_group(self.group) == Err(Errno::SRCH)
     }
 
     /// A failure shows when the group does not end.
@@ -154,16 +176,16 @@ impl Job {
         _ = kill_process_group(self.group, signal);
     }
 
-    fn signal_all(&self, signal: Signal) {
-        self.signal_group(signal);
-        // `stop` reports a failure once the group has ended.
-        for stray in self.strays().unwrap_or_default() {
-            _ = kill_process(stray, signal);
+    fn signal_all(&self, signals: &[Signal], reach: Reach) {
+        signals.iter().for_each(|signal| self.signal_group(*signal));
+        // `ended` reports a failure once the group is empty.
+        for stray in self.strays(reach).unwrap_or_default() {
+            signals.iter().for_each(|signal| _ = kill_process(stray, *signal));
         }
     }
 
-    /// The live descendants that have left the group, as `timeout` and `setsid` do.
-    fn strays(&self) -> anyhow::Result<Vec<Pid>> {
+    /// The live descendants that have left the group, as `timeout` does.
+    fn strays(&self, reach: Reach) -> anyhow::Result<Vec<Pid>> {
         let mut system =
             System::new().map_err(|error| anyhow!("cannot list processes: {error}"))?;
         let wanted = ProcessRefreshKind::nothing().without_tasks();
@@ -185,6 +207,7 @@ impl Job {
         found.retain(|pid| {
             Some(*pid) != guard && getpgid(Some(*pid)).is_ok_and(|of| of != self.group)
         });
+        found.retain(|pid| reach == Reach::WithDaemons || getsid(Some(*pid)) == getsid(None));
         Ok(found)
     }
 
@@ -202,11 +225,8 @@ impl Job {
 }
 
 impl Drop for Job {
-    /// Takes the terminal back. The guard kills the group unless it has ended.
+    /// Takes the terminal back. The guard kills what is left, unless it was dismissed.
     fn drop(&mut self) {
-        if self.is_empty() {
-            self.tell_guard("");
-        }
         if let Some(terminal) = &self.terminal
             && tcgetpgrp(terminal) == Ok(self.group)
             // The call comes from the background, and would stop this process.

@@ -36,8 +36,8 @@ pub enum Command {
     /// Run a command while holding a lock.
     ///
     /// The command finds the fencing token in `RAFTCACHE_LOCK_TOKEN`, and the key in `RAFTCACHE_LOCK_KEY`. The lock is
-    /// held until the command and its process group have ended. If it is broken or cannot be renewed, they get SIGTERM,
-    /// and SIGKILL within a second.
+    /// held until the command and its descendants, except daemons, have ended. If it is broken or cannot be renewed, all
+    /// get SIGTERM, and SIGKILL within a second.
     ///
     /// The exit code is the command's, or 128 and the number of the signal that ended it. It is 1 if `--wait` has passed,
     /// 3 if the lock was lost, and 126 or 127 if the command cannot be started.
