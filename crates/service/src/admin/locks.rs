@@ -5,11 +5,11 @@
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::commands::{HeldLock, ListLocks};
 use raftcache_core::types::{
-    Command, Error, Level, Lock, Reply, ShardAnswer, TransactionStep, Unlock, Watch,
+    Command, Error, Level, Lock, Refusal, Reply, ShardAnswer, TransactionStep, UndoCause, Unlock,
 };
 
 use crate::execute::Inner;
-use crate::request::{Caller, Multi, Operation, Request, Response};
+use crate::request::{Caller, Multi, MultiKind, Operation, Request, Response};
 use crate::routing::local_group::LocalGroup;
 
 impl<G: LocalGroup> Inner<G> {
@@ -35,22 +35,23 @@ impl<G: LocalGroup> Inner<G> {
         let mut steps = vec![Command::Unlock(Unlock { key: key.clone(), owner, token })];
         if grace_ms > 0 {
             // A lock in its place holds off the next holder. It expires by itself, so no second step can be lost.
-            steps.push(Command::Lock(Lock::of_grace(key.clone(), token, grace_ms)));
+            steps.push(Command::Lock(Lock::of_grace(key, token, grace_ms)));
         }
         let steps = steps.into_iter().map(TransactionStep::Write).collect();
-        let multi = Multi::transaction(vec![Watch::of(key, Some(token))], steps);
+        // Without room for the second lock, the first one stays.
+        let kind = MultiKind::all_or_nothing(Vec::new());
+        let multi = Multi { steps, kind, ..Multi::default() };
         let request = Request::internal(Operation::Multi(multi), deadline);
         let options = &self.dispatcher.options;
         match self.execute_with(request, (&options.limits, &options.cache), None, false).await? {
-            Response::Shard(ShardAnswer::Written(Reply::Aborted { .. })) => Ok(false),
-            Response::Multi(results) => {
-                let mut results = results.into_iter();
-                let unlocked = results.next().ok_or_else(ShardAnswer::mismatch)??;
-                if let Some(Err(error)) = results.next() {
-                    tracing::warn!(%error, "a broken lock is free at once, without its grace period");
+            Response::Multi(_) => Ok(true),
+            Response::Shard(ShardAnswer::Written(Reply::Undone { cause, .. })) => match cause {
+                UndoCause::Refused(refusal) if *refusal != Refusal::WrongKind => {
+                    Err((*refusal).into())
                 }
-                Ok(matches!(unlocked, ShardAnswer::Written(Reply::Deleted { .. })))
-            }
+                // Since it was read, the key has got another holder, a value, or nothing.
+                _ => Ok(false),
+            },
             _ => Err(ShardAnswer::mismatch()),
         }
     }
