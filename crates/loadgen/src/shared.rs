@@ -81,6 +81,8 @@ pub struct Shared {
     pub measure_until: Instant,
     /// Nobody waits for an answer longer.
     pub give_up_at: Instant,
+    /// Callers queue for locks, so a long wait is no hang while others get their turns.
+    takes_turns: bool,
     timer: Option<Timer>,
     stop: AtomicBool,
     pub(super) done: AtomicU64,
@@ -98,6 +100,7 @@ impl Shared {
             measure_from: from,
             measure_until: until,
             give_up_at: if options.rate.is_some() { until + drain } else { until },
+            takes_turns: options.locks,
             timer: None,
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
@@ -167,7 +170,7 @@ impl Shared {
         if self.pace.is_some() {
             let text = "no answer before the end of the run".to_owned();
             self.count(tally, began, Outcome::Failed(text));
-        } else if waited >= HUNG {
+        } else if waited >= HUNG && !(self.takes_turns && self.done.load(Ordering::Relaxed) > 0) {
             self.failed(
                 tally,
                 format!("no answer for {:.1} s at the end of the run", waited.as_secs_f64()),
