@@ -367,6 +367,26 @@ async fn gathered_slots_of_level_5_stay_gathered_and_can_spread() {
     spread_gathered_slots(5).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn at_level_5_a_command_runs_under_a_lock_and_a_list_names_its_level() {
+    let _turn = half_a_turn().await;
+    let cluster = start_on(5, "raft-engine").await;
+    let lock = |args: &[&str]| {
+        let mut command = std::process::Command::new(raftcache_test_support::binary());
+        command.arg("lock").args(args).env("RAFTCACHE_ADDR", &cluster.members[0].grpc);
+        command.output().unwrap()
+    };
+    assert_eq!(
+        lock(&["run", "k5", "--ttl", "5m", "--", "sh", "-c", "exit 9"]).status.code(),
+        Some(9)
+    );
+    for args in [&["list"][..], &["break", "k5"]] {
+        let output = lock(args);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(3) && said.contains("level 6"), "{said}");
+    }
+}
+
 async fn spread_gathered_slots(level: u8) {
     let _turn = half_a_turn().await;
     let cluster = upgraded(level, "gathered").await;

@@ -14,6 +14,7 @@ mod hot_key_routes;
 mod idempotency;
 mod key_lists;
 mod keys;
+mod lock_routes;
 mod nginx;
 mod node;
 mod nodes;
@@ -37,6 +38,7 @@ async fn a_real_node_does_what_the_document_says() {
     keys::all(&node).await;
     generic_calls::an_absent_key_is_null(&node.http).await;
     key_lists::all(&node.http).await;
+    lock_routes::all(&node.http).await;
     pages::all(&node).await;
     event_stream::lists_follows_and_resumes(&node.http).await;
     alarms::all(&node).await;
