@@ -183,6 +183,9 @@ impl Connection {
 
     #[inline]
     fn poll_socket(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Some(http2) = &mut self.http2 {
+            return http2.poll_read(&mut self.socket, cx, buf);
+        }
         if buf.remaining() <= self.read_bytes_max {
             return Pin::new(&mut self.socket).poll_read(cx, buf);
         }
@@ -405,9 +408,6 @@ impl AsyncRead for Connection {
                     buf.set_filled(before);
                     return Poll::Ready(Err(refuse_tls(socket)));
                 }
-            }
-            if let Some(http2) = &mut this.http2 {
-                http2.on_read(&mut buf.filled_mut()[before..]);
             }
             let (now_us, stall_us) = this.activity.has_read(buf.filled().len() - before);
             // It may be a request, whose answer must be taken.

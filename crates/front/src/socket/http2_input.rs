@@ -1,10 +1,13 @@
 //! Follows the frames that a gRPC client sends, for two things that h2 cannot be told: to accept any `:authority`, and to
 //! slow a burst of resets down instead of ending the connection.
 
+use std::io;
 use std::ops::Range;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BufMut as _;
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::task::coop;
 
 use super::authority_mask::AuthorityMask;
@@ -60,8 +63,34 @@ enum InputPart {
 }
 
 impl Http2Input {
+    /// Reads from `socket`. It holds an unfinished preface back, which hyper would refuse as a bad request of HTTP/1. So
+    /// the first `buf` needs room for more than the preface.
+    pub(super) fn poll_read(
+        &mut self,
+        socket: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let start = buf.filled().len();
+        loop {
+            let held = if matches!(self.part, InputPart::Preface) { self.at } else { 0 };
+            buf.put_slice(&PREFACE[..held]);
+            let polled = Pin::new(&mut *socket).poll_read(cx, buf);
+            let read = &mut buf.filled_mut()[start + held..];
+            if read.is_empty() {
+                buf.set_filled(start);
+                return polled;
+            }
+            self.on_read(read);
+            if !matches!(self.part, InputPart::Preface) {
+                return polled;
+            }
+            buf.set_filled(start);
+        }
+    }
+
     /// Takes the bytes of one read, and masks the authorities in them.
-    pub(super) fn on_read(&mut self, mut input: &mut [u8]) {
+    fn on_read(&mut self, mut input: &mut [u8]) {
         while !input.is_empty() {
             let length = match self.part {
                 InputPart::Preface => PREFACE.len(),
@@ -173,6 +202,21 @@ mod tests {
             let mut read = sent.clone();
             Http2Input::default().on_read(&mut read);
             assert_eq!(read, sent);
+        }
+    }
+
+    #[test]
+    fn a_preface_in_two_parts_is_read_as_a_whole() {
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        for sent in [&PREFACE, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r?"] {
+            for cut in 1..sent.len() {
+                let (mut input, mut bytes) = (Http2Input::default(), [0; 64]);
+                let mut buf = ReadBuf::new(&mut bytes);
+                for (mut part, read) in [(&sent[..cut], &[][..]), (&sent[cut..], &sent[..])] {
+                    assert!(input.poll_read(&mut part, &mut cx, &mut buf).is_ready());
+                    assert_eq!(buf.filled(), read, "cut after {cut} bytes");
+                }
+            }
         }
     }
 
