@@ -54,7 +54,7 @@ section! {
         connections_max: usize = 10_000, 1..=1_000_000;
         /// Open connections per client address and protocol. Behind a proxy, all clients share one address.
         connections_per_address_max: usize = 10_000, 1..=1_000_000;
-        /// Watches, pipelines and waiting calls per gRPC connection. The node refuses more. A connection has twice as many
+        /// Watches, pipelines and waiting calls per gRPC connection. The node refuses more. A connection has a quarter more
         /// HTTP/2 streams, so that other calls always get a turn.
         streams_per_connection_max: u32 = STREAMS_PER_CONNECTION_MAX, 1..=1 << 16;
         /// Requests in flight per connection, over all its streams.

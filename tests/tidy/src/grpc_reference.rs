@@ -53,7 +53,7 @@ Nodes ignore the `:authority`. With TLS, the library compares it with the certif
 
 - **Long calls.** A connection takes 1,024 watches, pipelines, blocking commands and `Lock` calls with a `wait`
   (`clients.streams_per_connection_max`). The next one gets `RESOURCE_EXHAUSTED` at once. `GetOrFill` counts too, but beyond the limit
-  it waits only 250 ms. As many streams again are left for other calls, such as the renewal of a lock.
+  it waits only 250 ms. So 256 streams are always left for other calls, such as the renewal of a lock.
 - **Time-outs.** Any number of calls may time out or be cancelled. The connection and its other calls go on.
 - **Keepalive.** A client may send pings at any rate.
 - **Health.** `grpc.health.v1` turns `NOT_SERVING` when a shard has no quorum, as the node sees it. The

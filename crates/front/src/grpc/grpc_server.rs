@@ -98,12 +98,13 @@ async fn serve_router(
     let v1alpha =
         reflection().build_v1alpha().expect("the descriptors were built with this program");
     let service = Arc::clone(&front.service);
+    let long_calls_max = limits.clients.streams_per_connection_max;
     Server::builder()
         .accept_http1(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        // At this limit a library queues its calls. So long calls get only half.
-        .max_concurrent_streams(2 * limits.clients.streams_per_connection_max)
+        // At this limit a library queues its calls. So long calls must not be able to reach it.
+        .max_concurrent_streams(long_calls_max + long_calls_max.div_ceil(4))
         .http2_keepalive_interval(Some(limits.clients.keepalive_interval))
         .http2_keepalive_timeout(Some(limits.clients.keepalive_timeout))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
