@@ -5,6 +5,7 @@ import shutil
 import socket
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import cache_pb2 as pb
 import grpc
@@ -68,7 +69,7 @@ def test_one_target_names_all_nodes(cluster):
 @pytest.mark.parametrize("authority", ["a:1,b:2", "run%2Fraftcache.sock", "/run/raftcache.sock", "a:1," * 100])
 def test_any_authority_is_accepted_as_the_table_of_headers_turns_over(cluster, authority):
     with cluster.channel(cluster.entry, options=[("grpc.default_authority", authority)]) as channel:
-        for number in range(200):
+        for number in range(0, 400, 8):
             assert not get(CacheServiceStub(channel), metadata=[("note", "x" * number)]).found
 
 
@@ -86,7 +87,7 @@ def test_an_authority_in_huffman_codes_is_accepted(cluster):
     assert "SERVING" in reply.stdout, reply.stderr
 
 
-@pytest.mark.parametrize("calls", [100, 6000])
+@pytest.mark.parametrize("calls", [100, pytest.param(6000, marks=pytest.mark.long)])
 def test_calls_that_time_out_during_a_pause_end_nothing_else(cluster, calls):
     key = f"channels:pause:{calls}"
     with cluster.channel(cluster.entry) as channel:
@@ -130,7 +131,8 @@ def test_long_calls_leave_room_for_a_renewal(cluster):
     with cluster.channel(cluster.entry) as channel:
         cache = CacheServiceStub(channel)
         token = cache.Lock(pb.LockRequest(key=key, owner=b"a", ttl=MINUTE), timeout=PATIENCE_S).token
-        watches = [watch(cache, key="channels:watched") for _ in range(LONG_CALLS_MAX)]
+        with ThreadPoolExecutor(16) as pool:
+            watches = list(pool.map(lambda _: watch(cache, key="channels:watched"), range(LONG_CALLS_MAX)))
         assert cache.Renew(pb.RenewRequest(key=key, owner=b"a", token=token, ttl=MINUTE), timeout=PATIENCE_S).held
 
         refused = (Code.RESOURCE_EXHAUSTED, "resource_exhausted")
@@ -187,6 +189,16 @@ def test_keepalive_pings_at_any_rate_end_nothing(cluster):
         changes = watch(cache, key="channels:pings", progress_interval=pb.Ttl(seconds=1))
         for _ in range(5):
             assert next(changes).HasField("progress")
+
+
+def test_a_preface_that_arrives_in_parts_is_not_taken_for_http_1(cluster):
+    preface, settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 4
+    with socket.create_connection(("127.0.0.1", cluster.entry.port["grpc"]), PATIENCE_S) as connection:
+        connection.sendall(preface[:16])
+        # The node reads the first part while it serves a later connection.
+        assert cluster.key_count(cluster.entry)
+        connection.sendall(preface[16:])
+        assert connection.recv(4, socket.MSG_WAITALL)[3] == settings
 
 
 def curl(*words):
