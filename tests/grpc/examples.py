@@ -35,3 +35,12 @@ def test_it_prints_what_the_guide_shows(example, secure_cluster):
 
 def test_it_passes_its_linter(example):
     example.lint()
+
+
+def test_it_reads_what_a_redis_client_wrote(example, secure_cluster):
+    with secure_cluster.channel() as channel:
+        cache, hour = CacheServiceStub(channel), pb.Ttl(seconds=3600)
+        for key, value in (("shop:price", b"7"), ("shop:cart", b"pear;")):
+            cache.Set(pb.SetRequest(key=key, value_bytes=value, ttl=hour), timeout=PATIENCE_S)
+        assert example.run(*example.main, login=login(secure_cluster)).startswith("price: 7\ncart: pear;apple;\n")
+        assert cache.Get(pb.GetRequest(key="shop:cart"), timeout=PATIENCE_S).HasField("ttl")

@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"errors"
+	"log"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -22,13 +22,13 @@ func cached(ctx context.Context, cache pb.CacheServiceClient, key string, load f
 		found, err = cache.GetOrFill(ctx, request)
 	}
 	if err != nil || found.State == pb.GetOrFillResponse_HIT {
-		return found.GetEntry().GetValue(), err
+		return found.GetEntry().GetValue() + string(found.GetEntry().GetValueBytes()), err
 	}
+	// If nothing is stored, the next caller may load at once. If this fails, the token expires.
+	defer cache.ReleaseFill(ctx, &pb.ReleaseFillRequest{KeyForm: &pb.ReleaseFillRequest_Key{Key: key}, Token: found.Token})
 	value, err := load()
 	if err != nil {
-		release := &pb.ReleaseFillRequest{KeyForm: &pb.ReleaseFillRequest_Key{Key: key}, Token: found.Token}
-		_, releaseErr := cache.ReleaseFill(ctx, release)
-		return "", errors.Join(err, releaseErr)
+		return "", err
 	}
 	_, err = cache.Fill(once(ctx), &pb.FillRequest{
 		KeyForm:   &pb.FillRequest_Key{Key: key},
@@ -36,9 +36,9 @@ func cached(ctx context.Context, cache pb.CacheServiceClient, key string, load f
 		Token:     found.Token,
 		Expiry:    &pb.FillRequest_Ttl{Ttl: &pb.Ttl{Seconds: 60}},
 	})
-	// The key changed during the load, so the cache does not store this value.
-	if status.Code(err) == codes.FailedPrecondition {
-		return value, nil
+	// That code means that the key changed during the load.
+	if err != nil && status.Code(err) != codes.FailedPrecondition {
+		log.Printf("%s is not cached: %v", key, err)
 	}
-	return value, err
+	return value, nil
 }

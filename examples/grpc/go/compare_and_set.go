@@ -17,11 +17,12 @@ func update(ctx context.Context, cache pb.CacheServiceClient, key string, change
 		if old.Found {
 			unchanged.Kind = &pb.Condition_IfVersion{IfVersion: old.Version}
 		}
-		value := change(old.GetValue())
+		value := change(old.GetValue() + string(old.GetValueBytes()))
 		reply, err := cache.Set(once(ctx), &pb.SetRequest{
 			KeyForm:   &pb.SetRequest_Key{Key: key},
 			ValueForm: &pb.SetRequest_Value{Value: value},
 			Condition: unchanged,
+			Expiry:    &pb.SetRequest_KeepTtl{KeepTtl: true},
 		})
 		if err != nil || reply.Applied {
 			return value, err

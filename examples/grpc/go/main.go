@@ -32,7 +32,7 @@ func main() {
 
 	for response := range changes {
 		for _, event := range response.Events {
-			fmt.Println("changed:", event.GetKey(), event.GetValue())
+			fmt.Println("changed:", event.GetKey(), event.GetValue()+string(event.GetValueBytes()))
 			return
 		}
 	}

@@ -1,4 +1,6 @@
+import logging
 from collections.abc import Callable
+from contextlib import suppress
 
 import cache_pb2 as pb
 import grpc
@@ -12,16 +14,17 @@ def cached(cache: CacheServiceStub, key: str, load: Callable[[], str]) -> str:
     while (found := cache.GetOrFill(request)).state == pb.GetOrFillResponse.BUSY:
         pass
     if found.state == pb.GetOrFillResponse.HIT:
-        return found.entry.value
+        return found.entry.value or found.entry.value_bytes.decode()
     try:
         value = load()
-    except Exception:
-        cache.ReleaseFill(pb.ReleaseFillRequest(key=key, token=found.token))
-        raise
-    try:
-        cache.Fill(pb.FillRequest(key=key, token=found.token, value=value, ttl=pb.Ttl(seconds=60)), metadata=once())
-    except grpc.RpcError as error:
-        # The key changed during the load, so the cache does not store this value.
-        if error.code() != grpc.StatusCode.FAILED_PRECONDITION:
-            raise
-    return value
+        try:
+            cache.Fill(pb.FillRequest(key=key, token=found.token, value=value, ttl=pb.Ttl(seconds=60)), metadata=once())
+        except grpc.RpcError as error:
+            # That code means that the key changed during the load.
+            if error.code() != grpc.StatusCode.FAILED_PRECONDITION:
+                logging.getLogger(__name__).warning("%s is not cached: %s", key, error)
+        return value
+    finally:
+        # If nothing was stored, the next caller may load at once. If this fails, the token expires.
+        with suppress(grpc.RpcError):
+            cache.ReleaseFill(pb.ReleaseFillRequest(key=key, token=found.token))

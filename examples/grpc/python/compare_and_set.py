@@ -10,6 +10,6 @@ def update(cache: CacheServiceStub, key: str, change: Callable[[str], str]) -> s
     while True:
         old = cache.Get(pb.GetRequest(key=key))
         unchanged = pb.Condition(if_version=old.version) if old.found else pb.Condition(if_absent=True)
-        request = pb.SetRequest(key=key, value=change(old.value), condition=unchanged)
-        if cache.Set(request, metadata=once()).applied:
-            return request.value
+        value = change(old.value or old.value_bytes.decode())
+        if cache.Set(pb.SetRequest(key=key, value=value, condition=unchanged, keep_ttl=True), metadata=once()).applied:
+            return value

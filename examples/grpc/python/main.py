@@ -16,4 +16,4 @@ with locked(cache, "shop:lock") as fence:
 print("written after the lock:", set_fenced(cache, fence, "shop:report", "late"))
 
 event = next(event for response in changes for event in response.events)
-print("changed:", event.key, event.value)
+print("changed:", event.key, event.value or event.value_bytes.decode())

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
-	"slices"
 	"strconv"
 	"sync"
 
@@ -47,8 +47,7 @@ func fill(cache pb.CacheServiceClient, key string) error {
 	}
 	for _, load := range []func() (string, error){fail, overtaken, func() (string, error) { return key, nil }} {
 		value, err := cached(ctx, cache, key, load)
-		// An error of ReleaseFill would be joined to that of the load.
-		if joined, ok := err.(interface{ Unwrap() []error }); ok && slices.Equal(joined.Unwrap(), []error{failed}) {
+		if errors.Is(err, failed) {
 			continue
 		}
 		if err != nil || value != key {
@@ -87,6 +86,8 @@ func report(changes <-chan *pb.WatchResponse) {
 }
 
 func main() {
+	// A failed Fill is only logged.
+	log.SetOutput(os.Stdout)
 	connection, err := connect()
 	if err != nil {
 		panic(err)

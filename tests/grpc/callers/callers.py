@@ -6,6 +6,7 @@ Each write adds 1 to a key with the prefix that the argument gives. Five callers
 
 import contextlib
 import itertools
+import logging
 import os
 import sys
 import threading
@@ -82,6 +83,8 @@ def report(changes):
         say(f"error watch {str(error)!r}")
 
 
+# A failed Fill is only logged.
+logging.basicConfig(stream=sys.stdout, format="error %(message)s")
 changes = watch(cache, prefix)
 next(changes)
 threading.Thread(target=report, args=[changes]).start()
