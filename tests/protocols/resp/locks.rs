@@ -90,6 +90,30 @@ async fn a_watch_or_a_script_fences_a_write() {
     nodes.stop().await;
 }
 
+/// The overlay of a script has versions of its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_that_is_taken_in_or_beside_a_script_has_its_real_token() {
+    const TWICE: &str = "local token = redis.call('lock.acquire', KEYS[1], 'other', 60000) \
+        redis.call('lock.release', KEYS[1], 'other', token) \
+        return redis.call('lock.acquire', KEYS[1], 'me', 60000)";
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    let in_script = client.call(&["EVAL", TWICE, "1", "a"]).await;
+    assert_eq!(client.ask("MULTI").await, ok());
+    client.ask("LOCK.ACQUIRE b me 60000").await;
+    client.call(&["EVAL", "return 1", "1", "b"]).await;
+    let in_multi = client.ask("EXEC").await.items()[0].clone();
+    let script = command(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "{c}count"]);
+    let between = command(&["LOCK.ACQUIRE", "c", "me", "60000"]);
+    client.send(&[&script[..], &between[..], &script[..]].concat()).await;
+    let [_, in_pipeline, _] = [client.reply().await, client.reply().await, client.reply().await];
+    for (key, reply) in [("a", in_script), ("b", in_multi), ("c", in_pipeline)] {
+        let token = acquire(&mut client, &format!("{key} me 60000")).await;
+        assert_eq!(reply, Reply::Integer(token), "{key}");
+    }
+    nodes.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_plain_command_waits_and_client_unblock_ends_that() {
     let nodes = Nodes::one().await;

@@ -20,6 +20,7 @@ pub(super) const WAIT_AT: usize = 4;
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::typed("lock.acquire", -4, acquire).flags(&["write", "denyoom", "fast", "blocking"]).key(&[READ_UPDATE])
+        .not_in_sequence()
         .about(GROUP, "Acquire or extend a lock, and return its fencing token")
         .note("Only raftcache has these [locks](../guide/locks.md#use-a-redis-client). `WAIT` needs \
             [level](../operate/upgrade.md#levels) 6."),

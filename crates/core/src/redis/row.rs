@@ -99,7 +99,7 @@ pub struct Row {
     categories: Option<&'static [&'static str]>,
     /// It may stand between `MULTI` and `EXEC`.
     pub in_multi: bool,
-    /// It may join a sequence. Commands that need the eviction order, which an overlay lacks, may not. Nor may those whose
+    /// It may join a sequence. Commands that need the eviction order or real versions, which an overlay lacks, may not. Nor may those whose
     /// planning changes or shows the stored code.
     pub in_sequence: bool,
     /// In the order of their names.

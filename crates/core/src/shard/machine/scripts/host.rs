@@ -38,6 +38,7 @@ use crate::types::{
     TransactionStep,
 };
 
+const NO_TOKEN_IN_SHARD: &str = "ERR 'lock.acquire' cannot be called from a script that must stay within one shard; acquire the lock first";
 /// The clock is read after so many commands, besides the interpreter's polls.
 const CALLS_PER_POLL: u32 = 8;
 /// Remote calls and discarded passes extend a script's time by at most this. It bounds the holds, and lets the script's error
@@ -150,6 +151,8 @@ pub(in crate::shard::machine) struct ScriptRun<'a> {
     calls: u32,
     /// The current script is no single command.
     is_lua: bool,
+    /// `Script::may_span` of the current script.
+    may_span: bool,
     /// Set if the current script replays the writes of a live import.
     source_policy: Option<SourcePolicy>,
     /// Why the host ended the script.
@@ -190,6 +193,7 @@ impl<'a> ScriptRun<'a> {
             began_us,
             calls: 0,
             is_lua: false,
+            may_span: false,
             source_policy: None,
             halt: None,
             failed: false,
@@ -268,6 +272,7 @@ impl<'a> ScriptRun<'a> {
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
         self.is_lua = !script.is_command();
+        self.may_span = script.may_span;
         self.source_policy = None;
         self.time_us = None;
         self.reads.begin_script(script.reports_reads);
@@ -416,6 +421,7 @@ impl<'a> ScriptRun<'a> {
         }
         match row.name {
             "sort" | "sort_ro" => return self.sort(row, args),
+            "lock.acquire" if !self.may_span => return Ok(RespValue::error(NO_TOKEN_IN_SHARD)),
             "swapdb" => return self.swap_databases(args),
             _ => {}
         }

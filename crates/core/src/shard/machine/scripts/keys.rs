@@ -8,8 +8,8 @@ use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Database, Keys, Level, Postponed, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan,
-    Slot, SlotSet, Transaction, TransactionStep,
+    Command, Database, Keys, Level, Postponed, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS,
+    Scan, Slot, SlotSet, Transaction, TransactionStep,
 };
 
 /// The clock is read after a read with more work than this, bytes.
@@ -141,6 +141,13 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
 
     fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {
         self.used.add(step.keys());
+        if let Some(Command::Lock(lock)) = step.write() {
+            self.request.load(self.overlay, self.source, &lock.key)?;
+            // A new lock's version is its token. Only a prepared batch keeps the versions of its overlay.
+            if self.overlay.machine.live_entry(&lock.key).is_none() {
+                return Err(Refusal::Postponed(Postponed::Coordinator));
+            }
+        }
         self.request.step(self.overlay, self.source, step, reply_bytes)
     }
 
