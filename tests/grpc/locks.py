@@ -95,6 +95,30 @@ def test_a_waiter_that_has_gone_takes_nothing(cluster, stubs):
     assert grpc_token(last) > token
 
 
+def test_a_pipeline_that_releases_and_acquires_passes_no_waiter(cluster, stubs):
+    caches, key = stubs(cluster), "locks:pipeline"
+    token = take(caches[0], key)
+    waiter = caches[1].Lock.future(request(key, "next"))
+    await_blocked(cluster, 1)
+    writes = [f"SET locks:beside:{number} 1" for number in range(8)]
+    lines = [f"LOCK.RELEASE {key} holder {token}", *writes, f"LOCK.ACQUIRE {key} holder 3600000"]
+    with socket.create_connection(("127.0.0.1", cluster.entry.port["resp"]), timeout=PATIENCE_S) as holder, holder.makefile("rb") as replies:
+        holder.sendall("".join(f"{line}\r\n" for line in lines).encode())
+        assert [replies.readline() for _ in lines][-1] == b"$-1\r\n"
+    assert grpc_token(waiter) > token
+
+
+def test_a_retry_that_has_waited_gets_no_dead_token(cluster, stubs):
+    caches, key = stubs(cluster), "locks:dead"
+    options = {"timeout": PATIENCE_S, "metadata": [("idempotency-key", "locks-dead")]}
+    release(caches[0], key, "retry", caches[0].Lock(request(key, "retry"), **options).token)
+    token = take(caches[0], key)
+    retry = caches[1].Lock.future(request(key, "retry"), **options)
+    await_blocked(cluster, 1)
+    release(caches[0], key, "holder", token)
+    assert not retry.result().held
+
+
 def test_an_expiry_serves_a_waiter(cluster, stubs):
     caches, key = stubs(cluster), "locks:expiry"
     token = take(caches[0], key, ttl=pb.Ttl(nanos=300_000_000))

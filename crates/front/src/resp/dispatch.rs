@@ -14,7 +14,8 @@ use raftcache_core::types::Level;
 use raftcache_core::types::LimitSetting;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Consistency, Error, NamedLimit};
+use raftcache_core::types::{Consistency, Error, NamedLimit, TransactionStep};
+use raftcache_service::Response;
 
 use super::action::Action;
 use super::session::{Session, detach_all};
@@ -77,7 +78,29 @@ pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> 
         record_call(resp, session, command, args);
         return Action::Block(blocking, command, args.to_vec());
     }
+    match command.name {
+        "lock.release" => session.burst.has_release = true,
+        "lock.acquire" if session.burst.has_release => {
+            return run_alone(call(resp, session, command, args));
+        }
+        _ => {}
+    }
     call(resp, session, command, args)
+}
+
+/// Keeps a write out of its pipeline's request. Over shards that would run at the coordinator, which sees no waiters, so the
+/// holder of a lock could take it again before them.
+#[cold]
+fn run_alone(action: Action) -> Action {
+    match action {
+        Action::Plan(Plan::Step { step: TransactionStep::Write(write), render }, consistency) => {
+            let render = move |result: Result<Response, Error>| {
+                render(result.and_then(Response::into_shard))
+            };
+            Action::Plan(Plan::operation(write.into(), render), consistency)
+        }
+        other => other,
+    }
 }
 
 #[inline]

@@ -112,6 +112,8 @@ pub(super) struct Burst {
     pub(super) table: Option<Arc<RoutingTable>>,
     /// Shards whose commands were found to need no redirect.
     pub(super) own_shards: Vec<ShardId>,
+    /// It has a `LOCK.RELEASE`.
+    pub(super) has_release: bool,
 }
 
 /// Small, because the sizes of the values are unknown at first.
@@ -269,11 +271,11 @@ impl Session {
 
     /// Publishes what the burst counted, and forgets what it looked up.
     pub(super) fn end_burst(&mut self) {
-        let Burst { commands, wall_ms, table, own_shards } = &mut self.burst;
+        let Burst { commands, wall_ms, table, own_shards, has_release } = &mut self.burst;
         if *commands > 0 {
             self.registration.dispatched(*commands, self.last_command);
         }
-        (*commands, *wall_ms, *table) = (0, None, None);
+        (*commands, *wall_ms, *table, *has_release) = (0, None, None, false);
         own_shards.clear();
     }
 
