@@ -3,7 +3,6 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::forward_error::{get_error, put_error};
-use crate::types::Error;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, put_bounded, put_key,
 };
@@ -15,6 +14,7 @@ use crate::types::waiting::{
     WaitCheck, WaitNotice, WaitRenewal, WantedKey,
 };
 use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
+use crate::types::{Error, Version};
 
 const WHAT: &str = "wait frame";
 /// Stands before the tag of `Awaited`, and begins a `CheckMode` other than the default.
@@ -95,9 +95,12 @@ pub fn encode_answer(answer: &CheckAnswer) -> Bytes {
         Ok(keys) => {
             put_varint(&mut out, keys.len() as u64);
             for key in keys {
-                let flags = u8::from(key.has_turn) | u8::from(key.is_unseen) << 1;
+                let flags = u8::from(key.has_turn)
+                    | u8::from(key.is_unseen) << 1
+                    | u8::from(key.holder.is_some()) << 2;
                 out.put_slice(&[flags, key.available.is_some().into()]);
                 key.available.into_iter().for_each(|available| put_u128(&mut out, available));
+                key.holder.into_iter().for_each(|token| put_varint(&mut out, token.0));
             }
         }
         Err(error) => put_error(&mut out, error),
@@ -111,9 +114,10 @@ pub fn decode_answer(mut input: Bytes) -> Result<CheckAnswer, wire::Error> {
         return finish(&input, WHAT).map(|()| Err(error));
     }
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
-        let flags = get_count(input, WHAT, 0b11)?;
+        let flags = get_count(input, WHAT, 0b111)?;
         let available = get_bool(input, WHAT)?.then(|| get_u128(input)).transpose()?;
-        Ok(KeyReadiness { available, has_turn: flags & 1 != 0, is_unseen: flags & 2 != 0 })
+        let holder = (flags & 4 != 0).then(|| get_varint(input, WHAT)).transpose()?.map(Version);
+        Ok(KeyReadiness { available, has_turn: flags & 1 != 0, is_unseen: flags & 2 != 0, holder })
     });
     keys.map(Ok)
 }
@@ -242,6 +246,7 @@ mod tests {
             available,
             has_turn: available.is_some(),
             is_unseen: false,
+            holder: None,
         };
         let answer = Ok(vec![key(None), key(Some(5))]);
         pinned((&answer, encode_answer(&answer)), &[0, 2, 0, 0, 1, 1, 0, 5], decode_answer);
@@ -259,6 +264,8 @@ mod tests {
         let lock_owner = Some("o".into());
         let check = WaitCheck { awaited: Awaited::Lock, reader: None, lock_owner, ..check };
         pinned((&check, encode_check(&check)), &[7, 9, 4, 1, b'o', 1, 1, b'k', 3, 4], decode_check);
+        let answer = Ok(vec![KeyReadiness { holder: Some(Version(9)), ..key(None) }]);
+        pinned((&answer, encode_answer(&answer)), &[0, 1, 4, 0, 9], decode_answer);
         let answer = Ok(vec![KeyReadiness { is_unseen: true, ..key(None) }]);
         pinned((&answer, encode_answer(&answer)), &[0, 1, 2, 0], decode_answer);
         let notices =

@@ -115,6 +115,8 @@ pub struct KeyReadiness {
     pub has_turn: bool,
     /// The group lacks the consumer, or has not seen it recently.
     pub is_unseen: bool,
+    /// The token under which another owner holds the awaited lock.
+    pub holder: Option<Version>,
 }
 
 /// A hint about one waiter. If it is lost, the waiter's next check or its expiry has the same effect.

@@ -454,6 +454,7 @@ impl Waiter {
             // `$` is resolved once: an entry that arrives between two checks is not skipped.
             *wanted = wanted.or(key.map(|key| key.available.unwrap_or(0)));
         }
+        self.lock_attempts.on_holder(keys.iter().flatten().find_map(|key| key.holder));
         if error.is_none() {
             self.failing_since = None;
             self.backoff.reset();

@@ -403,6 +403,7 @@ impl Waiters {
                 available: available.map(|count| count + idle),
                 has_turn: has_turn || idle > 0,
                 is_unseen: seen.get(at) == Some(&Some(0)),
+                holder: None,
             }
         });
         Ok(keys.collect())

@@ -12,6 +12,7 @@ use raftcache_core::shard::digest::mix;
 use raftcache_core::types::limits::LOCK_WAIT_MS_MAX;
 use raftcache_core::types::{
     CallerRequestId, Command, Error, Lock, Reason, Reply, RequestId, RespValue, Sent, ShardAnswer,
+    Version,
 };
 
 use super::{WaitStep, Waiter};
@@ -23,11 +24,17 @@ pub(super) struct LockAttempts {
     failed: u64,
     /// The wait has ended, so every later step is the last attempt.
     is_last: bool,
+    /// The highest token that a check has found with another owner.
+    newest_holder: Option<Version>,
     /// Set once the caller has its answer.
     is_acquired: Option<bool>,
 }
 
 impl LockAttempts {
+    pub(super) fn on_holder(&mut self, token: Option<Version>) {
+        self.newest_holder = self.newest_holder.max(token);
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.failed > 0
     }
@@ -56,7 +63,13 @@ impl Waiter {
         };
         let is_taken =
             matches!(answer, ShardAnswer::Written(Reply::LockHeld { .. } | Reply::NotHeld { .. }));
-        if is_taken && !self.lock_attempts.is_last {
+        // A remembered success whose lock has had another holder since. After a wait, it would look like a new grant.
+        let is_lost = matches!(answer, ShardAnswer::Written(Reply::Locked { token, .. })
+            if Some(token) < self.lock_attempts.newest_holder);
+        if is_lost {
+            (self.until, self.was_empty) = (now(), true);
+        }
+        if (is_taken || is_lost) && !self.lock_attempts.is_last {
             self.lock_attempts.failed += 1;
             self.rejected_pops = 0;
             return Ok(None);

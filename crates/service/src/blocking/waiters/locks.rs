@@ -22,19 +22,21 @@ impl Waiters {
         owner: &Bytes,
         deadline: Instant,
     ) -> CheckAnswer {
+        let mut other_token = None;
         let (available, has_turn) = match self.shards.lock_state(group, &name.key, deadline).await?
         {
             LockState::Free => (Some(1), self.state.lock().list.take_turn(id, name, 1)),
             // The holder waits for nobody.
             LockState::Held { owner: holder, .. } if holder == *owner => (Some(1), true),
-            LockState::Held { .. } => {
+            LockState::Held { token, .. } => {
+                other_token = Some(token);
                 // The task then notes the lock's expiry.
                 self.changed.add(&name.key);
                 (Some(0), false)
             }
             LockState::OtherKind => (None, false),
         };
-        Ok(vec![KeyReadiness { available, has_turn, is_unseen: false }])
+        Ok(vec![KeyReadiness { available, has_turn, is_unseen: false, holder: other_token }])
     }
 
     /// Wakes the first waiter of a free lock, or all if the key is no longer served here.
