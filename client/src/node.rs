@@ -26,6 +26,9 @@ use crate::{Outcome, Security, pb};
 const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A wait for a lock may take hours, so its node is probed. Keepalive would find a hung one only after half a minute.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// A TLS handshake may outlast its attempt. Starting it again would only add to the load of a busy node.
 const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
@@ -218,7 +221,26 @@ impl Connection {
             None if is_large => client_of(self.channel.clone().with_reply_max(reply_max)),
             None => self.client.clone(),
         };
-        ask::call(client, ask, until).await
+        if !matches!(&ask, Ask::One(Operation::Lock(lock)) if lock.wait.is_some()) {
+            return ask::call(client, ask, until).await;
+        }
+        tokio::select! {
+            biased;
+            answer = ask::call(client, ask, until) => answer,
+            () = self.silence() => Err(Failure::silent(true, "no answer to a probe during a wait")),
+        }
+    }
+
+    /// Resolves once the node leaves a probe unanswered. Any answer counts, also an error.
+    async fn silence(&self) {
+        let mut client = self.client.clone();
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let probe = Box::pin(client.health(pb::HealthRequest::default()));
+            if tokio::time::timeout(PROBE_INTERVAL, probe).await.is_err() {
+                return;
+            }
+        }
     }
 
     async fn pipeline(
