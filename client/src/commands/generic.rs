@@ -99,7 +99,8 @@ pub(super) fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Fai
 }
 
 /// Nodes ignore the request id of such a command, so a retry could undo another admin's change.
-pub(crate) fn ignores_request_id(args: &[Bytes]) -> bool {
+#[doc(hidden)]
+pub fn ignores_request_id(args: &[Bytes]) -> bool {
     let is = |at: usize, word: &str| {
         args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };

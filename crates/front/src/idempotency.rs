@@ -16,6 +16,7 @@ use raftcache_core::codec::log_record::encode_writes;
 use raftcache_core::redis::blocking_command::may_wait;
 use raftcache_core::redis::command_table;
 use raftcache_core::types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{
     CallerRequestId, Command, Database, Error, Fingerprint, Flush, RequestId, RequestLimits, Sent,
     ShardOp, TransactionStep, Write,
@@ -117,17 +118,34 @@ pub(crate) fn identify_call(
 /// Leaves out what a retry may change: it may send a script in place of its hash, or wait for a shorter time.
 fn fingerprint_of_call(args: &[Bytes]) -> Fingerprint {
     let mut hash = Xxh3::new();
-    let add = |arg: &Bytes| hash_argument(&mut hash, arg);
-    match command_table::resolve(args) {
-        Some(Ok(row)) if matches!(row.name, "eval" | "evalsha") => {
-            args.iter().skip(2).for_each(add)
-        }
-        Some(Ok(row)) if may_wait(row, args) => {
-            args.iter().take(1).chain(row.keys_of(args)).for_each(add)
-        }
-        _ => args.iter().for_each(add),
+    let row = command_table::resolve(args).and_then(Result::ok);
+    let sha = match (row.map(|row| row.name), args.get(1)) {
+        (Some("eval"), Some(text)) => Some(ScriptSha::of(text)),
+        (Some("evalsha"), Some(digits)) => ScriptSha::parse(digits),
+        _ => None,
+    };
+    if let Some(sha) = sha {
+        hash.update(sha.to_string().as_bytes());
     }
+    let timeout_at =
+        row.filter(|row| may_wait(row, args)).and_then(|row| timeout_index(row.name, args));
+    let rest = args.iter().enumerate().skip(if sha.is_some() { 2 } else { 0 });
+    rest.filter(|(at, _)| Some(*at) != timeout_at)
+        .for_each(|(_, arg)| hash_argument(&mut hash, arg));
     fingerprint(hash.digest())
+}
+
+/// Where a command that waits has its timeout.
+fn timeout_index(name: &str, args: &[Bytes]) -> Option<usize> {
+    match name {
+        "blmpop" | "bzmpop" => Some(1),
+        "xread" | "xreadgroup" => {
+            args.iter().position(|arg| arg.eq_ignore_ascii_case(b"block")).map(|at| at + 1)
+        }
+        // Its last argument may be the time to live.
+        "lock.acquire" if args.len() <= 4 => None,
+        _ => args.len().checked_sub(1),
+    }
 }
 
 fn hash_argument(hash: &mut Xxh3, arg: &[u8]) {
@@ -276,9 +294,15 @@ mod tests {
         let of = |line: &'static str| {
             fingerprint_of_call(&Vec::from_iter(line.split(',').map(Bytes::from)))
         };
-        assert_eq!(of("EVAL,return 1,1,k"), of("EVALSHA,e0e1f9fa,1,k"));
+        assert_eq!(
+            of("EVAL,return 1,1,k"),
+            of("EVALSHA,E0E1F9FABFC9D4800C877A703B823AC0578FF8DB,1,k")
+        );
         assert_eq!(of("BLPOP,k,5"), of("BLPOP,k,2"));
         assert_ne!(of("EVAL,return 1,1,k"), of("EVAL,return 1,1,l"));
+        assert_ne!(of("EVAL,return 1,1,k"), of("EVAL,return 2,1,k"));
+        assert_ne!(of("BLMOVE,l,l,LEFT,RIGHT,1"), of("BLMOVE,l,l,RIGHT,LEFT,1"));
+        assert_eq!(of("XREAD,BLOCK,9,STREAMS,k,0"), of("XREAD,BLOCK,5,STREAMS,k,0"));
         assert_ne!(of("BLPOP,k,5"), of("BRPOP,k,5"));
         assert_ne!(of("RPUSH,k,ab,c"), of("RPUSH,k,a,bc"));
     }

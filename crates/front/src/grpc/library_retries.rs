@@ -6,13 +6,16 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::{Error, Outcome, Reason};
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::error_status::{self, PUSHBACK};
 use crate::front_end::Checked;
-use crate::generic_call::{self, GenericCall};
+use crate::generic_call::GenericCall;
 use crate::idempotency;
 
 /// Libraries add it to every attempt but the first.
@@ -29,6 +32,39 @@ fn previous_attempts(headers: &HeaderMap) -> u32 {
 
 pub(super) fn has_few_attempts_left(metadata: &MetadataMap) -> bool {
     previous_attempts(metadata.as_ref()) >= ATTEMPTS_BEFORE_WAIT
+}
+
+/// The outcome of all attempts of a write, of which the caller sees only the last (INV-5). Its refusal speaks for the others
+/// only if the request is invalid, or if a shard would have remembered it as the first reply.
+fn outcome_of_all(headers: &HeaderMap, error: &Error) -> Outcome {
+    let is_of_request = matches!(
+        error.reason,
+        Reason::InvalidArgument { .. }
+            | Reason::TooLarge { .. }
+            | Reason::NotInteger
+            | Reason::Overflow
+            | Reason::NotFloat
+            | Reason::NotFinite
+            | Reason::WrongKind
+            | Reason::OutdatedToken
+            | Reason::ScriptStopped { .. }
+    );
+    if is_of_request || previous_attempts(headers) == 0 {
+        error.outcome()
+    } else {
+        Outcome::Unknown
+    }
+}
+
+/// The status of a call that is refused before its message is looked at, so it may be a write.
+pub(super) fn early_status(headers: &HeaderMap, error: &Error, table: &RoutingTable) -> Status {
+    error_status::status_with_outcome(error, outcome_of_all(headers, error), table)
+}
+
+fn has_effect(row: &Row) -> bool {
+    row.writes
+        || row.runs_writing_script()
+        || matches!(row.run, Run::Server(ServerCommand::Publish(_)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,7 +101,10 @@ impl<'a> CallAttempt<'a> {
 
     /// [`Self::admit`] for a Redis command.
     pub(super) fn admit_call(&mut self, call: GenericCall) -> Result<GenericCall, Error> {
-        if generic_call::only_reads(&call.args) {
+        if raftcache_client::ignores_request_id(&call.args) {
+            return self.admit_write(false).map(|()| call);
+        }
+        if !matches!(command_table::resolve(&call.args), Some(Ok(row)) if has_effect(row)) {
             return Ok(call);
         }
         let call = idempotency::identify_call(self.headers, call)?;
@@ -87,11 +126,9 @@ impl<'a> CallAttempt<'a> {
 
     /// The status of the failed attempt.
     pub(super) fn status(&self, error: &Error, table: &RoutingTable) -> Status {
-        // The caller sees only the last attempt. Unless a shard has looked its id up, it says nothing of the others (INV-5).
-        let is_undecided = error.retryable() || error.reason == Reason::DeadlineBeforePropose;
         let outcome = match self.kind {
-            CallKind::KeyedWrite if is_undecided && self.is_retry() => Outcome::Unknown,
-            _ => error.outcome(),
+            CallKind::Harmless => error.outcome(),
+            CallKind::KeyedWrite | CallKind::KeylessWrite => outcome_of_all(self.headers, error),
         };
         let mut status = error_status::status_with_outcome(error, outcome, table);
         // A full shard shares its code with overload.
@@ -138,5 +175,42 @@ mod tests {
         assert_eq!(overloaded(&write, &[KEY, RETRY]), ["resource_exhausted", "unknown", "100"]);
         assert_eq!(overloaded(&write, &[]), ["resource_exhausted", "rejected", "-1"]);
         assert_eq!(overloaded(&write, &[RETRY]), ["lost", "unknown", "-1"]);
+    }
+
+    /// INV-5: the password may have changed after the first attempt was applied.
+    #[test]
+    fn only_a_fault_of_the_request_rejects_all_attempts() {
+        let retry = HeaderMap::from_iter([(PREVIOUS_ATTEMPTS.clone(), HeaderValue::from(1))]);
+        let outcome = |headers: &HeaderMap, reason: Reason| outcome_of_all(headers, &reason.into());
+        assert_eq!(outcome(&HeaderMap::new(), Reason::WrongPassword), Outcome::Rejected);
+        assert_eq!(outcome(&retry, Reason::WrongPassword), Outcome::Unknown);
+        assert_eq!(outcome(&retry, Reason::OutOfMemory), Outcome::Unknown);
+        assert_eq!(outcome(&retry, Reason::NotInteger), Outcome::Rejected);
+    }
+
+    #[test]
+    fn a_command_is_retried_if_it_has_no_effect_or_honours_its_key() {
+        let is_run = |line: &'static str, given: &[(&'static str, &'static str)]| {
+            let mut metadata = MetadataMap::new();
+            for (name, value) in given {
+                metadata.insert(*name, MetadataValue::from_static(value));
+            }
+            let call = GenericCall {
+                args: line.split(' ').map(Bytes::from).collect(),
+                request_id: None,
+                consistency: Consistency::Linearizable,
+                database: Default::default(),
+            };
+            CallAttempt::new(&metadata).admit_call(call).is_ok()
+        };
+        for line in ["GET k", "TIME", "ACL WHOAMI", "SCRIPT EXISTS a", "FUNCTION LIST"] {
+            assert!(is_run(line, &[RETRY]), "{line}");
+        }
+        for line in ["INCR k", "EVAL a 0", "FCALL f 0", "PUBLISH c m"] {
+            assert!(is_run(line, &[KEY, RETRY]) && !is_run(line, &[RETRY]), "{line}");
+        }
+        for line in ["FUNCTION FLUSH", "ACL DELUSER u"] {
+            assert!(is_run(line, &[KEY]) && !is_run(line, &[KEY, RETRY]), "{line}");
+        }
     }
 }

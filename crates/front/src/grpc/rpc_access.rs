@@ -12,7 +12,8 @@ use raftcache_service::Execute;
 use tonic::body::Body;
 use tower_service::Service;
 
-use super::{alias, error_status};
+use super::alias;
+use super::library_retries::early_status;
 use crate::access::{Category, Sender, authorization};
 use crate::socket::tracking::ConnectionHandle;
 
@@ -104,7 +105,9 @@ where
             match sender(&head.headers, &head.extensions).admit(service.auth(), category).await {
                 Ok(()) => inner.call(Request::from_parts(head, body)).await,
                 // A stranger learns nothing of the routing table.
-                Err(error) => Ok(error_status::status(&error, &Default::default()).into_http()),
+                Err(error) => {
+                    Ok(early_status(&head.headers, &error, &Default::default()).into_http())
+                }
             }
         };
         Either::Right(call.boxed())

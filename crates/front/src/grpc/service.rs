@@ -19,7 +19,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
 use super::commands::{KeyRequest, scan, transaction};
-use super::library_retries::{CallAttempt, has_few_attempts_left};
+use super::library_retries::{CallAttempt, early_status, has_few_attempts_left};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, fields, routing, stream_buffers, watch_rpc};
@@ -255,7 +255,10 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         if request.get_ref().wait.unwrap_or_default() == pb::Ttl::default() {
             return self.one(request).await;
         }
-        let _long_call = self.admit_long_call(request.extensions())?;
+        let activity = call_info(request.extensions()).handle.map(|handle| handle.0);
+        let _long_call = self.front.admit_long_call(activity).map_err(|error| {
+            early_status(request.metadata().as_ref(), &error, &self.front.table())
+        })?;
         self.lock_waiting(request).await
     }
 
