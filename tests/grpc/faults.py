@@ -54,9 +54,9 @@ class Callers:
         self.process.wait()
 
 
-def wait_for_progress(cluster, groups):
-    """Until each caller has begun and ended a turn, and each watch has reported as many writes as there were then."""
-    goals = {(group, caller): group.turns[caller] + 2 for group in groups for caller in range(CALLERS)}
+def wait_for_progress(cluster, groups, turns=1):
+    """Until each caller has ended so many turns, and each watch has reported as many writes as there were then."""
+    goals = {(group, caller): group.turns[caller] + turns for group in groups for caller in range(CALLERS)}
 
     def have_progressed():
         late = [f"{group.name} {caller}" for (group, caller), goal in goals.items() if group.turns[caller] < goal]
@@ -116,7 +116,8 @@ def groups(request, shared_secure_cluster, tmp_path_factory):
                 try:
                     fault(cluster, node)
                     began = time.monotonic()
-                    wait_for_progress(cluster, groups.values())
+                    # The second turn surely begins after the fault.
+                    wait_for_progress(cluster, groups.values(), turns=2)
                     print(f"{fault.__name__} node {node.number}: all callers went on within {time.monotonic() - began:.1f} s")
                 finally:
                     cluster.heal()

@@ -61,7 +61,11 @@ func call(cache pb.CacheServiceClient, prefix string, caller, turn int) (key, va
 	key = fmt.Sprintf("%s%d-%d", prefix, caller%10, caller/50)
 	switch caller % 10 {
 	case 0:
-		value, err = update(ctx, cache, key, plusOne)
+		value, err = update(ctx, cache, key, func(old string) string {
+			// Compare-and-set is not fair, so a lost round counts too.
+			fmt.Println("turn", caller)
+			return plusOne(old)
+		})
 		return key, value, true, err
 	case 1:
 		value, written, err = incrementUnderLock(cache, key)

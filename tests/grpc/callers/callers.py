@@ -51,7 +51,13 @@ def call(caller, turn):
     key = f"{prefix}{caller % 10}-{caller // 50}"
     match caller % 10:
         case 0:
-            say(f"wrote {key} {update(cache, key, plus_one)}")
+
+            def change(value):
+                # Compare-and-set is not fair, so a lost round counts too.
+                say(f"turn {caller}")
+                return plus_one(value)
+
+            say(f"wrote {key} {update(cache, key, change)}")
         case 1:
             with locked(cache, f"shop:lock:{key}") as fence:
                 value = plus_one(cache.Get(pb.GetRequest(key=key)).value)
