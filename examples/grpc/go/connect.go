@@ -37,6 +37,8 @@ func connect() (*grpc.ClientConn, error) {
 		grpc.WithTransportCredentials(tls),
 		grpc.WithPerRPCCredentials(login{os.Getenv("RAFTCACHE_USER"), os.Getenv("RAFTCACHE_PASSWORD")}),
 		grpc.WithDefaultServiceConfig(serviceConfig),
+		// A watch gets all events of a transaction in one message.
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)),
 		// Leave a node that hangs. gRPC for Go pings at most every 10 s.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
 	)

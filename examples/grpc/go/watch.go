@@ -10,7 +10,7 @@ import (
 	pb "shop/raftcache/cachepb"
 )
 
-// watch sends the changes of all keys with the prefix, until ctx ends. If its node fails, it resumes at another.
+// watch sends the changes of all keys with the prefix, until ctx ends. If its node fails or is busy, it resumes at another.
 func watch(ctx context.Context, cache pb.CacheServiceClient, prefix string, changes chan<- *pb.WatchResponse) error {
 	request := &pb.WatchRequest{Keys: &pb.WatchRequest_Prefix{Prefix: prefix}, Values: true}
 	for {
@@ -25,7 +25,7 @@ func watch(ctx context.Context, cache pb.CacheServiceClient, prefix string, chan
 				}
 			}
 		}
-		if status.Code(err) != codes.Unavailable {
+		if code := status.Code(err); code != codes.Unavailable && code != codes.ResourceExhausted {
 			return err
 		}
 		time.Sleep(100 * time.Millisecond)

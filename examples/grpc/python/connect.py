@@ -24,6 +24,8 @@ def connect() -> CacheServiceStub:
         ("grpc.service_config", Path(__file__).with_name("service_config.json").read_text()),
         # The certificate of every node has this name.
         ("grpc.default_authority", "node.raftcache.internal"),
+        # A watch gets all events of a transaction in one message.
+        ("grpc.max_receive_message_length", 1 << 30),
         # Leave a node that hangs.
         ("grpc.keepalive_time_ms", 2000),
         ("grpc.http2.ping_timeout_ms", 3000),

@@ -7,7 +7,7 @@ from cache_pb2_grpc import CacheServiceStub
 
 
 def watch(cache: CacheServiceStub, prefix: str) -> Iterator[pb.WatchResponse]:
-    """Yields the changes of all keys with the prefix. If its node fails, it resumes at another."""
+    """Yields the changes of all keys with the prefix. If its node fails or is busy, it resumes at another."""
     request = pb.WatchRequest(prefix=prefix, values=True)
     while True:
         try:
@@ -15,6 +15,6 @@ def watch(cache: CacheServiceStub, prefix: str) -> Iterator[pb.WatchResponse]:
                 request.cursor = response.cursor
                 yield response
         except grpc.RpcError as error:
-            if error.code() != grpc.StatusCode.UNAVAILABLE:
+            if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED):
                 raise
             time.sleep(0.1)
