@@ -132,6 +132,7 @@ def test_a_request_id_is_refused_for_another_operation(caches):
     assert failure(cache.Call, other, timeout=PATIENCE_S).code() == grpc.StatusCode.INVALID_ARGUMENT
 
 
+@pytest.mark.long
 def test_a_hot_key_takes_more_ids_than_a_shard_has_sessions(caches):
     counter, count, step = new_name(), 17_000, 100
 
