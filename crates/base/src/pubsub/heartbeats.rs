@@ -30,6 +30,7 @@ pub(super) async fn run(link: &OutboxLink) {
         let (peers, began) = (link.peers(), now());
         let is_numbered = link.is_numbered();
         if is_numbered {
+            link.inbox.watch(&peers);
             join_all(peers.iter().map(|peer| ask(link, *peer, began + TIMEOUT))).await;
         }
         sleep(INTERVAL).await;
@@ -55,6 +56,9 @@ async fn ask(link: &OutboxLink, peer: NodeId, deadline: Instant) {
 /// next of such a publisher. Each of these batches has reached a majority, so any majority knows of it.
 pub(super) async fn catch_up(link: &OutboxLink) {
     let (inbox, began) = (&link.inbox, now());
+    if inbox.is_unused() && link.is_numbered() {
+        inbox.watch(&link.peers());
+    }
     let Some(fresh) = began.checked_sub(LEASE) else { return };
     let Some(witnesses) = inbox.witnesses(fresh) else { return };
     let ask_patiently = |peer: NodeId| async move {

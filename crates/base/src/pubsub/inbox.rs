@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub(super) struct Inbox {
     overtaken_at: Mutex<Option<Instant>>,
     /// Cancelled at the node's first subscriber or message.
     used: CancellationToken,
+    /// The heartbeats wait for `used`.
+    is_unused: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -84,6 +87,8 @@ struct SenderState {
     heartbeat: Option<Heartbeat>,
     /// The time spent on heartbeats since the sender was last heard.
     silence: Duration,
+    /// It is in the routing table, and gets heartbeats.
+    is_watched: bool,
     is_waiting: bool,
     /// tokio: held while a frame is delivered. A broken connection makes the sender repeat that frame.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -91,8 +96,14 @@ struct SenderState {
 
 impl SenderState {
     fn begin_run(&mut self, run: u64) {
-        let turn = Arc::clone(&self.turn);
-        *self = SenderState { run: Some(run), former_run: self.run, turn, ..Default::default() };
+        let (turn, is_watched) = (Arc::clone(&self.turn), self.is_watched);
+        *self = SenderState {
+            run: Some(run),
+            former_run: self.run,
+            is_watched,
+            turn,
+            ..Default::default()
+        };
     }
 
     /// Whether nothing up to this batch will be delivered any more.
@@ -105,9 +116,10 @@ impl SenderState {
         }
     }
 
-    /// The last heartbeat of a peer that counts for a majority.
-    fn member_heartbeat(&self) -> Option<&Heartbeat> {
-        self.heartbeat.as_ref().filter(|_| self.standing == Standing::Heard)
+    /// Whether the peer counts for a majority. One that was never heard is not given up, so its silence decides.
+    fn is_member(&self) -> bool {
+        let is_awaited = self.run.is_some() || self.silence < PATIENCE;
+        self.is_watched && self.standing == Standing::Heard && is_awaited
     }
 
     fn on_batch_known(&mut self, number: u64) {
@@ -135,8 +147,17 @@ fn ago(ms: u64) -> Option<Instant> {
 
 impl Inbox {
     pub(super) fn new(node: NodeId, run: u64, subscriptions: Arc<SubscriptionTable>) -> Arc<Self> {
-        let (senders, changed, overtaken_at, used) = Default::default();
-        Arc::new(Inbox { node, run, subscriptions, senders, changed, overtaken_at, used })
+        let (senders, changed, overtaken_at, used, is_unused) = Default::default();
+        Arc::new(Inbox {
+            node,
+            run,
+            subscriptions,
+            senders,
+            changed,
+            overtaken_at,
+            used,
+            is_unused,
+        })
     }
 
     pub(super) fn mark_used(&self) {
@@ -144,7 +165,19 @@ impl Inbox {
     }
 
     pub(super) async fn wait_until_used(&self) {
+        self.is_unused.store(true, Ordering::Relaxed);
         self.used.cancelled().await;
+        self.is_unused.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.is_unused.load(Ordering::Relaxed)
+    }
+
+    /// From now on, these peers get heartbeats, and count for a majority.
+    pub(super) fn watch(&self, peers: &[NodeId]) {
+        self.mark_used();
+        peers.iter().for_each(|peer| self.with_sender(*peer, |sender| sender.is_watched = true));
     }
 
     fn with_sender<T>(&self, node: NodeId, change: impl FnOnce(&mut SenderState) -> T) -> T {
@@ -179,10 +212,10 @@ impl Inbox {
     /// does not tell. Peers that are in doubt are asked only if the others are too few.
     pub(super) fn witnesses(&self, fresh: Instant) -> Option<Vec<NodeId>> {
         let senders = self.senders.lock();
-        let members = senders.iter().filter_map(|(node, sender)| {
-            let last = sender.member_heartbeat()?;
-            Some((*node, last.sent_at < fresh || last.status.is_skipped))
-        });
+        let is_doubted = |last: &Heartbeat| last.sent_at < fresh || last.status.is_skipped;
+        let members = senders.iter().filter(|(_, sender)| sender.is_member());
+        let members =
+            members.map(|(node, sender)| (*node, sender.heartbeat.as_ref().is_none_or(is_doubted)));
         members.clone().find(|(_, is_doubted)| *is_doubted)?;
         let asks_all = !is_majority(members.clone().map(|(_, is_doubted)| !is_doubted));
         let asked = members.filter(|(_, is_doubted)| asks_all || !is_doubted);
@@ -191,14 +224,17 @@ impl Inbox {
 
     pub(super) fn has_majority_answered(&self, since: Instant) -> bool {
         let senders = self.senders.lock();
-        let heartbeats = senders.values().filter_map(SenderState::member_heartbeat);
-        is_majority(heartbeats.map(|last| last.sent_at >= since))
+        let members = senders.values().filter(|sender| sender.is_member());
+        is_majority(
+            members
+                .map(|sender| sender.heartbeat.as_ref().is_some_and(|last| last.sent_at >= since)),
+        )
     }
 
     /// Whether these peers and this node are a majority of the nodes that have neither left nor been given up.
     pub(super) fn is_majority_with(&self, peers: &[NodeId]) -> bool {
         let senders = self.senders.lock();
-        let members = senders.iter().filter(|(_, sender)| sender.member_heartbeat().is_some());
+        let members = senders.iter().filter(|(_, sender)| sender.is_member());
         is_majority(members.map(|(node, _)| peers.contains(node)))
     }
 
@@ -264,6 +300,7 @@ impl Inbox {
             let has_failed = sender.silence >= PREDECESSOR_WAIT;
             sender.silence += took;
             if !peers.contains(node) {
+                sender.is_watched = false;
                 let was_asked = sender.heartbeat.take().is_some();
                 if was_asked && sender.standing != Standing::Left && has_failed {
                     self.close(*node, Some(now()), "a silent node was removed");

@@ -188,6 +188,25 @@ async fn a_publisher_that_changes_to_a_node_that_was_just_cut_off_keeps_its_orde
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_publisher_of_a_node_waits_for_a_majority_too() {
+    let mesh = Arc::new(Mesh::default());
+    mesh.isolate(1);
+    (1..=3).for_each(|node| mesh.launch(node));
+    let listener = mesh.listen("c");
+    sleep(2 * INTERVAL).await;
+    let application = async {
+        mesh.at(1).publish(&[message(1)]).await;
+        mesh.at(2).publish(&[message(2)]).await;
+    };
+    let network = async {
+        sleep(PREDECESSOR_WAIT / 2).await;
+        mesh.heal().await;
+    };
+    futures_util::future::join(application, network).await;
+    assert_eq!(listener.take(), Some(vec![1, 2]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_majority_closes_its_subscribers_before_it_publishes() {
     let (mesh, listener) = Mesh::start().await;
     mesh.cuts.lock().extend([(3, 1), (3, 2)]);
