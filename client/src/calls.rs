@@ -11,7 +11,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::ask::{Answer, Ask};
 use super::attempts::{Attempts, Next};
-use super::commands::generic::ignores_request_id;
 use super::error::{Error, Failure};
 use super::node::Node;
 use super::options::Options;
@@ -19,6 +18,7 @@ use super::requests::Consistency;
 use super::router::{Choice, Router};
 use super::security::{Security, invalid};
 use super::sessions::Sessions;
+use super::shared::retry_rules::ignores_request_id;
 use crate::shared::clock::{Instant, now};
 use crate::shared::task;
 use crate::shared::traceparent::Traceparent;

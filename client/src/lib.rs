@@ -72,7 +72,7 @@ pub use commands::fills::FillAnswer;
 pub use commands::generic::CallReply;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
-pub use commands::generic::{ignores_request_id, may_block};
+pub use commands::generic::may_block;
 pub use commands::keys::{About, Deleted, Inspected, Taken};
 pub use commands::locks::{Locked, Unlocked};
 pub use commands::scan::Scan;

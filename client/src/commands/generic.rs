@@ -11,6 +11,7 @@ use crate::calls::{Client, Task};
 use crate::error::{Error, Failure};
 use crate::pb::call_reply::{Kind, List, Pair};
 use crate::requests::GetOptions;
+use crate::shared::retry_rules::ignores_request_id;
 use crate::{Outcome, messages, pb};
 
 /// Added to the first attempt of a script: the default of the nodes' `limits.script_time_max`. Without it, a script
@@ -96,17 +97,6 @@ pub(super) fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Fai
         }
         reply => Ok(reply),
     }
-}
-
-/// Nodes ignore the request id of such a command, so a retry could undo another admin's change.
-#[doc(hidden)]
-pub fn ignores_request_id(args: &[Bytes]) -> bool {
-    let is = |at: usize, word: &str| {
-        args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let changes_libraries = ["load", "delete", "flush", "restore"].iter().any(|word| is(1, word));
-    (is(0, "acl") && (is(1, "setuser") || is(1, "deluser")))
-        || (is(0, "function") && changes_libraries)
 }
 
 /// Whether the node may hold this command until a key has an element, or a lock is free.

@@ -14,6 +14,7 @@ pub mod password_file;
 #[cfg(feature = "tls")]
 pub mod pem;
 pub mod random;
+pub mod retry_rules;
 pub mod stream;
 pub mod task;
 pub mod traceparent;

@@ -129,10 +129,11 @@ fn no_page_names_a_commit() {
     }
 }
 
-/// Relative targets of Markdown links, without anchors.
+/// Relative targets of Markdown links, without anchors. Fenced blocks have no links.
 fn links(text: &str) -> Vec<String> {
-    text.split("](")
-        .skip(1)
+    let prose = text.split("```").step_by(2);
+    prose
+        .flat_map(|part| part.split("](").skip(1))
         .filter_map(|rest| rest.split_once(')'))
         .map(|(target, _)| target.split('#').next().unwrap_or_default().to_owned())
         .filter(|target| !target.is_empty() && !target.contains("://"))

@@ -5,6 +5,7 @@
 //! tell the library not to retry, so that the caller learns their true outcome.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use raftcache_client::shared::retry_rules::ignores_request_id;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::row::{Row, Run};
@@ -101,7 +102,7 @@ impl<'a> CallAttempt<'a> {
 
     /// [`Self::admit`] for a Redis command.
     pub(super) fn admit_call(&mut self, call: GenericCall) -> Result<GenericCall, Error> {
-        if raftcache_client::ignores_request_id(&call.args) {
+        if ignores_request_id(&call.args) {
             return self.admit_write(false).map(|()| call);
         }
         if !matches!(command_table::resolve(&call.args), Some(Ok(row)) if has_effect(row)) {
