@@ -58,14 +58,15 @@ pub async fn versions_are_strings_too(http: &Caller) {
             { "op": "increment", "key": key },
             { "op": "exists", "key": key },
             { "op": "get", "key": key },
-            { "op": "delete", "key": key, "if_version": version },
         ],
     });
     let done = http.post("/cache/batch", &batch).await.json();
     let results = done["results"].as_array().unwrap();
     assert_eq!(string_of(&results[0]["old"], "version"), version);
-    let versions: Vec<Value> = results[..4].iter().map(|one| string_of(one, "version")).collect();
-    assert_eq!(string_of(&results[4], "current_version"), versions[1]);
+    let versions: Vec<Value> = results.iter().map(|one| string_of(one, "version")).collect();
+    let stale = json!({ "operations": [{ "op": "delete", "key": key, "if_version": version }] });
+    let stale = http.post("/cache/batch", &stale).await.json();
+    assert_eq!(string_of(&stale["results"][0], "current_version"), versions[1]);
     let late = http.post("/cache/batch", &batch).await;
     assert_eq!(string_of(&late.json(), "current_version"), versions[1]);
     assert_eq!(http.delete(path).await.status, 204);
