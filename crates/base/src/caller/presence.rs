@@ -1,14 +1,20 @@
 //! Whether the client of a connection still waits for its replies. The service asks, and the front end answers.
 
-use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::net::TcpStream;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::interruptions::{Interruption, Interruptions};
+
+/// The event of a close or half-close, also behind unread input such as the last record of TLS.
+#[cfg(target_os = "linux")]
+const INPUT_END: PollFlags = PollFlags::RDHUP;
+#[cfg(not(target_os = "linux"))]
+const INPUT_END: PollFlags = PollFlags::HUP;
 
 /// Its locks are parking_lot's: held for a copy, or for one system call.
 #[derive(Debug)]
@@ -16,7 +22,7 @@ pub struct ClientPresence {
     opened: Instant,
     is_in_doubt: AtomicBool,
     has_left: AtomicBool,
-    /// A second, non-blocking handle on the socket of a Redis client in doubt.
+    /// A second handle on the socket of a Redis or HTTP client in doubt.
     socket: Mutex<Option<TcpStream>>,
     /// The front end has had time to look at the socket since this interruption.
     checked: Mutex<Interruption>,
@@ -88,11 +94,10 @@ impl ClientPresence {
 
     #[cold]
     fn has_input_ended(&self) -> bool {
-        match self.socket.lock().as_ref().map(|socket| socket.peek(&mut [0])) {
-            Some(Ok(bytes)) => bytes == 0,
-            Some(Err(error)) => !matches!(error.kind(), WouldBlock | Interrupted),
-            None => false,
-        }
+        self.socket.lock().as_ref().is_some_and(|socket| {
+            let at_once = Timespec::default();
+            poll(&mut [PollFd::new(socket, INPUT_END)], Some(&at_once)).is_ok_and(|ready| ready > 0)
+        })
     }
 
     /// The interruption for which a request that `began` then must check its client. `at` is the present time.
@@ -127,7 +132,7 @@ impl ClientPresence {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
+    use std::io::{Read as _, Write as _};
     use std::net::{Shutdown, TcpListener};
 
     use super::*;
@@ -137,16 +142,18 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (socket, presence) = (listener.accept().unwrap().0, ClientPresence::default());
-        socket.set_nonblocking(true).unwrap();
         presence.set_in_doubt(true);
         presence.lend_socket(|| socket.try_clone().ok());
+        client.write_all(b"x").unwrap();
+        assert_eq!(socket.peek(&mut [0]).unwrap(), 1);
         assert!(!presence.has_left_by_now());
 
         client.shutdown(Shutdown::Write).unwrap();
-        socket.set_nonblocking(false).unwrap();
+        poll(&mut [PollFd::new(&socket, INPUT_END)], None).unwrap();
         assert!(!presence.has_left() && presence.has_left_by_now());
 
         presence.set_in_doubt(false);
+        assert_eq!((&socket).read(&mut [0]).unwrap(), 1);
         drop(socket);
         assert_eq!(client.read(&mut [0]).unwrap(), 0, "no handle is left");
     }
