@@ -14,8 +14,6 @@ from programs import EXAMPLES, build, login
 
 from benches.local_cluster import PATIENCE_S
 
-pytestmark = pytest.mark.long
-
 CALLERS = 100
 # Two keys for each of the nine in ten callers that write.
 KEYS = 18
@@ -102,7 +100,7 @@ def calling(examples, cluster):
         wait_for_watches(cluster, groups.values())
 
 
-@pytest.fixture(scope="module", params=[[kill, pause], [pause, stop, kill] * 3], ids=["once", "thrice"])
+@pytest.fixture(scope="module", params=[[kill, pause], pytest.param([pause, stop, kill] * 3, marks=pytest.mark.long)], ids=["once", "long"])
 def groups(request, shared_secure_cluster, tmp_path_factory):
     """By example, its callers after the faults, or the reason to skip it."""
     cluster, examples, skipped = shared_secure_cluster, {}, {}

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt as _;
 use prometheus::{IntCounterVec, IntGauge};
+use raftcache_base::caller::presence::ClientPresence;
 use raftcache_base::caller::read_gate::ReadGate;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
@@ -19,7 +20,6 @@ use tokio::net::TcpStream;
 use tokio::task::coop;
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use tonic::transport::server::Connected;
 
 use super::activity::{Activity, CloseReason};
 use super::http2_input::Http2Input;
@@ -281,9 +281,18 @@ impl Connection {
         polled
     }
 
+    /// An HTTP client gives a request up by its close, and has only one at a time.
     #[inline]
-    fn before_write(&mut self) -> io::Result<()> {
+    fn http_client(&self) -> Option<&ClientPresence> {
+        (self.gate.is_some() && self.http2.is_none()).then(|| &*self.activity.replies().client)
+    }
+
+    #[inline]
+    pub(super) fn before_write(&mut self) -> io::Result<()> {
         self.is_flushed = false;
+        if let Some(client) = self.http_client() {
+            client.set_in_doubt(false);
+        }
         self.activity.unsent_pops.check_leases()
     }
 
@@ -364,14 +373,6 @@ impl Drop for Connection {
     }
 }
 
-impl Connected for Connection {
-    type ConnectInfo = ConnectionHandle;
-
-    fn connect_info(&self) -> ConnectionHandle {
-        self.handle()
-    }
-}
-
 impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -385,6 +386,9 @@ impl AsyncRead for Connection {
         }
         if let Some(http2) = &mut this.http2 {
             ready!(http2.poll_resets_paid(cx));
+        }
+        if let Some(client) = this.http_client().filter(|client| client.is_in_doubt()) {
+            client.lend_socket(|| this.duplicate());
         }
         let before = buf.filled().len();
         let paced = this.gate.as_ref().filter(|gate| gate.is_paced()).cloned();
@@ -467,7 +471,7 @@ impl AsyncWrite for Connection {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::Wake;
     use std::time::Duration;
@@ -516,7 +520,7 @@ mod tests {
     }
 
     /// A connection whose client sends nothing.
-    async fn connect() -> (Connection, TcpStream) {
+    pub(in crate::socket) async fn connect() -> (Connection, TcpStream) {
         let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
         let (limits, cancel) = (ClientLimits::default(), CancellationToken::new());

@@ -19,6 +19,7 @@ pub(super) const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 pub(super) const SETTINGS: u8 = 4;
 const CONTINUATION: u8 = 9;
+pub(super) const END_STREAM: u8 = 1;
 pub(super) const END_STREAM_AND_HEADERS: u8 = 5;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
@@ -161,7 +162,6 @@ mod tests {
     use crate::testing::fake::{FrontEnds, eventually};
 
     const DATA: u8 = 0;
-    const END_STREAM: u8 = 1;
     const END_HEADERS: u8 = 4;
     const GOAWAY: u8 = 7;
     const CANCEL: [u8; 4] = [0, 0, 0, 8];

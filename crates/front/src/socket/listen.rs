@@ -25,6 +25,7 @@ use super::connection::Connection;
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Full};
 use super::tracking::ConnectionHandle;
 use super::unix_socket::{UNIX_PEER, UnixPort};
+use super::whole_replies::WholeReplies;
 use crate::front_limits::ClientLimits;
 use crate::metrics::FrontMetrics;
 
@@ -205,11 +206,11 @@ impl Listener {
     }
 
     /// The connections as tonic takes them.
-    pub fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
+    pub fn into_stream(self) -> impl Stream<Item = io::Result<WholeReplies>> {
         stream::unfold(self, |mut listener| async move {
             let (mut connection, _) = listener.next_gated().await;
             connection.http2 = Some(Box::default());
-            Some((Ok(connection), listener))
+            Some((Ok(WholeReplies::new(connection)), listener))
         })
     }
 }

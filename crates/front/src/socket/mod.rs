@@ -15,4 +15,5 @@ pub mod timeout;
 pub mod tracking;
 pub mod unix_socket;
 pub(crate) mod unsent_pops;
+mod whole_replies;
 mod wrong_transport;
