@@ -53,7 +53,7 @@ names! {
     Via {
         /// One gRPC call an operation.
         Unary = "unary",
-        /// The same, with a new idempotency key for each write.
+        /// One gRPC call an operation, with a new idempotency key for each write.
         UnaryKeyed = "unary-keyed",
         /// gRPC `Pipeline` streams, one a connection.
         Pipeline = "pipeline",

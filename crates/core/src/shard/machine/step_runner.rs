@@ -10,9 +10,9 @@ use crate::types::{Query, Refusal, Reply, TransactionStep, UndoCause};
 /// What happens to a transaction when a step meets a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum AtLimit {
-    /// It has no effect.
+    /// The transaction has no effect.
     Refuse,
-    /// It has no effect, and no step runs behind one that has an `UndoCause`.
+    /// The transaction has no effect, and no step runs behind one that has an `UndoCause`.
     Undo,
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
     Pause,

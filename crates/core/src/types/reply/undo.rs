@@ -8,9 +8,9 @@ use crate::types::{Command, TransactionStep, Version};
 /// Why a step has undone its transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UndoCause {
-    /// Invariant: it is not transient.
+    /// The step was refused. Invariant: the refusal is not transient.
     Refused(Box<Refusal>),
-    /// Its condition did not hold, or its lock is not the caller's.
+    /// The step's condition did not hold, or its lock is not the caller's.
     Condition {
         /// Version the key has after the earlier steps, `None` if it is absent.
         current: Option<Version>,
