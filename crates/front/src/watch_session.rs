@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::FrontLimits;
 use crate::access::Sender;
 use crate::front_end::{FrontEnd, RequestContext};
+use crate::overload_wait::OverloadWait;
 use crate::socket::activity::Activity;
 use crate::validate::{self, invalid};
 
@@ -34,6 +35,7 @@ const BUDGET_RETRY: Duration = Duration::from_millis(20);
 const RIGHTS_MARK: char = '.';
 
 /// The request, as both protocols have it.
+#[derive(Clone)]
 pub(crate) struct WatchParameters {
     pub keys: KeyMatch,
     pub database: u32,
@@ -84,6 +86,13 @@ impl WatchItem {
 pub(crate) type WatchMessages = BoxStream<'static, Result<(WatchMessage, String), Error>>;
 
 impl WatchParameters {
+    fn bytes(&self) -> usize {
+        match &self.keys {
+            KeyMatch::Key(key) | KeyMatch::Prefix(key) => self.cursor.len() + key.len(),
+            KeyMatch::All => self.cursor.len(),
+        }
+    }
+
     fn filter(&self, limits: &FrontLimits) -> Result<Filter, Error> {
         let key_max = limits.commands.key_max;
         match &self.keys {
@@ -192,11 +201,27 @@ impl WatchCaller {
     }
 }
 
-/// Starts a watch. The call's deadline bounds only the start.
+/// Starts a watch, and waits while full queues refuse it. The call's deadline bounds only the start.
 ///
 /// # Errors
 /// Invalid parameters, a missing right, a rate limit, or the error of `Messaging::watch`.
 pub(crate) async fn open(
+    front: &FrontEnd,
+    parameters: WatchParameters,
+    mut call: RequestContext<'_>,
+    activity: Option<Arc<Activity>>,
+) -> Result<WatchMessages, Error> {
+    let mut wait = OverloadWait::new(front, parameters.bytes());
+    loop {
+        let error = match try_open(front, parameters.clone(), call, activity.clone()).await {
+            Ok(messages) => return Ok(messages),
+            Err(error) => error,
+        };
+        wait.pause(error, &mut call).await?;
+    }
+}
+
+async fn try_open(
     front: &FrontEnd,
     parameters: WatchParameters,
     call: RequestContext<'_>,
