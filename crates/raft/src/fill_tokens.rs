@@ -114,7 +114,7 @@ pub enum TokenState {
     Current,
     /// It has expired, and its key is unchanged.
     Overdue,
-    /// Another leader has issued it at this version, or it is forgotten or revoked. Apply detects the changes since then.
+    /// Another leader or shard has issued it at this version, or it is forgotten or revoked. Apply detects the changes since then.
     IssuedAt(Version),
     Invalid,
 }

@@ -1,4 +1,4 @@
-//! What the source of a migration knew about keys that have existed, for the watches that began there
+//! What the source of a migration knew about keys that have existed or were deleted, for the watches and fills that began there
 //! (docs/adr/0071-flushes-and-watches.md). A format of level 6.
 //!
 //! Its versions are the source's, which mean nothing beside those of the target's own removed keys. So it is kept apart.
@@ -36,8 +36,15 @@ impl RemovedKey {
     }
 }
 
+/// The hash under which a handover has the deletes of a key. Watches do not look it up.
+pub fn hash_of_delete(hash: u32) -> u32 {
+    !hash
+}
+
 #[derive(Clone, Debug)]
 pub struct RemovalHandover {
+    /// The source's version. A fill token has only the low bits of an earlier one.
+    pub source_version: u64,
     /// Any key may have existed up to this version.
     floor: u64,
     /// The newest. Invariant: at most `KEYS_MAX`, sorted, and all above the floor.
@@ -46,18 +53,22 @@ pub struct RemovalHandover {
 
 impl RemovalHandover {
     /// Raises the floor to the keys that it leaves out.
-    pub fn new(mut floor: u64, keys: impl Iterator<Item = RemovedKey>) -> Self {
+    pub fn new(
+        source_version: u64,
+        mut floor: u64,
+        keys: impl Iterator<Item = RemovedKey>,
+    ) -> Self {
         let mut keys = Vec::from_iter(keys);
         if let Some(at) = keys.len().checked_sub(KEYS_MAX + 1) {
             floor = floor.max(keys.select_nth_unstable(at).1.version);
         }
         let mut keys = Vec::from_iter(keys.iter().copied().filter(|key| key.version > floor));
         keys.sort_unstable();
-        RemovalHandover { floor, keys }
+        RemovalHandover { source_version, floor, keys }
     }
 
     pub fn with(&self, more: impl Iterator<Item = RemovedKey>) -> Self {
-        Self::new(self.floor, self.keys.iter().copied().chain(more))
+        Self::new(self.source_version, self.floor, self.keys.iter().copied().chain(more))
     }
 
     /// Whether a key of this hash may have existed with a higher version.
@@ -67,10 +78,12 @@ impl RemovalHandover {
     }
 
     pub fn digest(&self) -> u64 {
-        self.keys.iter().fold(self.floor, |digest, key| fold(&[digest, key.digest()]))
+        let versions = fold(&[self.source_version, self.floor]);
+        self.keys.iter().fold(versions, |digest, key| fold(&[digest, key.digest()]))
     }
 
     pub fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.source_version);
         put_varint(out, self.floor);
         self.keys.iter().for_each(|key| key.encode(out));
     }
@@ -80,10 +93,11 @@ impl RemovalHandover {
     /// # Errors
     /// If it is malformed.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let source_version = get_varint(input, WHAT)?;
         let (floor, mut keys) = (get_varint(input, WHAT)?, Vec::new());
         while !input.is_empty() {
             keys.push(RemovedKey::decode(input)?);
         }
-        Ok(Self::new(floor, keys.into_iter()))
+        Ok(Self::new(source_version, floor, keys.into_iter()))
     }
 }

@@ -4,7 +4,9 @@
 //! present key shows that by its version; an absent key has none. So the latest removal is kept for each of a fixed
 //! number of buckets of the key hash: a fixed number of bytes, the same on every replica. Keys that share a bucket
 //! sometimes refuse each other's fills, which costs a fill and never gives a wrong value. Below level 5, the
-//! watches of absent keys use it too (see `removed_keys.rs`).
+//! watches of absent keys use it too.
+//!
+//! From level 6 on, only flushes are noted here, and `removed_keys.rs` has the keys. The buckets keep the earlier removals.
 
 use bytes::Bytes;
 
@@ -76,6 +78,11 @@ impl Removals {
     /// The latest removal of a key of this hash, or later; 0 for never.
     pub fn last(&self, hash: u32) -> u64 {
         self.get(hash as usize % BUCKETS).max(self.floor)
+    }
+
+    /// The latest removal of any key; 0 for never.
+    pub fn latest(&self) -> u64 {
+        (0..BUCKETS).map(|bucket| self.get(bucket)).fold(self.floor, u64::max)
     }
 
     /// Order-independent hash; 0 while nothing was removed.

@@ -4,6 +4,9 @@
 //! with a higher version was removed. So each removed entry leaves its hash and its own version, not that of the
 //! removal: the removal of a key that is older than the watch never matters.
 //!
+//! A fill is also refused by the delete of an old or absent key. So from level 6 on, a second table has the version of
+//! each delete (docs/adr/0007-fill-tokens.md). No number of deletes can abort a watch.
+//!
 //! A bucket keeps its highest versions. Once it is full, the lowest of them stands for all other keys. So no key is
 //! missed, and the state does not depend on the order of the removals, which can differ between replicas (INV-3).
 
@@ -12,20 +15,22 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use super::digest::fold;
-use super::removal_handover::{RemovalHandover, RemovedKey};
+use super::removal_handover::{RemovalHandover, RemovedKey, hash_of_delete};
 use crate::types::database::DATABASES;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_bytes, put_varint};
 use crate::types::{Database, Level, MigrationId};
 
-/// Tag among the records of a snapshot. Its body is `DATABASES_BODY` and two versions for each database, or `KEYS_BODY`
-/// and the hash and version of some keys, or `HANDOVER_BODY`, a migration and its handover. A migration has only the last.
+/// Tag among the records of a snapshot. Its body is `DATABASES_BODY` and two versions for each database, or `KEYS_BODY` or
+/// `DELETES_BODY` and the hash and version of some keys, or `HANDOVER_BODY`, a migration and its handover. A migration has only
+/// the last.
 pub(super) const RECORD_REMOVED_KEYS: u8 = 32;
 const DATABASES_BODY: u8 = 0;
 const KEYS_BODY: u8 = 1;
 const HANDOVER_BODY: u8 = 2;
+const DELETES_BODY: u8 = 3;
 const WHAT: &str = "removed keys";
 
-/// With `BUCKET_KEYS`, at most 816 KiB. 30,000 keys fill one bucket in about 17,000.
+/// With `BUCKET_KEYS`, at most 816 KiB in a table. 30,000 keys fill one bucket in about 17,000.
 const BUCKETS: usize = 2 * 1024;
 const BUCKET_KEYS: usize = 32;
 /// Buckets are allocated by pages, at their first use: each entry with scripts makes a machine, and removes few keys.
@@ -42,13 +47,21 @@ struct DatabaseVersions {
 }
 
 #[derive(Debug, Default)]
-pub struct RemovedKeys {
+struct VersionTable {
     /// Pages of buckets. Invariant: a bucket is sorted, and has a hash at most once.
     pages: Vec<Vec<Vec<RemovedKey>>>,
+    /// Invariant: the wrapping sum of the digests of all keys.
+    digest: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct RemovedKeys {
+    /// The versions of removed entries.
+    entries: VersionTable,
+    /// The versions of the commands that have deleted a key, or found it absent.
+    deletes: VersionTable,
     /// Empty before the first write, and then one for each database.
     databases: Vec<DatabaseVersions>,
-    /// Invariant: the wrapping sum of the digests of all keys.
-    keys_digest: u64,
     handovers: BTreeMap<MigrationId, RemovalHandover>,
     /// Invariant: the wrapping sum of `of_handover` over them.
     handovers_digest: u64,
@@ -83,16 +96,73 @@ pub(super) fn decode_handover(mut body: Bytes) -> Result<(MigrationId, RemovalHa
 
 /// The lowest level that has a record with this body.
 pub(super) fn level_of_body(body: &[u8]) -> Level {
-    if body.first() == Some(&HANDOVER_BODY) {
-        Level::REMOVAL_HANDOVERS
-    } else {
-        Level::REMOVED_KEYS
+    match body.first() {
+        Some(&HANDOVER_BODY) => Level::REMOVAL_HANDOVERS,
+        Some(&DELETES_BODY) => Level::DELETED_KEYS,
+        _ => Level::REMOVED_KEYS,
     }
 }
 
 /// The page of a hash, and its bucket there.
 fn bucket_of(hash: u32) -> (usize, usize) {
     (hash as usize % BUCKETS / PAGE_BUCKETS, hash as usize % PAGE_BUCKETS)
+}
+
+impl VersionTable {
+    fn note(&mut self, hash: u32, version: u64) {
+        let (new, (page, at)) = (RemovedKey { version, hash }, bucket_of(hash));
+        self.pages.resize_with(BUCKETS / PAGE_BUCKETS, Vec::new);
+        self.pages[page].resize_with(PAGE_BUCKETS, Vec::new);
+        let bucket = &mut self.pages[page][at];
+        let own = bucket.iter().position(|key| key.hash == hash);
+        if let Some(replaced) = own.or((bucket.len() == BUCKET_KEYS).then_some(0)) {
+            if bucket[replaced] >= new {
+                return;
+            }
+            self.digest = self.digest.wrapping_sub(bucket.remove(replaced).digest());
+        }
+        let place = bucket.partition_point(|key| *key < new);
+        bucket.insert(place, new);
+        self.digest = self.digest.wrapping_add(new.digest());
+    }
+
+    /// The highest version of this hash, or a higher one; 0 for none.
+    fn last(&self, hash: u32) -> u64 {
+        let (page, at) = bucket_of(hash);
+        let bucket = self.pages.get(page).and_then(|page| page.get(at));
+        let removed = bucket.and_then(|bucket| {
+            let lowest = bucket.first().filter(|_| bucket.len() == BUCKET_KEYS);
+            bucket.iter().find(|key| key.hash == hash).or(lowest)
+        });
+        removed.map_or(0, |key| key.version)
+    }
+
+    /// The highest version that a forgotten key may have had.
+    fn floor(&self) -> u64 {
+        let full = self.pages.iter().flatten().filter(|bucket| bucket.len() == BUCKET_KEYS);
+        full.map(|bucket| bucket[0].version).max().unwrap_or(0)
+    }
+
+    fn keys(&self) -> impl Iterator<Item = RemovedKey> {
+        self.pages.iter().flatten().flatten().copied()
+    }
+
+    /// The body of one record for each page.
+    fn export(&self, tag: u8) -> impl Iterator<Item = BytesMut> {
+        self.pages.iter().map(move |page| {
+            let mut body = BytesMut::from(&[tag][..]);
+            page.iter().flatten().for_each(|key| key.encode(&mut body));
+            body
+        })
+    }
+
+    fn import(&mut self, input: &mut Bytes) -> Result<(), Error> {
+        while !input.is_empty() {
+            let RemovedKey { version, hash } = RemovedKey::decode(input)?;
+            self.note(hash, version);
+        }
+        Ok(())
+    }
 }
 
 impl RemovedKeys {
@@ -118,47 +188,38 @@ impl RemovedKeys {
             }
         }
         if self.databases.iter().all(|versions| versions.flushed == versions.written) {
-            (self.pages, self.keys_digest) = (Vec::new(), 0);
+            self.entries = VersionTable::default();
         }
     }
 
     /// A key of this hash has existed with this version. Invariant: `on_write` has seen that version or a higher one.
     pub fn note(&mut self, hash: u32, version: u64) {
-        let (new, (page, at)) = (RemovedKey { version, hash }, bucket_of(hash));
-        self.pages.resize_with(BUCKETS / PAGE_BUCKETS, Vec::new);
-        self.pages[page].resize_with(PAGE_BUCKETS, Vec::new);
-        let bucket = &mut self.pages[page][at];
-        let own = bucket.iter().position(|key| key.hash == hash);
-        if let Some(replaced) = own.or((bucket.len() == BUCKET_KEYS).then_some(0)) {
-            if bucket[replaced] >= new {
-                return;
-            }
-            self.keys_digest = self.keys_digest.wrapping_sub(bucket.remove(replaced).digest());
-        }
-        let place = bucket.partition_point(|key| *key < new);
-        bucket.insert(place, new);
-        self.keys_digest = self.keys_digest.wrapping_add(new.digest());
+        self.entries.note(hash, version);
+    }
+
+    /// The command with this version has deleted a key of this hash, or found it absent.
+    pub fn note_delete(&mut self, hash: u32, version: u64) {
+        self.deletes.note(hash, version);
     }
 
     /// The highest version that a removed key of this database and hash has had, or a higher one; 0 for none.
     pub fn last(&self, database: Database, hash: u32) -> u64 {
-        let (page, at) = bucket_of(hash);
-        let bucket = self.pages.get(page).and_then(|page| page.get(at));
-        let removed = bucket.and_then(|bucket| {
-            let lowest = bucket.first().filter(|_| bucket.len() == BUCKET_KEYS);
-            bucket.iter().find(|key| key.hash == hash).or(lowest)
-        });
         let versions = self.databases.get(usize::from(database.number()));
-        removed.map_or(0, |key| key.version).max(versions.map_or(0, |of| of.flushed))
+        self.entries.last(hash).max(versions.map_or(0, |of| of.flushed))
     }
 
-    /// For the target of a migration. Any key of its slots may have existed up to the version `floor`.
-    pub fn to_hand_over(&self, floor: u64) -> RemovalHandover {
-        let buckets = self.pages.iter().flatten();
-        let full = buckets.clone().filter(|bucket| bucket.len() == BUCKET_KEYS);
-        let floors =
-            full.map(|bucket| bucket[0].version).chain(self.databases.iter().map(|of| of.flushed));
-        RemovalHandover::new(floors.fold(floor, u64::max), buckets.flatten().copied())
+    /// The version of the last delete of a key of this hash, or a higher one; 0 for none.
+    pub fn last_delete(&self, hash: u32) -> u64 {
+        self.deletes.last(hash)
+    }
+
+    /// For the target of a migration from a shard at `version`. Any key of its slots may have changed up to `floor`.
+    pub fn to_hand_over(&self, floor: u64, version: u64) -> RemovalHandover {
+        let floor = floor.max(self.entries.floor()).max(self.deletes.floor());
+        let floor = self.databases.iter().map(|of| of.flushed).fold(floor, u64::max);
+        let deletes =
+            self.deletes.keys().map(|key| RemovedKey { hash: hash_of_delete(key.hash), ..key });
+        RemovalHandover::new(version, floor, self.entries.keys().chain(deletes))
     }
 
     pub fn handover(&self, migration: MigrationId) -> Option<&RemovalHandover> {
@@ -182,11 +243,16 @@ impl RemovedKeys {
         Some(handover)
     }
 
+    /// Changes with each removal and each delete.
+    pub fn keys_digest(&self) -> u64 {
+        self.entries.digest.wrapping_add(self.deletes.digest.rotate_left(1))
+    }
+
     /// 0 before the first write.
     pub fn digest(&self) -> u64 {
         self.databases
             .iter()
-            .fold(self.keys_digest.wrapping_add(self.handovers_digest), |hash, of| {
+            .fold(self.keys_digest().wrapping_add(self.handovers_digest), |hash, of| {
                 fold(&[hash, of.written, of.flushed])
             })
     }
@@ -198,11 +264,7 @@ impl RemovedKeys {
             put_varint(&mut databases, versions.written);
             put_varint(&mut databases, versions.flushed);
         }
-        let pages = self.pages.iter().map(|page| {
-            let mut body = BytesMut::from(&[KEYS_BODY][..]);
-            page.iter().flatten().for_each(|key| key.encode(&mut body));
-            body
-        });
+        let pages = self.entries.export(KEYS_BODY).chain(self.deletes.export(DELETES_BODY));
         let own = pages.chain([databases]).filter(|body| body.len() > 1).map(|body| record(&body));
         own.chain(self.handovers.iter().map(|(migration, it)| handover_record(*migration, it)))
             .collect()
@@ -227,12 +289,8 @@ impl RemovedKeys {
                     versions.flushed = get_varint(input, WHAT)?;
                 }
             }
-            KEYS_BODY => {
-                while !input.is_empty() {
-                    let RemovedKey { version, hash } = RemovedKey::decode(input)?;
-                    self.note(hash, version);
-                }
-            }
+            KEYS_BODY => self.entries.import(input)?,
+            DELETES_BODY => self.deletes.import(input)?,
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         }
         finish(input, WHAT)
@@ -256,7 +314,7 @@ mod tests {
         let removal = |n: u64| ((mix(n) % 100) as u32 * BUCKETS as u32, mix(n + 999) % 150);
         let (keys, reversed) = (noted((0..300).map(removal)), noted((0..300).rev().map(removal)));
         assert_eq!((keys.digest(), keys.export()), (reversed.digest(), reversed.export()), "INV-3");
-        assert_eq!(keys.pages[0][0].capacity(), BUCKET_KEYS, "INV-8");
+        assert_eq!(keys.entries.pages[0][0].capacity(), BUCKET_KEYS, "INV-8");
         let mut highest = BTreeMap::new();
         for (hash, version) in (0..300).map(removal) {
             let known = highest.entry(hash).or_insert(0);
@@ -271,7 +329,7 @@ mod tests {
     #[test]
     fn thirty_thousand_keys_hardly_ever_stand_for_another() {
         let keys = noted((1..=30_000).map(|n| (mix(n) as u32, n)));
-        let full = keys.pages.iter().flatten().filter(|bucket| bucket.len() == BUCKET_KEYS);
+        let full = keys.entries.pages.iter().flatten().filter(|bucket| bucket.len() == BUCKET_KEYS);
         assert!(full.count() <= 1);
     }
 
@@ -292,16 +350,19 @@ mod tests {
         let removal =
             |n: u64| (if n < 50 { n as u32 * BUCKETS as u32 } else { mix(n) as u32 }, 9_000 - n);
         for removals in [0..5_000, 50..5_000] {
-            let handover = noted(removals.clone().map(removal)).to_hand_over(0);
+            let handover = noted(removals.clone().map(removal)).to_hand_over(0, 9_000);
             let mut removed = removals.map(removal);
             assert!(removed.all(|(hash, version)| handover.has_existed_since(hash, version - 1)));
             assert!(!handover.has_existed_since(7, 8_990));
         }
         let (mut keys, handover) =
-            (RemovedKeys::default(), noted([(7, 3)].into_iter()).to_hand_over(1));
+            (RemovedKeys::default(), noted([(7, 3)].into_iter()).to_hand_over(1, 4));
         (0..40).for_each(|migration| keys.put_handover(MigrationId(migration), handover.clone()));
         let records = keys.export();
-        assert_eq!((records.len(), &hex(&records[0])[..]), (HANDOVERS_MAX, "20080208010700000003"));
+        assert_eq!(
+            (records.len(), &hex(&records[0])[..]),
+            (HANDOVERS_MAX, "2009020804010700000003")
+        );
     }
 
     #[test]
@@ -315,8 +376,10 @@ mod tests {
         keys.on_flush(None);
         keys.on_write(Database::ZERO, 300);
         keys.note(0x0403_0201, 300);
+        keys.note_delete(0x0403_0201, 301);
         let records = keys.export();
-        let golden = ["20070101020304ac02".to_owned(), format!("202200ac0205{}", "00".repeat(30))];
+        let databases = format!("202200ac0205{}", "00".repeat(30));
+        let golden = ["20070101020304ac02", "20070301020304ad02", &databases[..]];
         assert_eq!(Vec::from_iter(records.iter().map(|record| hex(record))), golden);
         let mut copy = RemovedKeys::default();
         for record in records {

@@ -213,6 +213,8 @@ rules! {
     MESSAGE_REAPING = SIX, has_message_reaping;
     /// Large replies migrate with their slots, so no fence waits for one. The source drops the replies of slots that have left.
     MIGRATING_REPLIES = SIX, has_migrating_replies;
+    /// A shard keeps the hashes of deleted keys, so that neither other keys nor a migration refuse a fill.
+    DELETED_KEYS = SIX, has_deleted_keys;
 }
 
 // Rules of stored formats say which records, fields and commands a level has. They stay, because decoders and apply refuse

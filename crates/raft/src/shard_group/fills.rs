@@ -225,7 +225,14 @@ impl ShardGroup {
             fill.since = self.inner.replica.with_machine(|machine| {
                 let at = (machine.hash_of(&fill.key), &fill.key[..]);
                 let unchanged = machine.version_for(&fill.key);
-                match self.inner.fill_tokens.state_of(at, term, machine.version(), fill.token) {
+                let state_at =
+                    |version| self.inner.fill_tokens.state_of(at, term, version, fill.token);
+                let state = match (state_at(machine.version()), machine.source_version(&fill.key)) {
+                    // The slot's previous shard may have issued it.
+                    (TokenState::Invalid, Some(version)) => state_at(version),
+                    (state, _) => state,
+                };
+                match state {
                     TokenState::Current => Some(unchanged),
                     TokenState::Overdue => {
                         self.inner.fill_counters.late.inc();

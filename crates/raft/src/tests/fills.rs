@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
-use raftcache_core::shard::removals::BUCKETS;
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Error, Expiry, Fill, FillAnswer, Found, GetOrFill,
     Reason, Refusal, Reply, RequestId, TokenAction, Value, ValueKind, Write,
@@ -183,14 +182,14 @@ async fn a_wait_ends_with_its_time_and_a_token_with_its_own() {
     assert!(!is_stored(&leader, token).await);
 }
 
-/// Deletes another key, so that the replicated record of removals cannot vouch for `KEY`.
+/// Deletes as many other keys as the bucket of `KEY` holds, so that the replicated table of deletes cannot vouch for it.
 async fn delete_in_same_bucket(group: &ShardGroup) {
     let hash_of = |key: &[u8]| group.replica().with_machine(|machine| machine.hash_of(key));
-    let bucket_of = |key: &[u8]| hash_of(key) as usize % BUCKETS;
-    let key =
-        (0u32..).map(|n| n.to_string()).find(|key| bucket_of(key.as_bytes()) == bucket_of(&KEY));
-    let key = key.expect("the range is long enough").into();
-    write(group, Command::Delete(Delete { key, condition: Condition::Always })).await;
+    let bucket = hash_of(&KEY) % 2_048;
+    let keys = (0u32..).map(|n| Bytes::from(n.to_string()));
+    for key in Vec::from_iter(keys.filter(|key| hash_of(key) % 2_048 == bucket).take(32)) {
+        write(group, Command::Delete(Delete { key, condition: Condition::Always })).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@
 use super::Machine;
 use crate::shard::keyspace::{Entry, EntryRef, slot_position, slot_position_last};
 use crate::shard::migration::ownership::SlotState;
+use crate::shard::removal_handover::{RemovalHandover, hash_of_delete};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::slot::slot_of;
 use crate::types::{Database, Refusal, Slot, Version, Watch};
@@ -80,14 +81,47 @@ impl Machine {
             true => self.removed_keys.last(Database::of(&watch.key), hash),
             false => self.removals.last(hash),
         };
-        let slot = slot_of(&watch.key);
+        self.is_noted_since(slot_of(&watch.key), since, removed, &[hash])
+    }
+
+    /// Whether a key may have been deleted after this version, or written and then removed. There are no false negatives.
+    pub(super) fn removed_since_token(&self, key: &[u8], since: u64) -> bool {
+        let (hash, slot) = (self.keyspace.hash_of(key), slot_of(key));
+        let removed = self.removals.last(hash);
+        if !self.level.has_deleted_keys() {
+            return removed.max(self.ownership.acquired_version(slot)) > since;
+        }
+        let removed = removed
+            .max(self.removed_keys.last(Database::of(key), hash))
+            .max(self.removed_keys.last_delete(hash));
+        self.is_noted_since(slot, since, removed, &[hash, hash_of_delete(hash)])
+    }
+
+    /// `removed` is the key's last version in this shard's tables. A handover has the key under one of `hashes`.
+    fn is_noted_since(&self, slot: Slot, since: u64, removed: u64, hashes: &[u32]) -> bool {
         let acquired = self.ownership.acquired_version(slot);
         if since >= acquired {
             return removed > since;
         }
-        // The watch began before the slot migrated here. Without a handover, that part of the key's history is unknown.
-        let handover = self.removed_keys.handover(self.ownership.last_migration(slot));
-        removed > acquired || handover.is_none_or(|known| known.has_existed_since(hash, since))
+        // The slot has migrated here since. Without a handover, that part of the key's history is unknown.
+        removed > acquired
+            || self
+                .handover_of(slot)
+                .is_none_or(|known| hashes.iter().any(|hash| known.has_existed_since(*hash, since)))
+    }
+
+    fn handover_of(&self, slot: Slot) -> Option<&RemovalHandover> {
+        self.removed_keys.handover(self.ownership.last_migration(slot))
+    }
+
+    /// The version of the shard that the key's slot came from, at that time.
+    pub fn source_version(&self, key: &[u8]) -> Option<Version> {
+        self.handover_of(slot_of(key)).map(|handover| Version(handover.source_version))
+    }
+
+    /// They change with each write, also with the delete of an absent key.
+    pub(super) fn effect_digests(&self) -> [u64; 3] {
+        [self.content_digest, self.removals.digest(), self.removed_keys.keys_digest()]
     }
 
     /// Without the keys of slots that have left.

@@ -10,6 +10,7 @@ use crate::shard::migration::catch_up::{FENCED_ENTRY_BYTES_MAX, FENCED_TREE_BYTE
 pub use crate::shard::migration::outgoing::MigrationLag;
 use crate::shard::migration::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::shard::migration::outgoing_trees::TreeDelta;
+use crate::shard::removal_handover::RemovalHandover;
 use crate::shard::removed_keys::handover_record;
 use crate::shard::replies::popped_keys::PoppedKey;
 use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;
@@ -192,13 +193,15 @@ impl Machine {
             trees.extend(self.popped.unconfirmed.of_slots(&slots).map(UnconfirmedPop::to_record));
         }
         if self.level.has_removal_handovers() {
-            let acquired = slots.iter().map(|slot| self.ownership.acquired_version(slot)).max();
-            trees.push(handover_record(
-                migration,
-                &self.removed_keys.to_hand_over(acquired.unwrap_or(0)),
-            ));
+            trees.push(handover_record(migration, &self.removal_handover(&slots)));
         }
         Some(FinalDelta { trees, ..delta })
+    }
+
+    pub(super) fn removal_handover(&self, slots: &SlotSet) -> RemovalHandover {
+        let acquired = slots.iter().map(|slot| self.ownership.acquired_version(slot));
+        let floor = acquired.fold(self.removals.latest(), u64::max);
+        self.removed_keys.to_hand_over(floor, self.version)
     }
 
     /// The logical bytes in these slots; `None` if they have more than `keys_max` keys. Linear in the keys.

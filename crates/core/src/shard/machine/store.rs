@@ -166,7 +166,9 @@ impl Machine {
             _ => self.changed(hash),
         }
         // A caller that read the key before this entry was written must not fill it.
-        self.removals.note(hash, version);
+        if !self.level.has_deleted_keys() {
+            self.removals.note(hash, version);
+        }
         if self.level.has_removed_keys() {
             self.removed_keys.note(hash, version);
         }
@@ -308,7 +310,11 @@ impl Machine {
         self.popped.remove(key);
         let hash = self.keyspace.hash_of(key);
         self.changed(hash);
-        self.removals.note(hash, version);
+        if self.level.has_deleted_keys() {
+            self.removed_keys.note_delete(hash, version);
+        } else {
+            self.removals.note(hash, version);
+        }
     }
 
     /// An entry as a reply carries it. Its time to live is by log time alone, so it is the same on every replica.

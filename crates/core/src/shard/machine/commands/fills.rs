@@ -4,12 +4,11 @@ use crate::shard::keyspace::{EntryParts, NEVER, Refill, Shape};
 use crate::shard::machine::Machine;
 use crate::shard::machine::budgets::work::ApplyWork;
 use crate::testing::probe::{Probe, reached};
-use crate::types::slot::slot_of;
 use crate::types::{Condition, Fill, Refusal, Reply, Version};
 
 impl Machine {
     /// The leader vouches that the key did not change from the token up to `since`. Later changes are detected
-    /// here, in the same way on every replica: by the version of a present key, by `removals` for an absent one.
+    /// here, in the same way on every replica: by the version of a present key, by the removed keys for an absent one.
     pub(super) fn fill(&mut self, fill: &Fill, version: u64) -> Reply {
         let is_paged = self.needs_pages(fill.value.data.len()) && !fill.value.kind.is_compressed();
         let refill_bytes = if is_paged { 0 } else { Refill::BYTES };
@@ -21,9 +20,9 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let written = found.map_or(0, |id| self.keyspace.get(id).version);
-        let removed = self.removals.last(self.keyspace.hash_of(&fill.key));
-        let changed = written.max(removed).max(self.ownership.acquired_version(slot_of(&fill.key)));
-        if fill.since.is_none_or(|since| changed > since.0) {
+        let has_changed =
+            |Version(since)| written > since || self.removed_since_token(&fill.key, since);
+        if fill.since.is_none_or(has_changed) {
             reached(Probe::FillRefused);
             return Reply::Refused(Refusal::OutdatedToken);
         }

@@ -192,16 +192,14 @@ impl RequestSteps {
         command.keys().for_each(|key| overlay.before_write(key));
         let (machine, step) = (&mut overlay.machine, TransactionStep::Write(command));
         let version = machine.extra_version();
-        let before = (machine.content_digest, machine.removals.digest());
+        let before = machine.effect_digests();
         machine.budget.request_work = self.work;
         let reply = self.run(machine, source, &step, version, reply_bytes)?;
         self.work = machine.budget.request_work;
         let has_effect = match reply {
             Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. } => false,
             // A call that failed here must not get a second chance at apply.
-            _ if step.call().is_some() => {
-                before != (machine.content_digest, machine.removals.digest())
-            }
+            _ if step.call().is_some() => before != machine.effect_digests(),
             _ => true,
         };
         if !has_effect || !step.other_keys().is_empty() {

@@ -14,8 +14,8 @@ use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Batch, BudgetShare, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry,
-    Flush, FlushTarget, IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch,
-    SetEviction, SetLimit, Size, Version, Write,
+    Fill, Flush, FlushTarget, IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId,
+    RoutingEpoch, SetEviction, SetLimit, Size, Value, ValueKind, Version, Write,
 };
 
 const MIGRATION: MigrationId = MigrationId(7);
@@ -230,6 +230,77 @@ fn a_watch_of_an_absent_key_survives_the_move_of_its_slot_and_misses_no_key() {
         for key in ["{t}earlier", "{t}never"] {
             assert_eq!(aborts(target, key, since), level == Level::FIVE, "{key} at {level}");
         }
+    }
+}
+
+fn is_filled(machine: &mut Machine, key: &str, since: Version) -> bool {
+    let fill = Fill {
+        key: key.to_owned().into(),
+        value: Value { data: "v".into(), kind: ValueKind::Text },
+        soft_ms: None,
+        expiry: Expiry::Never,
+        cost_ms: 0,
+        token: 1,
+        since: Some(since),
+    };
+    match apply(machine, &at(1_000, vec![write(Command::Fill(fill))])).remove(0) {
+        Reply::Set { .. } => true,
+        Reply::Refused(Refusal::OutdatedToken) => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_fill_survives_the_move_of_its_slot_unless_its_key_has_changed() {
+    for (level, others) in [(Level::FIVE, 0), (Level::SIX, 1_000), (Level::SIX, 3_000)] {
+        let mut pair = Pair::new(&["t"]);
+        (pair.source.level, pair.target.level) = (level, level);
+        let run =
+            |machine: &mut Machine, write: Write| drop(apply(machine, &at(1_000, vec![write])));
+        let remove =
+            |machine: &mut Machine, key: &str| run(machine, delete(key, Condition::Always));
+        for key in ["{t}refreshed", "{t}old at source", "{t}old at target"] {
+            run(&mut pair.source, put(key, "v"));
+        }
+        remove(&mut pair.source, "{t}earlier");
+        let since = pair.source.version();
+        run(&mut pair.source, put("{t}written", "v"));
+        run(&mut pair.source, set("{t}expired", "v", Expiry::AfterMs(1), Condition::Always));
+        remove(&mut pair.source, "{t}old at source");
+        remove(&mut pair.source, "{t}absent at source");
+        (0..others).for_each(|n| remove(&mut pair.source, &n.to_string()));
+        (pair.time_ms, pair.target.version) = (1_010, 1 << 30);
+        pair.begin();
+        assert_eq!(pair.finish(), Reply::Done);
+        pair.commit();
+        remove(&mut pair.target, "{t}old at target");
+        remove(&mut pair.target, "{t}absent at target");
+        let target = &mut copy_of(&mut pair.target);
+        let deleted = ["old at source", "old at target", "absent at source", "absent at target"];
+        for key in deleted.into_iter().chain(["written", "expired"]) {
+            assert!(!is_filled(target, &format!("{{t}}{key}"), since), "{key} after {others}");
+        }
+        for key in ["{t}refreshed", "{t}earlier", "{t}never"] {
+            assert_eq!(is_filled(target, key, since), others == 1_000, "{key} after {others}");
+        }
+        let source_version = target.source_version(b"t").map(|version| version.0 >> 20);
+        assert_eq!(source_version, (level == Level::SIX).then_some(0));
+    }
+}
+
+#[test]
+fn a_flush_or_a_delete_below_level_6_refuses_a_fill_also_after_a_move() {
+    for change in [delete("t", Condition::Always), write(Command::Flush(Flush::all()))] {
+        let mut pair = Pair::new(&["t"]);
+        let since = pair.source.version();
+        pair.source.level = Level::FIVE;
+        apply(&mut pair.source, &at(1_000, vec![change]));
+        pair.source.level = Level::SIX;
+        assert!(!is_filled(&mut pair.source, "t", since));
+        pair.begin();
+        assert_eq!(pair.finish(), Reply::Done);
+        pair.commit();
+        assert!(!is_filled(&mut pair.target, "t", since));
     }
 }
 

@@ -92,7 +92,7 @@ impl SlotMove {
             self.source.take_final_delta(MIGRATION).unwrap().into_parts(self.parts);
         let mut bytes = self.stage(parts);
         if self.source.level.has_removal_handovers() {
-            let removed = self.source.removed_keys.to_hand_over(0);
+            let removed = self.source.removal_handover(&SlotSet::from_iter([slot_of(b"t")]));
             bytes -= crate::shard::removed_keys::handover_record(MIGRATION, &removed).len();
         }
         assert_eq!((self.target.bytes(), self.target.staged_bytes()), (0, self.source.bytes()));
