@@ -109,6 +109,9 @@ impl Job {
             if let Some(code) = self.ended(Reach::WithoutDaemons)? {
                 return Ok(code);
             }
+            if self.exit_code.is_none() {
+                self.on_stop(self.pending_stop());
+            }
             self.offer_terminal()?;
             match timeout(POLL_INTERVAL, self.signals.next()).await {
                 // Ctrl-Z must not stop the renewals while the command runs on.
@@ -158,17 +161,32 @@ impl Job {
                 Ok(None) | Err(Errno::CHILD) => return Ok(()),
                 Err(error) => return Err(error).context("cannot wait for the command"),
             };
-            match status.stopping_signal().and_then(Signal::from_named_raw) {
-                Some(Signal::TTIN | Signal::TTOU) => self.wants_terminal = true,
-                // The shell would not see that the command is suspended, and would wait for ever.
-                Some(Signal::TSTP) => self.signal_group(Signal::CONT),
-                _ => {}
-            }
+            self.on_stop(status.stopping_signal().and_then(Signal::from_named_raw));
             let killed = status.terminating_signal().map(|signal| 128 + signal);
             if let Some(code) = status.exit_status().or(killed).filter(|_| pid == self.group) {
                 self.exit_code = Some(code as u8);
             }
         }
+    }
+
+    fn on_stop(&mut self, signal: Option<Signal>) {
+        match signal {
+            Some(Signal::TTIN | Signal::TTOU) => self.wants_terminal = true,
+            // The shell would not see that the command is suspended, and would wait for ever.
+            Some(Signal::TSTP) => self.signal_group(Signal::CONT),
+            _ => {}
+        }
+    }
+
+    /// A stop signal that the first process has not taken. It takes none during `vfork`, and stays there if the signal has
+    /// stopped its new child. `wait` reports neither process then. Only Linux has this file.
+    fn pending_stop(&self) -> Option<Signal> {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.group.as_raw_pid())).ok()?;
+        let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"))?;
+        let pending = u128::from_str_radix(pending.trim(), 16).ok()?;
+        let is_pending = |signal: &Signal| pending & (1 << (signal.as_raw() - 1)) != 0;
+        [Signal::TSTP, Signal::TTIN, Signal::TTOU].into_iter().find(is_pending)
     }
 
     /// A failure shows when the group does not end.

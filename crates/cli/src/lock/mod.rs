@@ -40,7 +40,7 @@ pub enum Command {
     /// get SIGTERM, and SIGKILL within a second.
     ///
     /// The exit code is the command's, or 128 and the number of the signal that ended it. It is 1 if `--wait` has passed,
-    /// 3 if the lock was lost, and 126 or 127 if the command cannot be started.
+    /// 2 if the key holds a value, 3 if the lock was lost, and 126 or 127 if the command cannot be started.
     Run(run::Args),
 }
 

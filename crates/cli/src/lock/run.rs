@@ -149,6 +149,11 @@ impl Contender {
                     }
                     sleep(RETRY_PAUSE).await;
                 }
+                // Its usual exit code would say that the lock is held.
+                Err(error) if error.reason == "wrong_kind" => {
+                    let text = "the key holds a value, not a lock; the command was not run";
+                    return Err(Error::Usage(text.to_owned()).into());
+                }
                 result => return Ok(result?),
             }
         }
