@@ -1,6 +1,11 @@
 """Waiting for a lock, from any node and over gRPC and the Redis protocol."""
 
+import json
+import os
+import signal
 import socket
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -12,6 +17,7 @@ from cache_pb2_grpc import CacheServiceStub
 from benches.local_cluster import PATIENCE_S
 
 HOUR = pb.Ttl(seconds=3600)
+JSON = {"Content-Type": "application/json"}
 
 
 @pytest.fixture
@@ -35,14 +41,14 @@ def release(cache, key, owner, token):
     assert cache.Unlock(pb.UnlockRequest(key=key, owner=owner.encode(), token=token), timeout=PATIENCE_S).unlocked
 
 
+def gauge(node, name):
+    lines = node.request("/metrics").decode().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"raftcache_{name} "))
+
+
 def await_blocked(cluster, count):
     """A client counts as blocked once it has its place."""
-
-    def blocked(node):
-        lines = node.request("/metrics").decode().splitlines()
-        return next(int(line.split()[1]) for line in lines if line.startswith("raftcache_blocked_clients "))
-
-    cluster.wait(f"{count} blocked clients", lambda: sum(blocked(node) for node in cluster.nodes if node.process) == count)
+    cluster.wait(f"{count} blocked clients", lambda: sum(gauge(node, "blocked_clients") for node in cluster.nodes if node.process) == count)
 
 
 def redis_waiter(node, key, owner):
@@ -95,6 +101,31 @@ def test_a_waiter_that_has_gone_takes_nothing(cluster, stubs):
     assert grpc_token(last) > token
 
 
+@pytest.mark.parametrize("protocol", ["grpc", "redis"])
+def test_a_waiter_that_leaves_during_its_commit_gives_the_lock_back(cluster, stubs, protocol):
+    key = f"locks:abandoned:{protocol}"
+    label = f'shard="{cluster.owners([key])[0]}"'
+    leader = max(cluster.nodes, key=lambda node: sum(leads for series, leads in node.metrics("shard_leader").items() if label in series))
+    cache, followers = stubs(cluster)[cluster.nodes.index(leader)], [node for node in cluster.nodes if node is not leader]
+    release(cache, key, "holder", take(cache, key))
+
+    def is_served():
+        # On a slow machine the leader steps down first, and the client stays blocked.
+        return gauge(leader, "requests_in_flight") + gauge(leader, "blocked_clients") > 0
+
+    for node in followers:
+        cluster.pause(node)
+        os.waitpid(node.process.pid, os.WUNTRACED)
+    leave = cache.Lock.future(request(key, "gone")).cancel if protocol == "grpc" else redis_waiter(leader, key, "gone").close
+    cluster.wait("the attempt", is_served)
+    leave()
+    cluster.wait("the attempt's end", lambda: not is_served())
+    for node in followers:
+        cluster.resume(node)
+    cluster.wait_serving()
+    take(cache, key, "next")
+
+
 def test_a_pipeline_that_releases_and_acquires_passes_no_waiter(cluster, stubs):
     caches, key = stubs(cluster), "locks:pipeline"
     token = take(caches[0], key)
@@ -134,6 +165,53 @@ def test_a_break_serves_a_waiter_after_its_grace_period(cluster, stubs):
     cluster.cli("lock", "break", key, "--grace-ms=500")
     assert grpc_token(waiter) > token
     assert waiter.result().expire_at_ms >= earlier.expire_at_ms + 450
+
+
+def test_no_owner_passes_for_a_break(cluster, stubs):
+    cache, key = stubs(cluster)[0], "locks:impostor"
+    token = take(cache, key)
+    waiter = cache.Lock.future(request(key, "next"))
+    await_blocked(cluster, 1)
+    unlock = pb.BatchOperation(unlock=pb.UnlockRequest(key=key, owner=b"holder", token=token))
+    lock = pb.BatchOperation(lock=request(key, "broken:me", wait=None))
+    assert not cache.Batch(pb.BatchRequest(operations=[unlock, lock]), timeout=PATIENCE_S).results[1].lock.held
+    token = grpc_token(waiter)
+    assert json.loads(cluster.nodes[0].request("/admin/locks/break", {"key": key, "grace_ms": 3_600_000}, JSON))["broken"]
+    assert not cache.Lock(request(key, f"broken:{token}", wait=None), timeout=PATIENCE_S).held
+
+
+def lock_run(cluster, key, *command):
+    return [cluster.binary, "lock", "run", key, f"--addr={cluster.addresses('grpc')}", "--", *command]
+
+
+def test_lock_run_tells_a_value_from_a_held_lock(cluster):
+    cluster.cli("set", "locks:value", "1")
+    done = subprocess.run(lock_run(cluster, "locks:value", "echo", "ran"), capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "holds a value" in done.stderr
+
+
+# The child of `vfork` opens both FIFOs before it runs its program.
+SPAWN = """import os, sys
+print(os.getpid(), flush=True)
+opens = [(os.POSIX_SPAWN_OPEN, 8, sys.argv[1], os.O_WRONLY, 0), (os.POSIX_SPAWN_OPEN, 9, sys.argv[2], os.O_RDONLY, 0)]
+os.waitpid(os.posix_spawnp("true", ["true"], os.environ, file_actions=opens), 0)"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the posix_spawn of Linux")
+def test_lock_run_outlasts_ctrl_z_while_its_command_starts_a_child(cluster, tmp_path):
+    began, may_go_on = tmp_path / "began", tmp_path / "may_go_on"
+    os.mkfifo(began)
+    os.mkfifo(may_go_on)
+    with subprocess.Popen(lock_run(cluster, "locks:suspended", sys.executable, "-c", SPAWN, began, may_go_on), stdout=subprocess.PIPE) as run:
+        try:
+            group = int(run.stdout.readline())
+            began.open().close()
+            os.killpg(group, signal.SIGTSTP)
+            may_go_on.open("w").close()
+            assert run.wait(PATIENCE_S) == 0
+        finally:
+            run.kill()
 
 
 def test_six_contenders_share_a_lock_without_polling(cluster, stubs):

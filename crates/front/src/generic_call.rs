@@ -173,7 +173,7 @@ async fn block(
 }
 
 /// Runs an operation. A caller that leaves drops this future, which takes its pop back.
-async fn deliver(
+pub(crate) async fn deliver(
     front: &FrontEnd,
     checked: Checked,
     call: RequestContext<'_>,

@@ -91,12 +91,20 @@ fn may_remove(command: &Command) -> bool {
     removes(command) || is_writing_script(command)
 }
 
-/// Whether the operation may take elements out of a collection for its client.
+/// The `Lock` of a waiter is its pop.
+#[inline]
+fn is_revocable_lock(command: &Command) -> bool {
+    matches!(command, Command::Lock(lock) if lock.is_revocable())
+}
+
+/// Whether the operation may take elements out of a collection, or a revocable lock, for its client.
 #[inline]
 pub fn delivers_elements(operation: &Operation) -> bool {
     match operation {
         Operation::Shard(ShardOp::Write(write)) => {
-            as_pop(&write.command).is_some() || is_writing_script(&write.command)
+            as_pop(&write.command).is_some()
+                || is_writing_script(&write.command)
+                || is_revocable_lock(&write.command)
         }
         Operation::Multi(multi) => steps_deliver(&multi.steps, !multi.is_pipeline()),
         _ => false,
@@ -132,15 +140,19 @@ pub fn needs_client(command: &Command) -> bool {
 /// Whether the command has pops that can be taken back. That must not undo only a part of an atomic transaction.
 pub fn is_revocable(command: &Command) -> bool {
     let pops = || writes_of(command).map(|(_, write)| as_pop(write));
-    pops().flatten().next().is_some_and(|first| {
-        first.origin == CallOrigin::Pipeline
-            || pops().all(|pop| pop.is_some_and(|pop| pop.effect == first.effect))
-    })
+    is_revocable_lock(command)
+        || pops().flatten().next().is_some_and(|first| {
+            first.origin == CallOrigin::Pipeline
+                || pops().all(|pop| pop.is_some_and(|pop| pop.effect == first.effect))
+        })
 }
 
 /// The commands that take back a revocable one. Each key has its own, because slots may have moved apart since.
 pub fn put_backs(command: &Command, id: RequestId, part: u16) -> Vec<PutBack> {
     let mut by_key = BTreeMap::<&Bytes, Vec<PopStep>>::new();
+    if let Command::Lock(lock) = command {
+        by_key.insert(&lock.key, Vec::new());
+    }
     for (index, call) in writes_of(command).filter_map(|(at, write)| Some((at, as_pop(write)?))) {
         for key in &call.keys {
             let pops = by_key.entry(key).or_default();

@@ -282,7 +282,7 @@ rules! {
     UNDONE_BATCHES = SIX, has_undone_batches;
     /// A caller's id can have a fingerprint. A shard then remembers it by itself, outside the window of its session.
     CALLER_IDS = SIX, has_caller_ids;
-    /// A client can wait for a lock, and a `Lock` can give way to waiters. Rules of users can name the `LOCK.` commands.
+    /// A client can wait for a lock, and a `Lock` can have a role, such as giving way. Rules of users can name the `LOCK.` commands.
     LOCK_WAITS = SIX;
 }
 

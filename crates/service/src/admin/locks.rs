@@ -3,6 +3,7 @@
 //! A break adds no rule of apply: it reads the holder, and unlocks in the holder's name.
 
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::shard::digest::mix;
 use raftcache_core::types::commands::{HeldLock, ListLocks};
 use raftcache_core::types::{
     Command, Error, Level, Lock, Refusal, Reply, ShardAnswer, TransactionStep, UndoCause, Unlock,
@@ -25,6 +26,12 @@ impl<G: LocalGroup> Inner<G> {
         self.dispatcher.list_locks(list, &caller).await
     }
 
+    /// A number that no client knows: the node's request ids come from its random seed.
+    fn nonce(&self) -> Result<u64, Error> {
+        let id = self.dispatcher.ids.take()?.id();
+        Ok(mix(mix((id.session ^ id.session >> 64) as u64) ^ id.sequence))
+    }
+
     /// See `Admin::break_lock`.
     pub(crate) async fn break_lock(
         &self,
@@ -35,7 +42,7 @@ impl<G: LocalGroup> Inner<G> {
         let mut steps = vec![Command::Unlock(Unlock { key: key.clone(), owner, token })];
         if grace_ms > 0 {
             // A lock in its place holds off the next holder. It expires by itself, so no second step can be lost.
-            steps.push(Command::Lock(Lock::of_grace(key, token, grace_ms)));
+            steps.push(Command::Lock(Lock::of_grace(key, token, self.nonce()?, grace_ms)));
         }
         let steps = steps.into_iter().map(TransactionStep::Write).collect();
         // Without room for the second lock, the first one stays.

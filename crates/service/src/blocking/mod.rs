@@ -30,7 +30,7 @@
 //!
 //! `XREAD` waits in the same way, but ends with a read, so its waiters take nothing from each other.
 //!
-//! A wait for a lock takes steps 1 to 5, with a `Lock` in place of the pop (`waiter/lock_attempts.rs`). An `Unlock` that is
+//! A wait for a lock takes the same steps, with a `Lock` in place of the pop (`waiter/lock_attempts.rs`). An `Unlock` that is
 //! queued wakes the first waiter, as does the lock's removal or expiry (`waiters/locks.rs`). The leader makes every other `Lock`
 //! give way to that waiter (`raft/key_watches/locks.rs`).
 //!

@@ -52,7 +52,7 @@ metric_set! {
         #[metric(Section::Requests, "seconds")]
         pub lock_waits: HistogramVec = r.latencies("lock_wait_seconds", "Waits for locks in seconds", &["result"]);
         /// Pops whose [client left](blocking.md#a-client-leaves-during-a-pop) or got `UNKNOWN`: `nothing_taken`,
-        /// `put_back`, `key_deleted`, or `failed`, which may have lost elements.
+        /// `put_back`, `key_deleted`, or `failed`, which may have lost elements. The attempt of a waiter for a lock counts as a pop.
         #[metric(Section::Requests, "requests")]
         pub abandoned_pops: IntCounterVec = r.counters("abandoned_pops_total", "Undelivered pops", &["result"]);
         /// Operations forwarded to the shard's leader.

@@ -1,6 +1,8 @@
 //! The keys that were popped from and not deleted since. Only they take an element back (INV-4).
 //!
 //! The keyspace cannot tell: a pop removes the key that it empties, and a later `DEL` finds nothing.
+//!
+//! A waiter's new lock counts as popped under its token, until it is extended or removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

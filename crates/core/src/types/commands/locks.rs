@@ -18,37 +18,62 @@ pub struct Lock {
     pub owner: Bytes,
     /// The lock expires this many milliseconds after the entry's log time.
     pub ttl_ms: u64,
-    /// Locks that the group may hold, this one included. Part of the log, so that replicas whose
-    /// nodes are configured differently decide alike. [`Lock::give_way`] replaces it.
+    /// [`Lock::limit`], and a role such as [`Lock::give_way`] sets. Part of the log, so that replicas whose nodes are
+    /// configured differently decide alike.
     pub locks_max: u32,
 }
 
-/// In place of `Lock::locks_max`, and above the range of its setting.
-const GIVES_WAY: u32 = u32::MAX;
-
-/// Begins the owner of the lock that stands in for a broken one.
-const GRACE_OWNER_PREFIX: &str = "broken:";
+/// The bits of `Lock::locks_max` that hold the limit. The others, far above the range of its setting, hold a role. Only nodes
+/// set a role, and each needs `Level::LOCK_WAITS`.
+const LIMIT_BITS: u32 = u32::MAX >> 2;
+const REVOCABLE: u32 = 1 << 30;
+const GRACE: u32 = 2 << 30;
+const GIVES_WAY: u32 = 3 << 30;
 
 impl Lock {
-    /// The lock that takes the place of a broken one, and holds off the next holder for `ttl_ms`.
-    pub fn of_grace(key: Bytes, broken: Version, ttl_ms: u64) -> Self {
-        let owner = format!("{GRACE_OWNER_PREFIX}{}", broken.0).into();
-        Lock { key, owner, ttl_ms, locks_max: LOCKS_MAX }
+    /// The lock that takes the place of a broken one, and holds off the next holder for `ttl_ms`. Clients must not know
+    /// `nonce`, so that none has the same owner.
+    pub fn of_grace(key: Bytes, broken: Version, nonce: u64, ttl_ms: u64) -> Self {
+        let owner = format!("broken:{}:{nonce:016x}", broken.0).into();
+        Lock { key, owner, ttl_ms, locks_max: GRACE | LOCKS_MAX }
     }
 
     /// See [`Lock::of_grace`]. Such a lock goes ahead of the waiters.
     pub fn is_grace(&self) -> bool {
-        self.owner.starts_with(GRACE_OWNER_PREFIX.as_bytes())
+        self.role() == GRACE
     }
 
     /// Makes the command leave a free lock to its waiters, and reply `NotHeld`. It still extends the owner's own lock.
     pub fn give_way(&mut self) {
-        self.locks_max = GIVES_WAY;
+        self.locks_max = GIVES_WAY | self.limit();
     }
 
     /// See [`Lock::give_way`].
     pub fn gives_way(&self) -> bool {
-        self.locks_max == GIVES_WAY
+        self.role() == GIVES_WAY
+    }
+
+    /// Lets a `PutBack` release the lock that the command creates, until its owner locks or renews it again.
+    pub fn make_revocable(&mut self) {
+        self.locks_max = REVOCABLE | self.limit();
+    }
+
+    /// See [`Lock::make_revocable`].
+    pub fn is_revocable(&self) -> bool {
+        self.role() == REVOCABLE
+    }
+
+    /// Locks that the group may hold, this one included.
+    pub fn limit(&self) -> u32 {
+        self.locks_max & LIMIT_BITS
+    }
+
+    pub(super) fn has_role(&self) -> bool {
+        self.role() != 0
+    }
+
+    fn role(&self) -> u32 {
+        self.locks_max & !LIMIT_BITS
     }
 }
 
@@ -118,9 +143,7 @@ impl CommandBody for Lock {
     }
 
     fn stamp(&mut self, limits: &Limits, _cache: &CacheSettings) {
-        if !self.gives_way() {
-            self.locks_max = limits.locks_max;
-        }
+        self.locks_max = self.role() | limits.locks_max;
     }
 
     fn encode(&self, out: &mut BytesMut) {

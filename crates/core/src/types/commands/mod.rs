@@ -390,7 +390,7 @@ impl Command {
             | Command::SetRole(_)
             | Command::Replicate(_) => Level::TWO,
             Command::SetEviction(settings) => settings.level(),
-            Command::Lock(lock) if lock.gives_way() => Level::LOCK_WAITS,
+            Command::Lock(lock) if lock.has_role() => Level::LOCK_WAITS,
             Command::Expire(Expire { key, .. })
             | Command::GetExpire(Expire { key, .. })
             | Command::Increment(Increment { key, .. })

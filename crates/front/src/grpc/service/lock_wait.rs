@@ -14,12 +14,13 @@ use tonic::{Request, Response, Status};
 
 use super::{CacheGrpc, CallInfo, call_info};
 use crate::front_end::Checked;
+use crate::generic_call::deliver;
 use crate::grpc::commands::KeyRequest as _;
 use crate::grpc::commands::locks::check_lock;
 use crate::grpc::library_retries::CallAttempt;
 
 impl CacheGrpc {
-    /// A caller that leaves drops this future, and with it the wait.
+    /// A caller that leaves drops this future, and with it the wait. A revocable lock that it is just taking is released.
     pub(super) async fn lock_waiting(
         &self,
         request: Request<pb::LockRequest>,
@@ -82,6 +83,10 @@ impl CacheGrpc {
         let timeout = info.timeout.map(|timeout| timeout.saturating_sub(arrived - info.arrived));
         let info = CallInfo { arrived, timeout, ..info.clone() };
         let (call, budget) = (self.context(&info, metadata), ReplyBudget::default());
-        Box::pin(self.front.run(OperationKind::Lock, checked, call, &budget)).await
+        match checked {
+            // No lock waits for its reply to be written.
+            Ok(checked) => Box::pin(deliver(&self.front, checked, call, &budget, &mut None)).await,
+            refused => Box::pin(self.front.run(OperationKind::Lock, refused, call, &budget)).await,
+        }
     }
 }

@@ -19,11 +19,12 @@ use crate::safeguards::FrontSafeguards as _;
 const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 pub(super) fn is_blocking(operation: &Operation) -> bool {
-    let Operation::Shard(ShardOp::Write(Write { command: Command::Call(call), .. })) = operation
-    else {
-        return false;
-    };
-    row_of(call.id).is_some_and(|row| may_wait(row, &call.args))
+    let Operation::Shard(ShardOp::Write(Write { command, .. })) = operation else { return false };
+    match command {
+        Command::Call(call) => row_of(call.id).is_some_and(|row| may_wait(row, &call.args)),
+        Command::Lock(lock) => lock.is_revocable(),
+        _ => false,
+    }
 }
 
 /// Awaits `request`. `None` if its pops have lapsed, or the client of a blocking command has left: as in Redis, a

@@ -90,7 +90,9 @@ async fn nobody_overtakes_a_waiter_and_a_dead_one_loses_its_place() {
     enter_dead_waiter(&pair).await;
     let began = now();
     release(&pair, "holder", held).await;
-    assert_eq!(ask(&pair, "LOCK.ACQUIRE a holder 9").await, Reply::NotHeld { current: None });
+    for line in ["LOCK.ACQUIRE a holder 9", "LOCK.ACQUIRE a broken:1 9"] {
+        assert_eq!(ask(&pair, line).await, Reply::NotHeld { current: None });
+    }
     assert_eq!(token(block(&pair, 1, "LOCK.ACQUIRE a holder 9 WAIT 100").await).await, None);
     assert!(token(block(&pair, 1, "LOCK.ACQUIRE a holder 60000 WAIT 60000").await).await.is_some());
     assert!((now() - began).as_micros() < PLACE_TTL_US as u128 + 500_000);
@@ -114,7 +116,8 @@ async fn the_grace_period_of_a_break_holds_off_the_waiters() {
     let pair = pair();
     let held = take(&pair).await;
     let waiter = block(&pair, 0, "LOCK.ACQUIRE a x 60000 WAIT 500").await;
-    let steps = [unlock("holder", held), Command::Lock(Lock::of_grace("a".into(), held, 60_000))];
+    let steps =
+        [unlock("holder", held), Command::Lock(Lock::of_grace("a".into(), held, 7, 60_000))];
     let both = Transaction::new(Vec::new(), steps.map(TransactionStep::Write).into());
     pair.groups[1].write(vec![Command::Transaction(both).into()], now() + TICK).await.unwrap();
     assert_eq!(token(waiter).await, None);

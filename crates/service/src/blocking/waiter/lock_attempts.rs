@@ -96,7 +96,12 @@ impl Waiter {
                     if sent == Sent::First { sent } else { sent.again_after(now() - self.began) };
                 CallerRequestId { id: attempt_id(id, self.lock_attempts.failed), sent, fingerprint }
             });
-        WaitStep::Run(Box::new(Command::Lock(lock.clone()).into()), request_id)
+        let mut lock = lock.clone();
+        // INV-6: under a request id, a retry may fetch the reply.
+        if request_id.is_none() {
+            lock.make_revocable();
+        }
+        WaitStep::Run(Box::new(Command::Lock(lock).into()), request_id)
     }
 
     /// Fetches the answer of a wait that has ended. It takes no lock, so it needs no id, and is never a remembered reply.

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use crate::redis::cause::Cause;
 use crate::shard::keyspace::{EntryId, EntryParts, Shape};
 use crate::shard::machine::Machine;
 use crate::testing::probe::{Probe, reached};
@@ -83,10 +84,33 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         self.insert(&entry.view());
+        if lock.is_revocable() {
+            self.popped.remove(&lock.key);
+            self.popped.on_pop(&lock.key, version);
+        }
         Reply::Locked {
             token: Version(version),
             deadline: Deadline::new(deadline_ms, self.wall_offset_ms),
         }
+    }
+
+    /// Whether a revocable `Lock` has created the lock, and no other reply has granted it.
+    fn is_lock_revocable(&self, key: &[u8], token: Version) -> bool {
+        self.popped.get(key).is_some_and(|popped| popped.first_version == token.0)
+    }
+
+    /// Releases a lock whose only grant has reached nobody.
+    pub(super) fn revoke_lock(&mut self, key: &[u8], token: Version) -> Reply {
+        if !self.is_lock_revocable(key, token) || self.is_follower() {
+            return Reply::NotFound;
+        }
+        let found = self.find_alive(key);
+        let Some(id) = found.filter(|id| self.keyspace.get(*id).version == token.0) else {
+            return Reply::NotFound;
+        };
+        self.feed_cause(Cause::DEL);
+        self.remove(id);
+        Reply::Done
     }
 
     /// Below level 4, values that expired earlier use up the bound.
@@ -112,7 +136,7 @@ impl Machine {
         }
         let (locks, bytes) = self.keyspace.locks();
         let bytes_max = self.memory_bytes_max() / LOCKS_BYTES_SHARE;
-        let locks_max = self.eviction().budget.scale(lock.locks_max as usize);
+        let locks_max = self.eviction().budget.scale(lock.limit() as usize);
         if locks + count > locks_max {
             return Some(locks_max as u64);
         }
@@ -129,6 +153,10 @@ impl Machine {
         }
         let entry = self.keyspace.clone_with_deadline(id, deadline_ms, token);
         self.replace(id, &entry.view());
+        // This reply may reach the owner, who then relies on the lock.
+        if self.is_lock_revocable(entry.view().key(), Version(token)) {
+            self.popped.remove(entry.view().key());
+        }
         Reply::Locked {
             token: Version(token),
             deadline: Deadline::new(deadline_ms, self.wall_offset_ms),

@@ -1,4 +1,5 @@
-//! `PutBack`: returns the elements in the remembered reply of a pop to their key (docs/adr/0029-blocking.md).
+//! `PutBack`: returns the elements in the remembered reply of a pop to their key, or releases a waiter's lock
+//! (docs/adr/0029-blocking.md).
 
 use crate::redis::pops::{finishes_if_abandoned, inverse_of, step_replies};
 use crate::shard::keyspace::NEVER;
@@ -41,6 +42,9 @@ impl Machine {
                 }
                 Some(version) => (version, large.to_reply()),
             },
+            Some(&StoredReply::Whole(Reply::Locked { token, .. })) => {
+                return self.revoke_lock(&put_back.key, token);
+            }
             Some(StoredReply::Whole(Reply::Refused(Refusal::SessionExpired))) => {
                 return Reply::Refused(Refusal::SessionExpired);
             }

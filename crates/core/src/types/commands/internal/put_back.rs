@@ -9,7 +9,8 @@ use crate::types::wire::{self, get_u64, get_varint, put_varint};
 use crate::types::{IdempotencyKey, RequestId};
 
 /// Returns to `key` the elements that a write under a node's request id has popped from it. If that write was not
-/// applied, it never is. `PutBack` needs a request id of its own, which makes it apply once.
+/// applied, it never is. `PutBack` needs a request id of its own, which makes it apply once. If the write was a
+/// revocable `Lock`, it releases the lock.
 ///
 /// The reply is `Done`; `NotFound` if nothing was popped; `ConditionFailed` if the key was deleted since; or
 /// `SessionExpired` if the pop's reply is forgotten.

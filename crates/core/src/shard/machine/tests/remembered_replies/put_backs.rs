@@ -10,6 +10,7 @@ use crate::testing::mutant::{Safeguard, disable};
 use crate::types::commands::ConfirmPops;
 use crate::types::limits::POP_REPLY_HOLD_MS;
 use crate::types::slot::slot_of;
+use crate::types::waiting::LockState;
 use crate::types::*;
 
 const DELETED: Reply = Reply::ConditionFailed { current: None };
@@ -276,4 +277,29 @@ fn a_put_back_asks_for_the_quota_of_its_elements() {
     let growth = machine.growth(&[Command::PutBack(Box::new(put_back)).into()]);
     assert_eq!(take_back(machine, "lpop a"), [Reply::Done]);
     assert!(growth >= machine.bytes(), "{growth}");
+}
+
+#[test]
+fn a_lock_is_put_back_only_if_no_other_reply_has_granted_it() {
+    let plain = Lock { key: "a".into(), owner: "me".into(), ttl_ms: 60_000, locks_max: 9 };
+    let mut revocable = plain.clone();
+    revocable.make_revocable();
+    let (plain, revocable) = (Command::Lock(plain), Command::Lock(revocable));
+    let abandoned = Write { request_id: Some(id(1).into()), command: revocable.clone() };
+    let command = Command::PutBack(Box::new(put_backs(&revocable, id(1), 0).remove(0)));
+    let put_back = Write { request_id: Some(id(2).into()), command };
+    for (writes, is_held) in [
+        (vec![abandoned.clone(), put_back.clone()], false),
+        (vec![put_back.clone(), abandoned.clone()], false),
+        // All grants have the same token and deadline.
+        (vec![abandoned.clone(), plain.into(), put_back.clone()], true),
+        (vec![revocable.into(), abandoned, put_back], true),
+    ] {
+        let mut machine = Machine::new(config(16 << 20));
+        for write in &writes {
+            machine = restored(&mut machine);
+            send(&mut machine, write.clone());
+        }
+        assert_eq!(machine.lock_state(b"a", 0).unwrap() != LockState::Free, is_held, "{writes:?}");
+    }
 }
