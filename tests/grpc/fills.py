@@ -107,13 +107,31 @@ def test_the_time_of_a_token_is_bounded(cache, key, seconds):
     assert "token_ttl" in error.details()
 
 
-def test_a_fill_outlasts_its_leader(cluster, cache, key):
-    disputed, undisputed = f"{{{key}}}a", f"{{{key}}}b"
-    tokens = {each: token(cache, each) for each in (disputed, undisputed)}
-    cache.Delete(pb.DeleteRequest(key=disputed), timeout=PATIENCE_S)
+def delete_all(cache, keys):
+    deletes = [pb.BatchOperation(delete=pb.DeleteRequest(key=key)) for key in keys]
+    results = cache.Batch(pb.BatchRequest(operations=deletes), timeout=PATIENCE_S).results
+    assert all(result.HasField("delete") for result in results)
+
+
+def test_a_fill_outlasts_its_leader_and_deletes_of_other_keys(cluster, cache, key):
+    keys = [f"{{{key}}}{number}" for number in range(5050)]
+    tokens = {each: token(cache, each) for each in keys[:50]}
+    for first in range(50, len(keys), 500):
+        delete_all(cache, [keys[0], *keys[first : first + 500]])
     [shard] = cluster.owners([key])
     leader, _ = cluster.leaders()[shard]
     order = {"shard": shard, "node": next(node.number for node in cluster.nodes if node.number != leader)}
     cluster.wait("the transfer", lambda: cluster.entry.request("/admin/leaders", order))
     cluster.wait("the next leader", lambda: cluster.leaders()[shard][0] == order["node"])
-    assert [is_stored(cache, *each) for each in tokens.items()] == [False, True]
+    assert [is_stored(cache, *each) for each in tokens.items()] == [False] + [True] * 49
+
+
+def test_a_fill_outlasts_the_move_of_its_slot(new_cluster):
+    cluster, keys = new_cluster(), [str(number) for number in range(200)]
+    with cluster.channel(cluster.entry) as channel:
+        cache = CacheServiceStub(channel)
+        tokens, before = {key: token(cache, key) for key in keys}, cluster.owners(keys)
+        delete_all(cache, keys[::2])
+        cluster.cli("shard", "add")
+        assert cluster.owners(keys)[1::2] != before[1::2]
+        assert [is_stored(cache, *each) for each in tokens.items()] == [False, True] * 100
