@@ -34,6 +34,7 @@ stage_common() {
   install -D -m 644 -t "$share/doc/raftcache" "$repository/README.md"
   install -D -m 644 -t "$share/doc/raftcache/examples" "$repository/deploy/haproxy.cfg"
   install -D -m 644 -t "$share/raftcache/proto" "$repository"/proto/{admin.proto,cache.proto,service_config.json}
+  install -D -m 644 -t "$share/raftcache/proto/java" "$repository/proto/java/cache.proto"
   "$repository/deploy/licences.sh" "$share/doc/raftcache"
 }
 

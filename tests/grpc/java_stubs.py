@@ -19,7 +19,7 @@ def test_no_two_fields_have_the_same_accessor(tmp_path):
     commands = re.search(r"runs it for java -->\n```sh\n(.*?)```", page, re.DOTALL)[1]
     (tmp_path / "proto").symlink_to(REPOSITORY / "proto")
     subprocess.run(["sh", "-ec", commands], cwd=tmp_path, check=True)
-    subprocess.run(["protoc", "-Isrc/main/proto", "-Iproto", "--java_out=src/main/java", "admin.proto"], cwd=tmp_path, check=True)
+    subprocess.run(["protoc", "-Iproto/java", "-Iproto", "--java_out=src/main/java", "admin.proto"], cwd=tmp_path, check=True)
     interfaces = (tmp_path / "src/main/java/io/raftcache").glob("*OrBuilder.java")
     methods = Counter((file.name, method) for file in interfaces for method in re.findall(r"\b(?:get|has)\w+\([\w ]*\);", file.read_text()))
     assert ("GetRequestOrBuilder.java", "getKeyRaw();") in methods

@@ -8,8 +8,13 @@ const FIRST_LINE: &str = "<!-- Generated from the source by `make docs`. Do not 
 /// With `GENERATE=1` it writes the file instead.
 #[track_caller]
 pub fn assert_current(page: &str, text: &str) {
+    assert_file_current(page, &format!("{FIRST_LINE}\n{}\n", text.trim_end()));
+}
+
+/// [`assert_current`] for a file that is not Markdown.
+#[track_caller]
+pub fn assert_file_current(page: &str, rendered: &str) {
     let path = repository().join(page);
-    let rendered = format!("{FIRST_LINE}\n{}\n", text.trim_end());
     if std::env::var_os("GENERATE").is_some_and(|value| value == "1") {
         std::fs::write(path, rendered)
             .unwrap_or_else(|error| panic!("cannot write {page}: {error}"));
@@ -17,7 +22,7 @@ pub fn assert_current(page: &str, text: &str) {
     }
     let stored = std::fs::read_to_string(path)
         .unwrap_or_else(|error| panic!("cannot read {page}: {error}; run make docs"));
-    if let Some((line, stored, rendered)) = first_difference(&stored, &rendered) {
+    if let Some((line, stored, rendered)) = first_difference(&stored, rendered) {
         panic!(
             "{page}:{line} is stale; run make docs\n  the page: {stored:?}\n  the code: {rendered:?}"
         );

@@ -1,6 +1,7 @@
 //! Renders `docs/reference/grpc.md` from `proto/cache.proto`, and `docs/reference/grpc-admin.md` from `proto/admin.proto`.
+//! Also derives `proto/java/cache.proto`.
 
-use crate::generated::assert_current;
+use crate::generated::{assert_current, assert_file_current};
 use crate::pages::read;
 
 const INTRODUCTION: &str = r#"# gRPC
@@ -36,14 +37,13 @@ Applications need only `cache.proto`, which imports nothing. The packages have i
 | Java | the package `io.raftcache` |
 | C# | the namespace `Raftcache` |
 
-For Java and Kotlin, generate from a copy in which `key_bytes` is named `key_raw`, and so on. Otherwise protoc writes `getKeyBytes()`
-for both `key` and `key_bytes`, which does not compile. Field names are not sent, so the copy is the same interface.
+For Java and Kotlin, use [`java/cache.proto`](../../proto/java/cache.proto). It is the same interface, in which `key_bytes` is named
+`key_raw`, and so on. With the usual names, protoc writes `getKeyBytes()` for both `key` and `key_bytes`, which does not compile.
 
 <!-- not run: tests/grpc runs it for java -->
 ```sh
-mkdir -p src/main/proto src/main/java
-sed 's/_bytes = /_raw = /' proto/cache.proto > src/main/proto/cache.proto
-protoc -I src/main/proto --java_out=src/main/java cache.proto
+mkdir -p src/main/java
+protoc -I proto/java --java_out=src/main/java cache.proto
 ```
 
 ## Share a channel
@@ -178,4 +178,19 @@ fn grpc_reference_is_current() {
 fn grpc_admin_reference_is_current() {
     let page = render(ADMIN_INTRODUCTION, "proto/admin.proto");
     assert_current("docs/reference/grpc-admin.md", &page);
+}
+
+/// protoc has no option that renames an accessor, and does not notice that a string's `getKeyBytes()` collides.
+#[test]
+fn java_copy_of_the_reference_is_current() {
+    let proto = read("proto/cache.proto");
+    let (notice, rest) = proto.split_once("//\n// Wire rules").expect("the second paragraph");
+    assert!(notice.contains("java/cache.proto"), "{notice}");
+    let copy = format!(
+        "// Generated from ../cache.proto by `make docs`. Do not edit.\n\
+         // The same interface, with field names whose accessors do not collide in Java.\n\
+         //\n// Wire rules{}",
+        rest.replace("_bytes", "_raw")
+    );
+    assert_file_current("proto/java/cache.proto", &copy);
 }
