@@ -346,6 +346,7 @@ impl Machine {
         let positions = positions(&batch.writes);
         assert!(positions <= BATCH_WRITES_MAX || self.is_long(), "a batch is bounded at both ends");
         self.feed_entry(index);
+        self.fit_caller_ids();
         self.advance_log_time(batch);
         self.reap(REAP_STEP + 2 * positions);
         self.uploads.expire(self.log_time_ms, &mut self.garbage.trees);

@@ -74,7 +74,7 @@ impl Machine {
             for piece in outgoing.replies.next_pieces(&self.migrating_replies(&outgoing.slots)) {
                 writer.tree_record(&piece.to_record());
             }
-            self.retries.caller_ids.read_pages(self.retries.now());
+            self.retries.caller_ids.read_pages();
         } else {
             self.read_unread_positions(&mut outgoing, &mut writer);
         }

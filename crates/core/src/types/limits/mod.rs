@@ -225,6 +225,8 @@ pub const SESSION_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const CALLER_IDS_MAX: usize = 4_000_000;
 /// Bytes of the encoded replies to the newest of those ids.
 pub const RECENT_REPLIES_BYTES_MAX: usize = 7 * 1024 * 1024;
+/// Those hashes and replies together also take at most these bytes and half of the shard's size.
+pub const CALLER_IDS_BASE_BYTES: usize = 3 * 1024 * 1024;
 /// A longer encoded reply is remembered in a session instead.
 pub const RECENT_REPLY_BYTES_MAX: usize = 1024;
 /// Bytes of pinned replies per `Origin` from which on a group refuses pops. The last admitted pop may exceed it.

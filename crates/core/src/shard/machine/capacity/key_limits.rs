@@ -10,7 +10,7 @@ use crate::types::database::client_key;
 use crate::types::limits::{
     FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, collection_share_of,
 };
-use crate::types::{Refusal, RequestLimits};
+use crate::types::{BUDGET_SHARES, Refusal, RequestLimits};
 
 /// Longest value whose exact size a refusal reports.
 const LENGTH_REPORTED_MAX: usize = 1 << 30;
@@ -37,6 +37,14 @@ impl Machine {
     #[inline]
     fn node_bytes(&self) -> Option<u64> {
         Some(self.eviction().sizes.node_bytes).filter(|bytes| *bytes > 0)
+    }
+
+    /// Sizes the caller ids by the logged memory of one share. The quota would not do: a limit that falls forgets ids.
+    #[inline]
+    pub(in crate::shard::machine) fn fit_caller_ids(&mut self) {
+        let of_node = self.node_bytes().map_or(u64::MAX, |bytes| bytes / BUDGET_SHARES as u64);
+        let bytes = self.first_bytes_max.min(of_node).min(self.unspillable_max());
+        self.retries.caller_ids.fit_to(bytes);
     }
 
     /// The largest quota that the shard can get.

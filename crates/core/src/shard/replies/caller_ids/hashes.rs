@@ -1,4 +1,4 @@
-//! The hashes of the ids that were applied: eight bytes for each id and slot.
+//! The hashes of the ids that were applied: eight bytes for each id and slot. An old id of many slots has one for all.
 
 use std::sync::Arc;
 
@@ -11,6 +11,12 @@ const BUCKET_BITS: u32 = 12;
 pub const BUCKETS: usize = 1 << BUCKET_BITS;
 const SLOT_BITS: u32 = 15;
 const LOW_BITS: u32 = SLOT_BITS + TICK_BITS;
+/// In place of a slot: a wide hash, which stands for all slots of its id.
+const WIDE: u16 = SLOTS + 1;
+/// An id with more hashes keeps them only for `EXACT_TICKS`, and then gets a wide one.
+const NARROW_SLOTS_MAX: usize = 8;
+/// It covers the retries of a library.
+const EXACT_TICKS: u8 = 2;
 
 pub fn bucket_of(hash: u64) -> usize {
     (hash >> (u64::BITS - BUCKET_BITS)) as usize
@@ -31,9 +37,26 @@ impl SlotHash {
         hash << BUCKET_BITS >> LOW_BITS
     }
 
+    /// `None` if the hash holds for every slot.
     pub fn slot(self) -> Option<Slot> {
-        let slot = (self.0 >> TICK_BITS) as u16 & ((1 << SLOT_BITS) - 1);
-        (slot < SLOTS).then_some(Slot(slot))
+        (self.slot_bits() < SLOTS).then_some(Slot(self.slot_bits()))
+    }
+
+    /// Unlike the hash of a write to the whole group, a wide one goes with every migration.
+    pub fn is_wide(self) -> bool {
+        self.slot_bits() == WIDE
+    }
+
+    fn widened(self) -> Self {
+        SlotHash(self.id() << LOW_BITS | u64::from(WIDE) << TICK_BITS | u64::from(self.tick()))
+    }
+
+    fn id(self) -> u64 {
+        self.0 >> LOW_BITS
+    }
+
+    fn slot_bits(self) -> u16 {
+        (self.0 >> TICK_BITS) as u16 & ((1 << SLOT_BITS) - 1)
     }
 
     pub fn tick(self) -> u8 {
@@ -88,8 +111,8 @@ impl IdHashes {
     /// The hashes of one id.
     pub fn of(&self, hash: u64) -> &[SlotHash] {
         let (all, short) = (self.bucket(bucket_of(hash)), SlotHash::shorten(hash));
-        let later = &all[all.partition_point(|one| one.0 >> LOW_BITS < short)..];
-        &later[..later.iter().take_while(|one| one.0 >> LOW_BITS == short).count()]
+        let later = &all[all.partition_point(|one| one.id() < short)..];
+        &later[..later.iter().take_while(|one| one.id() == short).count()]
     }
 
     /// Adds a hash, or replaces its tick.
@@ -120,6 +143,20 @@ impl IdHashes {
                 hashes.shrink_to_fit();
             }
             (self.len, self.digest) = (self.len - count, self.digest.wrapping_sub(digest));
+        }
+    }
+
+    /// Replaces the hashes of each old id with many slots by a wide one.
+    pub fn widen(&mut self, bucket: usize, now: IdTime) {
+        let ids = self.bucket(bucket).chunk_by(|a, b| a.id() == b.id());
+        let last_uses = ids
+            .filter(|hashes| hashes.len() > NARROW_SLOTS_MAX)
+            .filter_map(|hashes| hashes.iter().min_by_key(|one| now.ticks_since(one.tick())));
+        let old = last_uses.filter(|one| now.ticks_since(one.tick()) > EXACT_TICKS);
+        let wide = Vec::from_iter(old.map(|one| one.widened()));
+        if !wide.is_empty() {
+            self.remove(bucket, |one| wide.binary_search_by_key(&one.id(), |it| it.id()).is_ok());
+            wide.into_iter().for_each(|one| self.insert(bucket, one));
         }
     }
 

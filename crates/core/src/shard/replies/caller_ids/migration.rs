@@ -18,10 +18,6 @@ use crate::types::limits::MIGRATION_PART_BYTES;
 
 /// A record ends with the section that reaches this size.
 const RECORD_BYTES: usize = MIGRATION_PART_BYTES / 2;
-/// The reply to a write with more slots is wide: nearly every migration would have to copy it.
-const NARROW_SLOTS_MAX: usize = 8;
-/// For so many ticks, a wide reply goes with each of its slots all the same. That covers the retries of a library.
-const WIDE_REPLY_TICKS: u8 = 2;
 
 /// The progress of an outgoing migration; not replicated.
 #[derive(Debug)]
@@ -49,6 +45,10 @@ impl OutgoingIds {
     }
 
     fn moves(&self, hash: SlotHash) -> bool {
+        hash.is_wide() || self.has_slot_of(hash)
+    }
+
+    fn has_slot_of(&self, hash: SlotHash) -> bool {
         hash.slot().is_some_and(|slot| self.slots.contains(slot))
     }
 
@@ -58,13 +58,9 @@ impl OutgoingIds {
         }
     }
 
-    /// `hashes` are those of the reply's id. An old wide reply stays here while any of its slots does.
-    pub(super) fn on_reply(&mut self, reply: RecentReply<'_>, hashes: &[SlotHash], now: IdTime) {
-        let moving = hashes.iter().filter(|hash| self.moves(**hash)).count();
-        let goes_along = hashes.len() <= NARROW_SLOTS_MAX
-            || moving == hashes.len()
-            || now.ticks_since(reply.tick) <= WIDE_REPLY_TICKS;
-        if page_of(reply.hash) < self.next_page && moving > 0 && goes_along {
+    /// `hashes` are those of the reply's id. The reply of a wide hash stays here, or every migration would copy it.
+    pub(super) fn on_reply(&mut self, reply: RecentReply<'_>, hashes: &[SlotHash]) {
+        if page_of(reply.hash) < self.next_page && hashes.iter().any(|one| self.has_slot_of(*one)) {
             let mut record = Vec::new();
             reply.put(&mut record);
             self.push(&IdSection::Replies(Arc::new(record)));
@@ -90,18 +86,18 @@ impl CallerIds {
     }
 
     /// Reads further pages: enough for a record, and few enough for the machine's lock.
-    pub fn read_pages(&mut self, now: IdTime) {
+    pub fn read_pages(&mut self) {
         let Some(mut outgoing) = self.outgoing.take() else { return };
         let mut visited = 0;
         while outgoing.next_page < PAGES && outgoing.records.is_empty() && visited < 256 * 1024 {
-            visited += self.read_page(&mut outgoing, now);
+            visited += self.read_page(&mut outgoing);
         }
         outgoing.end_record();
         self.outgoing = Some(outgoing);
     }
 
     /// Returns the work, counted in hashes.
-    fn read_page(&self, outgoing: &mut OutgoingIds, now: IdTime) -> usize {
+    fn read_page(&self, outgoing: &mut OutgoingIds) -> usize {
         let (page, mut visited) = (outgoing.next_page, 0);
         outgoing.next_page += 1;
         for bucket in page * BUCKETS_PER_PAGE..(page + 1) * BUCKETS_PER_PAGE {
@@ -111,7 +107,7 @@ impl CallerIds {
             visited += all.len();
         }
         for reply in self.replies.page(page) {
-            outgoing.on_reply(reply, self.hashes.of(reply.hash), now);
+            outgoing.on_reply(reply, self.hashes.of(reply.hash));
             visited += 16;
         }
         visited

@@ -26,7 +26,8 @@ pub use self::section::{IdSection, RECORD_CALLER_IDS, ids_record};
 use super::session::{RetryStatus, Slots};
 use crate::shard::digest::fold;
 use crate::types::limits::{
-    CALLER_IDS_MAX, RECENT_REPLIES_BYTES_MAX, RECENT_REPLY_BYTES_MAX, SESSION_IDLE_MS_MAX,
+    CALLER_IDS_BASE_BYTES, CALLER_IDS_MAX, RECENT_REPLIES_BYTES_MAX, RECENT_REPLY_BYTES_MAX,
+    SESSION_IDLE_MS_MAX,
 };
 use crate::types::reply::STEP_REPLY_BYTES;
 use crate::types::reply::reply_record::{get_reply, put_reply};
@@ -36,9 +37,12 @@ const BUCKETS_PER_PAGE: usize = BUCKETS / PAGES;
 /// The sweep visits each bucket once a tick.
 const SWEEP_MS: u64 = TICK_MS / BUCKETS as u64;
 
-// One share takes 6,000 new ids a second for ever.
+/// The replies get one part in this many of the table's memory, and the hashes the rest.
+const REPLIES_SHARE: usize = 5;
+
+// With enough memory, one share takes 6,000 new ids a second for ever.
 const _: () = assert!(6 * KEPT_MS_MAX <= CALLER_IDS_MAX as u64);
-const _: () = assert!(RECENT_REPLY_BYTES_MAX < RECENT_REPLIES_BYTES_MAX / PAGES / 8);
+const _: () = assert!(RECENT_REPLY_BYTES_MAX < CALLER_IDS_BASE_BYTES / REPLIES_SHARE / PAGES / 2);
 
 /// The same in all groups, because ids migrate.
 pub fn id_hash(id: RequestId) -> u64 {
@@ -62,6 +66,8 @@ pub struct CallerIds {
     replies: RecentReplies,
     horizon: Horizon,
     budget: BudgetShare,
+    /// The memory of one share; `None` for no limit of its own.
+    share_bytes: Option<usize>,
     outgoing: Option<Box<OutgoingIds>>,
     /// A buffer that is kept for its capacity.
     encoded: BytesMut,
@@ -70,6 +76,13 @@ pub struct CallerIds {
 impl CallerIds {
     pub fn set_budget(&mut self, budget: BudgetShare) {
         self.budget = budget;
+    }
+
+    /// Sizes one share of the table for a shard of `data_bytes`, so that a small node stays within its memory (INV-8).
+    #[inline]
+    pub fn fit_to(&mut self, data_bytes: u64) {
+        let half = usize::try_from(data_bytes / 2).unwrap_or(usize::MAX);
+        self.share_bytes = Some(half.saturating_add(CALLER_IDS_BASE_BYTES));
     }
 
     /// The number of hashes.
@@ -180,12 +193,12 @@ impl CallerIds {
         let page_bytes_max = self.page_bytes_max();
         self.replies.push(recent, page_bytes_max);
         if let Some(outgoing) = &mut self.outgoing {
-            outgoing.on_reply(recent, self.hashes.of(recent.hash), now);
+            outgoing.on_reply(recent, self.hashes.of(recent.hash));
         }
         true
     }
 
-    /// Drops the expired ids of the buckets whose turn has come since `before`.
+    /// Drops the expired ids of the buckets whose turn has come since `before`, and widens the old ones.
     pub fn expire(&mut self, before: IdTime, now: IdTime) {
         if self.bytes() == 0 {
             return;
@@ -193,6 +206,7 @@ impl CallerIds {
         for step in (before.0 / SWEEP_MS..now.0 / SWEEP_MS).take(BUCKETS) {
             let bucket = step as usize % BUCKETS;
             self.forget(bucket, now, |tick| now.has_expired(tick));
+            self.hashes.widen(bucket, now);
             if bucket.is_multiple_of(BUCKETS_PER_PAGE) {
                 self.replies.expire(bucket / BUCKETS_PER_PAGE, now);
             }
@@ -234,11 +248,13 @@ impl CallerIds {
     }
 
     fn count_max(&self) -> usize {
-        self.budget.scale(CALLER_IDS_MAX)
+        let bytes = self.share_bytes.unwrap_or(usize::MAX) / REPLIES_SHARE * (REPLIES_SHARE - 1);
+        self.budget.scale(CALLER_IDS_MAX.min(bytes / size_of::<SlotHash>()))
     }
 
     fn page_bytes_max(&self) -> usize {
-        self.budget.scale(RECENT_REPLIES_BYTES_MAX) / PAGES
+        let bytes = self.share_bytes.unwrap_or(usize::MAX) / REPLIES_SHARE;
+        self.budget.scale(RECENT_REPLIES_BYTES_MAX.min(bytes)) / PAGES
     }
 
     /// The table as it is now, for a snapshot. It copies no id.

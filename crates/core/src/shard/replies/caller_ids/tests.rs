@@ -96,8 +96,8 @@ fn an_id_stays_for_ten_minutes_after_its_last_use_and_then_frees_its_memory() {
 /// INV-8. Above the limit, no id is dropped without a trace (INV-6).
 #[test]
 fn a_full_table_refuses_ids_without_an_age_and_stays_bounded() {
-    let all = Slots::from_slots(SlotSet::all().iter());
-    let (mut table, per_quarter) = (Table::default(), (CALLER_IDS_MAX / 4 / 16_384 + 1) as u64);
+    let all = Slots::from_slots((0..8).map(Slot));
+    let (mut table, per_quarter) = (Table::default(), (CALLER_IDS_MAX / 4 / 8 + 1) as u64);
     let add_quarter = |table: &mut Table, quarter: u64| {
         (quarter * per_quarter..(quarter + 1) * per_quarter).for_each(|n| table.insert(n, &all));
         table.wait(TICK_MS);
@@ -115,6 +115,51 @@ fn a_full_table_refuses_ids_without_an_age_and_stays_bounded() {
     assert_eq!(table.unknown(Sent::First), RetryStatus::New);
     table.wait(SESSION_IDLE_MS_MAX);
     assert_eq!(table.unknown(Sent::Unspecified), RetryStatus::New);
+}
+
+/// One of six shards in a container of 256 MiB.
+fn small_table() -> Table {
+    let mut table = Table::default();
+    table.ids.fit_to((45 << 20) / 6);
+    table
+}
+
+/// INV-8.
+#[test]
+fn a_small_shard_takes_a_sixth_of_five_thousand_ids_a_second_and_stays_small() {
+    for (rate, stays_open) in [(1_000, true), (5_000, false)] {
+        let (mut table, mut ids, mut is_open) = (small_table(), 0, true);
+        for second in 0..700 {
+            is_open &= table.unknown(Sent::Unspecified) == RetryStatus::New;
+            if is_open {
+                for number in ids..ids + rate {
+                    table.insert(number, &HOT);
+                    assert!(table.ids.keep_reply(&key(number), &HOT, &reply(number), table.now()));
+                }
+                ids += rate;
+            }
+            table.wait(1_000);
+            assert!(table.ids.bytes() < 7 << 20, "second {second}");
+        }
+        assert_eq!(is_open, stays_open);
+        assert_eq!(table.unknown(Sent::Unspecified), RetryStatus::New);
+    }
+}
+
+/// A shard's part of 40 batches a second, of 1,000 keys each.
+#[test]
+fn batches_do_not_fill_a_small_shard_and_are_not_applied_again() {
+    let (mut table, slots) = (small_table(), Slots::from_slots((0..160).map(Slot)));
+    for second in 0..150 {
+        assert_eq!(table.unknown(Sent::Unspecified), RetryStatus::New, "second {second}");
+        (second * 40..(second + 1) * 40).for_each(|number| table.insert(number, &slots));
+        table.wait(1_000);
+    }
+    table.wait(SESSION_IDLE_MS_MAX - 150_000);
+    assert_eq!(table.ids.count(), 6_000);
+    assert!((0..6_000).all(|number| table.ids.was_applied(hash(number), &HOT)));
+    table.wait(KEPT_MS_MAX);
+    assert_eq!(table.ids.count(), 0);
 }
 
 /// Ids migrate and lie in snapshots.
