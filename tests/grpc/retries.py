@@ -1,10 +1,12 @@
 """Idempotency keys, request ids, and the library's own retries under proto/service_config.json (INV-6)."""
 
+import http.client
+import json
 import socket
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import cache_pb2 as pb
@@ -202,6 +204,55 @@ def test_the_retry_after_a_broken_connection_is_not_applied_again(cluster, cache
             assert "idempotency-key" in call.details()
     proxy.listener.shutdown(socket.SHUT_RDWR)
     assert value_of(caches[1], counter) == "1"
+
+
+def queue_jobs(cache, count):
+    """A shard pins 21 of these jobs, and one that has gathered all slots 126."""
+    queue, jobs = new_name(), [f"{number:03}" + "j" * 100_000 for number in range(count)]
+    for job in jobs:
+        cache.Call(pb.CallRequest(args=["RPUSH", queue, job]), timeout=PATIENCE_S)
+    return pb.CallRequest(args=["LPOP", queue]), jobs
+
+
+# A pop that waits for a pin to run out needs 10 s.
+NO_WAIT_S = 5
+
+
+def test_keyed_pops_do_not_wait_and_a_lost_reply_keeps_its_job(cluster, caches):
+    (pop, jobs), proxy = queue_jobs(caches[0], 140), Proxy(cluster.nodes[0])
+    with grpc.insecure_channel(proxy.address, CONFIG) as channel:
+        cache = CacheServiceStub(channel)
+        assert value_of(cache, new_name()) == ""
+        proxy.lose_replies()
+        lost = cache.Call.future(pop, **under(new_name()))
+        length = pb.CallRequest(args=["LLEN", pop.args[1]])
+        cluster.wait("the first attempt", lambda: caches[1].Call(length, timeout=PATIENCE_S).reply.integer < len(jobs))
+        # A further request is no sign that the reply has arrived.
+        crossing = cache.Call.future(length, timeout=PATIENCE_S)
+        for number, job in enumerate(jobs[1:]):
+            assert caches[number % 3].Call(pop, **under(new_name()) | {"timeout": NO_WAIT_S}).reply.value == job, number
+        proxy.break_connections()
+        assert lost.result().reply.value == jobs[0]
+        assert crossing.result().reply.integer == 0
+    proxy.listener.shutdown(socket.SHUT_RDWR)
+
+
+def test_keyed_pops_do_not_wait_for_workers_that_are_busy(cluster, caches):
+    pop, jobs = queue_jobs(caches[0], 140)
+    with ExitStack() as stack:
+        for number, job in enumerate(jobs):
+            worker = CacheServiceStub(stack.enter_context(cluster.channel(cluster.nodes[number % 3])))
+            assert worker.Call(pop, **under(new_name()) | {"timeout": NO_WAIT_S}).reply.value == job, number
+
+
+@pytest.mark.parametrize("connection", ["keep-alive", "close"])
+def test_keyed_pops_do_not_wait_over_http(cluster, caches, connection):
+    pop, jobs = queue_jobs(caches[0], 140)
+    with closing(http.client.HTTPConnection(cluster.nodes[0].address["http"], timeout=PATIENCE_S)) as worker:
+        for number, job in enumerate(jobs):
+            headers = {"Idempotency-Key": new_name(), "Connection": connection, "Request-Timeout": NO_WAIT_S}
+            worker.request("POST", "/call", json.dumps({"args": list(pop.args)}), headers | {"Content-Type": "application/json"})
+            assert json.load(worker.getresponse()).get("reply") == {"value": job}, number
 
 
 @pytest.mark.long

@@ -348,8 +348,9 @@ impl FrontEnd {
         call: RequestContext<'_>,
         budget: &ReplyBudget,
     ) -> impl Future<Output = Result<Response, Error>> {
-        // A recipient serves one run of a pop.
-        if call.waits_for_room && call.recipient.is_none() {
+        // A recipient serves one run of a pop, unless the caller's id makes all runs one.
+        if call.waits_for_room && (call.recipient.is_none() || matches!(checked, Ok((_, Some(_)))))
+        {
             return Either::Right(Box::pin(overload_wait::run(self, kind, checked, call, budget)));
         }
         Either::Left(self.run_from(now(), kind, checked, call, budget))

@@ -15,7 +15,7 @@ use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::lowering::{Lowered, PendingReply};
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
-use raftcache_core::redis::pops::delivers_elements;
+use raftcache_core::redis::pops::{delivers_elements, is_pop};
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
@@ -180,7 +180,9 @@ pub(crate) async fn deliver(
     budget: &ReplyBudget,
     unsent: &mut Option<Delivery>,
 ) -> Result<Response, Error> {
-    let (delivery, recipient) = delivers_elements(&checked.0).then(Delivery::new).unzip();
+    let is_pinned = matches!(&checked, (Operation::Shard(ShardOp::Write(write)), Some(_)) if is_pop(&write.command));
+    let (delivery, recipient) =
+        (is_pinned || delivers_elements(&checked.0)).then(Delivery::new).unzip();
     let call = RequestContext { recipient: recipient.as_ref(), ..call };
     let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
     let Some(delivery) = delivery else { return result };

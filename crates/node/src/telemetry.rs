@@ -21,9 +21,11 @@ use crate::config::{Log, LogFormat};
 
 /// Directives that apply unless `log.filter` overrides them. openraft logs an error when a call or a heartbeat reaches
 /// a stopped replica, although the caller gets that error too. raft-engine warns of a "Corruption" when it truncates
-/// the torn tail that a killed process left; `storage::engine::raft_engine_wal` checks the tail itself.
+/// the torn tail that a killed process left; `storage::engine::raft_engine_wal` checks the tail itself. h2 warns of
+/// each answer to the pings of `front::socket::unread_pops`.
 const BASE_FILTER: &str = "error,openraft::raft::raft_inner=off,\
-    openraft::core::heartbeat::worker=off,raft_engine::file_pipe_log::pipe_builder=error";
+    openraft::core::heartbeat::worker=off,raft_engine::file_pipe_log::pipe_builder=error,\
+    h2::proto::ping_pong=error";
 
 /// Target of the warnings about settings.
 const SETTINGS_TARGET: &str = "raftcache::config";

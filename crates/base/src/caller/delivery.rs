@@ -7,13 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-/// An applied pop. Dropping it puts its elements back.
+/// An applied pop. Dropping it puts its elements back, unless it `awaits_read`.
 pub trait UndeliveredPop: Debug + Send {
     /// The elements stay popped.
     fn confirm(self: Box<Self>);
 
     /// Whether the shard puts the elements back if this node dies before `confirm`.
     fn is_recorded(&self) -> bool;
+
+    /// Whether the shard keeps the reply for the client's retry, so that `confirm` must wait until the client has read it.
+    fn awaits_read(&self) -> bool;
 
     /// Begins the time in which the reply may be written. An old pop returns its renewal, which must end first.
     fn begin_lease(&self) -> Option<BoxFuture<'static, ()>>;
@@ -41,7 +44,7 @@ impl Recipient {
 
     /// Whether a pop so far is to be confirmed only once its reply is written to the socket.
     pub fn awaits_write(&self) -> bool {
-        self.pops.lock().iter().any(|pop| pop.is_recorded())
+        self.pops.lock().iter().any(|pop| pop.is_recorded() || pop.awaits_read())
     }
 
     /// Confirms the pops so far.
@@ -79,6 +82,11 @@ impl Delivery {
     /// Whether `confirm` must wait until the reply is written to the socket.
     pub fn awaits_write(&self) -> bool {
         self.0.awaits_write()
+    }
+
+    /// Whether `confirm` must also wait until the client has read the reply.
+    pub fn awaits_read(&self) -> bool {
+        self.0.pops.lock().iter().any(|pop| pop.awaits_read())
     }
 
     /// Await this between the end of the request and `has_lapsed`. It does nothing before its first poll.

@@ -26,6 +26,7 @@ use super::http2_input::Http2Input;
 use super::limiter::ConnectionPermit;
 use super::reading_meter::{PAUSE_US, ReadingMeter};
 use super::tracking::ConnectionHandle;
+use super::unread_pops::UnreadPops;
 use super::wrong_transport::refuse_tls;
 
 /// The default limit of rustls's buffer, and one more record.
@@ -60,6 +61,7 @@ pub struct Connection {
     gate_ticket: Option<usize>,
     /// Set for gRPC.
     pub(super) http2: Option<Box<Http2Input>>,
+    unread_pops: Option<Box<UnreadPops>>,
     open: IntGauge,
     /// Until the connection is counted: a server may read again after the end.
     closed: Option<IntCounterVec>,
@@ -97,6 +99,7 @@ impl Connection {
             gate: None,
             gate_ticket: None,
             http2: None,
+            unread_pops: None,
             open,
             closed: Some(closed),
             _permit: permit,
@@ -318,6 +321,28 @@ impl Connection {
         self.written(cx, wrote)
     }
 
+    /// Ends a `PING` that was begun, so that no frame is written into it.
+    #[inline]
+    fn poll_ping(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(unread) = self.unread_pops.as_mut().filter(|unread| unread.is_pinging()) else {
+            return Poll::Ready(Ok(()));
+        };
+        let socket: &mut MaybeTls = self.socket.as_mut();
+        let sent = unread.poll_ping(socket, cx);
+        self.written(cx, sent)
+    }
+
+    /// Confirms the pops that the client has read. Called after its input, and at an orderly close.
+    #[inline]
+    fn confirm_read_pops(&mut self) {
+        let Some(unread) = &mut self.unread_pops else { return };
+        match self.http2.as_mut().map(|http2| std::mem::take(&mut http2.has_receipt)) {
+            Some(true) => unread.on_ping_answered(),
+            Some(false) => {}
+            None => unread.on_all_read(),
+        }
+    }
+
     /// Finds the progress of a client that is too slow to make its socket writable.
     #[cold]
     fn write_to_any_room(&mut self, since_us: u64, parts: &[io::IoSlice<'_>]) -> Poll<usize> {
@@ -402,7 +427,10 @@ impl AsyncRead for Connection {
             }
             // A client may read its reply and end the connection before the next flush.
             if buf.filled().len() == before && this.is_flushed {
-                this.activity.unsent_pops.on_flushed(cx.waker());
+                this.activity.unsent_pops.on_flushed(cx.waker(), &mut this.unread_pops);
+            }
+            if read.is_ok() {
+                this.confirm_read_pops();
             }
             if this.silent.is_some() {
                 this.silent = None;
@@ -435,6 +463,7 @@ impl AsyncWrite for Connection {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.before_write()?;
+        ready!(self.poll_ping(cx))?;
         let wrote = Pin::new(&mut self.socket).poll_write(cx, data);
         self.after_write(cx, wrote, &[io::IoSlice::new(data)])
     }
@@ -445,6 +474,7 @@ impl AsyncWrite for Connection {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.before_write()?;
+        ready!(self.poll_ping(cx))?;
         let wrote = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
         self.after_write(cx, wrote, parts)
     }
@@ -455,10 +485,16 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.activity.unsent_pops.check_leases()?;
+        ready!(self.poll_ping(cx))?;
         let flushed = Pin::new(&mut self.socket).poll_flush(cx);
         if matches!(flushed, Poll::Ready(Ok(()))) {
-            self.is_flushed = true;
-            self.activity.unsent_pops.on_flushed(cx.waker());
+            let this = &mut *self;
+            this.is_flushed = true;
+            this.activity.unsent_pops.on_flushed(cx.waker(), &mut this.unread_pops);
+            // h2 flushes only between two frames.
+            if this.http2.is_some() && this.unread_pops.as_mut().is_some_and(|it| it.begin_ping()) {
+                return self.poll_flush(cx);
+            }
         }
         // A flush of plain TCP always succeeds, so it shows no progress of the client.
         if self.socket.as_ref().is_tls() { self.written(cx, flushed) } else { flushed }
@@ -466,6 +502,10 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let closed = Pin::new(&mut self.socket).poll_shutdown(cx);
+        // After `Connection: close`, no sign of the client can follow.
+        if matches!(closed, Poll::Ready(Ok(()))) {
+            self.confirm_read_pops();
+        }
         self.written(cx, closed)
     }
 }

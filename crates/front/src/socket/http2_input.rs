@@ -1,5 +1,5 @@
 //! Follows the frames that a gRPC client sends, for two things that h2 cannot be told: to accept any `:authority`, and to
-//! slow a burst of resets down instead of ending the connection.
+//! slow a burst of resets down instead of ending the connection. It also finds the answers to the pings of `unread_pops`.
 
 use std::io;
 use std::ops::Range;
@@ -18,12 +18,16 @@ pub(super) const HEAD_BYTES: usize = 9;
 pub(super) const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 pub(super) const SETTINGS: u8 = 4;
+pub(super) const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
+const ACK: u8 = 1;
 pub(super) const END_STREAM: u8 = 1;
 pub(super) const END_STREAM_AND_HEADERS: u8 = 5;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
+/// Differs from the payloads of h2's own pings.
+pub(super) const RECEIPT_PAYLOAD: [u8; 8] = *b"received";
 
 /// Encodes a frame.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -45,6 +49,8 @@ pub(super) struct Http2Input {
     mask: AuthorityMask,
     /// Resets that the connection's task has not paid for yet.
     resets: usize,
+    /// The client has answered a `PING` with `RECEIPT_PAYLOAD`. The connection resets it.
+    pub(super) has_receipt: bool,
 }
 
 #[derive(Default)]
@@ -58,6 +64,8 @@ enum InputPart {
         block: Range<usize>,
         /// Its first byte is the length of the padding at its end.
         is_padded: bool,
+        /// So far it equals the answer to a `PING` with `RECEIPT_PAYLOAD`.
+        is_receipt: bool,
     },
     /// The client does not speak HTTP/2.
     Other,
@@ -105,7 +113,9 @@ impl Http2Input {
                 InputPart::Preface if PREFACE[at..end] == *bytes => {}
                 InputPart::Preface | InputPart::Other => self.part = InputPart::Other,
                 InputPart::Head => self.head[at..end].copy_from_slice(bytes),
-                InputPart::Payload { block, is_padded, .. } => {
+                InputPart::Payload { block, is_padded, is_receipt, .. } => {
+                    *is_receipt = *is_receipt && RECEIPT_PAYLOAD[at..end] == *bytes;
+                    self.has_receipt |= *is_receipt && end == length;
                     if let (true, 0, Some(&padding)) = (*is_padded, at, bytes.first()) {
                         block.end = length.saturating_sub(padding.into());
                     }
@@ -134,7 +144,8 @@ impl Http2Input {
         let start = usize::from(has(PADDED)) + usize::from(has(PRIORITY)) * PRIORITY_BYTES;
         let block = if matches!(kind, HEADERS | CONTINUATION) { start..length } else { 0..0 };
         self.resets += usize::from(kind == RST_STREAM);
-        InputPart::Payload { length, block, is_padded: has(PADDED) }
+        let is_receipt = (kind, flags, length) == (PING, ACK, RECEIPT_PAYLOAD.len());
+        InputPart::Payload { length, block, is_padded: has(PADDED), is_receipt }
     }
 
     /// Ready once the connection may read on.
@@ -191,6 +202,19 @@ mod tests {
             let (mut input, mut bytes) = (Http2Input::default(), frames(b"a,b"));
             bytes.chunks_mut(size).for_each(|read| input.on_read(read));
             assert_eq!((bytes, input.resets), (frames(b"~~~"), 2), "reads of {size} bytes");
+        }
+    }
+
+    #[test]
+    fn only_the_answer_to_the_own_ping_is_a_receipt() {
+        let cases = [(ACK, b"received", true), (0, b"received", false), (ACK, b"rec_ived", false)];
+        for (flags, payload, is_receipt) in cases {
+            for size in 1..=17 {
+                let mut input = Http2Input::default();
+                let mut bytes = [PREFACE.to_vec(), frame(PING, flags, 0, payload)].concat();
+                bytes.chunks_mut(size).for_each(|read| input.on_read(read));
+                assert_eq!(input.has_receipt, is_receipt, "reads of {size} bytes");
+            }
         }
     }
 

@@ -14,6 +14,7 @@ mod reading_meter;
 pub mod timeout;
 pub mod tracking;
 pub mod unix_socket;
+mod unread_pops;
 pub(crate) mod unsent_pops;
 mod whole_replies;
 mod wrong_transport;

@@ -11,6 +11,8 @@ use std::task::Waker;
 use parking_lot::Mutex;
 use raftcache_base::caller::delivery::Delivery;
 
+use super::unread_pops::UnreadPops;
+
 /// Ends a connection that must not write a reply, because its elements may go to another client.
 #[cold]
 pub(crate) fn lapse_error() -> io::Error {
@@ -85,14 +87,18 @@ impl UnsentPops {
         }
     }
 
-    /// The kernel has all that the library has written, in the task of `writer`.
+    /// The kernel has all that the library has written, in the task of `writer`. Pops that await their read go to `unread`.
     #[inline]
-    pub(super) fn on_flushed(&self, writer: &Waker) {
+    pub(super) fn on_flushed(&self, writer: &Waker, unread: &mut Option<Box<UnreadPops>>) {
         if self.has_any() {
             self.list.lock().get_or_insert_default().writer = Some(writer.clone());
             for pop in self.take(|pop| pop.reply_bytes.is_some()) {
-                if pop.reply_bytes <= Some(pop.written_bytes) {
-                    pop.delivery.confirm();
+                if pop.reply_bytes > Some(pop.written_bytes) {
+                    continue;
+                }
+                match pop.delivery.awaits_read() {
+                    true => unread.get_or_insert_default().add(pop.delivery),
+                    false => pop.delivery.confirm(),
                 }
             }
         }

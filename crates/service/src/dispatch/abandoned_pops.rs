@@ -262,6 +262,10 @@ impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
         self.is_recorded
     }
 
+    fn awaits_read(&self) -> bool {
+        false
+    }
+
     fn begin_lease(&self) -> Option<BoxFuture<'static, ()>> {
         let HeldPop { sent, reply } = self.held.as_ref()?;
         let (dispatcher, slots, at) = (self.dispatcher.upgrade()?, Slots::of(&self.command), now());

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use raftcache_base::caller::delivery::UndeliveredPop;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pops::is_pop;
 use raftcache_core::shard::replies::large_reply::is_large;
+use raftcache_core::shard::replies::retry_memory::id_of_delivery;
 use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::types::commands::Acknowledge;
 use raftcache_core::types::limits::{
@@ -24,6 +26,7 @@ use raftcache_core::types::{Command, Origin, RequestId, ShardId, Slot};
 use tokio::task::JoinHandle;
 
 use crate::dispatch::dispatcher::Dispatcher;
+use crate::request::Caller;
 use crate::routing::local_group::LocalGroup;
 
 /// Bytes of replies that make a batch. An idle node leaves less than this pinned.
@@ -34,6 +37,7 @@ const REPLY_BYTES: usize = BATCH_BYTES.div_ceil(ACKNOWLEDGED_IDS_MAX);
 const BATCHES_MAX: usize = 1024;
 
 /// A reply that has arrived.
+#[derive(Debug)]
 struct Receipt {
     id: (Origin, RequestId),
     /// The shard that answered.
@@ -91,6 +95,23 @@ impl<G: LocalGroup> Acknowledger<G> {
         }
     }
 
+    /// A write under its caller's id was answered. If it is a pop, the front end confirms once the caller has read the reply.
+    /// An id without a fingerprint is left to its caller, because its shard could only forget the reply.
+    pub(crate) fn on_caller_answer(
+        &self,
+        caller: &Caller,
+        shard: ShardId,
+        command: &Command,
+        reply_bytes: impl FnOnce() -> usize,
+    ) {
+        let caller_id = caller.request_id.filter(|id| id.fingerprint.is_some());
+        let (Some(recipient), Some(caller_id)) = (&caller.recipient, caller_id) else { return };
+        let bytes @ 1.. = reply_bytes() else { return };
+        let slot = Slots::of(command).as_slice().first().copied();
+        let receipt = Receipt { id: (Origin::Caller, id_of_delivery(caller_id.id)), shard, slot };
+        recipient.add(Box::new(KeyedPop { dispatcher: self.dispatcher(), receipt, bytes }));
+    }
+
     /// A caller has acknowledged a reply.
     pub(crate) fn on_receipt(&self, table: &RoutingTable, id: RequestId, slot: Slot, bytes: usize) {
         if let Some(shard) = table.owner(slot) {
@@ -121,6 +142,44 @@ impl<G: LocalGroup> Acknowledger<G> {
         let batches = std::mem::take(&mut self.receipts.lock().batches);
         batches.iter().for_each(JoinHandle::abort);
         join_all(batches).await;
+    }
+}
+
+/// A pop under its caller's id. Dropping it leaves the reply pinned for the caller's retry.
+struct KeyedPop<G> {
+    dispatcher: Weak<Dispatcher<G>>,
+    receipt: Receipt,
+    bytes: usize,
+}
+
+impl<G: LocalGroup> UndeliveredPop for KeyedPop<G> {
+    fn confirm(self: Box<Self>) {
+        let KeyedPop { dispatcher, receipt, bytes } = *self;
+        if let Some(dispatcher) = dispatcher.upgrade() {
+            dispatcher.acknowledger.add(receipt, bytes);
+        }
+    }
+
+    fn is_recorded(&self) -> bool {
+        false
+    }
+
+    fn awaits_read(&self) -> bool {
+        true
+    }
+
+    fn begin_lease(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    fn has_lapsed(&self) -> bool {
+        false
+    }
+}
+
+impl<G> std::fmt::Debug for KeyedPop<G> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "KeyedPop({:?})", self.receipt)
     }
 }
 

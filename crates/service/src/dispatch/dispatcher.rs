@@ -513,10 +513,12 @@ impl<'a, G: LocalGroup> RetryState<'a, G> {
         }
         if let Some((pop, client)) = self.pop.take() {
             pop.on_answer(client, shard, answer);
-        } else if let (Some(issued), ShardOp::Write(write)) =
-            (&self.issued, &self.request.operation)
-        {
-            acknowledger.on_answer(issued.id(), shard, &write.command, || answer.payload_bytes());
+        } else if let ShardOp::Write(Write { command, .. }) = &self.request.operation {
+            let bytes = || answer.payload_bytes();
+            match &self.issued {
+                Some(issued) => acknowledger.on_answer(issued.id(), shard, command, bytes),
+                None => acknowledger.on_caller_answer(&self.request.caller, shard, command, bytes),
+            }
         }
     }
 

@@ -32,6 +32,12 @@ fn own_session(hash: u64) -> u128 {
     OWN_SESSION_PREFIX << 64 | u128::from(hash)
 }
 
+/// The id under which a node acknowledges that a caller has read the reply to an id with a fingerprint. Unlike the
+/// caller's own acknowledgement, it leaves the reply until its space is needed: the reader may have been a proxy.
+pub fn id_of_delivery(id: RequestId) -> RequestId {
+    RequestId { session: own_session(id_hash(id)), sequence: 0 }
+}
+
 /// The session tables of nodes and of callers, and the group's age.
 #[derive(Debug)]
 pub struct RetryMemory {
@@ -307,8 +313,12 @@ impl RetryMemory {
         self.of_mut(idempotency_key.origin).extend_pin(idempotency_key, until_ms);
     }
 
-    /// Frees the pinned replies of a request.
+    /// Frees the pinned replies of a request. Those of an `id_of_delivery` only become overdue.
     pub fn acknowledge(&mut self, origin: Origin, id: RequestId) {
+        if self.has_caller_ids && origin == Origin::Caller && id.session >> 64 == OWN_SESSION_PREFIX
+        {
+            return self.callers.end_pins(id.session, self.age_ms);
+        }
         self.of_mut(origin).acknowledge(id);
         if origin == Origin::Caller {
             let session = own_session(id_hash(id));

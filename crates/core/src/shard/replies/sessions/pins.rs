@@ -30,6 +30,19 @@ impl Sessions {
         }
     }
 
+    /// Makes the pinned replies of a session overdue.
+    pub fn end_pins(&mut self, session: u128, age_ms: u64) {
+        let Some(one) = self.sessions.peek(&session) else { return };
+        let is_held = |name: &(u64, u16)| {
+            one.retention(*name).is_some_and(|retention| retention.pinned_until_ms > Some(age_ms))
+        };
+        let held = Vec::from_iter(one.replies().map(|reply| reply.name()).filter(is_held));
+        for (sequence, part) in held {
+            let key = IdempotencyKey { part, ..RequestId { session, sequence }.into() };
+            self.pin_until(&key, age_ms);
+        }
+    }
+
     /// False unless the reply carries values.
     fn pin_until(&mut self, idempotency_key: &IdempotencyKey, until_ms: u64) -> bool {
         let IdempotencyKey { id, part, .. } = *idempotency_key;

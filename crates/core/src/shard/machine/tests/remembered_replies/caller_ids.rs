@@ -4,6 +4,7 @@ use super::pinned_replies::{request, send};
 use crate::shard::machine::tests::call_rows::restored;
 use crate::shard::machine::tests::{apply, at, config, config_at};
 use crate::shard::machine::{Machine, MachineConfig};
+use crate::shard::replies::retry_memory::id_of_delivery;
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_MAX};
 use crate::types::slot::slot_of;
@@ -100,6 +101,27 @@ fn an_acknowledged_pop_frees_its_reply_and_does_not_run_again() {
     send(machine, Command::Acknowledge(Acknowledge { ids }));
     assert!(machine.retries.bytes() < 4_096);
     assert_eq!(send(machine, under(7, 9, "lpop list")), FORGOTTEN);
+}
+
+#[test]
+fn a_delivered_pop_yields_its_space_and_an_undelivered_one_does_not() {
+    let machine = &mut shard();
+    let pop = |machine: &mut Machine, key: u64| {
+        send(machine, request(0, &format!("rpush list {}", "v".repeat(100_000))).command);
+        let reply = send(machine, keyed(key, 1, "lpop list"));
+        assert!(reply.payload_bytes() >= 100_000, "pop {key}: {reply:?}");
+        reply
+    };
+    let undelivered = pop(machine, 0);
+    for key in 1..50 {
+        let (reply, retry) = (pop(machine, key), keyed(key, 1, "lpop list"));
+        let ids = vec![(Origin::Caller, id_of_delivery(retry.request_id.unwrap().id))];
+        send(machine, Command::Acknowledge(Acknowledge { ids }));
+        assert!(send(machine, retry) == reply);
+    }
+    let machine = &mut restored(machine);
+    assert!(send(machine, keyed(0, 1, "lpop list")) == undelivered);
+    assert_eq!(send(machine, keyed(1, 1, "lpop list")), FORGOTTEN);
 }
 
 /// The long replies need more sessions than a shard has.
