@@ -14,7 +14,7 @@ use super::caller_ids::{CallerIds, IdSection, IdTime, id_hash};
 use super::large_reply::LargeReply;
 use super::session::{RetryStatus, Session, Slots};
 use super::session_record::{join_fragments, split_session};
-use super::sessions::{Sessions, WriteStamp};
+use super::sessions::{Sessions, WriteStamp, is_own_session, own_session};
 use super::stored_reply::StoredReply;
 use crate::shard::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
@@ -24,13 +24,6 @@ use crate::types::{BudgetShare, IdempotencyKey, Level, Origin, Refusal, Reply, R
 
 /// How long after a group has reached level 6 a request of level 5 may arrive.
 const LEVEL_LAG_MS_MAX: u64 = 2 * DEADLINE_MS_MAX;
-/// The upper half of a session that holds the long or pinned replies of one id with a fingerprint. It begins as the
-/// sessions of `User::scope` do, so no caller can name one.
-const OWN_SESSION_PREFIX: u128 = 0x9d3f_c175_6964_7321;
-
-fn own_session(hash: u64) -> u128 {
-    OWN_SESSION_PREFIX << 64 | u128::from(hash)
-}
 
 /// The id under which a node acknowledges that a caller has read the reply to an id with a fingerprint. Unlike the
 /// caller's own acknowledgement, it leaves the reply until its space is needed: the reader may have been a proxy.
@@ -315,8 +308,7 @@ impl RetryMemory {
 
     /// Frees the pinned replies of a request. Those of an `id_of_delivery` only become overdue.
     pub fn acknowledge(&mut self, origin: Origin, id: RequestId) {
-        if self.has_caller_ids && origin == Origin::Caller && id.session >> 64 == OWN_SESSION_PREFIX
-        {
+        if self.has_caller_ids && origin == Origin::Caller && is_own_session(id.session) {
             return self.callers.end_pins(id.session, self.age_ms);
         }
         self.of_mut(origin).acknowledge(id);

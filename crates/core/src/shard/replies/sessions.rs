@@ -43,6 +43,17 @@ use crate::types::{BudgetShare, IdempotencyKey, Refusal, Reply};
 const EXPIRE_STEP: usize = 64;
 /// A larger buffer for encoding replies is freed after use.
 const ENCODED_BYTES_KEPT: usize = 4096;
+/// The upper half of a session that holds the long or pinned replies of one id with a fingerprint. It begins as the
+/// sessions of `User::scope` do, so no caller can name one.
+const OWN_SESSION_PREFIX: u128 = 0x9d3f_c175_6964_7321;
+
+pub(super) fn own_session(hash: u64) -> u128 {
+    OWN_SESSION_PREFIX << 64 | u128::from(hash)
+}
+
+pub(super) fn is_own_session(session: u128) -> bool {
+    session >> 64 == OWN_SESSION_PREFIX
+}
 
 // Many sessions of the largest size fit.
 const _: () = assert!(
@@ -382,9 +393,26 @@ impl Sessions {
         }
     }
 
-    /// Replaces a reply that carries values with a refusal.
+    /// Removes a reply without marking it as forgotten, and its session if that then says nothing.
+    fn remove_reply(&mut self, id: u128, name: (u64, u16)) {
+        self.open(id);
+        let session = Arc::make_mut(self.sessions.peek_mut(&id).expect("it has this reply"));
+        self.totals.bytes -= session.bytes();
+        let (reply, retention) = session.remove(name).expect("it was just seen");
+        self.totals.subtract(id, &reply, retention);
+        if session.replies().len() == 0 && session.forgotten_below == 0 {
+            self.sessions.pop(&id);
+        } else {
+            self.totals.bytes += session.bytes();
+        }
+    }
+
+    /// Replaces a reply that carries values with a refusal. For an own session, the hash of its id does that.
     fn forget_heavy(&mut self, retention: Retention) {
         let HeavyReply { session: id, name, .. } = self.totals.heavy[&retention];
+        if is_own_session(id) {
+            return self.remove_reply(id, name);
+        }
         let session = self.sessions.peek_mut(&id).expect("heavy replies are of sessions held");
         let session = Arc::make_mut(session);
         let forgotten = Reply::Refused(Refusal::SessionExpired);

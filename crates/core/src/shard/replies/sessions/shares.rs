@@ -1,7 +1,5 @@
 //! Lets a table of sessions grow and shrink with its shard's slots. From level 4 on.
 
-use std::sync::Arc;
-
 use super::Sessions;
 use crate::types::{BudgetShare, SlotSet};
 
@@ -28,16 +26,7 @@ impl Sessions {
             names.extend(moved.map(|one| (id, one.name())));
         }
         for (id, name) in names {
-            self.open(id);
-            let session = Arc::make_mut(self.sessions.peek_mut(&id).expect("it has this reply"));
-            self.totals.bytes -= session.bytes();
-            let (reply, retention) = session.remove(name).expect("it was just seen");
-            self.totals.subtract(id, &reply, retention);
-            if session.replies().len() == 0 && session.forgotten_below == 0 {
-                self.sessions.pop(&id);
-            } else {
-                self.totals.bytes += session.bytes();
-            }
+            self.remove_reply(id, name);
         }
     }
 }

@@ -124,13 +124,15 @@ fn a_delivered_pop_yields_its_space_and_an_undelivered_one_does_not() {
     assert_eq!(send(machine, keyed(1, 1, "lpop list")), FORGOTTEN);
 }
 
-/// The long replies need more sessions than a shard has.
+/// The long replies exceed their budget.
 #[test]
 fn a_forgotten_reply_costs_only_its_own_retry() {
     let machine = &mut shard();
     send(machine, request(1, &format!("set k {}", "v".repeat(2_000))));
     let writes = (0..=SESSIONS_MAX as u64).map(|key| keyed(key, 1, "getex k ex 100"));
     assert!(!send_all(machine, writes).contains(&FORGOTTEN));
+    assert!(machine.retries.len() < SESSIONS_MAX / 4, "a migration would copy the empty sessions");
+    let machine = &mut restored(machine);
     assert_eq!(send(machine, keyed(0, 1, "getex k ex 100")), FORGOTTEN);
     assert!(counts_to(&[send(machine, keyed(u64::MAX, 1, "incr n"))], 1));
 }
