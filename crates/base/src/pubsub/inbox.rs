@@ -83,6 +83,8 @@ struct SenderState {
     delivered: u64,
     /// The newest batch that is known to exist, and since when.
     newest: Option<(u64, Instant)>,
+    /// The newest batch of a run that only peers have heard, and since when it is known.
+    reported: Option<(BatchId, Instant)>,
     /// The last one with an answer.
     heartbeat: Option<Heartbeat>,
     /// The time spent on heartbeats since the sender was last heard.
@@ -100,6 +102,7 @@ impl SenderState {
         *self = SenderState {
             run: Some(run),
             former_run: self.run,
+            newest: self.reported.filter(|(id, _)| id.run == run).map(|(id, at)| (id.number, at)),
             is_watched,
             turn,
             ..Default::default()
@@ -126,6 +129,27 @@ impl SenderState {
         if number > self.newest.map_or(0, |(number, _)| number) {
             self.newest = Some((number, now()));
         }
+    }
+
+    /// A peer knows of this batch.
+    fn on_batch_reported(&mut self, id: BatchId) {
+        let is_covered =
+            |(last, _): (BatchId, Instant)| last.run == id.run && last.number >= id.number;
+        if self.run == Some(id.run) {
+            self.on_batch_known(id.number);
+        } else if self.former_run != Some(id.run) && !self.reported.is_some_and(is_covered) {
+            self.reported = Some((id, now()));
+        }
+    }
+
+    /// The batches of this sender that later ones must follow, with the time since which each is known.
+    fn newest_batches(&self) -> impl Iterator<Item = (BatchId, Instant)> {
+        let heard = self.run.zip(self.newest).filter(|_| self.standing == Standing::Heard);
+        let reported = self.reported.filter(|(id, _)| !self.has_passed(*id));
+        heard
+            .map(|(run, (number, since))| (BatchId { run, number }, since))
+            .into_iter()
+            .chain(reported)
     }
 
     fn give_up(&mut self) {
@@ -187,11 +211,10 @@ impl Inbox {
     /// The predecessors of this node's next batch. Older batches have arrived everywhere, or were dropped.
     pub(super) fn predecessors(&self) -> Vec<Predecessor> {
         let (senders, at) = (self.senders.lock(), now());
-        let newest = senders.iter().filter_map(|(node, sender)| {
-            let (run, (number, since)) = sender.run.zip(sender.newest)?;
-            let counts =
-                *node != self.node && sender.standing == Standing::Heard && at < since + PATIENCE;
-            counts.then_some((*node, BatchId { run, number }))
+        let peers = senders.iter().filter(|(node, _)| **node != self.node);
+        let newest = peers.flat_map(|(node, sender)| {
+            let recent = sender.newest_batches().filter(move |(_, since)| at < *since + PATIENCE);
+            recent.map(move |(id, _)| (*node, id))
         });
         newest.collect()
     }
@@ -281,10 +304,8 @@ impl Inbox {
         }
         let mut senders = self.senders.lock();
         for (node, id) in known {
-            if let Some(sender) = senders.get_mut(node)
-                && sender.run == Some(id.run)
-            {
-                sender.on_batch_known(id.number);
+            if let Some(sender) = senders.get_mut(node) {
+                sender.on_batch_reported(*id);
             }
         }
         let sender = senders.entry(peer).or_default();

@@ -270,6 +270,25 @@ async fn a_crash_is_a_gap_and_a_graceful_restart_is_none() {
     assert!(!local.iter().any(Listener::is_closed));
 }
 
+/// Node 1 restarts gracefully while it is cut from node 3. A client publishes at node 1, and after `pause` at node 3.
+async fn publish_at_a_restarted_node_and_then_at_a_cut_one(pause: Duration) -> Option<Vec<usize>> {
+    let (mesh, listener) = Mesh::start().await;
+    mesh.at(1).shutdown().await;
+    mesh.cut(1, 3);
+    mesh.launch(1);
+    mesh.at(1).publish(&[message(1)]).await;
+    sleep(pause).await;
+    mesh.at(3).publish(&[message(2)]).await;
+    mesh.heal().await;
+    listener.take()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_follows_those_of_a_run_that_only_a_peer_has_heard() {
+    let received = publish_at_a_restarted_node_and_then_at_a_cut_one(2 * INTERVAL).await;
+    assert_eq!(received, Some(vec![1, 2]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_neither_waits_for_ended_runs_nor_delivers_older_messages() {
     let (mesh, _) = Mesh::start().await;
