@@ -239,7 +239,9 @@ impl Inbox {
         let members = senders.iter().filter(|(_, sender)| sender.is_member());
         let members =
             members.map(|(node, sender)| (*node, sender.heartbeat.as_ref().is_none_or(is_doubted)));
-        members.clone().find(|(_, is_doubted)| *is_doubted)?;
+        // A node that is away grants no lease, and may have returned unheard.
+        let is_one_away = senders.values().any(|sender| sender.is_watched && !sender.is_member());
+        members.clone().find(|(_, is_doubted)| is_one_away || *is_doubted)?;
         let asks_all = !is_majority(members.clone().map(|(_, is_doubted)| !is_doubted));
         let asked = members.filter(|(_, is_doubted)| asks_all || !is_doubted);
         Some(asked.map(|(node, _)| node).collect())

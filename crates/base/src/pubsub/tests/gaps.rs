@@ -285,8 +285,10 @@ async fn publish_at_a_restarted_node_and_then_at_a_cut_one(pause: Duration) -> O
 
 #[tokio::test(start_paused = true)]
 async fn a_message_follows_those_of_a_run_that_only_a_peer_has_heard() {
-    let received = publish_at_a_restarted_node_and_then_at_a_cut_one(2 * INTERVAL).await;
-    assert_eq!(received, Some(vec![1, 2]));
+    for pause in [2 * INTERVAL, Duration::ZERO] {
+        let received = publish_at_a_restarted_node_and_then_at_a_cut_one(pause).await;
+        assert_eq!(received, Some(vec![1, 2]), "{pause:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
