@@ -107,8 +107,8 @@ def test_calls_that_time_out_during_a_pause_end_nothing_else(cluster, calls):
 
 
 @pytest.mark.long
-def test_a_pipeline_of_as_many_requests_as_the_manual_allows_outlasts_a_pause(cluster):
-    count, paused, sent = 4000, threading.Event(), threading.Event()
+def test_a_pipeline_with_a_backlog_outlasts_a_pause(cluster):
+    count, paused, sent = 8000, threading.Event(), threading.Event()
 
     def requests():
         for number in range(count):

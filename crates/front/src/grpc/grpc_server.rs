@@ -34,7 +34,7 @@ use crate::socket::tracking::TrackingLayer;
 /// node hold no more than the window of its connection beside the messages being put together.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// HTTP/2 window of a connection, shared by its streams, bytes. h2 ends a connection whose unread small frames, at 256 bytes
-/// each, exceed half of it: hence the 4,000 requests in the comment of `Pipeline`.
+/// each, exceed half of it. `Http2Input` joins those that arrive together: the comment of `Pipeline` is about the others.
 const CONNECTION_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Longest list of headers of a request, bytes: ours are short.
 const HEADERS_BYTES_MAX: u32 = 16 * 1024;

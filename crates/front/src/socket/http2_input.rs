@@ -1,5 +1,6 @@
-//! Follows the frames that a gRPC client sends, for two things that h2 cannot be told: to accept any `:authority`, and to
-//! slow a burst of resets down instead of ending the connection. It also finds the answers to the pings of `unread_pops`.
+//! Follows the frames that a gRPC client sends, for three things that h2 cannot be told: to accept any `:authority`, and to
+//! end the connection neither for a burst of resets nor for a backlog of small messages.
+//! It also finds the answers to the pings of `unread_pops`.
 
 use std::io;
 use std::ops::Range;
@@ -15,6 +16,7 @@ use super::authority_mask::AuthorityMask;
 // RFC 9113, sections 3.4, 4.1 and 6.
 pub(super) const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) const HEAD_BYTES: usize = 9;
+const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 pub(super) const SETTINGS: u8 = 4;
@@ -26,6 +28,8 @@ pub(super) const END_STREAM_AND_HEADERS: u8 = 5;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
+/// Every server accepts frames with so long a payload.
+const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Differs from the payloads of h2's own pings.
 pub(super) const RECEIPT_PAYLOAD: [u8; 8] = *b"received";
 
@@ -37,6 +41,47 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     frame.put_u32(stream);
     frame.put_slice(payload);
     frame
+}
+
+fn payload_bytes([high, middle, low, ..]: [u8; HEAD_BYTES]) -> usize {
+    u32::from_be_bytes([0, high, middle, low]) as usize
+}
+
+/// Joins adjacent DATA frames of one stream, and returns the new length. `frames` begins with a frame, and may end within one.
+///
+/// Libraries send each message in a frame of its own. h2 charges an unread frame at least 256 bytes, and ends the connection
+/// at half of its window. Small requests of a pipeline reach that long before flow control holds them back. A joined frame
+/// takes less memory, and as much of the windows.
+fn join_data_frames(frames: &mut [u8]) -> usize {
+    let (mut read, mut kept) = (0, 0);
+    // The start and the head of the last kept frame, if more data may join it.
+    let mut last: Option<(usize, [u8; HEAD_BYTES])> = None;
+    while let Some(&head) = frames[read..].first_chunk::<HEAD_BYTES>()
+        && let length = payload_bytes(head)
+        && read + HEAD_BYTES + length <= frames.len()
+    {
+        let (mut from, end) = (read, read + HEAD_BYTES + length);
+        match last {
+            Some((start, first))
+                if first[3..] == head[3..]
+                    && length > 0
+                    && kept + length - start - HEAD_BYTES <= PAYLOAD_BYTES_MAX =>
+            {
+                let joined = kept + length - start - HEAD_BYTES;
+                (&mut frames[start..]).put_uint(joined as u64, 3);
+                from += HEAD_BYTES;
+            }
+            _ => last = (head[3..5] == [DATA, 0] && length > 0).then_some((kept, head)),
+        }
+        if from != kept {
+            frames.copy_within(from..end, kept);
+        }
+        (read, kept) = (end, kept + end - from);
+    }
+    if read != kept {
+        frames.copy_within(read.., kept);
+    }
+    kept + frames.len() - read
 }
 
 /// The input of one connection.
@@ -90,7 +135,10 @@ impl Http2Input {
                 buf.set_filled(start);
                 return polled;
             }
-            self.on_read(read);
+            if let Some(first_frame) = self.on_read(read) {
+                let length = first_frame + join_data_frames(&mut read[first_frame..]);
+                buf.set_filled(start + held + length);
+            }
             if !matches!(self.part, InputPart::Preface) {
                 return polled;
             }
@@ -98,14 +146,18 @@ impl Http2Input {
         }
     }
 
-    /// Takes the bytes of one read, and masks the authorities in them.
-    fn on_read(&mut self, mut input: &mut [u8]) {
+    /// Takes the bytes of one read, and masks the authorities in them. Returns where the first frame begins, if one does.
+    fn on_read(&mut self, mut input: &mut [u8]) -> Option<usize> {
+        let (read_bytes, mut first_frame) = (input.len(), None);
         while !input.is_empty() {
+            if matches!(self.part, InputPart::Head) && self.at == 0 {
+                first_frame = first_frame.or(Some(read_bytes - input.len()));
+            }
             let length = match self.part {
                 InputPart::Preface => PREFACE.len(),
                 InputPart::Head => HEAD_BYTES,
                 InputPart::Payload { length, .. } => length,
-                InputPart::Other => return,
+                InputPart::Other => break,
             };
             let (at, end) = (self.at, length.min(self.at + input.len()));
             let (bytes, rest) = input.split_at_mut(end - at);
@@ -130,6 +182,7 @@ impl Http2Input {
                 (self.part, self.at) = (self.next_part(), 0);
             }
         }
+        first_frame
     }
 
     fn next_part(&mut self) -> InputPart {
@@ -138,8 +191,8 @@ impl Http2Input {
             InputPart::Other => return InputPart::Other,
             InputPart::Head => {}
         }
-        let [high, middle, low, kind, flags, ..] = self.head;
-        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        let [_, _, _, kind, flags, ..] = self.head;
+        let length = payload_bytes(self.head);
         let has = |flag: u8| kind == HEADERS && flags & flag != 0;
         let start = usize::from(has(PADDED)) + usize::from(has(PRIORITY)) * PRIORITY_BYTES;
         let block = if matches!(kind, HEADERS | CONTINUATION) { start..length } else { 0..0 };
@@ -172,7 +225,6 @@ mod tests {
     use crate::metrics::FrontMetrics;
     use crate::testing::fake::{FrontEnds, eventually};
 
-    const DATA: u8 = 0;
     const END_HEADERS: u8 = 4;
     const GOAWAY: u8 = 7;
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
@@ -200,7 +252,7 @@ mod tests {
     fn header_blocks_and_resets_are_found_in_reads_of_any_size() {
         for size in 1..=frames(b"a,b").len() {
             let (mut input, mut bytes) = (Http2Input::default(), frames(b"a,b"));
-            bytes.chunks_mut(size).for_each(|read| input.on_read(read));
+            bytes.chunks_mut(size).for_each(|read| _ = input.on_read(read));
             assert_eq!((bytes, input.resets), (frames(b"~~~"), 2), "reads of {size} bytes");
         }
     }
@@ -212,10 +264,46 @@ mod tests {
             for size in 1..=17 {
                 let mut input = Http2Input::default();
                 let mut bytes = [PREFACE.to_vec(), frame(PING, flags, 0, payload)].concat();
-                bytes.chunks_mut(size).for_each(|read| input.on_read(read));
+                bytes.chunks_mut(size).for_each(|read| _ = input.on_read(read));
                 assert_eq!(input.has_receipt, is_receipt, "reads of {size} bytes");
             }
         }
+    }
+
+    /// What h2 gets of `frames`, if they arrive in reads of this size.
+    fn passed(frames: &[u8], size: usize) -> Vec<u8> {
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        let mut input = Http2Input { part: InputPart::Head, ..Http2Input::default() };
+        let mut bytes = vec![0; frames.len()];
+        let mut buf = ReadBuf::new(&mut bytes);
+        for mut read in frames.chunks(size) {
+            assert!(input.poll_read(&mut read, &mut cx, &mut buf).is_ready());
+        }
+        buf.filled().to_vec()
+    }
+
+    #[test]
+    fn only_plain_data_of_one_stream_is_joined() {
+        let data = |text: &str| frame(DATA, 0, 1, text.as_bytes());
+        let others = [
+            frame(DATA, 0, 3, b"other stream"),
+            frame(DATA, PADDED, 1, b"\0padded"),
+            frame(DATA, END_STREAM, 1, b"end"),
+            frame(RST_STREAM, 0, 1, &CANCEL),
+            data(""),
+        ];
+        for other in others {
+            let around = |ours: Vec<u8>| [&ours[..], &other[..], &ours[..]].concat();
+            let sent = around([data("a"), data("bc")].concat());
+            assert_eq!(passed(&sent, sent.len()), around(data("abc")));
+            // A frame that a read has cut passes as it is.
+            for size in 1..sent.len() {
+                assert_eq!(passed(&passed(&sent, size), sent.len()), around(data("abc")), "{size}");
+            }
+        }
+        let [half, full] = [8, 16].map(|size| data(&"a".repeat(size * 1024)));
+        let sent = half.repeat(3);
+        assert_eq!(passed(&sent, sent.len()), [full, half].concat());
     }
 
     #[test]
