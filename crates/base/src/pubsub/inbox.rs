@@ -39,7 +39,7 @@ pub(super) struct Inbox {
     senders: Mutex<BTreeMap<NodeId, SenderState>>,
     /// A sender's state has changed.
     changed: Notify,
-    /// Until then, peers may have given this node up, and gone on without its commits. parking_lot: locked last.
+    /// The last time at which peers may have given this node up, and gone on without its commits. parking_lot: locked last.
     overtaken_at: Mutex<Option<Instant>>,
     /// Cancelled at the node's first subscriber or message.
     used: CancellationToken,

@@ -99,7 +99,7 @@ struct OutboxState {
     /// A task runs `send_all`. Invariant: set while there are batches.
     is_sending: bool,
     is_late: bool,
-    /// Until then, the peer may take it that it has every batch whose publisher has gone on.
+    /// While its lease lasts, the peer has every batch whose publisher has gone on.
     lease_end: Option<Instant>,
 }
 

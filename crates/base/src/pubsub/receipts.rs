@@ -12,7 +12,7 @@ use super::outbox::{Outbox, RETRY_PAUSE};
 pub struct Receipts {
     number: u64,
     outboxes: Option<Arc<[Arc<Outbox>]>>,
-    /// Of the nodes that are not skipped.
+    /// One for each node that is not skipped.
     answers: Vec<oneshot::Receiver<Vec<u64>>>,
 }
 
@@ -30,7 +30,7 @@ impl Receipts {
         self.counts(0).await;
     }
 
-    /// The same wait. Returns the receivers of each message.
+    /// Waits as `wait` does, and returns the receivers of each message.
     pub(super) async fn counts(self, messages: usize) -> Vec<u64> {
         let mut counts = vec![0_u64; messages];
         for answer in self.answers {

@@ -43,7 +43,7 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     frame
 }
 
-fn payload_bytes([high, middle, low, ..]: [u8; HEAD_BYTES]) -> usize {
+pub(super) fn payload_bytes([high, middle, low, ..]: [u8; HEAD_BYTES]) -> usize {
     u32::from_be_bytes([0, high, middle, low]) as usize
 }
 

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::connection::Connection;
-use super::http2_input::{END_STREAM, HEAD_BYTES, HEADERS};
+use super::http2_input::{END_STREAM, HEAD_BYTES, HEADERS, payload_bytes};
 use super::tracking::ConnectionHandle;
 
 /// Replies that are ready together leave in several writes beyond this size.
@@ -53,9 +53,9 @@ impl WrittenFrames {
     }
 
     fn on_head(&mut self) {
-        let [high, middle, low, kind, flags, stream @ ..] = self.head;
+        let [_, _, _, kind, flags, stream @ ..] = self.head;
         self.head_bytes = 0;
-        self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
+        self.payload_left = payload_bytes(self.head);
         if kind != HEADERS {
             return;
         }
