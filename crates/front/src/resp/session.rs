@@ -112,7 +112,7 @@ pub(super) struct Burst {
     pub(super) table: Option<Arc<RoutingTable>>,
     /// Shards whose commands were found to need no redirect.
     pub(super) own_shards: Vec<ShardId>,
-    /// It has a `LOCK.RELEASE`.
+    /// One of the commands is a `LOCK.RELEASE`.
     pub(super) has_release: bool,
 }
 

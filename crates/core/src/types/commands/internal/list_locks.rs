@@ -20,7 +20,7 @@ pub struct ListLocks {
     pub slots: SlotSet,
     /// `None` for all databases.
     pub database: Option<Database>,
-    /// Of the client's key. At most `KEY_BYTES_MAX` bytes.
+    /// The start of the listed keys, as clients name them. At most `KEY_BYTES_MAX` bytes.
     pub prefix: Bytes,
     /// The stored key at which the previous page ended.
     pub after: Option<Bytes>,
