@@ -142,8 +142,6 @@ fn timeout_index(name: &str, args: &[Bytes]) -> Option<usize> {
         "xread" | "xreadgroup" => {
             args.iter().position(|arg| arg.eq_ignore_ascii_case(b"block")).map(|at| at + 1)
         }
-        // Its last argument may be the time to live.
-        "lock.acquire" if args.len() <= 4 => None,
         _ => args.len().checked_sub(1),
     }
 }

@@ -117,7 +117,7 @@ impl<'a> CallAttempt<'a> {
         if has_id || !self.is_retry() {
             return Ok(());
         }
-        let detail = "the gRPC library has retried a write without the metadata idempotency-key, so the retry was not run";
+        let detail = "the gRPC library has retried a write that lacks or ignores the metadata idempotency-key, so the retry was not run";
         Err(Reason::Lost { detail: detail.to_owned() }.into())
     }
 

@@ -14,7 +14,7 @@ const LOW_BITS: u32 = SLOT_BITS + TICK_BITS;
 /// In place of a slot: a wide hash, which stands for all slots of its id.
 const WIDE: u16 = SLOTS + 1;
 /// An id with more hashes keeps them only for `EXACT_TICKS`, and then gets a wide one.
-const NARROW_SLOTS_MAX: usize = 8;
+pub const NARROW_SLOTS_MAX: usize = 8;
 /// It covers the retries of a library.
 const EXACT_TICKS: u8 = 2;
 

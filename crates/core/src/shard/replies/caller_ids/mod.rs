@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::clock::IdTime;
 use self::clock::{KEPT_MS_MAX, TICK_MS};
+pub use self::hashes::NARROW_SLOTS_MAX;
 use self::hashes::{BUCKETS, IdHashes, SlotHash, bucket_of};
 use self::migration::OutgoingIds;
 use self::recent_replies::{PAGES, RecentReplies, RecentReply, page_of};

@@ -2,11 +2,19 @@
 
 use std::sync::Arc;
 
-use super::Sessions;
-use crate::shard::replies::session::{Retention, Session};
+use super::{Sessions, is_own_session};
+use crate::shard::replies::caller_ids::NARROW_SLOTS_MAX;
+use crate::shard::replies::session::{RememberedReply, Retention, Session, StoredSlots};
 use crate::shard::replies::stored_reply::StoredReply;
 use crate::types::limits::{MIGRATION_REPLY_BYTES_MAX, SESSION_REPLY_BYTES_MAX};
 use crate::types::{Level, SlotSet};
+
+fn is_wide(remembered: &RememberedReply) -> bool {
+    match &remembered.slots {
+        StoredSlots::Listed(slots) => slots.as_slice().len() > NARROW_SLOTS_MAX,
+        StoredSlots::Bitmap(_) => true,
+    }
+}
 
 impl Sessions {
     /// The sessions that migrate with these slots, least recently used first: the replies for the slots, and each
@@ -25,9 +33,19 @@ impl Sessions {
             let id = *id;
             session.of_slots(slots, migrates).into_iter().map(move |part| (id, part))
         };
+        // Nearly every migration would copy these. The hash of their id answers the retry instead.
+        let is_old_batch = |id: u128, session: &Session| {
+            let is_old =
+                |one: Retention| one.pinned_until_ms.is_none() && one.version <= old_version;
+            is_own_session(id)
+                && session
+                    .replies()
+                    .all(|one| is_wide(one) && session.retention(one.name()).is_some_and(is_old))
+        };
         let matters = |part: &Session| part.replies().len() > 0 || part.forgotten_below > 0;
+        let sessions = self.sessions.iter().filter(|(id, session)| !is_old_batch(**id, session));
         let mut parts: Vec<_> =
-            self.sessions.iter().flat_map(parts).filter(|(_, part)| matters(part)).collect();
+            sessions.flat_map(parts).filter(|(_, part)| matters(part)).collect();
         parts.reverse();
         parts
     }

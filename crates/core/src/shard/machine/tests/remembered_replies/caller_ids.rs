@@ -265,6 +265,23 @@ fn an_old_reply_of_many_slots_is_not_copied_with_each_of_them() {
 }
 
 #[test]
+fn a_gathered_shard_sends_only_its_newest_replies_to_batches() {
+    let budget = BudgetShare::NONE.with_slots(SLOTS.into());
+    let source = &mut shard();
+    source.retries.set_budget(budget);
+    let target = &mut empty_shard(Level::MAX);
+    send(source, request(1, &format!("set {{t}}long {}", "v".repeat(50_000))));
+    let others = Vec::from_iter((0..20).map(|n| format!("incr k{n}"))).join("; ");
+    let batch = |key| keyed(key, 1, &format!("multi: getex {{t}}long ex 100; {others}"));
+    let first = Vec::from_iter((0..200).map(|key| send(source, batch(key))));
+    assert!(send(source, batch(0)) == first[0]);
+    let fenced_bytes = migrate(source, target, |_| {});
+    assert!(fenced_bytes < 5 << 20, "{fenced_bytes} bytes");
+    assert_eq!(send(target, batch(0)), FORGOTTEN);
+    assert!(send(target, batch(199)) == first[199]);
+}
+
+#[test]
 fn a_source_at_level_5_passes_on_what_it_has_forgotten() {
     let source = &mut Machine::new(config_at(Level::FIVE, 16 << 20));
     let target = &mut empty_shard(Level::SIX);
