@@ -53,6 +53,7 @@ entry consumers "$short" --nemesis shards,kill,partition,pause --workload consum
 entry locks "$short" --nemesis shards,kill,partition,pause,clock --workload lock --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry subscribers "$short" --nemesis kill,restart,pause,partition --workload subscribers --processes 18
+entry subscribers-cut "$short" --nemesis partition --fault 3s --calm 3s --workload subscribers --processes 18
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
 entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2
 entry cross-gather "$short" --nemesis kill,partition,pause --fault 2s --calm 12s --workload cross --gather

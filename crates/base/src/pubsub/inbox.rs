@@ -287,8 +287,9 @@ impl Inbox {
         *last = at.max(*last);
     }
 
-    /// The caller reports the loss.
+    /// Lets later messages pass those of a peer. The subscribers close first, so that none of them sees that.
     pub(super) fn give_up(&self, peer: NodeId) {
+        self.close(peer, Some(now()), "a node's messages do not arrive");
         self.with_sender(peer, SenderState::give_up);
         self.changed.notify_waiters();
     }
@@ -523,7 +524,6 @@ impl Inbox {
                 waited = Duration::ZERO;
             }
             if waited >= PREDECESSOR_WAIT {
-                self.close(node, Some(now()), "a node's messages do not arrive");
                 self.give_up(node);
                 break;
             }
