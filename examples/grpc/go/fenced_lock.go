@@ -14,7 +14,7 @@ func locked(ctx context.Context, cache pb.CacheServiceClient, key string, work f
 		KeyForm: &pb.LockRequest_Key{Key: key},
 		Owner:   []byte(rand.Text()),
 		Ttl:     &pb.Ttl{Seconds: 10},
-		Wait:    &pb.Ttl{Seconds: 10},
+		Wait:    &pb.Ttl{Seconds: 3600},
 	}
 	lock, err := cache.Lock(once(ctx), request)
 	for err == nil && !lock.Held {

@@ -10,7 +10,7 @@ from connect import once
 @contextmanager
 def locked(cache: CacheServiceStub, key: str) -> Iterator[pb.Watch]:
     """Waits for the lock, and holds it for at most 10 s. Yields its fence: the key and the token."""
-    request = pb.LockRequest(key=key, owner=os.urandom(16), ttl=pb.Ttl(seconds=10), wait=pb.Ttl(seconds=10))
+    request = pb.LockRequest(key=key, owner=os.urandom(16), ttl=pb.Ttl(seconds=10), wait=pb.Ttl(seconds=3600))
     while not (lock := cache.Lock(request, metadata=once())).held:
         pass
     try:

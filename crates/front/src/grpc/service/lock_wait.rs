@@ -13,7 +13,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::{CacheGrpc, CallInfo, call_info};
-use crate::front_end::Checked;
+use crate::front_end::{Checked, RequestContext};
 use crate::generic_call::deliver;
 use crate::grpc::commands::KeyRequest as _;
 use crate::grpc::commands::locks::check_lock;
@@ -82,7 +82,9 @@ impl CacheGrpc {
         let arrived = now();
         let timeout = info.timeout.map(|timeout| timeout.saturating_sub(arrived - info.arrived));
         let info = CallInfo { arrived, timeout, ..info.clone() };
-        let (call, budget) = (self.context(&info, metadata), ReplyBudget::default());
+        // A refusal by a full queue would cost the waiter its place.
+        let call = RequestContext { waits_for_room: true, ..self.context(&info, metadata) };
+        let budget = ReplyBudget::default();
         match checked {
             // No lock waits for its reply to be written.
             Ok(checked) => Box::pin(deliver(&self.front, checked, call, &budget, &mut None)).await,
