@@ -140,6 +140,8 @@ impl FeedWatch {
 
     fn start_error(&self) -> Error {
         let detail = match self.shards.values().find_map(|shard| shard.error.as_ref()) {
+            // gRPC libraries do not retry its status, although the caller may have set no deadline.
+            Some(error) if error.reason == Reason::DeadlineBeforePropose => error.to_string(),
             Some(error) if error.outcome() == Outcome::Rejected => return error.clone(),
             Some(error) => error.to_string(),
             None => "the watch did not start before the deadline".to_owned(),
