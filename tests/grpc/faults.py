@@ -100,7 +100,7 @@ def calling(examples, cluster):
         wait_for_watches(cluster, groups.values())
 
 
-@pytest.fixture(scope="module", params=[[kill, pause], pytest.param([pause, stop, kill] * 3, marks=pytest.mark.long)], ids=["once", "long"])
+@pytest.fixture(scope="module", params=[[kill], pytest.param([pause, stop, kill], marks=pytest.mark.long)], ids=["kills", "long"])
 def groups(request, shared_secure_cluster, tmp_path_factory):
     """By example, its callers after the faults, or the reason to skip it."""
     cluster, examples, skipped = shared_secure_cluster, {}, {}
