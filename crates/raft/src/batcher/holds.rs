@@ -56,6 +56,10 @@ impl Batcher {
             index: self.replica.applied_index(),
             stamp_ms: stamp.at_ms,
             clock: stamp.clock_update,
+            recoveries: match self.replica.with_machine(Machine::level).has_numbered_messages() {
+                true => self.turns.link.recoveries.load(Ordering::Relaxed),
+                false => 0,
+            },
         };
         self.replica.hurry(request.coordinator, held.index);
         let granted = match self.replica.with_machine(Machine::overdue_batches) {

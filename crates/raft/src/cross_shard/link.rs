@@ -1,6 +1,6 @@
 //! The state that a shard's batcher shares with its readers and its recovery task.
 
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ pub(crate) struct BatchLink {
     pub(crate) needed_leader_at: parking_lot::Mutex<Option<Instant>>,
     /// When this replica began to lead, or to recover a batch. The next entry with messages takes it.
     pub(crate) taken_over_at: parking_lot::Mutex<Option<Instant>>,
+    /// See `Held::recoveries`.
+    pub(crate) recoveries: AtomicU64,
     pub(crate) generation: OnceLock<Generation>,
     pub(crate) participants: OnceLock<Weak<dyn Participants>>,
     /// Empty unless this replica leads. It lags the machine, so it only decides how long to wait.

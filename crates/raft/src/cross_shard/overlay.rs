@@ -93,7 +93,14 @@ mod tests {
         let cluster = Cluster::with(Options::default()).await;
         let (_, leader) = cluster.leader(&[]).await;
         let (replica, clock) = (leader.replica(), Default::default());
-        let held = Held { generation: Generation(0), term: 1, index: 1, stamp_ms: 0, clock };
+        let held = Held {
+            generation: Generation(0),
+            term: 1,
+            index: 1,
+            stamp_ms: 0,
+            clock,
+            recoveries: 0,
+        };
         let [first, same_batch, other_batch] = [1, 1, 2].map(|counter| {
             LocalOverlay::new(replica.clone(), CommitId { seed: 1, counter }, &held)
         });
