@@ -59,6 +59,7 @@ mod replica_waits;
 mod resp_cluster;
 mod restore_settings;
 mod restored;
+mod restored_versions;
 mod rounds;
 mod s3_backups;
 mod script_limits;

@@ -51,6 +51,13 @@ fn numbers(reply: &str) -> Vec<i64> {
 }
 
 impl Bank {
+    async fn open(cluster: &ProcessCluster) -> Self {
+        redis(cluster, "JSON.SET json $ []\nXGROUP CREATE stream g 0 MKSTREAM").await;
+        let addrs = cluster.members.iter().map(|member| member.resp.clone()).collect();
+        let (transfers, links) = Default::default();
+        Bank { addrs, is_open: true.into(), transfers, links }
+    }
+
     /// Tries one node after the other, until one gives a number.
     async fn run(&self, line: &str, mut node: usize) -> i64 {
         loop {
@@ -182,14 +189,7 @@ async fn twenty_random_times_and_a_flush_give_states_that_the_cluster_had() {
     let mut random = StdRng::seed_from_u64(seed);
     let durability = ["memory", "wal"][seed as usize % 2];
     let mut cluster = ProcessCluster::start(Shape { shards: 4, ..Shape::new(durability) }).await;
-    redis(&cluster, "JSON.SET json $ []\nXGROUP CREATE stream g 0 MKSTREAM").await;
-    let addrs = cluster.members.iter().map(|member| member.resp.clone()).collect();
-    let bank = Bank {
-        addrs,
-        is_open: true.into(),
-        transfers: History::default(),
-        links: History::default(),
-    };
+    let bank = Bank::open(&cluster).await;
     let faults = async {
         let following = disturb(&mut cluster, &bank).await;
         bank.is_open.set(false);
@@ -219,6 +219,46 @@ async fn twenty_random_times_and_a_flush_give_states_that_the_cluster_had() {
         redis(&target, "FLUSHALL").await;
         let restored_ms = restore(&target, &dir, time, &[])["until_unix_ms"].as_u64().unwrap();
         assert!((time - 10_000..=time).contains(&restored_ms), "{restored_ms} for {time}");
+        bank.check(&target, restored_ms).await;
+    }
+}
+
+/// INV-9.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_times_of_a_stopped_killed_or_paused_command_give_states_that_the_cluster_had() {
+    let _turn = turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 4, ..Shape::new("memory") }).await;
+    let bank = Bank::open(&cluster).await;
+    let absences = async {
+        bank.progress(100).await;
+        let (mut following, mut middles) = (Following::start(&cluster, &[]).await, Vec::new());
+        for signal in ["TERM", "KILL", "STOP"] {
+            following.process.signal(signal);
+            let began_ms = SystemClock.wall_ms();
+            middles.extend([1_000, 4_000, 7_000].map(|ms| began_ms + ms));
+            while SystemClock.wall_ms() < began_ms + 8_000 {
+                bank.progress(10).await;
+            }
+            if signal == "STOP" {
+                following.process.signal("CONT");
+                following.caught_up().await;
+            } else {
+                following.process.exit(FORMS).await;
+                following = Following::start(&cluster, &[]).await;
+            }
+        }
+        bank.is_open.set(false);
+        (following.stop().await, middles)
+    };
+    let all = async { tokio::join!(absences, bank.transfer(0), bank.transfer(1), bank.link()) };
+    let ((dir, middles), ..) = Box::pin(all).await;
+    assert_eq!(times(&dir).len(), 1, "{:?}", times(&dir));
+    drop(cluster.running.drain(..));
+    let target = ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
+    for time in middles {
+        redis(&target, "FLUSHALL").await;
+        let restored_ms = restore(&target, &dir, time, &[])["until_unix_ms"].as_u64().unwrap();
+        assert!((time - 5_000..=time).contains(&restored_ms), "{restored_ms} for {time}");
         bank.check(&target, restored_ms).await;
     }
 }

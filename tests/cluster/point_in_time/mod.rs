@@ -1,5 +1,6 @@
 //! `backup follow` and `backup restore --until`, on real processes.
 
+mod absence;
 mod bank;
 mod mishaps;
 

@@ -1,5 +1,7 @@
 //! Backups in a real S3 server: under load, concurrently, and when the server dies.
 
+mod counting_server;
+mod requests;
 mod server;
 
 use std::io::{BufRead as _, BufReader};

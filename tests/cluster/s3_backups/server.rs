@@ -78,15 +78,15 @@ impl S3Server {
 
     /// `raftcache backup LINE`, with this server's endpoint and credentials as its only variables.
     pub fn backup(&self, line: &str) -> Command {
-        let mut command = Command::new(raftcache_test_support::binary());
-        command
-            .arg("backup")
-            .args(line.split(' '))
-            .env_clear()
-            .env("AWS_ENDPOINT_URL", self.endpoint());
-        command.env("AWS_ACCESS_KEY_ID", "id").env("AWS_SECRET_ACCESS_KEY", "secret");
-        command
+        backup_at(&self.endpoint(), line)
     }
+}
+
+pub fn backup_at(endpoint: &str, line: &str) -> Command {
+    let mut command = Command::new(raftcache_test_support::binary());
+    command.arg("backup").args(line.split(' ')).env_clear().env("AWS_ENDPOINT_URL", endpoint);
+    command.env("AWS_ACCESS_KEY_ID", "id").env("AWS_SECRET_ACCESS_KEY", "secret");
+    command
 }
 
 impl Drop for S3Server {

@@ -1,6 +1,7 @@
 //! Positions in the logs of all shards. Backups store them as JSON: rename no field, and give a new field a default.
 
 use std::fmt;
+use std::time::Duration;
 
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{Generation, GroupId, ShardId};
@@ -26,6 +27,23 @@ pub struct Cut {
     pub unix_ms: u64,
     /// The shards that owned slots.
     pub shards: Vec<CutShard>,
+}
+
+impl Cut {
+    /// Whether neither its time nor any of its logs is behind the other cut.
+    pub fn follows(&self, earlier: &Cut) -> bool {
+        let is_behind = |at: &CutShard| {
+            let mut same = earlier.shards.iter().filter(|of| of.log.shard == at.log.shard);
+            same.any(|of| (at.log, at.index) < (of.log, of.index))
+        };
+        self.unix_ms >= earlier.unix_ms && !self.shards.iter().any(is_behind)
+    }
+
+    /// The next cut waits ten times as long as the last took, so that writes lose little time to a sick shard. A cut that
+    /// succeeds holds the shards for only a part of its time, so its limit is lower.
+    pub fn pause_after(took: Duration, has_succeeded: bool) -> Duration {
+        Duration::from_secs(if has_succeeded { 3 } else { 8 }).min(10 * took)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -9,11 +9,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::cut::{FlushCut, ShardLog};
+use super::cut::{Cut, FlushCut, ShardLog};
 use crate::runtime::clock::{Instant, now};
 
 /// The logs are kept this long for a backup that is silent, so that it can restart.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// The most bytes of all its logs that a node keeps for backups.
+pub const UNSTORED_BYTES_MAX: u64 = 256 << 20;
+/// A replica tells its unstored bytes each second. After this time it has left the node.
+const UNSTORED_AGE_MAX: Duration = Duration::from_secs(10);
+/// Enough for `SILENCE_MAX`, also if another backup asks for cuts meanwhile.
+const KEPT_CUTS_MAX: usize = 256;
+/// The shards in all cuts of one page, which is then below 2 MiB.
+const PAGE_SHARDS_MAX: usize = 16 * 1024;
 const READERS_MAX: usize = 16;
 const FLUSHES_MAX: usize = 256;
 const LAG_WARNING: Duration = Duration::from_secs(60);
@@ -31,6 +39,9 @@ pub struct ProgressReport {
     pub lag_ms: Option<u64>,
     /// `ProgressPage::last_flush` of this node's previous answer.
     pub last_flush: u64,
+    /// The time of the last cut in this node's previous answers.
+    #[serde(default)]
+    pub last_cut_ms: u64,
     /// Whether the answer may wait for a flush.
     pub waits: bool,
 }
@@ -46,6 +57,9 @@ pub struct ProgressPage {
     /// The flushes that this node has run since the report's `last_flush`.
     pub flushes: Vec<FlushCut>,
     pub last_flush: u64,
+    /// The cuts that this node has taken since the report's `last_cut_ms`.
+    #[serde(default)]
+    pub cuts: Vec<Cut>,
 }
 
 /// A replica of the answering node.
@@ -60,12 +74,30 @@ pub struct BackupReaders {
     /// parking_lot: held for moments.
     state: Mutex<ReadersState>,
     flushed: Notify,
+    reported: Notify,
+}
+
+#[derive(Debug)]
+struct BackupReader {
+    heard: Instant,
+    stored: BTreeMap<ShardId, u64>,
+    /// It needs more than `UNSTORED_BYTES_MAX`, so nothing is kept for it until it has stored more.
+    is_overrun: bool,
+}
+
+impl BackupReader {
+    fn keeps_logs(&self) -> bool {
+        !self.is_overrun && self.heard.elapsed() < SILENCE_MAX
+    }
 }
 
 #[derive(Debug, Default)]
 struct ReadersState {
-    /// Each with the time of its last report.
-    stored: BTreeMap<u64, (Instant, BTreeMap<ShardId, u64>)>,
+    readers: BTreeMap<u64, BackupReader>,
+    /// The bytes that each replica keeps for them, and when it said so.
+    unstored: BTreeMap<ShardId, (u64, Instant)>,
+    /// Oldest first.
+    cuts: VecDeque<Cut>,
     /// The least lag that was reported, and when.
     lag: Option<(Duration, Instant)>,
     /// Each with a random id, oldest first.
@@ -75,11 +107,17 @@ struct ReadersState {
 impl BackupReaders {
     pub fn on_report(&self, report: ProgressReport) {
         let (mut state, at) = (self.state.lock(), now());
-        state.stored.retain(|id, (heard, _)| *id != report.reader && at - *heard < SILENCE_MAX);
-        state.stored.extend(report.stored.map(|stored| (report.reader, (at, stored))));
-        let stalest = state.stored.iter().min_by_key(|(_, (heard, _))| *heard).map(|(id, _)| *id);
-        if let Some(id) = stalest.filter(|_| state.stored.len() > READERS_MAX) {
-            state.stored.remove(&id);
+        let readers = &mut state.readers;
+        readers.retain(|_, reader| at - reader.heard < SILENCE_MAX);
+        let before = readers.remove(&report.reader);
+        if let Some(stored) = report.stored {
+            let is_overrun = before.is_some_and(|it| it.is_overrun && it.stored == stored);
+            readers.insert(report.reader, BackupReader { heard: at, stored, is_overrun });
+            self.reported.notify_waiters();
+        }
+        let stalest = readers.iter().min_by_key(|(_, reader)| reader.heard).map(|(id, _)| *id);
+        if let Some(id) = stalest.filter(|_| readers.len() > READERS_MAX) {
+            readers.remove(&id);
         }
         if let Some(lag) = report.lag_ms.map(Duration::from_millis)
             && state.lag.is_none_or(|(least, heard)| lag < least.saturating_add(at - heard))
@@ -88,15 +126,65 @@ impl BackupReaders {
         }
     }
 
-    /// The last index of the shard that all backups have stored. `None` if no backup follows.
+    /// The last index of the shard that all backups have stored. `None` if its log is kept for none.
     pub fn stored_index(&self, shard: ShardId) -> Option<u64> {
         let state = self.state.lock();
-        let heard = state.stored.values().filter(|(heard, _)| heard.elapsed() < SILENCE_MAX);
-        heard.map(|(_, stored)| stored.get(&shard).copied().unwrap_or(0)).min()
+        let readers = state.readers.values().filter(|reader| reader.keeps_logs());
+        readers.map(|reader| reader.stored.get(&shard).copied().unwrap_or(0)).min()
+    }
+
+    /// Counts the bytes of a log after `stored_index`. If all logs together exceed the limit, the slowest backup loses its
+    /// entries in all of them, because one gap needs a new base anyway.
+    pub fn on_unstored(&self, shard: ShardId, bytes: u64) {
+        let state = &mut *self.state.lock();
+        state.unstored.retain(|_, (_, at)| at.elapsed() < UNSTORED_AGE_MAX);
+        state.unstored.insert(shard, (bytes, now()));
+        if state.unstored.values().map(|(bytes, _)| bytes).sum::<u64>() <= UNSTORED_BYTES_MAX {
+            return;
+        }
+        state.unstored.clear();
+        let readers = state.readers.values_mut().filter(|reader| reader.keeps_logs());
+        let progress = |reader: &&mut BackupReader| {
+            reader.stored.values().copied().map(u128::from).sum::<u128>()
+        };
+        if let Some(slowest) = readers.min_by_key(progress) {
+            slowest.is_overrun = true;
+        }
     }
 
     pub fn is_followed(&self) -> bool {
-        self.stored_index(ShardId::default()).is_some()
+        self.state.lock().readers.values().any(|reader| reader.heard.elapsed() < SILENCE_MAX)
+    }
+
+    pub async fn wait_until_followed(&self) {
+        loop {
+            let reported = self.reported.notified();
+            if self.is_followed() {
+                return;
+            }
+            reported.await;
+        }
+    }
+
+    /// Keeps a cut for a backup that is away, or that is killed before it has stored it.
+    pub fn keep_cut(&self, cut: Cut) {
+        let cuts = &mut self.state.lock().cuts;
+        // The clock may have gone back.
+        cuts.retain(|older| older.unix_ms < cut.unix_ms);
+        if cuts.len() == KEPT_CUTS_MAX {
+            cuts.pop_front();
+        }
+        cuts.push_back(cut);
+    }
+
+    /// The first of the kept cuts after a time.
+    pub fn cuts_after(&self, unix_ms: u64) -> Vec<Cut> {
+        let (state, mut shards) = (self.state.lock(), 0);
+        let newer = state.cuts.iter().filter(|cut| cut.unix_ms > unix_ms).take_while(|cut| {
+            shards += cut.shards.len();
+            shards <= PAGE_SHARDS_MAX
+        });
+        newer.cloned().collect()
     }
 
     /// The age of the newest cut that some backup can restore.
@@ -138,7 +226,6 @@ impl BackupReaders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log_backup::Cut;
 
     fn report(reader: u64, index: Option<u64>, lag_ms: u64) -> ProgressReport {
         let stored = index.map(|index| BTreeMap::from([(ShardId(0), index)]));
@@ -160,6 +247,22 @@ mod tests {
         assert_eq!(readers.lag(), Some(SILENCE_MAX + Duration::from_secs(1)));
         tokio::time::advance(LAG_MAX).await;
         assert_eq!(readers.lag(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_logs_share_one_limit_which_only_the_slowest_backup_overruns() {
+        let (readers, half) = (BackupReaders::default(), UNSTORED_BYTES_MAX / 2);
+        readers.on_report(report(1, Some(9), 0));
+        readers.on_report(report(2, Some(5), 0));
+        readers.on_unstored(ShardId(7), half);
+        tokio::time::advance(UNSTORED_AGE_MAX).await;
+        [0, 1, 1].into_iter().for_each(|shard| readers.on_unstored(ShardId(shard), half));
+        assert_eq!(readers.stored_index(ShardId(0)), Some(5));
+        readers.on_unstored(ShardId(2), 1);
+        for (index, kept_after) in [(5, 9), (6, 6)] {
+            readers.on_report(report(2, Some(index), 0));
+            assert_eq!(readers.stored_index(ShardId(0)), Some(kept_after));
+        }
     }
 
     #[tokio::test(start_paused = true)]

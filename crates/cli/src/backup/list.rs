@@ -8,7 +8,6 @@ use std::sync::Arc;
 use raftcache_core::text::units::size;
 use serde::Serialize;
 
-use super::changes::segment::SegmentName;
 use super::changes::{Changes, TimeRange, exact_utc};
 use super::directory::{BackupDirectory, is_ignored};
 use super::manifest::{BASE_FILE, BackupManifest, MANIFEST};
@@ -108,10 +107,10 @@ impl ListedBackup {
             Ok(flushes) => (flushes, changes.check_none_missing()),
             // What came before the damage can still be restored.
             Err(damage) => {
-                let is_sound =
-                    |name: &&SegmentName| !name.has_flush || changes.header(name).is_ok();
-                let sound = changes.segments.iter().take_while(is_sound).count();
-                changes.segments.truncate(sound);
+                let names = changes.segments.iter().copied().filter(|name| name.has_flush);
+                let names = Vec::from_iter(names);
+                let first = changes.open_all(&names).position(|segment| segment.header().is_err());
+                changes.segments.retain(|name| first.is_none_or(|at| *name < names[at]));
                 (changes.flushes()?, Err(damage))
             }
         };

@@ -4,13 +4,10 @@
 
 use std::sync::Arc;
 
-use raftcache_base::log_backup::BackupReaders;
+use raftcache_base::log_backup::{BackupReaders, UNSTORED_BYTES_MAX};
 use raftcache_core::types::ShardId;
 
 use crate::log::store::LogStore;
-
-/// The most bytes of one log that are kept for backups.
-const UNSTORED_BYTES_MAX: u64 = 128 << 20;
 
 #[derive(Clone)]
 pub struct BackupRetention {
@@ -28,6 +25,13 @@ impl BackupRetention {
             .unwrap_or(u64::MAX)
     }
 
+    /// Tells the node, whose logs share one limit. Call it at least each second.
+    pub(super) fn count_unstored(&self, log: &LogStore) {
+        if let Some(shard) = self.shard.filter(|_| self.readers.is_followed()) {
+            self.readers.on_unstored(shard, log.bytes_after(self.stored_index(log)));
+        }
+    }
+
     /// The live bytes that give the log a budget whose kept half has the unstored entries.
     pub(super) fn as_live_bytes(&self, log: &LogStore) -> u64 {
         4 * log.bytes_after(self.stored_index(log)).min(UNSTORED_BYTES_MAX)
@@ -36,6 +40,6 @@ impl BackupRetention {
     /// The highest index that a log above its budget may purge. A backup that needs more than `bytes_max` loses entries.
     pub(super) fn purge_limit(&self, log: &LogStore, bytes_max: u64) -> u64 {
         let index = self.stored_index(log);
-        if log.bytes_after(index) < bytes_max.min(UNSTORED_BYTES_MAX) { index } else { u64::MAX }
+        if log.bytes_after(index) < bytes_max { index } else { u64::MAX }
     }
 }

@@ -247,6 +247,7 @@ pub async fn run<M: StateMachine>(
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
         };
+        backups.count_unstored(&log);
         replace_damaged(&raft, &log, &machine, (&builds, &backups), &mut purger).await?;
         if let Some(index) = trim_point.filter(|index| *index > log.purged_index()) {
             trim(&raft, log.purged_index(), index, &builds).await?;

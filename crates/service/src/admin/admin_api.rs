@@ -100,8 +100,8 @@ pub trait Admin: Execute {
         deadline: Instant,
     ) -> Result<ControllerContents, Error>;
 
-    /// Makes all future versions higher than `above`, and than any version that its cluster may have issued. Returns
-    /// the new lower bound.
+    /// Makes all future versions higher than `above`, and than those of its cluster and of earlier restores, within the
+    /// limits of docs/operate/restore.md. Returns the new lower bound.
     async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error>;
 
     /// Writes exported entries as they were, each only if its key is absent.

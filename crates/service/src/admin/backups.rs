@@ -8,6 +8,7 @@ use raftcache_base::log_backup::{Cut, LocalLog, ShardLog};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{version_epoch, versions_from};
+use raftcache_core::types::limits::VERSION_EPOCH_MAX;
 use raftcache_core::types::{
     Command, Error, GroupId, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId, Version,
 };
@@ -18,6 +19,25 @@ use raftcache_raft::shard_group::ShardGroup;
 use crate::execute::Inner;
 use crate::routing::local_group::LocalGroup;
 
+/// The epochs that a restore skips: as many as a promotion, or as two lost majorities.
+const EPOCHS_SKIPPED: u32 = 2;
+/// The last epoch below 2^53, which JavaScript and Lua hold exactly.
+const EXACT_EPOCH_MAX: u32 = 7;
+/// 2025-01-01. Never make it later: the versions of a restore would then go back.
+const VERSIONS_ORIGIN_UNIX_MS: u64 = 1_735_689_600_000;
+
+/// The version after which a cluster continues, if it restores a backup whose highest version is `saved`.
+///
+/// Another cluster may have restored the backup before, and only the clock orders the two. So the version begins within
+/// its epoch at the microseconds since the origin, which grow faster than a shard assigns versions.
+fn version_after_restore(saved: Version, unix_ms: u64) -> Version {
+    let micros = unix_ms.saturating_sub(VERSIONS_ORIGIN_UNIX_MS).saturating_mul(1_000);
+    let begin = |epoch| Version(versions_from(epoch).saturating_add(micros));
+    let epoch = (version_epoch(saved) + EPOCHS_SKIPPED).min(VERSION_EPOCH_MAX);
+    let exact = begin(epoch.min(EXACT_EPOCH_MAX));
+    if exact > saved { exact } else { begin(epoch) }
+}
+
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::cut`.
     pub(crate) async fn cut(
@@ -27,7 +47,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<(u64, Cut), Error> {
         let table = self.dispatcher.placed(deadline).await?;
         if !snapshots {
-            return self.dispatcher.coordinator.cut(deadline).await.map(|cut| (0, cut));
+            return self.dispatcher.coordinator.cut_for_backup(deadline).await.map(|cut| (0, cut));
         }
         table.check_all_open()?;
         let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
@@ -83,8 +103,9 @@ impl<G: LocalGroup> Inner<G> {
         above: Version,
         deadline: Instant,
     ) -> Result<Version, Error> {
-        let epoch = version_epoch(above) + 1;
-        let above = Version(versions_from(epoch));
+        let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
+        let above = version_after_restore(above, peers.wall_ms());
+        let epoch = version_epoch(above);
         let mut raised: Vec<ShardId> = Vec::new();
         loop {
             // First in the table, for later generations; then in each group, including those added meanwhile.
@@ -108,6 +129,38 @@ impl<G: LocalGroup> Inner<G> {
                 }
             }
             raised.extend(new);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    #[test]
+    fn a_later_restore_of_the_same_or_a_newer_backup_begins_above_an_earlier_one() {
+        for epoch in 0..20 {
+            let saved = Version(versions_from(epoch) + 5);
+            let assigned = Version(version_after_restore(saved, NOW_MS).0 + 999_999);
+            for newer in [saved, assigned, Version(versions_from(epoch + 1))] {
+                assert!(version_after_restore(newer, NOW_MS + 1_000) > assigned, "{newer:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn restores_alone_never_pass_the_range_of_javascript() {
+        let restore = |saved, day: u64| version_after_restore(saved, NOW_MS + day * 86_400_000);
+        assert!((0..3_650).fold(Version(0), restore).0 < 1 << 53);
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_still_gives_versions_above_the_backup() {
+        for epoch in 0..20 {
+            let saved = version_after_restore(Version(versions_from(epoch)), NOW_MS);
+            assert!([0, NOW_MS].iter().all(|ms| version_after_restore(saved, *ms) > saved));
         }
     }
 }

@@ -63,6 +63,8 @@ pub struct Coordinator {
     /// A batch or a cut has it while it takes its holds, so that neither waits for the other's. tokio: held across awaits.
     pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) cut_step_ms: AtomicU32,
+    /// If no backup has asked for a cut by then, this node takes one. parking_lot: held for moments.
+    pub(super) own_cut_due: Mutex<Instant>,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -123,6 +125,7 @@ impl Coordinator {
             seed,
             batches: AtomicU64::new(1),
             cut_step_ms: AtomicU32::new(0),
+            own_cut_due: Mutex::new(now()),
             turn: tokio::sync::Mutex::default(),
             metrics: Arc::clone(metrics),
         })
@@ -142,6 +145,8 @@ impl Coordinator {
         let this = Arc::clone(self);
         let batches = move || run_batches(Arc::clone(&this), is_simulated);
         self.spawn(Box::pin(task::restarted("coordinator", batches)));
+        let this = Arc::clone(self);
+        self.spawn(Box::pin(async move { this.cut_for_absent_backups().await }));
         let this = Arc::clone(self);
         self.spawn(Box::pin(async move {
             loop {

@@ -12,7 +12,7 @@ use raftcache_core::shard::machine::ShardEffects;
 use raftcache_core::types::commands::ScriptSender;
 use raftcache_core::types::{Command, Database, Error, Reason, Reply, ShardId};
 use raftcache_raft::cross_shard::{BackupAttempt, Participants as _, cut_shard};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::coordinator::{Coordinator, QueuedRequest};
 use super::holds::BatchHolds;
@@ -23,8 +23,48 @@ const STEP_MS_MAX: u32 = 1_600;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a flush waits for its cut.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+const CUT_INTERVAL: Duration = Duration::from_secs(1);
+/// A backup asks for its next cut within `CUT_INTERVAL` of its pause, unless it is away.
+const BACKUP_PATIENCE: Duration = Duration::from_millis(1_400);
 
 impl Coordinator {
+    /// Takes the cut that a backup asks for each second.
+    pub(crate) async fn cut_for_backup(&self, deadline: Instant) -> Result<Cut, Error> {
+        let began = now();
+        *self.own_cut_due.lock() = began + BACKUP_PATIENCE;
+        let cut = self.cut_and_keep(deadline).await;
+        let pause = Cut::pause_after(began.elapsed(), cut.is_ok());
+        *self.own_cut_due.lock() = now() + pause + BACKUP_PATIENCE;
+        cut
+    }
+
+    async fn cut_and_keep(&self, turn_until: Instant) -> Result<Cut, Error> {
+        self.cut(turn_until).await.inspect(|cut| self.metrics.backup_readers.keep_cut(cut.clone()))
+    }
+
+    /// Takes the cuts of a backup that is away, as during its restart. The logs alone do not show an instant.
+    pub(super) async fn cut_for_absent_backups(&self) {
+        loop {
+            self.metrics.backup_readers.wait_until_followed().await;
+            let (began, due) = (now(), *self.own_cut_due.lock());
+            if began < due {
+                sleep_until(due).await;
+                continue;
+            }
+            // Backups ask the same node.
+            let lowest = self.leaders.table().shards.keys().next().copied();
+            let leader = lowest.and_then(|shard| self.leaders.replica(shard)?.leader());
+            if leader == Some(self.leaders.node) {
+                let kept = self.cut_and_keep(began + BACKUP_PATIENCE).await;
+                if let Err(error) = &kept {
+                    tracing::debug!(%error, "cannot take a cut for a backup that is away");
+                }
+                sleep(Cut::pause_after(began.elapsed(), kept.is_ok())).await;
+            }
+            sleep_until(began + CUT_INTERVAL).await;
+        }
+    }
+
     /// Takes a cut between two batches. It waits for a batch until `turn_until`.
     /// Beside the batches of another node, an attempt is more likely to fail.
     ///

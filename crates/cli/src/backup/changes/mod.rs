@@ -7,6 +7,7 @@ mod replay;
 mod restore_time;
 pub(super) mod segment;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::replay::{Replayed, check_logs, replay};
 pub use self::restore_time::RestoreTime;
 pub(super) use self::restore_time::exact_utc;
-use self::segment::{Segment, SegmentHeader, SegmentName};
+use self::segment::{OpenedSegment, Segment, SegmentHeader, SegmentName};
 use super::directory::{BackupDirectory, is_ignored};
 use super::list::BackupState;
 use super::manifest::BASE_FILE;
@@ -77,6 +78,8 @@ pub(super) struct Changes {
     pub store: Arc<dyn BackupStore>,
     /// In the order of their numbers.
     pub segments: Vec<SegmentName>,
+    /// See `StoreListing::sizes`.
+    sizes: BTreeMap<String, u64>,
 }
 
 /// A cut, and how many segments lead up to it.
@@ -95,7 +98,9 @@ impl Changes {
         let base = serde_json::from_slice(&json)
             .with_context(|| format!("{location}: {BASE_FILE} is damaged"))?;
         let store = directory.store().child(FOLDER);
-        Ok(Some(Changes { segments: SegmentName::list(&store)?, directory, base, store }))
+        let listing = store.names()?;
+        let segments = SegmentName::list(&listing);
+        Ok(Some(Changes { directory, base, store, segments, sizes: listing.sizes }))
     }
 
     /// The finished bases at a location and directly below it, the newest first; and an error for one whose manifest is
@@ -263,13 +268,15 @@ impl Changes {
         let mut flushes = Vec::new();
         let needed =
             self.usable().iter().position(|name| name.last_ms > unix_ms).unwrap_or(usize::MAX);
-        for (at, name) in self.usable().iter().enumerate().filter(|(_, name)| name.has_flush) {
-            let header = match only_damage(self.header(name))? {
+        let (places, names): (Vec<usize>, Vec<SegmentName>) =
+            self.usable().iter().copied().enumerate().filter(|(_, name)| name.has_flush).unzip();
+        for (at, segment) in places.into_iter().zip(self.open_all(&names)) {
+            let header = match only_damage(segment.header())? {
                 Err(_) if at > needed => continue,
                 header => header?,
             };
             for flush in header.flushes {
-                if self.follows_base(&flush.cut) {
+                if flush.cut.follows(&self.base.cut) {
                     flushes.push((flush, at + 1));
                 } else if !flush.lost.is_empty() {
                     // The base was taken between that cut and the loss.
@@ -290,15 +297,6 @@ impl Changes {
                 && later.cut.unix_ms - first.cut.unix_ms < PARTIAL_FLUSHES_MS
         });
         Ok(flushes)
-    }
-
-    fn follows_base(&self, cut: &Cut) -> bool {
-        let base = &self.base.cut;
-        cut.unix_ms >= base.unix_ms
-            && cut
-                .shards
-                .iter()
-                .all(|at| base.shards.iter().all(|of| of.log != at.log || of.index <= at.index))
     }
 
     /// The last cut up to a time; `None` if the time is in no range.
@@ -323,7 +321,7 @@ impl Changes {
                 .header(&self.segments[at])?
                 .cuts
                 .into_iter()
-                .filter(|cut| self.follows_base(cut));
+                .filter(|cut| cut.follows(&self.base.cut));
             points.extend(cuts.map(|cut| RestorePoint { cut, segments: at + 1 }));
         }
         // Last and in reverse: of the cuts of one millisecond, that before the first flush wins.
@@ -335,12 +333,31 @@ impl Changes {
             .max_by_key(|point| point.cut.unix_ms))
     }
 
+    /// Opens segments in this order. A remote store reads a bounded part of them ahead.
+    pub fn open_all<'a>(
+        &'a self,
+        names: &'a [SegmentName],
+    ) -> impl Iterator<Item = OpenedSegment<'a>> {
+        let files = names.iter().map(|name| {
+            let name = name.to_string();
+            let size = self.sizes.get(&name).copied();
+            (name, size)
+        });
+        let (store, base) = (&self.store, self.base.id);
+        let opened = names.iter().zip(store.open_all(files.collect()));
+        opened.map(move |(&name, file)| OpenedSegment { store, base, name, file })
+    }
+
+    fn open<'a>(&'a self, name: &'a SegmentName) -> OpenedSegment<'a> {
+        self.open_all(std::slice::from_ref(name)).next().expect("each name has a result")
+    }
+
     pub fn header(&self, name: &SegmentName) -> anyhow::Result<SegmentHeader> {
-        segment::read_header(&self.store, name, self.base.id)
+        self.open(name).header()
     }
 
     pub fn read(&self, name: &SegmentName) -> anyhow::Result<Segment> {
-        segment::read(&self.store, name, self.base.id)
+        self.open(name).read()
     }
 }
 
@@ -360,9 +377,10 @@ fn no_base(location: &Location) -> Error {
 /// Removes the segments of a backup, the last first: the rest stays usable if this is interrupted.
 pub(super) fn remove_segments(backup: &Arc<dyn BackupStore>) -> anyhow::Result<()> {
     let store = backup.child(FOLDER);
-    let names = store.names()?.files;
-    for name in names.iter().rev().filter(|name| SegmentName::is_ours(name) || *name == LOCK) {
-        store.remove(name).map_err(|error| store.failure("remove", name, &error))?;
+    let names = store.names()?.files.into_iter().rev();
+    let names = Vec::from_iter(names.filter(|name| SegmentName::is_ours(name) || name == LOCK));
+    for (name, removed) in names.iter().zip(store.remove_all(names.clone())) {
+        removed.map_err(|error| store.failure("remove", name, &error))?;
     }
     store.remove_if_empty().map_err(|error| store.failure("remove", "", &error))
 }

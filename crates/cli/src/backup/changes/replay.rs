@@ -105,13 +105,13 @@ fn split(
             BufWriter::new(tempfile::tempfile_in(temporary).map_err(temporary_error)?),
         );
     }
-    for (done, name) in changes.segments[..point.segments].iter().enumerate() {
+    for (done, segment) in changes.open_all(&changes.segments[..point.segments]).enumerate() {
         interrupt::check()?;
         progress.show(
             point.segments - done,
             format!("reading the changes, {} %", 10 * done / point.segments * 10),
         )?;
-        for record in changes.read(name)?.records {
+        for record in segment.read()?.records {
             match record {
                 Record::Chunk(log, chunk) => {
                     let Some(spool) = spools.get_mut(&log) else { continue };
@@ -213,7 +213,7 @@ fn write_part(
     )
 }
 
-/// Reads every segment, with one in memory, and checks that no log has a hole. Returns the bytes of the changes.
+/// Reads every segment, and checks that no log has a hole. Returns the bytes of the changes.
 ///
 /// # Errors
 /// Names the first segment that is damaged or missing.
@@ -221,9 +221,9 @@ pub fn check_logs(changes: &Changes) -> anyhow::Result<u64> {
     changes.check_none_missing()?;
     let mut ends = BTreeMap::from_iter(changes.base.cut.shards.iter().map(|at| (at.log, at.index)));
     let mut total_bytes = 0;
-    for name in &changes.segments {
+    for opened in changes.open_all(&changes.segments) {
         interrupt::check()?;
-        let segment = changes.read(name)?;
+        let (name, segment) = (opened.name, opened.read()?);
         for record in segment.records {
             let Record::Chunk(log, chunk) = record else { continue };
             let end = ends.entry(log).or_default();

@@ -19,7 +19,7 @@ use raftcache_core::types::{Generation, ShardId};
 use raftcache_storage::disk::FileReader;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::store::BackupStore;
+use crate::backup::store::{BackupStore, StoreListing};
 use crate::exit::Error;
 
 const FORMAT: u8 = 1;
@@ -65,11 +65,10 @@ impl SegmentName {
     }
 
     /// The segments of a folder, in the order of their numbers.
-    pub fn list(store: &Arc<dyn BackupStore>) -> anyhow::Result<Vec<Self>> {
-        let mut names =
-            Vec::from_iter(store.names()?.files.iter().filter_map(|name| Self::parse(name)));
+    pub fn list(listing: &StoreListing) -> Vec<Self> {
+        let mut names = Vec::from_iter(listing.files.iter().filter_map(|name| Self::parse(name)));
         names.sort_unstable();
-        Ok(names)
+        names
     }
 }
 
@@ -175,36 +174,41 @@ pub fn encode(header: &SegmentHeader, records: &[u8]) -> anyhow::Result<Vec<u8>>
     Ok(out)
 }
 
-pub fn read_header(
-    store: &Arc<dyn BackupStore>,
-    name: &SegmentName,
-    base: u64,
-) -> anyhow::Result<SegmentHeader> {
-    with_file(store, name, |file| file.header(name, base))
+/// A segment that the store has opened, or has failed to.
+pub struct OpenedSegment<'a> {
+    pub store: &'a Arc<dyn BackupStore>,
+    pub base: u64,
+    pub name: SegmentName,
+    pub file: io::Result<Box<dyn FileReader>>,
 }
 
-pub fn read(
-    store: &Arc<dyn BackupStore>,
-    name: &SegmentName,
-    base: u64,
-) -> anyhow::Result<Segment> {
-    with_file(store, name, |file| {
-        let header = file.header(name, base)?;
-        let mut input = Bytes::from(file.checked(file.left.saturating_sub(4), 0)?);
-        let records =
-            std::iter::from_fn(|| (!input.is_empty()).then(|| Record::decode(&mut input)));
-        Ok(Segment { header, records: records.collect::<Result<_, _>>()? })
-    })
+impl OpenedSegment<'_> {
+    pub fn header(self) -> anyhow::Result<SegmentHeader> {
+        let OpenedSegment { store, base, name, file } = self;
+        with_file(store, &name, file, |file| file.header(&name, base))
+    }
+
+    pub fn read(self) -> anyhow::Result<Segment> {
+        let OpenedSegment { store, base, name, file } = self;
+        with_file(store, &name, file, |file| {
+            let header = file.header(&name, base)?;
+            let mut input = Bytes::from(file.checked(file.left.saturating_sub(4), 0)?);
+            let records =
+                std::iter::from_fn(|| (!input.is_empty()).then(|| Record::decode(&mut input)));
+            Ok(Segment { header, records: records.collect::<Result<_, _>>()? })
+        })
+    }
 }
 
 /// Names the file in each error, and tells damage from a failure of the store.
 fn with_file<T>(
     store: &Arc<dyn BackupStore>,
     name: &SegmentName,
+    file: io::Result<Box<dyn FileReader>>,
     read: impl FnOnce(&mut SegmentFile) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let name = name.to_string();
-    let opened = store.open(&name).and_then(|file| Ok(SegmentFile { left: file.len()?, file }));
+    let opened = file.and_then(|file| Ok(SegmentFile { left: file.len()?, file }));
     opened.map_err(Into::into).and_then(|mut file| read(&mut file)).map_err(|error| {
         let path = store.location().join(&name).display().to_string();
         match (error.downcast_ref::<io::Error>(), error.downcast_ref::<wire::Newer>()) {
@@ -284,8 +288,9 @@ mod tests {
         let (dir, name) = (tempfile::tempdir().unwrap(), header.name());
         let read = |bytes: &[u8], base| {
             fs::write(dir.path().join("00000000-9-9.changes"), bytes).unwrap();
-            read(&Location::from(dir.path()).store().unwrap(), &name, base)
-                .map_err(|error| error.to_string())
+            let store = &Location::from(dir.path()).store().unwrap();
+            let file = store.open(&name.to_string());
+            OpenedSegment { store, base, name, file }.read().map_err(|error| error.to_string())
         };
         let segment = read(&bytes, 7).unwrap();
         assert_eq!((segment.header.cuts, &segment.records[..]), (vec![cut], &records[..]));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use raftcache_base::log_backup::{LocalLog, LogChunk, ProgressPage, ProgressReport, ShardLog};
+use raftcache_base::log_backup::{Cut, LocalLog, LogChunk, ProgressPage, ProgressReport, ShardLog};
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::snapshot::record::Chunk;
@@ -31,10 +31,6 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Cuts are asked for at this millisecond of each second, so that a whole second has a cut just before it.
 const CUT_AT_MS: u64 = 900;
-/// The next cut waits ten times as long as the last took, so that writes lose little time to a sick shard. A cut that
-/// succeeds holds the shards for only a part of its time, so its limit is lower.
-const CUT_PAUSE_MAX: Duration = Duration::from_secs(3);
-const FAILED_CUT_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// A gap is certain if no replica has shown the entry for this long.
 const GAP_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -155,13 +151,13 @@ impl<'a> ClusterReader<'a> {
         let connected =
             timeout(SILENCE_MAX, self.connections.connect(addr)).await.context("no answer")?;
         let (node, _) = connected.map_err(anyhow::Error::msg)?;
-        let mut waits = false;
+        let (mut waits, mut last_cut_ms) = (false, 0);
         loop {
             let (report, at) = self.report.borrow().clone();
             let lag_ms = report.lag_ms.map(|lag_ms| lag_ms + at.elapsed().as_millis() as u64);
             let page = exchange(
                 &node,
-                &ProgressReport { lag_ms, last_flush: *last_flush, waits, ..report },
+                &ProgressReport { lag_ms, last_flush: *last_flush, last_cut_ms, waits, ..report },
             )
             .await?;
             (*last_flush, waits) = (page.last_flush, true);
@@ -169,6 +165,10 @@ impl<'a> ClusterReader<'a> {
                 .replace(self.connections.addrs_of(&[]).into_iter().chain(page.addrs).collect());
             self.nodes.borrow_mut().insert(addr.to_owned(), (node.clone(), page.logs));
             self.has_page.notify_one();
+            if let Some(last) = page.cuts.last() {
+                last_cut_ms = last.unix_ms;
+                self.send(Arrival::KeptCuts(page.cuts)).await?;
+            }
             for flush in page.flushes {
                 self.send(Arrival::Flush(flush)).await?;
             }
@@ -207,8 +207,7 @@ impl<'a> ClusterReader<'a> {
             }
             let asked_at = now();
             let taken = self.take_cut(asked_at).await;
-            let pause_max = if taken.is_ok() { CUT_PAUSE_MAX } else { FAILED_CUT_PAUSE_MAX };
-            earliest = now() + pause_max.min(10 * asked_at.elapsed());
+            earliest = now() + Cut::pause_after(asked_at.elapsed(), taken.is_ok());
             if let Err(error) = taken
                 && let Some(error) = self.survive("cannot take a cut", error).await
             {

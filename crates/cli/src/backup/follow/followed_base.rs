@@ -90,7 +90,7 @@ fn with_all_files(base: BackupDirectory) -> anyhow::Result<Changes> {
     // A listing can miss a segment that is written meanwhile.
     if changes.first_missing().is_some() {
         let known = changes.segments.last().copied();
-        changes.segments = SegmentName::list(&changes.store)?;
+        changes.segments = SegmentName::list(&changes.store.names()?);
         changes.segments.retain(|name| Some(*name) <= known);
     }
     changes.check_none_missing().map(|()| changes)

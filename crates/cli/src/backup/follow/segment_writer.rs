@@ -1,12 +1,13 @@
 //! Collects chunks and cuts into segments. A cut enters one only with all the entries before it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::bail;
 use raftcache_base::log_backup::{Cut, CutShard, FlushCut};
-use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::text::units::size;
 
@@ -20,6 +21,9 @@ use crate::exit::Error;
 const SEGMENT_BYTES: usize = 4 << 20;
 /// Cuts that wait for their entries, and as many flushes.
 pub(super) const WAITING_MAX: usize = 600;
+/// A cut that is further from the last waits for the cuts that the nodes may have kept, because the stored times only grow.
+const HOLE_MS_MIN: u64 = 3_000;
+const HOLE_PATIENCE: Duration = Duration::from_secs(4);
 /// A directory keeps this much free, or a tenth of its disk: a node may need the same disk.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
@@ -29,7 +33,16 @@ pub(super) enum Arrival {
     Record(Record, Option<StoredLog>),
     /// With a time before it was taken.
     Cut(Cut, Instant),
+    /// The recent cuts of one node, whoever has asked for them.
+    KeptCuts(Vec<Cut>),
     Flush(FlushCut),
+}
+
+#[derive(Debug)]
+struct WaitingCut {
+    cut: Cut,
+    asked_at: Instant,
+    arrived_at: Instant,
 }
 
 #[derive(Debug)]
@@ -38,7 +51,9 @@ pub(super) struct SegmentWriter {
     /// Of the next segment.
     pub header: SegmentHeader,
     records: Vec<u8>,
-    cuts: VecDeque<(Cut, Instant)>,
+    cuts: VecDeque<WaitingCut>,
+    /// By their times. Each is stored only between two other cuts, so a wrong clock cannot end the changes through it.
+    kept: BTreeMap<u64, Cut>,
     flushes: VecDeque<FlushCut>,
     /// The time of the base, or a little earlier.
     since_ms: u64,
@@ -58,12 +73,13 @@ impl SegmentWriter {
         since_ms: u64,
         last: Cut,
     ) -> Self {
-        let (records, cuts, flushes) = Default::default();
+        let (records, cuts, kept, flushes) = Default::default();
         SegmentWriter {
             store,
             header,
             records,
             cuts,
+            kept,
             flushes,
             since_ms,
             last,
@@ -104,7 +120,14 @@ impl SegmentWriter {
             }
             Arrival::Cut(cut, asked_at) => {
                 self.cuts.drain(..self.cuts.len().saturating_sub(WAITING_MAX));
-                self.cuts.push_back((cut, asked_at));
+                self.cuts.push_back(WaitingCut { cut, asked_at, arrived_at: now() });
+            }
+            Arrival::KeptCuts(cuts) => {
+                self.kept.extend(cuts.into_iter().map(|cut| (cut.unix_ms, cut)));
+                self.kept = self.kept.split_off(&self.last.unix_ms);
+                while self.kept.len() > WAITING_MAX {
+                    self.kept.pop_last();
+                }
             }
             // The nodes tell each new reader of all flushes that they remember.
             Arrival::Flush(flush) if flush.cut.unix_ms < self.since_ms => {}
@@ -124,15 +147,26 @@ impl SegmentWriter {
             })
         };
         let is_covered = |cut: &Cut| cut.shards.iter().all(is_stored);
-        while let Some(at) = self.cuts.iter().position(|(cut, _)| is_covered(cut)) {
+        while let Some(at) = self.cuts.iter().position(|waiting| is_covered(&waiting.cut)) {
             // An earlier cut that is not covered by now has lost a shard's log.
             self.cuts.drain(..at);
-            // A name tells only the ends of a segment, so a hole must lie between two.
-            let follows_hole = self.cuts[0].0.unix_ms > self.last.unix_ms + CUT_DISTANCE_MS_MAX;
-            if follows_hole && !self.header.cuts.is_empty() {
+            let WaitingCut { cut: asked, asked_at, arrived_at } = &self.cuts[0];
+            let mut later = self.kept.range(self.last.unix_ms + 1..).map(|(_, kept)| kept);
+            let kept = later.find(|kept| {
+                kept.unix_ms < asked.unix_ms
+                    && kept.follows(&self.last)
+                    && asked.follows(kept)
+                    && is_covered(kept)
+            });
+            let cut = kept.unwrap_or(asked).clone();
+            let distance_ms = cut.unix_ms.saturating_sub(self.last.unix_ms);
+            if distance_ms > HOLE_MS_MIN && arrived_at.elapsed() < HOLE_PATIENCE {
                 break;
             }
-            let (cut, asked_at) = self.cuts.pop_front().expect("it was found");
+            // A name tells only the ends of a segment, so a hole must lie between two.
+            if distance_ms > CUT_DISTANCE_MS_MAX && !self.header.cuts.is_empty() {
+                break;
+            }
             // Otherwise all cuts would get a wrong time until the clock has caught up.
             let by_ms = self.last.unix_ms.saturating_sub(cut.unix_ms);
             if by_ms > CUT_DISTANCE_MS_MAX {
@@ -145,7 +179,10 @@ impl SegmentWriter {
             }
             self.last = Cut { unix_ms: cut.unix_ms.max(self.last.unix_ms + 1), ..cut };
             self.header.cuts.push(self.last.clone());
-            self.newest_cut = Some(asked_at);
+            if kept.is_none() {
+                self.newest_cut = Some(*asked_at);
+                self.cuts.pop_front();
+            }
         }
         self.flushes.retain(|flush| {
             let is_covered = is_covered(&flush.cut);
@@ -210,7 +247,6 @@ pub(super) fn check_free_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use raftcache_base::log_backup::ShardLog;
-    use raftcache_base::runtime::clock::now;
     use raftcache_core::types::{Generation, ShardId};
 
     use super::*;
@@ -232,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_far_ahead_ends_the_changes() {
-        let mut writer = writer_after(cut(10, &[5]));
+        let mut writer = writer_after(cut(3_599_000, &[5]));
         writer.add(Arrival::Cut(cut(3_600_000, &[5]), now()));
         assert!(writer.gap.is_none());
         writer.add(Arrival::Cut(cut(2_000, &[5]), now()));
@@ -240,12 +276,31 @@ mod tests {
         assert_eq!(writer.header.cuts.len(), 1);
     }
 
-    #[test]
-    fn a_cut_after_a_hole_waits_for_the_next_segment() {
+    #[tokio::test(start_paused = true)]
+    async fn kept_cuts_fill_a_hole_in_any_order_unless_their_clock_was_wrong() {
+        let mut writer = writer_after(cut(1_000, &[5]));
+        writer.header.logs[0].end = 9;
+        for arrival in [
+            Arrival::Cut(cut(11_000, &[8]), now()),
+            Arrival::KeptCuts(vec![cut(7_000, &[7]), cut(9_000, &[8]), cut(11_000, &[8])]),
+            Arrival::KeptCuts(vec![cut(6_000, &[9]), cut(8_000, &[6]), cut(3_600_000, &[8])]),
+            Arrival::KeptCuts(vec![cut(500, &[5]), cut(3_000, &[6]), cut(5_000, &[6])]),
+            Arrival::Cut(cut(12_000, &[8]), now()),
+        ] {
+            writer.add(arrival);
+        }
+        let times = Vec::from_iter(writer.header.cuts.iter().map(|cut| cut.unix_ms));
+        assert_eq!(times, [3_000, 5_000, 7_000, 9_000, 11_000, 12_000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cut_after_a_hole_waits_for_the_next_segment() {
         let mut writer = writer_after(cut(10, &[5]));
         for unix_ms in [1_000, 2_000, 9_000] {
             writer.add(Arrival::Cut(cut(unix_ms, &[5]), now()));
         }
+        tokio::time::advance(HOLE_PATIENCE).await;
+        writer.admit_covered();
         assert_eq!(writer.header.name().to_string(), "00000000-1000-2000.changes");
         writer.header.advance();
         writer.add(Arrival::Cut(cut(10_000, &[5]), now()));

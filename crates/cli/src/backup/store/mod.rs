@@ -6,7 +6,7 @@ mod s3_client;
 mod s3_retry;
 mod s3_transfer;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -84,7 +84,12 @@ impl fmt::Display for Location {
 pub(super) struct StoreListing {
     pub files: BTreeSet<String>,
     pub directories: BTreeSet<String>,
+    /// The bytes of each file of a remote store.
+    pub sizes: BTreeMap<String, u64>,
 }
+
+/// The result for each of several files, in their order.
+pub(super) type FileResults<'a, T> = Box<dyn Iterator<Item = io::Result<T>> + 'a>;
 
 /// A file that appears whole at `commit`. Dropped before, it leaves nothing.
 pub(super) trait NewFile: Send + Debug {
@@ -105,11 +110,19 @@ pub(super) trait BackupStore: Send + Sync + Debug {
     /// Empty if the directory is absent.
     fn list(&self) -> io::Result<StoreListing>;
     fn open(&self, name: &str) -> io::Result<Box<dyn FileReader>>;
+    /// Opens many files. A remote store reads ahead, for which it needs each one's size in `StoreListing::sizes`.
+    fn open_all(&self, files: Vec<(String, Option<u64>)>) -> FileResults<'_, Box<dyn FileReader>> {
+        Box::new(files.into_iter().map(|(name, _)| self.open(&name)))
+    }
     /// Creates the directory, and excludes other writers.
     fn lock(&self) -> io::Result<StoreLock>;
     fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>>;
     /// Succeeds if the file is absent.
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes many files while the results are taken. A remote store works ahead.
+    fn remove_all(&self, names: Vec<String>) -> FileResults<'_, ()> {
+        Box::new(names.into_iter().map(|name| self.remove(&name)))
+    }
     /// Removes the directory itself, unless it holds something.
     fn remove_if_empty(&self) -> io::Result<()>;
 }

@@ -1,5 +1,6 @@
 //! A prefix in an S3 bucket.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -7,9 +8,9 @@ use object_store::path::Path;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode};
 use raftcache_storage::disk::FileReader;
 
-use super::s3_client::S3Client;
+use super::s3_client::{S3Client, S3Request, concurrently};
 use super::s3_transfer::{S3Download, S3Upload};
-use super::{BackupStore, LOCK, Location, NewFile, StoreListing, StoreLock};
+use super::{BackupStore, FileResults, LOCK, Location, NewFile, StoreListing, StoreLock};
 use crate::exit::Error;
 
 const LOCK_BYTES_MAX: u64 = 1_024;
@@ -40,6 +41,16 @@ impl S3Store {
             Ok(part) => self.prefix.clone().join(part),
             Err(_) => self.prefix.clone().join(name),
         }
+    }
+
+    fn delete(&self, name: &str) -> S3Request<()> {
+        let path = self.path(name);
+        self.client.start(|s3| async move {
+            match s3.delete(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                deleted => deleted,
+            }
+        })
     }
 
     fn lock_holder(&self) -> io::Result<Option<Vec<u8>>> {
@@ -83,14 +94,26 @@ impl BackupStore for S3Store {
         // A console marks a new folder by an object with the prefix's own name.
         let name =
             |path: &Path| path.filename().filter(|_| *path != self.prefix).map(str::to_owned);
+        let sizes = found.objects.iter().filter_map(|it| Some((name(&it.location)?, it.size)));
+        let sizes = BTreeMap::from_iter(sizes);
         Ok(StoreListing {
-            files: found.objects.iter().filter_map(|object| name(&object.location)).collect(),
+            files: sizes.keys().cloned().collect(),
+            sizes,
             directories: found.common_prefixes.iter().filter_map(name).collect(),
         })
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn FileReader>> {
-        Ok(Box::new(S3Download::open(self.client.clone(), self.path(name))?))
+        Ok(Box::new(S3Download::open(&self.client, self.path(name), None).wait()?))
+    }
+
+    fn open_all(&self, files: Vec<(String, Option<u64>)>) -> FileResults<'_, Box<dyn FileReader>> {
+        let files =
+            files.into_iter().map(|(name, size)| ((name, size), S3Download::opened_bytes(size)));
+        let opened = concurrently(files, |(name, size): (String, _)| {
+            S3Download::open(&self.client, self.path(&name), size)
+        });
+        Box::new(opened.map(|file| file.map(|file| Box::new(file) as Box<dyn FileReader>)))
     }
 
     /// The reads around the conditional write serve a server that ignores the condition, and a write whose first
@@ -120,11 +143,12 @@ impl BackupStore for S3Store {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let path = self.path(name);
-        match self.client.start(|s3| async move { s3.delete(&path).await }).wait() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        self.delete(name).wait()
+    }
+
+    fn remove_all(&self, names: Vec<String>) -> FileResults<'_, ()> {
+        let names = names.into_iter().map(|name| (name, 0));
+        Box::new(concurrently(names, |name: String| self.delete(&name)))
     }
 
     /// A prefix ends with its last object.

@@ -1,6 +1,6 @@
 //! The client of one bucket: its configuration from `AWS_*` variables, blocking requests, and their errors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
@@ -26,6 +26,10 @@ const RETRY: RetryConfig = RetryConfig {
     max_retries: 10,
     retry_timeout: Duration::from_secs(90),
 };
+/// An idle day has 21,600 segments. At 50 ms a request, this stays below the 3,500 deletes a second that S3 takes.
+const CONCURRENT_REQUESTS_MAX: usize = 128;
+/// No further request is sent while the unread replies have so many bytes.
+const CONCURRENT_BYTES_MAX: u64 = 16 << 20;
 /// The first that is set counts.
 const ENDPOINT_VARIABLES: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 
@@ -54,6 +58,27 @@ impl<T> S3Request<T> {
     pub(super) fn wait(self) -> io::Result<T> {
         self.0.recv().map_err(|_| io::Error::other("the request panicked"))?
     }
+}
+
+/// The results of many requests, in their order. `start` sends the request for an item, whose reply has so many bytes.
+pub(super) fn concurrently<I, T>(
+    items: impl IntoIterator<Item = (I, u64)>,
+    start: impl Fn(I) -> S3Request<T>,
+) -> impl Iterator<Item = io::Result<T>> {
+    let mut items = items.into_iter();
+    let (mut sent, mut sent_bytes) = (VecDeque::new(), 0_u64);
+    std::iter::from_fn(move || {
+        while sent.len() < CONCURRENT_REQUESTS_MAX
+            && sent_bytes < CONCURRENT_BYTES_MAX
+            && let Some((item, bytes)) = items.next()
+        {
+            sent_bytes += bytes;
+            sent.push_back((start(item), bytes));
+        }
+        let (request, bytes) = sent.pop_front()?;
+        sent_bytes -= bytes;
+        Some(request.wait())
+    })
 }
 
 impl S3Client {
@@ -260,6 +285,21 @@ mod tests {
         let (result, is_usable, heads) = upload("", &["InvalidRequest"]);
         assert!(result.unwrap_err().to_string().starts_with("InvalidRequest"));
         assert!(is_usable && heads.len() == 1);
+    }
+
+    #[test]
+    fn concurrent_requests_keep_their_order_and_both_limits() {
+        for (bytes, limit) in [(1, CONCURRENT_REQUESTS_MAX), (4 << 20, 4), (1 << 30, 1)] {
+            let sent = std::cell::Cell::new(0);
+            let results = concurrently((0..1_000).map(|n| (n, bytes)), |n: usize| {
+                let (sender, receiver) = mpsc::sync_channel(1);
+                sender.send(Ok(n)).unwrap();
+                sent.set(n + 1);
+                S3Request(receiver)
+            });
+            let found = Vec::from_iter(results.map(|n| (n.unwrap(), sent.get())));
+            assert_eq!(found, Vec::from_iter((0..1_000).map(|n| (n, 1_000.min(n + limit)))));
+        }
     }
 
     #[test]

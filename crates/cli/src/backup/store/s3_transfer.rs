@@ -136,28 +136,29 @@ pub(super) struct S3Download {
 }
 
 impl S3Download {
-    /// A small object is read in one request, so a manifest that is being replaced is never torn.
-    pub(super) fn open(client: S3Client, path: Path) -> io::Result<Self> {
-        let object = path.clone();
-        let request = client.start(|s3| async move {
-            let range = Some(GetRange::Bounded(0..BLOCK_BYTES as u64));
+    /// A small object is read in one request, so a manifest that is being replaced is never torn. Without a `size`,
+    /// another request asks for that first.
+    pub(super) fn open(client: &S3Client, path: Path, size: Option<u64>) -> S3Request<Self> {
+        let own = client.clone();
+        client.start(|s3| async move {
+            let size = match size {
+                Some(size) => size,
+                None => s3.head(&path).await?.size,
+            };
             // An empty object has no range.
-            let is_large = s3.head(&object).await?.size > BLOCK_BYTES as u64;
-            let options = GetOptions { range: range.filter(|_| is_large), ..GetOptions::default() };
-            let reply = s3.get_opts(&object, options).await?;
-            Ok((reply.meta.size, reply.bytes().await?))
-        });
-        let (len, first_block) = request.wait()?;
-        let (block, requested_to) = (first_block.clone(), first_block.len() as u64);
-        Ok(S3Download {
-            client,
-            path,
-            len,
-            first_block,
-            block,
-            ahead: VecDeque::new(),
-            requested_to,
+            let range = Some(GetRange::Bounded(0..BLOCK_BYTES as u64));
+            let range = range.filter(|_| size > BLOCK_BYTES as u64);
+            let reply = s3.get_opts(&path, GetOptions { range, ..GetOptions::default() }).await?;
+            let (len, first_block) = (reply.meta.size, reply.bytes().await?);
+            let (block, requested_to) = (first_block.clone(), first_block.len() as u64);
+            let ahead = VecDeque::new();
+            Ok(S3Download { client: own, path, len, first_block, block, ahead, requested_to })
         })
+    }
+
+    /// The most bytes that `open` holds.
+    pub(super) fn opened_bytes(size: Option<u64>) -> u64 {
+        size.unwrap_or(u64::MAX).min(BLOCK_BYTES as u64)
     }
 
     fn next_block(&mut self) -> io::Result<Bytes> {

@@ -145,7 +145,7 @@ impl AdminGrpc {
         let report = report.map_err(|error| self.refused(&invalid("json", error.to_string())))?;
         let readers = self.admin.backup_readers();
         let patience = if report.waits { FLUSH_WAIT } else { Duration::ZERO };
-        let last_flush = report.last_flush;
+        let ProgressReport { last_flush, last_cut_ms, .. } = report;
         readers.on_report(report);
         let (flushes, last_flush) = readers.flushes_after(last_flush, patience).await;
         let table = self.admin.table();
@@ -155,6 +155,7 @@ impl AdminGrpc {
             libraries: table.libraries.epoch,
             flushes,
             last_flush,
+            cuts: readers.cuts_after(last_cut_ms),
         };
         Ok(self.answer(pb::BackupProgressResponse { json: self.json(Ok(page))? }))
     }
