@@ -19,6 +19,9 @@ pub struct NodeStatus {
     pub version: String,
     /// Differs between builds of one version.
     pub build: Option<String>,
+    /// The node's time of day, or that of the majority while its clock is wrong. Builds below level 6 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
     /// Serves requests for every shard, by its own leader or by forwarding to one that has a quorum.
     pub ready: bool,
     pub stops: ShutdownPhase,

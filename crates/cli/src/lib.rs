@@ -7,6 +7,7 @@ pub mod admin;
 pub mod backup;
 pub mod bench;
 pub mod cert;
+mod cluster_clock;
 mod cluster_snapshot;
 mod confirmation;
 pub mod connection;

@@ -95,6 +95,7 @@ impl StatusSource for NodeStatusSource {
         let metrics = host.metrics.of::<ServiceMetrics>();
         let survivors = host.survivors.lock().values().cloned().collect();
         NodeStatus {
+            unix_ms: Some(host.cluster_clock.corrected_wall_ms()),
             stops,
             warnings,
             faults: host.own_faults(&table),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 pub use client_settings::{ClientSettings, SecurityArgs};
 pub use compose::Compose;
-pub use processes::{Build, Damage, Processes, Shape};
+pub use processes::{Build, Damage, Processes, Shape, faketime};
 pub use proxy::{Impairment, Reset};
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;

@@ -210,7 +210,8 @@ impl Drop for Processes {
     }
 }
 
-fn faketime() -> Option<&'static str> {
+/// The path of libfaketime, if it is installed.
+pub fn faketime() -> Option<&'static str> {
     FAKETIME.into_iter().find(|library| Path::new(library).exists())
 }
 

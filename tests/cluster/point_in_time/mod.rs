@@ -3,6 +3,7 @@
 mod absence;
 mod bank;
 mod mishaps;
+mod wrong_clock;
 
 use std::fs;
 use std::path::{Path, PathBuf};

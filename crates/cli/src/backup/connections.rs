@@ -19,6 +19,7 @@ use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
+use crate::cluster_clock;
 use crate::connection::target::{Admin, Target, denial, innermost, json, refused};
 use crate::exit::Error;
 
@@ -248,6 +249,7 @@ impl<'a> Connections<'a> {
             .await
             .map_err(|error| innermost(&error))?;
         let node = NodeConnection { addr: addr.to_owned(), channel };
+        let asked_at = now();
         let answer = node.admin().status(pb::StatusRequest {}).await;
         let answer = answer.map_err(|status| describe(&status))?.into_inner();
         let page: StatusPage = json(&answer.json).map_err(|error| error.to_string())?;
@@ -255,6 +257,7 @@ impl<'a> Connections<'a> {
         if page.table.cluster_id != self.cluster_id {
             return Err(format!("it is not a member of cluster {}", self.cluster_id));
         }
+        cluster_clock::observe(&page, asked_at);
         self.epoch_seen.set(self.epoch_seen.get().max(page.table.epoch.0));
         let losses = page.table.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::MajorityLost);
         self.losses_seen.borrow_mut().extend(losses.map(|alarm| (alarm.shard, alarm.clone())));

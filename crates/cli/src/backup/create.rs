@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use raftcache_base::log_backup::Cut;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::size;
 use serde::Serialize;
 
@@ -18,6 +17,7 @@ use super::shard_copier::{CopyMode, copy_shards};
 use super::store::Location;
 use super::verify::read_back;
 use crate::admin::shard_recovery::refuse_closed;
+use crate::cluster_clock;
 use crate::connection::target::Target;
 use crate::interrupt::{self, unless_interrupted};
 use crate::progress::Progress;
@@ -82,7 +82,7 @@ pub async fn run_create(
         keep.map(|keep| BackupSeries::open(location, Retention::Count(keep))).transpose()?;
     let mut connections = Connections::discover(target).await?;
     refuse_closed(&target.page().await?.table, "copied")?;
-    let (cluster_id, unix_ms) = (connections.cluster_id(), SystemClock.wall_ms());
+    let (cluster_id, unix_ms) = (connections.cluster_id(), cluster_clock::now_ms());
     // From here on, a signal must release the lock.
     interrupt::listen()?;
     let mut directory = match &series {
@@ -99,7 +99,7 @@ pub async fn run_create(
         return Err(error);
     }
     drop(progress);
-    directory.end(SystemClock.wall_ms())?;
+    directory.end(cluster_clock::now_ms())?;
     finish(target, &connections, &directory, series.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -155,8 +155,8 @@ pub async fn copy_cluster(
     let mut connections = Connections::discover(target).await?;
     refuse_closed(&target.page().await?.table, "copied")?;
     let mut directory =
-        BackupDirectory::begin(location, connections.cluster_id(), SystemClock.wall_ms())?;
+        BackupDirectory::begin(location, connections.cluster_id(), cluster_clock::now_ms())?;
     copy_shards(&mut connections, &mut directory, CopyMode::Export, progress).await?;
-    directory.end(SystemClock.wall_ms())?;
+    directory.end(cluster_clock::now_ms())?;
     Ok((directory, connections.report_losses()))
 }

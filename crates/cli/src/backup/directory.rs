@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::redis::scripts::functions::decode_payload;
 use raftcache_core::types::script::ScriptSha;
@@ -18,6 +17,7 @@ use super::manifest::{LIBRARIES, LIBRARIES_FORMAT, MANIFEST, part_key};
 pub use super::part_file::{PartFileReader, PartFileWriter};
 pub use super::part_scanner::PartScanner;
 use super::store::{BackupStore, LOCK, Location, StoreLock};
+use crate::cluster_clock;
 use crate::exit::Error;
 use crate::interrupt;
 use crate::render::utc;
@@ -308,7 +308,7 @@ fn completion_advice(
     store: &Arc<dyn BackupStore>,
     manifest: &BackupManifest,
 ) -> anyhow::Result<String> {
-    if is_too_old(manifest, SystemClock.wall_ms()) {
+    if is_too_old(manifest, cluster_clock::now_ms()) {
         return Ok(format!("it is too old to resume: {START_AGAIN}"));
     }
     let (location, cluster_id) = (store.location(), &manifest.cluster_id);

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use raftcache_admin_model::{ImportCheck, ImportNeeds, capacity_error};
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::types::Database;
 use raftcache_core::types::database::client_key;
@@ -11,6 +10,7 @@ use super::connections::NodeConnection;
 use super::directory::BackupDirectory;
 use super::restore::request_in;
 use super::verify::Inventory;
+use crate::cluster_clock;
 use crate::connection::target::{json, refused};
 use crate::exit::Error;
 
@@ -77,7 +77,7 @@ pub(super) async fn check_backup(
     let mut needs = ImportNeeds::default();
     for part in &directory.manifest().parts {
         let mut scanner = directory.scan(part).await?;
-        let now_ms = scanner.clock().log_time_at(SystemClock.wall_ms());
+        let now_ms = scanner.clock().log_time_at(cluster_clock::now_ms());
         while let Some((rest, entries)) = scanner.advance().await? {
             scanner = rest;
             let entries = Vec::from_iter(entries.iter().map(|scanned| scanned.entry.view()));

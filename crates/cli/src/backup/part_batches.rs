@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::shard::machine::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
 use raftcache_core::shard::snapshot::restore::EntryDecoder;
@@ -12,6 +11,7 @@ use raftcache_core::types::Database;
 
 use super::directory::{BackupDirectory, PartScanner};
 use super::record_sorter::{RecordSorter, SortLimits, SortedRecords};
+use crate::cluster_clock;
 use crate::exit::Error;
 
 /// The entries of one request; a larger value goes alone.
@@ -48,7 +48,7 @@ impl PartBatches {
             let mut sorter = RecordSorter::new(limits, temp_dir);
             while let Some((rest, entries)) = scanner.advance_blocking()? {
                 scanner = rest;
-                let now_ms = clock.log_time_at(SystemClock.wall_ms());
+                let now_ms = clock.log_time_at(cluster_clock::now_ms());
                 for scanned in &entries {
                     let entry = scanned.entry.view();
                     if entry.is_lock() || !entry.is_alive(now_ms) {
@@ -115,7 +115,7 @@ impl PartBatches {
             return Ok(());
         };
         let entry = self.decoder.push(record).map_err(io::Error::other)?;
-        let now_ms = self.clock.log_time_at(SystemClock.wall_ms());
+        let now_ms = self.clock.log_time_at(cluster_clock::now_ms());
         let alive = entry.filter(|entry| entry.view().is_alive(now_ms));
         self.next = alive.map(|entry| self.clock.export(entry.view()));
         Ok(())

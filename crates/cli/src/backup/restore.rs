@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::{
     CLOSED_METADATA, DATABASE_METADATA, KEPT_METADATA, REPLACE_METADATA, StatusPage,
 };
-use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::PieceSource;
@@ -33,6 +33,7 @@ use super::reservation::with_reserved;
 use super::restore_settings::{RestoredSettings, SettingKind, SettingsPlan};
 use super::store::Location;
 use super::verify::Inventory;
+use crate::cluster_clock;
 use crate::connection::target::{Target, denial, refused};
 use crate::exit::{Error, after_output};
 use crate::interrupt::unless_interrupted;
@@ -217,8 +218,9 @@ pub async fn run_restore(
         let connections = writable_cluster(target).await?;
         return Box::pin(restore(target, connections, directory, args, progress)).await;
     };
-    let (changes, point) = Changes::find(dir, time)?;
+    // First, because "10m ago" counts from the cluster's time.
     let connections = writable_cluster(target).await?;
+    let (changes, point) = Changes::find(dir, time)?;
     let Replayed { directory, temporary: _temporary } =
         replay(&changes, &point, &mut progress).context("nothing was restored")?;
     unless_interrupted(Box::pin(restore(target, connections, directory, args, progress))).await
@@ -495,7 +497,7 @@ async fn send(
     entries: Entries,
     mode: ImportMode,
 ) -> (String, Entries, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
-    let now_unix_ms = SystemClock.wall_ms();
+    let now_unix_ms = cluster_clock::now_ms();
     let message =
         pb::RestoreRequest { entries: entries.iter().map(message).collect(), now_unix_ms };
     let (database, is_string) = entries.first().map_or((Database::ZERO, true), request_kind);

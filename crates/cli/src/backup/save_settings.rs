@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use raftcache_admin_model::{SavedSettings, SavedSize, StatusPage};
-use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::types::GroupId;
 use raftcache_core::types::wire::{get_bytes, put_bytes};
@@ -13,6 +13,7 @@ use tonic::{Code, Streaming};
 
 use super::connections::{Connections, ELECTION_WAIT, NodeConnection, describe};
 use super::directory::BackupDirectory;
+use crate::cluster_clock;
 use crate::connection::target::Admin;
 use crate::exit::Error;
 
@@ -176,9 +177,8 @@ pub(super) async fn save(
 
 /// Resets the cluster's age of the last backup. The backup is good without that, so a failure is a warning.
 pub(super) async fn report_complete(connections: &Connections<'_>, begun_unix_ms: u64) {
-    // An age, because this machine's clock may differ from the cluster's.
     let message =
-        pb::BackupCompleteRequest { age_ms: SystemClock.wall_ms().saturating_sub(begun_unix_ms) };
+        pb::BackupCompleteRequest { age_ms: cluster_clock::now_ms().saturating_sub(begun_unix_ms) };
     let call =
         async |mut admin: Admin, request: tonic::Request<_>| admin.backup_complete(request).await;
     if let Err(error) = connections.order(message, "recorded", call).await {

@@ -5,7 +5,6 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::time::millis;
 use serde::Serialize;
 
@@ -16,6 +15,7 @@ use super::manifest::MANIFEST;
 use super::save_settings::{SCRIPTS_FILE, SETTINGS_FILE, SettingsCopy};
 use super::store::{BackupStore, Location};
 use super::verify::only_damage;
+use crate::cluster_clock;
 use crate::exit::Error;
 use crate::interrupt;
 use crate::render::utc;
@@ -121,7 +121,7 @@ impl BackupSeries {
             let is_retained = match self.retention {
                 Retention::Count(keep) => kept < keep.get(),
                 Retention::Time(time) => {
-                    SystemClock.wall_ms().saturating_sub(covered_from_ms) < millis(time)
+                    cluster_clock::now_ms().saturating_sub(covered_from_ms) < millis(time)
                 }
             };
             if is_complete {

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_admin_model::StatusPage;
 use raftcache_base::log_backup::Cut;
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
@@ -21,6 +21,7 @@ use tonic::{Request, Status, Streaming};
 use super::connections::{Connections, NodeConnection, describe};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupPart};
+use crate::cluster_clock;
 use crate::connection::target::{denial, json};
 use crate::exit::Error;
 use crate::poll::poll_until;
@@ -130,7 +131,7 @@ impl ShardCopier<'_, '_, '_> {
         }
         // A run that was interrupted while it verified has left all parts, of an earlier time.
         if self.mode != CopyMode::PerShard && self.directory.missing().is_empty() {
-            self.directory.restart(SystemClock.wall_ms())?;
+            self.directory.restart(cluster_clock::now_ms())?;
         }
         let mut stall = StallTimer::start();
         poll_until(RETRY_PAUSE, async |_| {
@@ -207,7 +208,7 @@ impl ShardCopier<'_, '_, '_> {
         }
         let (began, collisions, shards) = (now(), self.collisions, leaders.len());
         let (_, (node, _)) = leaders.first().context("bad routing table")?;
-        let begun_unix_ms = SystemClock.wall_ms();
+        let begun_unix_ms = cluster_clock::now_ms();
         let backup_id = match self.begin(node).await? {
             Ok(backup_id) => backup_id,
             Err(status) => return Ok(Err(problem_of(node, &status)?.into())),
@@ -392,7 +393,7 @@ async fn write_part(
         Ok(bytes) => bytes,
         Err(problem) => return Ok(Err(problem)),
     };
-    let taken_unix_ms = SystemClock.wall_ms();
+    let taken_unix_ms = cluster_clock::now_ms();
     let mut chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
     let header = Header::decode(&mut chunk.records, chunk.level).with_context(damaged)?;
     let slots = header.ownership.owned().intersection(&directory.missing());

@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use raftcache_admin_model::ImportNeeds;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::text::units::size;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
@@ -18,6 +17,7 @@ use super::changes::{Changes, Replayed, RestoreTime, check_logs, replay};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
 use super::store::Location;
+use crate::cluster_clock;
 use crate::exit::{Error, after_output};
 use crate::interrupt::unless_interrupted;
 use crate::progress::Progress;
@@ -84,7 +84,7 @@ impl Inventory {
         part: &BackupPart,
     ) -> anyhow::Result<KeyCounts> {
         let (mut scanner, mut counts) = (directory.scan(part).await?, KeyCounts::default());
-        let now_ms = scanner.clock().log_time_at(SystemClock.wall_ms());
+        let now_ms = scanner.clock().log_time_at(cluster_clock::now_ms());
         self.version = self.version.max(Version(scanner.header().version));
         while let Some((rest, entries)) = scanner.advance().await? {
             scanner = rest;

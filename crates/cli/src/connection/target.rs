@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::StatusPage;
 use raftcache_admin_model::user_input::{address_list, parse_address};
+use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
@@ -25,6 +26,7 @@ use serde::de::DeserializeOwned;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
+use crate::cluster_clock;
 use crate::connection::http_client::HttpClient;
 use crate::connection::ports::{self, PortKind, explain};
 use crate::connection::security_args::SecurityArgs;
@@ -168,11 +170,15 @@ impl Target {
             fits(&page).map_err(|problem| Error::Unavailable(format!("{addr} {problem}")))?;
             anyhow::Ok((admin, page))
         };
+        let asked_at = now();
         let mut answers: FuturesUnordered<_> = self.addrs.iter().map(|addr| ask(addr)).collect();
         let mut failure = anyhow::Error::from(Error::Usage("--addr names no node".to_owned()));
         while let Some(answer) = answers.next().await {
             match answer {
-                Ok(found) => return Ok(found),
+                Ok((admin, page)) => {
+                    cluster_clock::observe(&page, asked_at);
+                    return Ok((admin, page));
+                }
                 // A node that is down must not hide a wrong password.
                 Err(_) if is_denied(&failure) => {}
                 Err(error) => failure = error,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::rdb::RdbDialect;
 use raftcache_core::types::CollectionType;
 use raftcache_core::types::database::{DATABASES, Database, key_in_slot};
@@ -20,6 +19,7 @@ use super::encoding::{
     payload_bytes, ttl_command,
 };
 use super::totals::{ExportResult, ExportTotals};
+use crate::cluster_clock;
 use crate::cluster_snapshot::SnapshotKey;
 use crate::connection::target::Target;
 use crate::exit::Error;
@@ -350,7 +350,7 @@ impl MasterWriter<'_> {
             None if replies == [Value::Int(0)] => ExportResult::Present,
             None => self.written(key),
             // As `RESTORE` does with a deadline in the past.
-            Some(_) if key.is_expired_at(SystemClock.wall_ms()) => {
+            Some(_) if key.is_expired_at(cluster_clock::now_ms()) => {
                 let verb = if self.replaces { "UNLINK" } else { "EXISTS" };
                 match self.connection.ask(command![verb, key.name()]).await? {
                     Value::Int(1) if !self.replaces => ExportResult::Present,

@@ -14,6 +14,7 @@ use raftcache_core::types::slot::slot_of;
 
 use super::import_session::{ImportSession, NO_WALL_TIME};
 use super::imported_key::{ImportRules, ImportedKey, PreparedKey};
+use crate::cluster_clock;
 use crate::exit::Error;
 
 /// Refusals that concern a key, and not the cluster.
@@ -65,7 +66,7 @@ impl BatchUpload {
                 entries: keys.iter().map(|key| key.entry.clone()).collect(),
                 replace_strings: self.replace,
                 request_id: None,
-                now_unix_ms: if self.is_relative { rules.cluster_now_ms() } else { 0 },
+                now_unix_ms: if self.is_relative { cluster_clock::now_ms() } else { 0 },
             };
             let results = self.session.send(message, rules.source_policy).await?;
             // At the front, so that one upload ends before the next begins: a shard keeps only a few.
@@ -156,7 +157,7 @@ impl BatchUpload {
 
 fn prepare_all(keys: Vec<ImportedKey>, rules: &ImportRules) -> (Vec<PreparedKey>, UploadReport) {
     let (mut prepared, mut report) = (Vec::with_capacity(keys.len()), UploadReport::default());
-    let now_ms = rules.cluster_now_ms();
+    let now_ms = cluster_clock::now_ms();
     for imported in keys {
         let (database, key) = (imported.database, imported.key.clone());
         match rules.prepare(imported, now_ms) {

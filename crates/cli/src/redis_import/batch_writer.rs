@@ -66,9 +66,7 @@ impl BatchWriter {
         let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
         let target = Target { addrs, ..target.clone() };
         let (before, _) = usage(&target).await?;
-        // The median, because a majority decides the cluster's time.
-        nodes.sort_by_key(|node| node.clock_offset_ms);
-        let ImportNode { clock_offset_ms, value_bytes_max, .. } = nodes[nodes.len() / 2];
+        let value_bytes_max = nodes[0].value_bytes_max;
         let session = |_| {
             nodes.rotate_left(1);
             ImportSession::new(nodes.clone(), target.timeout)
@@ -81,7 +79,6 @@ impl BatchWriter {
             rules: ImportRules {
                 value_bytes_max,
                 collection_bytes_max: before.collection_bytes_max,
-                clock_offset_ms,
                 shift_ms: 0,
                 source_policy: Default::default(),
             },
@@ -96,10 +93,10 @@ impl BatchWriter {
         })
     }
 
-    /// Later keys keep their remaining times, although the source's clock is `offset_ms` ahead of this machine's.
+    /// Later keys keep their remaining times, although the source's clock is `offset_ms` ahead of the cluster's.
     pub(super) async fn set_source_clock(&mut self, offset_ms: i64) -> anyhow::Result<()> {
         self.send_batch().await?;
-        let shift_ms = self.rules.clock_offset_ms.saturating_sub(offset_ms);
+        let shift_ms = offset_ms.saturating_neg();
         self.rules.shift_ms =
             if shift_ms.unsigned_abs() < CLOCK_TOLERANCE_MS { 0 } else { shift_ms };
         Ok(())

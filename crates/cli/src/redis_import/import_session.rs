@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::{SOURCE_POLICY_METADATA, StatusPage};
-use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::error_detail::Outcome;
 use raftcache_client::pb::request_id::Sent;
@@ -18,6 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use super::{RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::cluster_clock;
 use crate::connection::target::{self, Admin, Target, connect_admin, denial};
 use crate::exit::Error;
 
@@ -30,8 +31,6 @@ pub(super) const NO_WALL_TIME: &str = "no_wall_time";
 pub(super) struct ImportNode {
     pub addr: String,
     admin: Admin,
-    /// Its clock minus this machine's.
-    pub clock_offset_ms: i64,
     pub value_bytes_max: usize,
 }
 
@@ -62,21 +61,18 @@ impl ImportNode {
     }
 
     async fn probe(addr: &str, target: &Target, cluster_id: &str) -> anyhow::Result<Self> {
-        let is_member = target::page(addr, target).await?.table.cluster_id == cluster_id;
+        let asked_at = now();
+        let page = target::page(addr, target).await?;
+        let is_member = page.table.cluster_id == cluster_id;
         ensure!(is_member, Error::Unavailable(format!("{addr} belongs to another cluster")));
+        cluster_clock::observe(&page, asked_at);
         let mut admin = connect_admin(addr, target, target.timeout).await?;
         let answer = admin.import_keys(pb::ImportKeysRequest::default()).await;
         let answer = answer.map_err(|status| {
             denial(addr, &status).unwrap_or_else(|| target::refused(&status, "imported"))
         })?;
-        let pb::ImportKeysResponse { now_unix_ms, value_bytes_max, .. } = answer.into_inner();
-        let clock_offset_ms = now_unix_ms.wrapping_sub(SystemClock.wall_ms()).cast_signed();
-        Ok(ImportNode {
-            addr: addr.to_owned(),
-            admin,
-            clock_offset_ms,
-            value_bytes_max: value_bytes_max as usize,
-        })
+        let value_bytes_max = answer.get_ref().value_bytes_max as usize;
+        Ok(ImportNode { addr: addr.to_owned(), admin, value_bytes_max })
     }
 }
 

@@ -3,7 +3,6 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::collection::{
     Collection, CollectionRef, Form, Large, PagedString, STRING_CHUNK_BYTES,
@@ -72,23 +71,17 @@ impl PreparedKey {
     }
 }
 
-/// The limits and clock of the cluster.
+/// The limits of the cluster, and the source's clock and policy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ImportRules {
     pub value_bytes_max: usize,
     pub collection_bytes_max: u64,
-    /// The cluster's clock minus this machine's.
-    pub clock_offset_ms: i64,
     /// Added to the source's times.
     pub shift_ms: i64,
     pub source_policy: SourcePolicy,
 }
 
 impl ImportRules {
-    pub fn cluster_now_ms(&self) -> u64 {
-        SystemClock.wall_ms().saturating_add_signed(self.clock_offset_ms)
-    }
-
     /// `None` if the key has expired at the cluster's time `now_ms`.
     ///
     /// # Errors

@@ -6,7 +6,6 @@ use std::cell::Cell;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::rdb::{EncodedValue, ValueSize};
 use raftcache_core::types::{CollectionType, RequestLimits};
 use redis::{Pipeline, Value};
@@ -14,6 +13,7 @@ use redis::{Pipeline, Value};
 use super::RETRY_TIME_MAX;
 use super::field_ttls::FieldTtlCommand;
 use super::imported_key::ImportedValue;
+use crate::cluster_clock;
 use crate::exit;
 use crate::redis_server::connection::{
     RedisConnection, SlotsMoved, UNEXPECTED, command, integer, lacks_command,
@@ -60,7 +60,7 @@ impl ReadWay {
 #[derive(Debug)]
 pub(super) struct KeyReader {
     connection: RedisConnection,
-    /// The source's clock minus this machine's.
+    /// The source's clock minus the cluster's.
     pub clock_offset_ms: i64,
     /// Logical bytes of the largest collection that is read.
     pub collection_bytes_max: u64,
@@ -94,7 +94,7 @@ impl KeyReader {
     }
 
     pub fn source_now_ms(&self) -> u64 {
-        SystemClock.wall_ms().saturating_add_signed(self.clock_offset_ms)
+        cluster_clock::now_ms().saturating_add_signed(self.clock_offset_ms)
     }
 
     /// The deadline for a reply of `PTTL`.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::ids::SLOTS;
@@ -21,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::tls::tls_problem;
 use super::url::RedisServer;
+use crate::cluster_clock;
 use crate::exit::Error;
 
 const NO_REPLY: &str = "no reply within --timeout-ms";
@@ -270,12 +270,12 @@ impl RedisConnection {
         Ok(info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned))
     }
 
-    /// The server's clock minus this machine's; a slow reply lowers it. `None` if the server refuses `TIME`.
+    /// The server's clock minus the cluster's; a slow reply lowers it. `None` if the server refuses `TIME`.
     pub async fn clock_offset_ms(&mut self) -> Result<Option<i64>, Error> {
         let time = self.pipeline(&[command!["TIME"]]).await?.remove(0);
         Ok(redis::from_redis_value::<(i64, i64)>(time).ok().map(|(seconds, micros)| {
             let server_ms = seconds.saturating_mul(1_000).saturating_add(micros / 1_000);
-            server_ms.saturating_sub_unsigned(SystemClock.wall_ms())
+            server_ms.saturating_sub_unsigned(cluster_clock::now_ms())
         }))
     }
 

@@ -44,6 +44,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         node: NodeId(node),
         version: "0.1.0".to_owned(),
         build: None,
+        unix_ms: None,
         ready,
         stops: ShutdownPhase::No,
         not_ready_because: if ready { vec![] } else { vec!["replica 1 catches up".to_owned()] },

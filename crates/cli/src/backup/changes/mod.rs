@@ -136,7 +136,7 @@ impl Changes {
     /// If no base can restore it; the error names a damaged file, or else lists the times that can.
     pub fn find(location: &Location, time: RestoreTime) -> anyhow::Result<(Changes, RestorePoint)> {
         let (bases, mut damage) = Changes::bases(location)?;
-        let RestoreTime::At(unix_ms) = time else {
+        let Some(unix_ms) = time.unix_ms() else {
             // An older base must not stand in for a damaged one.
             damage.map_or(Ok(()), Err)?;
             return Changes::find_latest(location, bases);

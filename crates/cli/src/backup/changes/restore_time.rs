@@ -3,8 +3,9 @@
 use std::str::FromStr;
 
 use chrono::{DateTime, Local, NaiveDateTime, SecondsFormat, TimeZone as _};
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::time;
+
+use crate::cluster_clock;
 
 /// A bare number from this one on is milliseconds. As seconds it would be after the year 5000.
 const MILLISECONDS_MIN: u64 = 100_000_000_000;
@@ -14,7 +15,20 @@ const FORMS: &str = "write a time such as 2027-01-31T14:05:00Z, \"2027-01-31 15:
 pub enum RestoreTime {
     /// Milliseconds since 1970.
     At(u64),
+    /// So many milliseconds before the cluster's time.
+    Ago(u64),
     Latest,
+}
+
+impl RestoreTime {
+    /// `None` for `Latest`.
+    pub(super) fn unix_ms(self) -> Option<u64> {
+        match self {
+            RestoreTime::At(unix_ms) => Some(unix_ms),
+            RestoreTime::Ago(age_ms) => Some(cluster_clock::now_ms().saturating_sub(age_ms)),
+            RestoreTime::Latest => None,
+        }
+    }
 }
 
 /// A time in UTC, to the millisecond, as `--until` reads it.
@@ -36,7 +50,7 @@ impl FromStr for RestoreTime {
         }
         if let Some(age) = text.strip_suffix("ago") {
             let age = time::parse(age.trim()).map_err(|problem| format!("the age {problem}"))?;
-            return Ok(RestoreTime::At(SystemClock.wall_ms().saturating_sub(time::millis(age))));
+            return Ok(RestoreTime::Ago(time::millis(age)));
         }
         if let Ok(number) = text.trim_start_matches('@').parse::<u64>() {
             return Ok(RestoreTime::At(if number < MILLISECONDS_MIN {
@@ -87,8 +101,7 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(RestoreTime::At(UNIX_MS + later_ms)), "{text}");
         }
-        let Ok(RestoreTime::At(earlier)) = "10 minutes ago".parse() else { panic!("refused") };
-        assert!(SystemClock.wall_ms() - earlier >= 600_000);
+        assert_eq!("10 minutes ago".parse(), Ok(RestoreTime::Ago(600_000)));
         for text in
             ["", "2027-01-31", "14:05", "2027-02-30T14:05:00Z", "10 ago", "1969-01-01T00:00Z"]
         {

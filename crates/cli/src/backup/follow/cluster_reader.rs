@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use raftcache_base::log_backup::{Cut, LocalLog, LogChunk, ProgressPage, ProgressReport, ShardLog};
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
 use raftcache_core::shard::snapshot::record::Chunk;
 use raftcache_core::types::RoutingEpoch;
@@ -19,6 +19,7 @@ use tonic::{Response, Status};
 use super::segment_writer::Arrival;
 use crate::backup::changes::segment::{Record, StoredLog};
 use crate::backup::connections::{Connections, NodeConnection, describe};
+use crate::cluster_clock;
 use crate::connection::target::{denial, json};
 use crate::exit::Error;
 
@@ -173,6 +174,9 @@ impl<'a> ClusterReader<'a> {
                 self.send(Arrival::Flush(flush)).await?;
             }
             if Some(page.libraries) > self.libraries.get() {
+                // Sets the clock again: the record's time must agree with those of the cuts.
+                let connected = timeout(SILENCE_MAX, self.connections.connect(addr)).await;
+                connected.context("no answer")?.map_err(anyhow::Error::msg)?;
                 let answer = call(
                     &node,
                     SILENCE_MAX,
@@ -182,7 +186,7 @@ impl<'a> ClusterReader<'a> {
                 if Some(page.libraries) > self.libraries.get() {
                     self.libraries.set(Some(page.libraries));
                     self.send(Arrival::Record(
-                        Record::Libraries(SystemClock.wall_ms(), answer.payload),
+                        Record::Libraries(cluster_clock::now_ms(), answer.payload),
                         None,
                     ))
                     .await?;
@@ -197,7 +201,7 @@ impl<'a> ClusterReader<'a> {
             let due = async {
                 tokio::time::sleep_until(earliest).await;
                 sleep(Duration::from_millis(
-                    1_000 - (SystemClock.wall_ms() + 1_000 - CUT_AT_MS) % 1_000,
+                    1_000 - (cluster_clock::now_ms() + 1_000 - CUT_AT_MS) % 1_000,
                 ))
                 .await;
             };

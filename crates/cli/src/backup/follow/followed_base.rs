@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::bail;
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::text::units::time::millis;
 
 use super::archiver::Archiver;
@@ -15,6 +15,7 @@ use crate::backup::connections::Connections;
 use crate::backup::directory::{BackupDirectory, BackupManifest};
 use crate::backup::store::{Location, StoreLock};
 use crate::backup::verify::{only_damage, read_back};
+use crate::cluster_clock;
 use crate::interrupt;
 use crate::progress::Progress;
 
@@ -74,7 +75,7 @@ impl FollowedBase {
     pub fn is_due(&self, interval: Duration) -> bool {
         let (state, manifest) = (&self.archiver.state, &self.manifest);
         let bytes_max = CHANGES_BYTES_MIN.max(CHANGES_PER_BASE * manifest.bytes());
-        SystemClock.wall_ms().saturating_sub(manifest.begun_unix_ms) >= millis(interval)
+        cluster_clock::now_ms().saturating_sub(manifest.begun_unix_ms) >= millis(interval)
             || state.total_bytes.load(Ordering::Relaxed) > bytes_max
             || !state.is_restorable.load(Ordering::Relaxed)
     }

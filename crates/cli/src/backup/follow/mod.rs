@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use raftcache_base::log_backup::Cut;
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
 use raftcache_core::text::units::{size, time};
 
@@ -32,6 +32,7 @@ use super::manifest::BASE_FILE;
 use super::series::{BackupSeries, Retention};
 use super::shard_copier::CopyMode;
 use super::store::{Location, StoreLock};
+use crate::cluster_clock;
 use crate::connection::target::{Admin, Target, json};
 use crate::exit::{self, Error};
 use crate::interrupt::{self, unless_interrupted};
@@ -258,7 +259,7 @@ impl Follower<'_> {
         let base = Base { id: rand::random(), cut: json(&unless_interrupted(first).await?.json)? };
         let newest = self.newest_base()?;
         let mut directory =
-            self.series.begin(self.connections.cluster_id(), SystemClock.wall_ms())?;
+            self.series.begin(self.connections.cluster_id(), cluster_clock::now_ms())?;
         newest.inspect(|newest| directory.order_after(newest.manifest()));
         let (archiver, lock) = match self.fill_base(&mut directory, base).await {
             Ok(started) => started,
@@ -270,7 +271,7 @@ impl Follower<'_> {
                 });
             }
         };
-        directory.end(SystemClock.wall_ms())?;
+        directory.end(cluster_clock::now_ms())?;
         self.has_gap = false;
         self.replace_base(Some(FollowedBase::new(archiver, &directory, lock)));
         let shown = finish(self.target, &self.connections, &directory, Some(&self.series)).await;

@@ -50,6 +50,8 @@ pub(super) async fn run(
         writeln!(stderr(), "{note}").map_err(io::Error::other)?;
     }
     let mut progress = Progress::on_stderr();
+    // The replay needs the cluster's clock, which the page sets.
+    Box::pin(target.diagnosed_page()).await?;
     let replay = Box::new(FileReplay::run(&files, &mut progress).map_err(refused)?);
     for warning in replay.warnings.iter().filter(|it| !files.notes.contains(it)) {
         writeln!(stderr(), "{warning}").map_err(io::Error::other)?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::parse::is;
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::scripts::{FunctionPlan, ScriptPlan};
@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::checked_files::{CheckedFiles, CommandLog};
 use super::local_shard::LocalShard;
+use crate::cluster_clock;
 use crate::cluster_snapshot::library_name;
 use crate::progress::Progress;
 use crate::redis_import::rdb_file::{PRODUCERS_WARNING, RdbItem, RdbKey};
@@ -56,7 +57,7 @@ impl FileReplay {
         let mut replay = FileReplay {
             libraries: BTreeMap::new(),
             warnings: BTreeSet::new(),
-            shard: LocalShard::new(SystemClock.wall_ms()),
+            shard: LocalShard::new(cluster_clock::now_ms()),
             key_ranges: foreign.map(|name| (name.into(), [1, 1, 1])).collect(),
             named: HashSet::new(),
             names_all: false,

@@ -196,7 +196,7 @@ impl<'a> LiveImport<'a> {
             let mut master = source.connect(&address, source.database.unwrap_or(0)).await?;
             let info = master.info("replication").await?;
             let clock_offset_ms = KeyReader::new(master, 0).await?.clock_offset_ms;
-            let apart_ms = clock_offset_ms.abs_diff(writer.rules.clock_offset_ms);
+            let apart_ms = clock_offset_ms.unsigned_abs();
             ensure!(
                 apart_ms <= CLOCK_DIFFERENCE_MS_MAX,
                 Error::Usage(format!(

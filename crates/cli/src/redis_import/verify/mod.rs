@@ -13,7 +13,6 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock};
 use raftcache_core::text::units::time;
 use raftcache_core::types::RequestLimits;
@@ -24,6 +23,7 @@ use self::compare::{ComparedValue, ONLY_IN_CLUSTER, ONLY_IN_SOURCE, ValueCompare
 use super::ImportOptions;
 use super::imported_key::{ANY_SEED, ImportedValue};
 use super::key_reader::{KeyRead, KeyReader};
+use crate::cluster_clock;
 use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey};
 use crate::connection::target::Target;
 use crate::exit::after_output;
@@ -239,7 +239,7 @@ impl SourceVerifier<'_> {
         }
         let tolerance_ms = self.totals.ttl_tolerance_ms;
         if !self.databases.contains(&(master, database)) {
-            let comparer = ValueComparer { tolerance_ms, now_ms: SystemClock.wall_ms() };
+            let comparer = ValueComparer { tolerance_ms, now_ms: cluster_clock::now_ms() };
             for key in ours {
                 self.totals.record(
                     database,
