@@ -254,12 +254,12 @@ async fn every_kind_of_key_comes_back_as_it_was() {
     raftcache(&source, 0, &["backup", "create", path]);
 
     let target = ProcessCluster::start(one_node(DEFAULT_TTL)).await;
-    let restore = || {
-        let json = raftcache(&target, 0, &["backup", "restore", path, "--json"]);
-        let json: serde_json::Value = serde_json::from_str(&json).unwrap();
-        ["written", "present", "refused", "locks"].map(|name| json[name].as_u64().unwrap() as usize)
+    let restore = |code| {
+        let json = crate::restore_differences::restore(&target, path, &[], code);
+        ["written", "present", "different", "refused", "locks"]
+            .map(|name| json[name].as_u64().unwrap() as usize)
     };
-    assert_eq!(restore(), [keys, 0, 0, 1]);
+    assert_eq!(restore(0), [keys, 0, 0, 0, 1]);
     let client = connect(&target).await;
     compare(&before, &found(&client, PLAIN).await, now() - read_at);
     check_special_keys(&client).await;
@@ -270,7 +270,7 @@ async fn every_kind_of_key_comes_back_as_it_was() {
     client.set("key 3", "changed").await.unwrap();
     client.delete("key 4").await.unwrap();
     client.lock("key 4", "somebody", TTL).await.unwrap();
-    assert_eq!(restore(), [1, keys - 1, 0, 1]);
+    assert_eq!(restore(1), [1, keys - 3, 2, 0, 1]);
     assert_eq!(client.get("key 2").await.unwrap().unwrap().value, value(2));
     assert_eq!(client.get("key 3").await.unwrap().unwrap().value, Value::from("changed"));
 }

@@ -87,7 +87,7 @@ async fn collections_come_back_from_a_backup_in_another_cluster() {
     let client = connect(&target).await;
     assert!(read_collections(&client).await == expected);
     call(&client, "DEL zset:2000").await;
-    assert_eq!(restore(), "restored 1 keys\n15 were there already and stay as they are\n");
+    assert_eq!(restore(), "restored 1 keys\n15 were there already and are equal\n");
     assert!(read_collections(&client).await == expected);
 }
 

@@ -79,7 +79,8 @@ async fn libraries_come_back_from_a_backup_and_reach_a_follower() {
     let dir = east.dir.path().join("backup");
     let restore = format!("backup restore {}", dir.display());
     run(&east, &format!("backup create {}", dir.display()));
-    assert!(run(&west, &restore).contains("1 libraries of functions; 1 were there"));
+    let result = crate::restore_differences::restore(&west, dir.to_str().unwrap(), &[], 1);
+    assert_eq!(result["libraries"]["written"], 1);
     assert_returns(&west, "a", Some(1)).await;
     assert_returns(&west, "b", Some(3)).await;
     std::fs::write(dir.join("functions.dump"), "other").unwrap();

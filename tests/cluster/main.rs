@@ -57,6 +57,7 @@ mod released_levels;
 mod replica_count;
 mod replica_waits;
 mod resp_cluster;
+mod restore_differences;
 mod restore_settings;
 mod restored;
 mod restored_versions;

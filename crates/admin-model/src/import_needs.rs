@@ -26,12 +26,14 @@ impl Default for ImportNeeds {
     }
 }
 
-/// The keys that an import writes, each with its bytes and its unspillable bytes.
+/// A stored key that an import writes, with its bytes and its unspillable bytes.
+type NeededKey<'a> = (&'a [u8], [u64; 2]);
+
 fn imported<'a>(
     entries: impl Iterator<Item = EntryRef<'a>>,
     slots: &SlotSet,
     log_time_ms: u64,
-) -> Vec<(&'a [u8], [u64; 2])> {
+) -> Vec<NeededKey<'a>> {
     let is_imported = |entry: &EntryRef<'_>| {
         !entry.is_lock() && entry.is_alive(log_time_ms) && slots.contains(slot_of(entry.key()))
     };
@@ -40,7 +42,7 @@ fn imported<'a>(
 }
 
 impl ImportNeeds {
-    fn add(&mut self, &(key, [bytes, unspillable]): &(&[u8], [u64; 2])) {
+    pub fn add(&mut self, &(key, [bytes, unspillable]): &NeededKey<'_>) {
         let slot = usize::from(slot_of(key).0);
         self.bytes[slot] += bytes;
         self.keys[slot] += 1;
@@ -69,7 +71,18 @@ impl ImportNeeds {
         log_time_ms: u64,
         exist: impl Fn(Vec<Bytes>) -> F,
     ) -> Result<(), E> {
-        let mut all = imported(entries, slots, log_time_ms);
+        self.add_absent_keys(imported(entries, slots, log_time_ms), exist).await
+    }
+
+    /// As `add_absent`, for keys that the caller has chosen.
+    ///
+    /// # Errors
+    /// Fails as `exist` does.
+    pub async fn add_absent_keys<E, F: Future<Output = Result<Vec<bool>, E>>>(
+        &mut self,
+        mut all: Vec<NeededKey<'_>>,
+        exist: impl Fn(Vec<Bytes>) -> F,
+    ) -> Result<(), E> {
         all.sort_by_key(|(key, _)| Database::of(key));
         let mut left = &all[..];
         while let Some((first, _)) = left.first() {

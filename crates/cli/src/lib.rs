@@ -13,6 +13,7 @@ mod confirmation;
 pub mod connection;
 pub mod data;
 pub mod diagnostics;
+mod existing_keys;
 pub mod exit;
 pub mod format3;
 mod interrupt;

@@ -126,7 +126,9 @@ async fn assert_selection(cluster: &ProcessCluster, dir: &Path, time: &Value) {
             .await
             .replace("$1 ", "")
     };
-    assert_eq!(restore(cluster, dir, time, &["--match", "[ab]"])["present"], 2);
+    let flags = ["--until", &time.to_string(), "--match", "[ab]"];
+    let left = crate::restore_differences::restore(cluster, dir.to_str().unwrap(), &flags, 1);
+    assert_eq!(left["different"], 2);
     assert_eq!(read().await, "*2 2 2 *1 2 +OK 2 :1 +OK ");
     assert_eq!(restore(cluster, dir, time, &["--match", "[al]*", "--replace"])["written"], 2);
     assert_eq!(read().await, "*2 0 2 *1 0 +OK 2 :1 +OK ");

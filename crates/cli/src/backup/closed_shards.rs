@@ -6,7 +6,6 @@ use raftcache_core::types::{Generation, ShardId, Slot, SlotSet};
 use tonic::Request;
 
 use super::connections::Connections;
-use super::key_filter::KeyFilter;
 use crate::admin::shard_recovery::{find_survivor, refuse_closed};
 use crate::connection::target::{Admin, Target};
 use crate::diagnostics::status::cluster_status;
@@ -17,14 +16,14 @@ pub(super) struct ClosedShards(Vec<(ShardId, Generation)>);
 
 impl ClosedShards {
     /// # Errors
-    /// If the restore would open a shard with a part of its keys. Unless it may `replace` keys, also if it would hide the newer ones
-    /// of a surviving replica.
-    pub async fn find(target: &Target, filter: &KeyFilter, replace: bool) -> anyhow::Result<Self> {
+    /// If a shard is closed, unless the restore `fills_shards` with all their keys. Unless it may `replace` keys, also if it would
+    /// hide the newer ones of a surviving replica.
+    pub async fn find(target: &Target, fills_shards: bool, replace: bool) -> anyhow::Result<Self> {
         if target.page().await?.table.closed_shards().next().is_none() {
             return Ok(ClosedShards(Vec::new()));
         }
         let status = cluster_status(target).await?;
-        if !filter.takes_all() || status.table.closed_shards().any(|shard| shard.waits) {
+        if !fills_shards || status.table.closed_shards().any(|shard| shard.waits) {
             refuse_closed(&status.table, "restored")?;
         }
         for shard in status.table.closed_shards().map(|it| it.shard).filter(|_| !replace) {

@@ -198,7 +198,8 @@ impl BackupDirectory {
     /// # Errors
     /// If the file is missing, damaged, or from another backup.
     pub fn libraries(&self) -> anyhow::Result<Vec<Bytes>> {
-        let Some(payload) = self.libraries_payload()?.filter(|_| self.filter.takes_all()) else {
+        let Some(payload) = self.libraries_payload()?.filter(|_| self.filter.takes_libraries())
+        else {
             return Ok(Vec::new());
         };
         decode_payload(&payload).map_err(|problem| anyhow::anyhow!("{LIBRARIES}: {problem}"))

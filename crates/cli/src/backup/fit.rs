@@ -7,6 +7,7 @@ use raftcache_core::types::Database;
 use raftcache_core::types::database::client_key;
 
 use super::connections::NodeConnection;
+use super::destination::Destination;
 use super::directory::BackupDirectory;
 use super::restore::request_in;
 use super::verify::Inventory;
@@ -39,7 +40,7 @@ pub(super) fn refuse_shortage(check: &ImportCheck) -> anyhow::Result<()> {
 }
 
 /// The result of a check, and the bytes of each slot if they must be reserved.
-type CheckedNeeds = (ImportCheck, Option<Vec<u64>>);
+pub(super) type CheckedNeeds = (ImportCheck, Option<Vec<u64>>);
 
 /// Checks the bytes and then the number of keys. Two requests, so that a low `clients.message_max` lets them pass.
 async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Result<CheckedNeeds> {
@@ -54,20 +55,30 @@ async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Resu
     Ok((json(&restore_check(node, Database::ZERO, message).await?.json)?, reserved))
 }
 
-/// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips unless
-/// it `replaces` them.
+/// What a restore does with the keys that exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExistingKeys {
+    Left,
+    Merged,
+    Replaced,
+}
+
+/// Checks whether the backup fits. If not, checks again without the keys that exist and are left.
 pub(super) async fn check_backup(
     node: &NodeConnection,
     directory: &BackupDirectory,
     inventory: &Inventory,
-    replaces: bool,
+    destination: &Destination,
+    existing: ExistingKeys,
 ) -> anyhow::Result<CheckedNeeds> {
-    let (with_all_keys, reserved) = check_limits(node, inventory.needs.clone()).await?;
-    if with_all_keys.shortage.is_none()
-        || replaces
-        || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
-    {
-        return Ok((with_all_keys, reserved));
+    if destination.keeps_slots() {
+        let (with_all_keys, reserved) = check_limits(node, inventory.needs.clone()).await?;
+        if with_all_keys.shortage.is_none()
+            || existing == ExistingKeys::Replaced
+            || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
+        {
+            return Ok((with_all_keys, reserved));
+        }
     }
     let exist = |stored: Vec<Bytes>| async move {
         let keys = stored.iter().map(|key| Bytes::copy_from_slice(client_key(key))).collect();
@@ -80,8 +91,20 @@ pub(super) async fn check_backup(
         let now_ms = scanner.clock().log_time_at(cluster_clock::now_ms());
         while let Some((rest, entries)) = scanner.advance().await? {
             scanner = rest;
-            let entries = Vec::from_iter(entries.iter().map(|scanned| scanned.entry.view()));
-            needs.add_absent(entries.into_iter(), &part.slots, now_ms, exist).await?;
+            let mut if_absent = Vec::new();
+            let entries = entries.iter().map(|scanned| scanned.entry.view());
+            for entry in entries.filter(|entry| !entry.is_lock() && entry.is_alive(now_ms)) {
+                let key = destination.key(Bytes::copy_from_slice(entry.key()));
+                let sizes = [entry.bytes(), entry.unspillable_bytes()]
+                    .map(|bytes| bytes + destination.prefix_bytes() as u64);
+                match existing {
+                    ExistingKeys::Replaced => needs.add(&(&key[..], sizes)),
+                    ExistingKeys::Merged if entry.is_collection() => needs.add(&(&key[..], sizes)),
+                    _ => if_absent.push((key, sizes)),
+                }
+            }
+            let keys = if_absent.iter().map(|(key, sizes)| (&key[..], *sizes)).collect();
+            needs.add_absent_keys(keys, exist).await?;
         }
     }
     check_limits(node, needs).await

@@ -5,6 +5,7 @@ mod closed_shards;
 mod connections;
 mod counts;
 mod create;
+mod destination;
 pub mod directory;
 mod fit;
 mod follow;
@@ -79,7 +80,8 @@ pub enum Command {
     },
     /// Restore a backup into a cluster with any number of shards. Existing keys are kept; deleted keys come back.
     ///
-    /// Refused if the keys do not fit into the cluster. Names the settings and users that differ.
+    /// Names the existing keys that differ from the backup's, and then exits with code 1. Refused if the keys do not fit into
+    /// the cluster. Also names the settings and users that differ.
     Restore {
         #[command(flatten)]
         args: Args,

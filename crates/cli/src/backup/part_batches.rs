@@ -1,16 +1,17 @@
-//! The requests that restore one part: its keys that are still alive, the next to be evicted first.
+//! The requests that restore one part: its keys that are still alive, in each pass the next to be evicted first.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use raftcache_base::runtime::task::spawn_blocking;
+use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::shard::machine::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
 use raftcache_core::shard::snapshot::restore::EntryDecoder;
-use raftcache_core::types::Database;
+use raftcache_core::types::{CollectionType, Database};
 
 use super::directory::{BackupDirectory, PartScanner};
-use super::record_sorter::{RecordSorter, SortLimits, SortedRecords};
+use super::record_sorter::{RECORD_OVERHEAD_BYTES, RecordSorter, SortLimits, SortedRecords};
 use crate::cluster_clock;
 use crate::exit::Error;
 
@@ -21,6 +22,28 @@ pub(super) const SORT_LIMITS: SortLimits = SortLimits { run_bytes: 16 << 20, run
 
 /// Entries of one database and one form.
 pub(super) type Entries = Vec<ExportedEntry>;
+
+/// Lists, sets, sorted sets and streams belong to the second pass, because their elements often name other keys.
+#[derive(Clone, Copy)]
+pub(super) enum RestorePass {
+    /// Holds the keys of the second pass if they fit this memory.
+    First {
+        held_bytes_max: usize,
+    },
+    Second,
+}
+
+/// The second pass of a part, and its memory.
+pub(super) struct HeldBatches {
+    pub batches: PartBatches,
+    pub bytes: usize,
+}
+
+fn is_of_second_pass(entry: &EntryRef<'_>) -> bool {
+    use CollectionType::{List, Set, SortedSet, Stream};
+    let of = entry.collection().map(|value| value.collection_type());
+    matches!(of, Some(List | Set | SortedSet | Stream))
+}
 
 /// Call `next_batch` until it returns `None`, then `next_tree`, and repeat both until `is_done`.
 pub(super) struct PartBatches {
@@ -40,12 +63,18 @@ impl PartBatches {
     /// Reads and verifies the whole part.
     pub async fn sort(
         mut scanner: Box<PartScanner>,
+        pass: RestorePass,
         limits: SortLimits,
         temp_dir: Option<PathBuf>,
-    ) -> anyhow::Result<Self> {
+    ) -> anyhow::Result<(Self, Option<HeldBatches>)> {
         let (clock, hash_seed) = (scanner.clock(), scanner.header().hash_seed);
+        let (is_second, held_bytes_max) = match pass {
+            RestorePass::First { held_bytes_max } => (false, held_bytes_max),
+            RestorePass::Second => (true, 0),
+        };
         let sort = move || {
             let mut sorter = RecordSorter::new(limits, temp_dir);
+            let (mut held, mut bytes) = (Some(RecordSorter::new(limits, None)), 0);
             while let Some((rest, entries)) = scanner.advance_blocking()? {
                 scanner = rest;
                 let now_ms = clock.log_time_at(cluster_clock::now_ms());
@@ -54,22 +83,34 @@ impl PartBatches {
                     if entry.is_lock() || !entry.is_alive(now_ms) {
                         continue;
                     }
+                    let sorter = if is_of_second_pass(&entry) == is_second {
+                        Some(&mut sorter)
+                    } else {
+                        bytes += entry.bytes() as usize + RECORD_OVERHEAD_BYTES;
+                        held.take_if(|_| bytes > held_bytes_max);
+                        held.as_mut()
+                    };
+                    let Some(sorter) = sorter else { continue };
                     for record in scanned.records() {
                         sorter.push(scanned.tick(), record).map_err(temporary_error)?;
                     }
                 }
             }
-            anyhow::Ok(sorter.finish().map_err(temporary_error)?)
+            let held = held.map(RecordSorter::finish).transpose().map_err(temporary_error)?;
+            anyhow::Ok((sorter.finish().map_err(temporary_error)?, held, bytes))
         };
-        Ok(PartBatches {
-            records: spawn_blocking(sort).await??,
+        let (records, held, bytes) = spawn_blocking(sort).await??;
+        let batches = |records| PartBatches {
+            records,
             decoder: EntryDecoder::new(hash_seed),
             clock,
             next: None,
             ready: BTreeMap::new(),
             error: None,
             is_done: false,
-        })
+        };
+        let held = held.map(|records| HeldBatches { batches: batches(records), bytes });
+        Ok((batches(records), held))
     }
 
     pub fn is_done(&self) -> bool {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 const READ_BUFFER_BYTES: usize = 16 << 10;
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 /// The memory of a buffered record beside its bytes: its place in the list, and the allocator's rounding.
-const RECORD_OVERHEAD_BYTES: usize = 128;
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 128;
 const HEAD_BYTES: u64 = 16;
 
 type KeyedRecord = (u64, Bytes);

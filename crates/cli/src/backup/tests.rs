@@ -13,7 +13,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
 use super::directory::{BackupDirectory, BackupPart};
-use super::part_batches::{PartBatches, SORT_LIMITS, choose_temp_dir, has_room};
+use super::part_batches::{PartBatches, RestorePass, SORT_LIMITS, choose_temp_dir, has_room};
 use super::record_sorter::SortLimits;
 use super::verify::{Inventory, read_back};
 use super::{KeyCounts, run_verify};
@@ -222,7 +222,8 @@ async fn a_part_streams_in_eviction_order_without_locks_and_expired_keys() {
         [(SORT_LIMITS, None), (small, None), (small, Some(dir.path().to_owned()))]
     {
         let scanner = directory.scan(part).await.unwrap();
-        let mut batches = PartBatches::sort(scanner, limits, temp_dir).await.unwrap();
+        let pass = RestorePass::First { held_bytes_max: 0 };
+        let (mut batches, _) = PartBatches::sort(scanner, pass, limits, temp_dir).await.unwrap();
         let restored = Vec::from_iter(std::iter::from_fn(|| batches.next_batch()));
         assert!(batches.next_tree().await.unwrap().is_none() && batches.is_done());
         assert!(restored.len() == 2 && restored.concat() == expected, "{limits:?}");

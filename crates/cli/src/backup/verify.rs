@@ -1,6 +1,7 @@
 //! `raftcache backup verify`, and the same check that `restore` makes before it writes: every part is intact, and every
 //! slot is in exactly one part. Nothing here changes a file.
 
+use std::collections::BTreeSet;
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
@@ -9,8 +10,9 @@ use bytes::Bytes;
 use raftcache_admin_model::ImportNeeds;
 use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::text::units::size;
+use raftcache_core::types::database::split_stored_key;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
-use raftcache_core::types::{SlotSet, Version};
+use raftcache_core::types::{Database, SlotSet, Version};
 use raftcache_storage::snapshot::files;
 
 use super::changes::{Changes, Replayed, RestoreTime, check_logs, replay};
@@ -36,6 +38,9 @@ pub struct Inventory {
     pub largest_collection_bytes: u64,
     /// Streams with consumer groups count here instead, because they may use the reserve.
     pub largest_queue_bytes: u64,
+    /// The databases of the keys that a restore would write, and the longest of these keys.
+    pub databases: BTreeSet<Database>,
+    pub longest_key_bytes: usize,
     /// The code of each library of functions.
     pub libraries: Vec<Bytes>,
 }
@@ -102,6 +107,9 @@ impl Inventory {
     }
 
     fn add_restored(&mut self, entry: &EntryRef<'_>) {
+        let (database, key) = split_stored_key(entry.key());
+        self.databases.insert(database);
+        self.longest_key_bytes = self.longest_key_bytes.max(key.len());
         let stream = entry.collection().and_then(|collection| collection.stream());
         if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {
             self.largest_queue_bytes = self.largest_queue_bytes.max(entry.bytes());

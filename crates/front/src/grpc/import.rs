@@ -131,6 +131,7 @@ pub(super) fn response(imported: Imported) -> pb::RestoreResponse {
     pb::RestoreResponse {
         written: imported.written,
         present: imported.present,
+        present_at: imported.present_at,
         refused: imported.refused,
         refusal: text(imported.refusal),
         unfinished: imported.unfinished,

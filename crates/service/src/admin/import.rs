@@ -58,6 +58,8 @@ pub struct Imported {
     pub written: u64,
     /// Keys that exist, as a value or as a lock, and were left unchanged.
     pub present: u64,
+    /// Their positions.
+    pub present_at: Vec<u32>,
     /// Keys that will never be accepted.
     pub refused: u64,
     /// The reason for one of them.
@@ -153,7 +155,8 @@ impl Imported {
                 self.incomplete.push((pending.position, number))
             }
             Ok(ImportEffect::Present) | Err(Error { reason: Reason::WrongKind, .. }) => {
-                self.present += 1
+                self.present += 1;
+                self.present_at.push(pending.position);
             }
             // A second write could undo a delete that followed the first. The caller decides.
             Err(error) if error.outcome() == Outcome::Unknown => {

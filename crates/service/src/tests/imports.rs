@@ -107,7 +107,9 @@ async fn existing_values_and_locks_stay_and_count_as_present() {
     import(&pair, vec![entry("value", 1, None)]).await;
     let filled = ExportedEntry { stale_at_ms: Some(NOW_MS), ..entry("value", 3, None) };
     let entries = vec![entry("lock", 2, None), entry("value", 2, None), filled];
-    assert_eq!(import(&pair, entries).await, Imported { present: 3, ..Imported::default() });
+    let mut imported = import(&pair, entries).await;
+    imported.present_at.sort_unstable();
+    assert_eq!(imported, Imported { present: 3, present_at: vec![0, 1, 2], ..Imported::default() });
     assert_eq!(get(&pair, "value").unwrap().value.data, "v");
 }
 

@@ -187,5 +187,6 @@ async fn a_limit_meets_every_key_of_a_command_but_no_restore() {
             deadline,
         )
         .await;
-    assert_eq!(imported.unwrap(), Imported { written: 1, present: 1, ..Imported::default() });
+    let imported = Imported { present_at: Vec::new(), ..imported.unwrap() };
+    assert_eq!(imported, Imported { written: 1, present: 1, ..Imported::default() });
 }

@@ -3,9 +3,6 @@
 //! First each key of the cluster is looked up in the source. Then a scan of the source finds the keys that the cluster
 //! lacks. Between the two, memory holds a hash of each key's name.
 
-mod compare;
-mod json_numbers;
-
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
@@ -19,13 +16,15 @@ use raftcache_core::types::RequestLimits;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::compare::{ComparedValue, ONLY_IN_CLUSTER, ONLY_IN_SOURCE, ValueComparer};
 use super::ImportOptions;
 use super::imported_key::{ANY_SEED, ImportedValue};
 use super::key_reader::{KeyRead, KeyReader};
 use crate::cluster_clock;
 use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey};
 use crate::connection::target::Target;
+use crate::existing_keys::value_comparer::{
+    ComparedValue, ONLY_IN_CLUSTER, ONLY_IN_SOURCE, ValueComparer,
+};
 use crate::exit::after_output;
 use crate::interrupt::unless_interrupted;
 use crate::key_report::{name_key, name_library};

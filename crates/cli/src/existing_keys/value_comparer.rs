@@ -11,15 +11,15 @@ use raftcache_json::{self as json, Node, Unlimited};
 
 use super::json_numbers::is_same_number;
 
-pub(super) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
-pub(super) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
+pub(crate) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
+pub(crate) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
 /// Bytes of a field's or a member's name in a message.
 const NAME_BYTES_MAX: usize = 100;
 /// Bytes of a filter's bits that are compared at a time.
 const FILTER_PAGE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy)]
-pub(super) enum ComparedValue<'a> {
+pub(crate) enum ComparedValue<'a> {
     String(&'a [u8]),
     Collection(CollectionRef<'a>, RdbClock),
 }
@@ -52,7 +52,7 @@ impl<'a> TimedHash<'a> {
 
 /// Each comparison takes the source's side first, and returns the first difference.
 #[derive(Clone, Copy)]
-pub(super) struct ValueComparer {
+pub(crate) struct ValueComparer {
     pub tolerance_ms: u64,
     /// A Unix time after both sides were read.
     pub now_ms: u64,
@@ -142,7 +142,7 @@ impl ValueComparer {
     }
 }
 
-fn named(what: &str, name: &[u8]) -> String {
+pub(crate) fn named(what: &str, name: &[u8]) -> String {
     let (shown, rest) = name.split_at(name.len().min(NAME_BYTES_MAX));
     format!("{what} \"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }

@@ -1,0 +1,326 @@
+//! Compares the keys that a restore, a recovery or an import finds in the cluster with those that it would have written.
+//!
+//! `script_runner` reads the cluster while its clients go on. One script reads the types, sizes and small values of many
+//! keys. A larger value is compared page by page with its `saved_value`. `report` names the keys that differ.
+
+mod json_numbers;
+mod report;
+pub(crate) mod saved_value;
+pub(crate) mod script_runner;
+pub(crate) mod value_comparer;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use raftcache_client::CallReply;
+use raftcache_core::rdb::{EncodedValue, LoadedValue};
+use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::types::database::client_key;
+use raftcache_core::types::double::parse_double;
+use raftcache_core::types::{CollectionType, Database, RequestLimits};
+
+pub(crate) use self::report::{
+    DifferenceArgs, DifferenceReport, Differences, KeyAction, KeyDifference, ValueSummary,
+};
+use self::saved_value::{PAGE_BYTES, SavedElement, SavedValue};
+use self::script_runner::{Refused, ScriptRunner, UNEXPECTED, items};
+use self::value_comparer::{ComparedValue, ONLY_IN_SOURCE, ValueComparer, named};
+use crate::cluster_clock;
+use crate::connection::target::Target;
+use crate::redis_server::connection::command;
+
+/// A key may expire this much earlier than its saved copy, and still be equal.
+const TTL_TOLERANCE_MS: u64 = 2_000;
+/// The keys of one `PROBE`, which holds their shards meanwhile.
+const PROBE_KEYS_MAX: usize = 128;
+const PROBE_KEY_BYTES_MAX: usize = 32 << 10;
+/// A larger value is read in pages.
+const DUMP_BYTES_MAX: u64 = 64 << 10;
+const VALUE_DIFFERS: &str = "the value differs";
+
+/// For each key `{type, size, TTL, payload if it is small}`. Leaves out the last keys once it has read 512 KiB.
+const PROBE: &str = "
+local lengths = {string = 'strlen', list = 'llen', set = 'scard', hash = 'hlen', zset = 'zcard', stream = 'xlen'}
+local found, total = {}, 0
+for i, key in ipairs(KEYS) do
+  local kind, size, payload = redis.call('type', key).ok, 0, false
+  if kind ~= 'none' then
+    local bytes = kind == 'string' and redis.call('strlen', key) or redis.call('memory', 'usage', key)
+    size = lengths[kind] and kind ~= 'string' and redis.call(lengths[kind], key) or bytes
+    -- A filter's payload also has the bits that it does not store.
+    if bytes <= tonumber(ARGV[2]) and kind ~= 'MBbloom--' then
+      payload = redis.pcall('dump', key)
+      if type(payload) == 'string' then
+        total = total + #payload
+      elseif kind == 'string' and payload.err:sub(1, 9) == 'WRONGTYPE' then
+        kind, payload = 'lock', false
+      else
+        payload = false
+      end
+    end
+  end
+  found[i] = {kind, size, redis.call('pttl', key), payload}
+  if total > 524288 then break end
+end
+return found";
+
+#[derive(Debug)]
+pub(crate) enum Comparison {
+    Equal,
+    Absent,
+    /// Also if the key cannot be read.
+    Different(Box<KeyDifference>),
+}
+
+/// A key of the cluster, as `PROBE` has found it.
+struct LiveKey {
+    summary: ValueSummary,
+    expire_at_ms: Option<u64>,
+    payload: Option<Bytes>,
+}
+
+impl LiveKey {
+    fn parse(reply: CallReply) -> anyhow::Result<Self> {
+        use CallReply::{Integer, Value};
+        let [Value(kind), Integer(size), Integer(ttl_ms), payload] = &items(reply)?[..] else {
+            bail!(UNEXPECTED)
+        };
+        let ttl_ms = u64::try_from(*ttl_ms).ok();
+        Ok(LiveKey {
+            summary: ValueSummary::new(&String::from_utf8_lossy(kind), size.unsigned_abs()),
+            expire_at_ms: ttl_ms.map(|ms| cluster_clock::now_ms().saturating_add(ms)),
+            payload: if let Value(payload) = payload { Some(payload.clone()) } else { None },
+        })
+    }
+
+    /// A later deadline is no difference: nothing is lost, and applications renew their keys.
+    fn early_expiry(&self, saved_ms: Option<u64>) -> Option<String> {
+        let live_ms = self.expire_at_ms?;
+        let Some(saved_ms) = saved_ms else {
+            return Some("it has a TTL only in the cluster".to_owned());
+        };
+        let early_ms = saved_ms.saturating_sub(live_ms);
+        (early_ms > TTL_TOLERANCE_MS)
+            .then(|| format!("it expires {} s earlier in the cluster", early_ms / 1_000))
+    }
+}
+
+/// Cannot read a closed shard.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyComparer {
+    pub scripts: ScriptRunner,
+}
+
+impl KeyComparer {
+    pub fn new(target: &Target) -> Self {
+        KeyComparer { scripts: ScriptRunner::new(target) }
+    }
+
+    /// One result for each entry. An entry has its whole value.
+    ///
+    /// # Errors
+    /// If the cluster does not answer.
+    pub fn compare<'a>(
+        &'a self,
+        entries: &'a [ExportedEntry],
+    ) -> BoxFuture<'a, anyhow::Result<Vec<Comparison>>> {
+        async move {
+            let mut all = Vec::with_capacity(entries.len());
+            while all.len() < entries.len() {
+                let entries = first_probe(&entries[all.len()..]);
+                match Refused::split(self.probe(entries).await)? {
+                    Ok(found) => {
+                        for (entry, live) in entries.iter().zip(found) {
+                            all.push(self.compare_key(entry, live).await?);
+                        }
+                    }
+                    Err(refused) => {
+                        for entry in entries {
+                            let (live, why) = (ValueSummary::UNKNOWN, unreadable(&refused));
+                            all.push(different(entry, &SavedValue::decode(entry)?, live, why));
+                        }
+                    }
+                }
+            }
+            Ok(all)
+        }
+        .boxed()
+    }
+
+    async fn probe(&self, entries: &[ExportedEntry]) -> anyhow::Result<Vec<LiveKey>> {
+        let keys = Vec::from_iter(entries.iter().map(|entry| entry.key.clone()));
+        let reply = self.scripts.read(PROBE, &keys, command![DUMP_BYTES_MAX.to_string()]).await?;
+        let found = items(reply)?;
+        ensure!(!found.is_empty(), UNEXPECTED);
+        found.into_iter().map(LiveKey::parse).collect()
+    }
+
+    async fn compare_key(
+        &self,
+        entry: &ExportedEntry,
+        live: LiveKey,
+    ) -> anyhow::Result<Comparison> {
+        if live.summary == ValueSummary::ABSENT {
+            return Ok(Comparison::Absent);
+        }
+        let saved = SavedValue::decode(entry)?;
+        let why = match Refused::split(self.compare_value(&entry.key, &saved, &live).await)? {
+            Ok(why) => why.or_else(|| live.early_expiry(entry.expire_at_ms)),
+            Err(refused) => Some(unreadable(&refused)),
+        };
+        Ok(why.map_or(Comparison::Equal, |why| different(entry, &saved, live.summary, why)))
+    }
+
+    /// Returns the first difference.
+    async fn compare_value(
+        &self,
+        key: &Bytes,
+        saved: &SavedValue,
+        live: &LiveKey,
+    ) -> anyhow::Result<Option<String>> {
+        let summary = saved.summary();
+        if summary.kind != live.summary.kind {
+            return Ok(Some("the type differs".to_owned()));
+        }
+        if let Some(payload) = &live.payload {
+            return compare_payload(saved, payload);
+        }
+        let of = saved.collection_type();
+        let has_other_size = match of.is_some_and(|of| of.is_record_map()) {
+            // These are bytes, which also depend on the key and the encoding.
+            true => live.summary.size > 2 * summary.size + DUMP_BYTES_MAX,
+            false => live.summary.size != summary.size,
+        };
+        match of {
+            _ if has_other_size => Ok(Some("the size differs".to_owned())),
+            None => self.compare_string(key, saved).await,
+            Some(CollectionType::Stream | CollectionType::Json | CollectionType::Bloom) => {
+                match self.scripts.read_key(key, command!["DUMP"]).await? {
+                    CallReply::Value(payload) => compare_payload(saved, &payload),
+                    _ => Ok(Some(format!("it {ONLY_IN_SOURCE}"))),
+                }
+            }
+            Some(_) => self.compare_elements(key, saved, false).await,
+        }
+    }
+
+    async fn compare_string(
+        &self,
+        key: &Bytes,
+        saved: &SavedValue,
+    ) -> anyhow::Result<Option<String>> {
+        for start in (0..saved.len()).step_by(PAGE_BYTES) {
+            let page = saved.string(start..saved.len().min(start + PAGE_BYTES));
+            let last = start + page.len() - 1;
+            let read = command!["GETRANGE", start.to_string(), last.to_string()];
+            if self.scripts.read_key(key, read).await? != CallReply::Value(page) {
+                return Ok(Some(VALUE_DIFFERS.to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Names the first element of a list, set, hash or sorted set that the cluster's key has with another value. Unless
+    /// it `may_lack` elements, also one that it lacks.
+    pub async fn compare_elements(
+        &self,
+        key: &Bytes,
+        saved: &SavedValue,
+        may_lack: bool,
+    ) -> anyhow::Result<Option<String>> {
+        let (of, mut start) = (saved.collection_type().context("a string has no elements")?, 0);
+        while start < saved.len() {
+            let (page, end) = saved.page(start, false);
+            let by_name = |verb: &str| {
+                let mut read = command![verb];
+                read.extend(page.iter().map(|element| element.name.clone()));
+                read
+            };
+            let read = match of {
+                CollectionType::List => {
+                    command!["LRANGE", start.to_string(), (end - 1).to_string()]
+                }
+                CollectionType::Set => by_name("SMISMEMBER"),
+                CollectionType::SortedSet => by_name("ZMSCORE"),
+                _ => by_name("HMGET"),
+            };
+            let found = match page.is_empty() {
+                true => Vec::new(),
+                false => items(self.scripts.read_key(key, read).await?)?,
+            };
+            for (at, element) in page.iter().enumerate() {
+                let problem = match found.get(at).and_then(|found| is_equal(of, element, found)) {
+                    Some(true) => continue,
+                    None if may_lack => continue,
+                    None => ONLY_IN_SOURCE,
+                    Some(false) if of == CollectionType::SortedSet => "has another score",
+                    Some(false) => "has another value",
+                };
+                return Ok(Some(match of {
+                    CollectionType::List => format!("element {} differs", start + at),
+                    CollectionType::Hash => format!("{} {problem}", named("field", &element.name)),
+                    _ => format!("{} {problem}", named("member", &element.name)),
+                }));
+            }
+            start = end;
+        }
+        Ok(None)
+    }
+}
+
+/// `None` if the cluster's collection lacks the element.
+fn is_equal(of: CollectionType, element: &SavedElement, found: &CallReply) -> Option<bool> {
+    match (of, found) {
+        (CollectionType::Set, CallReply::Integer(1)) => Some(true),
+        (CollectionType::List, CallReply::Value(found)) => Some(*found == element.name),
+        (CollectionType::Hash, CallReply::Value(found)) => Some(*found == element.value),
+        (CollectionType::SortedSet, CallReply::Value(found)) => {
+            Some(parse_double(found) == parse_double(&element.value))
+        }
+        _ => None,
+    }
+}
+
+/// The first entries that fit one `PROBE`: at least one, and all of one database.
+fn first_probe(entries: &[ExportedEntry]) -> &[ExportedEntry] {
+    let (database, mut bytes) = (Database::of(&entries[0].key), 0);
+    let fitting = entries.iter().take(PROBE_KEYS_MAX).take_while(|entry| {
+        bytes += client_key(&entry.key).len();
+        bytes <= PROBE_KEY_BYTES_MAX && Database::of(&entry.key) == database
+    });
+    &entries[..fitting.count().max(1)]
+}
+
+fn compare_payload(saved: &SavedValue, payload: &[u8]) -> anyhow::Result<Option<String>> {
+    let clock = saved.clock();
+    let loaded = EncodedValue::unmeasured(payload, RequestLimits::CEILING.value_bytes)
+        .and_then(|encoded| encoded.load(0, clock))
+        .map_err(|error| Refused(error.to_string()))?;
+    let comparer = ValueComparer { tolerance_ms: TTL_TOLERANCE_MS, now_ms: clock.wall_ms };
+    Ok(match (saved.collection(), &loaded) {
+        (Some(saved), LoadedValue::Collection(live)) => comparer.values(
+            ComparedValue::Collection(saved, clock),
+            ComparedValue::Collection(live.view(), clock),
+        ),
+        // A longer one differs from any small string.
+        (None, LoadedValue::String(live)) if saved.len() <= PAGE_BYTES => comparer.values(
+            ComparedValue::String(&saved.string(0..saved.len())),
+            ComparedValue::String(live),
+        ),
+        _ => Some(VALUE_DIFFERS.to_owned()),
+    })
+}
+
+fn unreadable(refused: &Refused) -> String {
+    format!("it cannot be compared: {refused}")
+}
+
+fn different(
+    entry: &ExportedEntry,
+    saved: &SavedValue,
+    live: ValueSummary,
+    why: String,
+) -> Comparison {
+    Comparison::Different(Box::new(KeyDifference::new(&entry.key, saved.summary(), live, why)))
+}
