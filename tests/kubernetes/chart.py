@@ -106,6 +106,17 @@ def connected(values: str, installed: str | None = None, has_secret: bool = Fals
         return str(output(*template(values, chart), *["--is-upgrade"] * bool(installed)))
 
 
+def notes(values: str, has_volume: bool = False, is_upgrade: bool = False) -> str:
+    """What Helm prints. `helm template` omits it, so a manifest includes it."""
+    with tempfile.TemporaryDirectory() as directory:
+        chart = shutil.copytree(CHART, Path(directory, "chart"))
+        file = chart / "templates/NOTES.txt"
+        volume = '(eq (printf "data-%s-0" $name) "data-shop-raftcache-0")' if has_volume else "false"
+        file.write_text(re.sub(r'\(lookup "v1" "PersistentVolumeClaim" .*?\)\)', volume, file.read_text()))
+        (chart / "templates/notes.yaml").write_text('notes: {{ include "raftcache/templates/NOTES.txt" . | toJson }}')
+        return str(output(*template(values, chart), "--show-only", "templates/notes.yaml", *["--is-upgrade"] * is_upgrade))
+
+
 def scaled_down(before: str, after: str) -> str:
     """The manifests of an upgrade from five pods to three."""
     return connected(f"replicaCount=3,{after}", f"replicaCount=5,{before}", has_secret=True)
@@ -234,6 +245,21 @@ class Chart(unittest.TestCase):
                 output(BINARY, "init", *flags, "--dir", f"{directory}/new", "a,b,c")
                 of_init = chosen("--config", f"{directory}/new/nodes/a/node.toml", env={})
             self.assertEqual((len(of_init), chosen(env=env)), (6, of_init), values)
+
+    def test_the_notes_name_a_policy_only_for_a_new_cluster(self) -> None:
+        for printed in notes("purpose=store", has_volume=True), notes("purpose=store", is_upgrade=True):
+            self.assertNotIn("refuses writes", printed)
+            self.assertIn("raftcache eviction show", printed)
+        self.assertIn("eviction set noeviction", notes("purpose=store", has_volume=True))
+        for values, full in {
+            "ipv6=false": "evicts cache entries",
+            "purpose=store": "refuses writes",
+            "purpose=cache": "evicts keys",
+            "config.cluster.eviction=noeviction": "refuses writes",
+            "config.cluster.eviction=lfu": "evicts keys",
+            "maxmemoryPolicy=volatile-lru": "evicts keys with a TTL",
+        }.items():
+            self.assertIn(f"{full} beyond that", notes(values), values)
 
     def test_the_defaults_of_a_node_stay_unnamed(self) -> None:
         self.assertNotRegex(output(*template("ipv6=false")), "EVICTION|MAJORITY_LOSS|POP_DELIVERY|CROSS_SHARD|PROTECTED")

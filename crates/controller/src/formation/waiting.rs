@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::pop_delivery::PopDelivery;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::text::units::size;
-use raftcache_core::types::Error;
+use raftcache_core::types::{Error, EvictionPolicy};
 
 use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
@@ -117,10 +117,20 @@ fn ignored_choices(own: &Cluster, table: &RoutingTable) -> impl Iterator<Item = 
     let on_loss = table.formed.on_majority_loss;
     let named = own.on_majority_loss.filter(|here| *here != on_loss);
     let on_loss = named.map(|here| text("on_majority_loss", &here, &on_loss));
+    // Before any change, `ignored` names the policy. After one, a node that promises to keep its keys still warns.
+    let (policy, is_changed) = (table.eviction.policy, table.eviction.epoch.0 != 0);
+    let named = own.eviction.filter(|here| *here == EvictionPolicy::NoEviction && *here != policy);
+    let evicts = named.filter(|_| is_changed).map(|here| {
+        format!(
+            "cluster.eviction is {here} here and is ignored: the cluster evicts by {policy}; correct the setting, or \
+             run raftcache eviction set {here}"
+        )
+    });
     // The node itself turns `at-least-once` on.
     let named = own.pop_delivery.filter(|here| *here == PopDelivery::AtMostOnce);
     let named = named.filter(|here| *here != table.pop_delivery);
-    on_loss.into_iter().chain(named.map(|here| text("pop_delivery", &here, &table.pop_delivery)))
+    let pops = named.map(|here| text("pop_delivery", &here, &table.pop_delivery));
+    [on_loss, evicts, pops].into_iter().flatten()
 }
 
 /// Settings that do not fit the cluster's number of replicas.
@@ -234,6 +244,24 @@ mod tests {
         };
         assert!(warns(false));
         assert!(!warns(true));
+    }
+
+    #[test]
+    fn a_store_on_the_data_of_a_cache_warns_also_after_a_change_of_its_size() {
+        let own = Cluster { eviction: Some(EvictionPolicy::NoEviction), ..Cluster::default() };
+        let mut table = RoutingTable::default();
+        for (policy, epoch, warnings) in [
+            (EvictionPolicy::Lru, 0, 1),
+            (EvictionPolicy::Lru, 1, 1),
+            (EvictionPolicy::NoEviction, 1, 0),
+        ] {
+            (table.eviction.policy, table.eviction.epoch.0) = (policy, epoch);
+            let all = ignored(&own, &table);
+            assert_eq!(
+                all.iter().filter(|it| it.starts_with("cluster.eviction")).count(),
+                warnings
+            );
+        }
     }
 
     #[test]
